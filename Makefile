@@ -16,7 +16,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-builtin-rules
 
-VERSION := 0.1.0
+VERSION := 0.2.0
 PREFIX ?= /usr/local
 DESTDIR ?=
 FLAVOUR ?= release
@@ -52,9 +52,9 @@ CPPFLAGS = $(STD) $(INCLUDES) $(PKG_CFLAGS)
 CFLAGS = $(WARN) $(CFLAGS_$(FLAVOUR)) $(EXTRA_CFLAGS)
 LDLIBS = $(PKG_LIBS) -lwslay -lpthread -ldl
 
-LIBRARY := base devices images networks vmm migrate cluster
+LIBRARY := base devices vmm migrate host store cluster api ferryd
 LIB_SRCS := $(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c'))
-CLI_SRCS := $(sort $(wildcard cli/*.c))
+CLI_SRCS := $(sort $(shell find cli -name '*.c'))
 LIB_OBJS := $(LIB_SRCS:%.c=$(B)/obj/%.o)
 CLI_OBJS := $(CLI_SRCS:%.c=$(B)/obj/%.o)
 
@@ -77,6 +77,9 @@ $(B)/obj/%.o: %.c
 	@mkdir -p $(@D)
 	@echo "CC   $<"
 	$(Q)$(CC) $(CPPFLAGS) $(CFLAGS) -MMD -MP -c -o $@ $<
+
+# These objects have the version in them.
+$(patsubst %.c,$(B)/obj/%.o,$(shell grep -rl --include='*.c' FERRY_VERSION $(LIBRARY) cli tests/unit)): Makefile
 
 ifneq ($(V),1)
 Q := @
@@ -101,7 +104,7 @@ run: setup-run
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) $(wildcard cluster/*_main.c) $(shell find guest tests -name '*.c')
+LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c $(shell find guest tests -name '*.c')
 LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
@@ -151,6 +154,7 @@ install: all
 	install -m 644 packaging/completion/ferry.fish $(DESTDIR)$(FISH_DIR)
 	ln -sf ferry $(DESTDIR)$(BASH_DIR)/ferryd
 	ln -sf ferry.fish $(DESTDIR)$(FISH_DIR)/ferryd.fish
+	@[ -n "$(DESTDIR)" ] || echo "To start machines with --restart after a reboot: systemctl enable --now ferry-machines"
 
 deb: setup-deb
 	@$(MAKE) --no-print-directory page

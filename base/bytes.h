@@ -9,6 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
+#include <string.h>
 
 // An output buffer that grows or has a fixed size. Invariant: length <= capacity, and
 // data[0..length) was written.
@@ -73,6 +74,12 @@ const uint8_t *byte_reader_blob(struct byte_reader *r, size_t limit, size_t *len
 // Copies a string (a blob without zero bytes) to `out`, which has `size` bytes, and terminates it.
 // Returns false on failure.
 bool byte_reader_string(struct byte_reader *r, char *out, size_t size);
+
+static inline bool bytes_are_zero(const void *bytes, size_t length)
+{
+    const uint8_t *b = bytes;
+    return length == 0 || (b[0] == 0 && memcmp(b, b + 1, length - 1) == 0);
+}
 
 // Unaligned little-endian access to memory, for formats whose headers are not read in sequence.
 static inline uint16_t bytes_get_u16(const void *p)

@@ -1,4 +1,4 @@
-// Loads libcurl when it is needed, for the reasons given in base/gnutls_library.h: it needs two
+// Loads libcurl when it is needed, for the reasons given in base/tls/gnutls_library.h: it needs two
 // dozen other libraries.
 //
 // Call functions through the table: curl_library.curl_easy_init(). A new function needs a line

@@ -8,6 +8,7 @@
 static void format_into(struct error *err, int code, const char *format, va_list args)
 {
     err->code = code;
+    err->answer = NULL;
     vsnprintf(err->message, sizeof(err->message), format, args);
     printable_make(err->message, strlen(err->message), false);
 }
@@ -19,6 +20,18 @@ int error_set(struct error *err, int code, const char *format, ...)
         va_start(args, format);
         format_into(err, code, format, args);
         va_end(args);
+    }
+    return -code;
+}
+
+int error_refuse(struct error *err, const char *answer, int code, const char *format, ...)
+{
+    if (err) {
+        va_list args;
+        va_start(args, format);
+        format_into(err, code, format, args);
+        va_end(args);
+        err->answer = answer;
     }
     return -code;
 }
@@ -36,6 +49,11 @@ int error_set_errno(struct error *err, int code, const char *format, ...)
                  strerror_r(code, reason, sizeof(reason)));
     }
     return -code;
+}
+
+bool error_is(const struct error *err, const char *answer)
+{
+    return err->answer && strcmp(err->answer, answer) == 0;
 }
 
 int error_prefix(struct error *err, const char *format, ...)

@@ -1,7 +1,7 @@
 // Logs a fatal signal before it ends the process. A machine's process has no parent that waits for
 // it and leaves no core file, so the log is the only trace of a crash.
 //
-// The log line starts with FATAL_SIGNAL_PREFIX; base/runtime_dir.h reads it for machines that died.
+// The log line starts with FATAL_SIGNAL_PREFIX; vmm/runtime_dir.h reads it for machines that died.
 // SIGKILL cannot be caught: if a process died without such a line, it was killed by force.
 #pragma once
 

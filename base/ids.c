@@ -7,6 +7,8 @@
 
 #include "base/hex.h"
 
+enum { ID_DIGITS = 16 }; // of a host, token or certificate
+
 int random_bytes(void *out, size_t length)
 {
     uint8_t *p = out;
@@ -73,4 +75,11 @@ bool name_is_valid(const char *name)
     size_t length = strlen(name);
     return length >= 1 && length <= NAME_LIMIT && strchr(first, name[0]) &&
            strspn(name, rest) == length;
+}
+
+bool name_is_free(const char *name)
+{
+    struct uuid uuid;
+    bool is_id = strlen(name) == ID_DIGITS && strspn(name, "0123456789abcdef") == ID_DIGITS;
+    return name_is_valid(name) && !is_id && uuid_parse(name, &uuid) != 0;
 }

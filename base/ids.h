@@ -23,6 +23,10 @@ bool uuid_equal(const struct uuid *a, const struct uuid *b);
 // Names match [a-z0-9][a-z0-9._-]{0,39}, so that they are safe as file names, in a shell and in
 // host names.
 bool name_is_valid(const char *name);
-// The same for users, after "a name has".
+// Whether something new may have this name. Names that look like a UUID, or like the ID of a host,
+// token or certificate, are refused: commands take both, and would find something else.
+bool name_is_free(const char *name);
+// The rule of name_is_valid() for users, after "a name has".
 #define NAME_RULE                                                                                  \
-    "1 to 40 lower-case letters, digits, '.', '_' and '-', and begins with a letter or digit"
+    "1 to 40 lower-case letters, digits, '.', '_' and '-', begins with a letter or digit, and "    \
+    "doesn't look like an ID"

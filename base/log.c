@@ -36,7 +36,7 @@ void log_open(int fd, enum log_level level)
 
 // Writes what comes before the text, and returns its length. The journal has its own times, and
 // takes the level as a number of syslog(3).
-static size_t begin_line(char *line, size_t size, enum log_level level)
+static size_t log_begin_line(char *line, size_t size, enum log_level level)
 {
     static const char *const names[] = {"error", "warning", "info", "debug"};
     static const int priorities[] = {3, 4, 6, 7};
@@ -65,7 +65,7 @@ void log_write(enum log_level level, const char *format, ...)
     if ((int)level > atomic_load_explicit(&log_limit, memory_order_relaxed))
         return;
     char line[1200];
-    size_t used = begin_line(line, sizeof(line), level);
+    size_t used = log_begin_line(line, sizeof(line), level);
     va_list args;
     va_start(args, format);
     int n = vsnprintf(line + used, sizeof(line) - used - 1, format, args);

@@ -25,16 +25,28 @@ static const struct option_spec help_option = {
 
 enum { HELP_COLUMN = 30 }; // where the descriptions of options begin
 
-static void print_option(const struct option_spec *option)
+// `ferry vm` is only for machines of a cluster.
+bool options_has(const struct subcommand *command, const struct option_spec *option)
 {
-    char left[200];
+    return !command->cluster_only || option->scope != OPTION_HERE;
+}
+
+static void print_option(const struct subcommand *command, const struct option_spec *option)
+{
+    static const char *const notes[] = {
+        [OPTION_ANYWHERE] = "", [OPTION_HERE] = " [this host]", [OPTION_IN_CLUSTER] = " [cluster]"};
+    char left[200], help[600];
+    if (!option->help || !options_has(command, option))
+        return;
     if (option->heading)
         printf("\n%s:\n", option->heading);
     int used = option->letter ? snprintf(left, sizeof(left), "  -%c, ", option->letter)
                               : snprintf(left, sizeof(left), "      ");
     snprintf(left + used, sizeof(left) - (size_t)used, "--%s%s%s", option->name,
              option->argument ? " " : "", option->argument ? option->argument : "");
-    wrapped_text_row(stdout, left, HELP_COLUMN, option->help);
+    snprintf(help, sizeof(help), "%s%s", option->help,
+             command->cluster_only ? "" : notes[option->scope]);
+    wrapped_text_row(stdout, left, HELP_COLUMN, help);
 }
 
 void options_print_help(const struct subcommand *command)
@@ -48,10 +60,10 @@ void options_print_help(const struct subcommand *command)
     printf("\n");
     const struct option_spec *o = command->options;
     for (; o->name && !o->heading; o++)
-        print_option(o);
-    print_option(&help_option);
+        print_option(command, o);
+    print_option(command, &help_option);
     for (; o->name; o++)
-        print_option(o);
+        print_option(command, o);
     if (command->details) {
         printf("\n");
         wrapped_text_paragraphs(command->details);
@@ -75,6 +87,20 @@ static int set_choice(int *value, const struct option_spec *option, const char *
     return error_set(err, EINVAL, "'%s' isn't one of: %s", text, known);
 }
 
+static int options_check_limits(const struct option_spec *option, uint64_t value, const char *text,
+                                struct error *err)
+{
+    char min[32], max[32];
+    if (value >= option->min && (!option->max || value <= option->max))
+        return 0;
+    if (option->kind != OPTION_NUMBER)
+        return error_set(err, EINVAL, "'%s' is not a size from %s to %s", text,
+                         units_format_size(option->min, min, sizeof(min)),
+                         units_format_size(option->max, max, sizeof(max)));
+    return error_set(err, EINVAL, "'%s' is not a number from %llu to %llu", text,
+                     (unsigned long long)option->min, (unsigned long long)option->max);
+}
+
 int options_set(void *values, const struct option_spec *option, const char *text, struct error *err)
 {
     void *value = (char *)values + option->offset;
@@ -86,9 +112,10 @@ int options_set(void *values, const struct option_spec *option, const char *text
         *(const char **)value = text;
         return 0;
     case OPTION_SIZE:
-        if (units_parse_size(text, value) != 0)
+    case OPTION_MEMORY:
+        if ((option->kind == OPTION_SIZE ? units_parse_size : units_parse_memory)(text, value) != 0)
             return error_set(err, EINVAL, "'%s' is not a size (examples: 512M, 4G)", text);
-        return 0;
+        return options_check_limits(option, *(uint64_t *)value, text, err);
     case OPTION_TIMEOUT:
         if (units_parse_number(text, INT64_MAX / NSEC_PER_SEC, value) == 0) {
             *(uint64_t *)value *= NSEC_PER_SEC;
@@ -103,7 +130,7 @@ int options_set(void *values, const struct option_spec *option, const char *text
     case OPTION_NUMBER:
         if (units_parse_number(text, UINT64_MAX, value) != 0)
             return error_set(err, EINVAL, "'%s' is not a number", text);
-        return 0;
+        return options_check_limits(option, *(uint64_t *)value, text, err);
     case OPTION_CHOICE:
         return set_choice(value, option, text, err);
     case OPTION_CALL:
@@ -173,7 +200,7 @@ static bool is_ambiguous(const struct subcommand *command, const char *word, siz
     return matches > 1;
 }
 
-static bool is_name(const struct subcommand *command, const char *word)
+static bool options_is_name(const struct subcommand *command, const char *word)
 {
     for (const struct option_spec *o = command->options; o->name; o++) {
         if (strcmp(o->name, word) == 0)
@@ -185,9 +212,28 @@ static bool is_name(const struct subcommand *command, const char *word)
 // Returns what to do instead of an option that only similar tools have, or NULL.
 static const char *find_hint(const struct subcommand *command, const char *option, size_t length)
 {
-    for (const struct option_hint *h = command->hints; h && h->option; h++) {
-        if (strlen(h->option) == length && strncmp(h->option, option, length) == 0)
-            return h->hint;
+    const struct option_hint *const tables[] = {command->hints, command->more_hints};
+    for (int i = 0; i < 2; i++)
+        for (const struct option_hint *h = tables[i]; h && h->option; h++)
+            if (strlen(h->option) == length && strncmp(h->option, option, length) == 0)
+                return h->hint;
+    return NULL;
+}
+
+// Finds words such as docker's "-it" and QEMU's "-smp", which would be several letters here, or a
+// letter with its value. Returns the hint, or NULL.
+static const char *find_foreign_word(const struct subcommand *command, char **argv,
+                                     const char **word)
+{
+    for (argv++; *argv && strcmp(*argv, "--") != 0; argv++) {
+        if (**argv != '-' && command->options_first)
+            break;
+        *word = *argv;
+        const char *hint = strlen(*argv) > 2 && **argv == '-' && argv[0][1] != '-'
+                               ? find_hint(command, *argv, strlen(*argv))
+                               : NULL;
+        if (hint)
+            return hint;
     }
     return NULL;
 }
@@ -212,6 +258,41 @@ static int complain(const struct subcommand *command, char **argv, int code)
                                hint ? hint : "");
 }
 
+// Counts the arguments that the forms in command->arguments allow. Words in brackets may be
+// missing,
+// "..." repeats one, and options aren't arguments. The arguments of a group are its commands.
+static void options_count_arguments(const struct subcommand *command, unsigned *least,
+                                    unsigned *most)
+{
+    unsigned needed = 0, all = 0, brackets = 0;
+    const char *word = command->arguments;
+    *least = *most = 0;
+    if (command->group || command->is_program)
+        return;
+    for (*least = UINT32_MAX;; word++) {
+        size_t length = strcspn(word, " "), end = length;
+        bool next_form = !brackets && strncmp(word, "| ", 2) == 0;
+        for (size_t i = 0; i < length; i++)
+            brackets += (word[i] == '[') - (word[i] == ']');
+        while (end && word[end - 1] == '.')
+            end--;
+        if (end && *word != '-' && !next_form) {
+            all++;
+            needed += !brackets && word[end - 1] != ']';
+        }
+        if (memmem(word, length, "...", 3))
+            all = UINT32_MAX / 2;
+        word += length;
+        if (next_form || !*word) {
+            *least = needed < *least ? needed : *least;
+            *most = all > *most ? all : *most;
+            needed = all = 0;
+        }
+        if (!*word)
+            return;
+    }
+}
+
 int options_parse(const struct subcommand *command, int argc, char **argv, void *values,
                   char ***arguments)
 {
@@ -223,6 +304,9 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
                         char ***arguments, bool given[OPTIONS_LIMIT])
 {
     memset(given, 0, OPTIONS_LIMIT * sizeof(*given));
+    const char *word, *foreign = find_foreign_word(command, argv, &word);
+    if (foreign)
+        return options_usage_error(command, "%s: %s", word, foreign);
     struct getopt_tables tables = {0};
     build_tables(command, &tables);
     opterr = 0;
@@ -236,15 +320,12 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
         if (code == ':' || code == '?')
             return complain(command, argv, code);
         const struct option_spec *option = find_option(command, code);
+        if (!options_has(command, option))
+            return options_usage_error(command, "--%s is for machines of this host", option->name);
         struct error err = {0};
-        // "-it", for docker two flags, would be the option -i with the value "t".
-        const char *word = argv[optind - 1];
-        bool in_one = optarg == word + 2;
-        const char *hint = in_one ? find_hint(command, word, strlen(word)) : NULL;
-        if (hint)
-            return options_usage_error(command, "%s: %s", word, hint);
         // QEMU's "-name web" would be the option -n with the value "ame".
-        if (in_one && is_name(command, word + 1))
+        word = argv[optind - 1];
+        if (optarg == word + 2 && options_is_name(command, word + 1))
             return options_usage_error(command, "%s: write -%s, with two dashes", word, word);
         given[option - command->options] = true;
         if (options_set(values, option, optarg, &err) != 0)
@@ -255,13 +336,13 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
         if (o->environment && !*value)
             *value = getenv(o->environment);
     }
-    unsigned count = (unsigned)(argc - optind);
-    if (count < command->least)
+    unsigned count = (unsigned)(argc - optind), least, most;
+    options_count_arguments(command, &least, &most);
+    if (count < least)
         return options_usage_error(command, "an argument is missing: %s%s %s", ferry(command),
                                    command->name, command->arguments);
-    if (count > command->most)
-        return options_usage_error(command, "unexpected argument '%s'",
-                                   argv[optind + (int)command->most]);
+    if (count > most)
+        return options_usage_error(command, "unexpected argument '%s'", argv[optind + (int)most]);
     *arguments = argv + optind;
     return OPTIONS_GO;
 }

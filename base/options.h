@@ -23,6 +23,7 @@ enum option_kind {
     OPTION_FLAG,     // bool, set to true
     OPTION_TEXT,     // const char *, points into argv
     OPTION_SIZE,     // uint64_t, bytes
+    OPTION_MEMORY,   // the same; a small number without a unit is in MiB
     OPTION_DURATION, // uint64_t, nanoseconds
     OPTION_TIMEOUT,  // the same; a number without a unit is in seconds
     OPTION_NUMBER,   // uint64_t
@@ -30,20 +31,25 @@ enum option_kind {
     OPTION_CALL,     // `call` handles the value: for options that can be repeated
 };
 
+// Some options of a command are only for machines of this host, or only for those of a cluster.
+enum option_scope { OPTION_ANYWHERE, OPTION_HERE, OPTION_IN_CLUSTER };
+
 struct option_spec {
     const char *name; // without the dashes; NULL ends the table
     char letter;      // 0 for none
     enum option_kind kind;
     size_t offset;
-    const char *argument; // the name of the value in the help; NULL for a flag
-    const char *help;
+    const char *argument;       // the name of the value in the help; NULL for a flag
+    const char *help;           // NULL: users neither see nor need it
     const char *const *choices; // ends with NULL
+    uint64_t min, max;          // of a number or a size; max 0: no limit
     // `value` is at `offset`: the whole struct if that isn't set.
     int (*call)(void *value, const char *text, struct error *err);
     const char *environment; // for OPTION_TEXT: the environment variable that is used if the option
                              // isn't given
     const char *heading;     // printed above this option in the help, where a group begins
     bool repeats;            // it can be given several times
+    enum option_scope scope;
     // For programs with a configuration file (base/options_file.h):
     bool command_line_only; // it can't be in the file
     bool live;              // a running program adopts a new value when it reads the file again
@@ -56,21 +62,35 @@ struct option_hint {
     const char *option, *hint;
 };
 
+struct method_command;
+struct machine_command;
 struct subcommand {
-    const char *name;      // after "ferry"; or the name of a program, see below
-    const char *arguments; // "NAME", "NAME...", "[NAME]", ""
-    const char *summary;   // one line
-    const char *details;   // printed below the options; may be NULL
+    const char *name; // after "ferry"; or the name of a program, see below
+    // "NAME", "NAME...", "[NAME]", "", or several such forms: "add HOST | remove HOST". They also
+    // say how many arguments there can be.
+    const char *arguments;
+    const char *summary; // one line
+    const char *details; // printed below the options; may be NULL
     const struct option_spec *options;
-    const struct subcommand *const *group; // the commands of a group, which ends with NULL
-    const struct option_hint *hints;       // ends with {0}; may be NULL
-    unsigned least, most;                  // number of arguments
-    bool is_program;                       // `name` is a program of its own, such as ferryd
+    const struct subcommand *const *group;        // the commands of a group, which ends with NULL
+    const struct option_hint *hints, *more_hints; // end with {0}; may be NULL
+    bool is_program;                              // `name` is a program of its own, such as ferryd
     // The options end at the first argument: what follows belongs to another command, and may look
     // like options.
     bool options_first;
-    int (*run)(int argc, char **argv);
+    // Called as `ferry vm ...`, so that it only finds machines of the cluster.
+    bool cluster_only;
+    // What the command does, in one of these ways (cli/command.h).
+    const struct machine_command *machines;
+    const struct method_command *calls;
+    int (*act)(const struct subcommand *command, void *values, struct error *err);
+    int (*run)(const struct subcommand *command, int argc, char **argv); // also parses the options
+    // Its struct of options, as it begins. NULL: struct common_options.
+    const void *values;
+    size_t size;
 };
+// The struct of a command's options, with the values of those that aren't given.
+#define OPTION_VALUES(type, ...) .values = &(const type){__VA_ARGS__}, .size = sizeof(type)
 
 // Parses the options into `values`. *arguments becomes the list of the remaining arguments, which
 // is part of argv and ends with NULL. Returns OPTIONS_GO, or the exit status if help or an error
@@ -87,4 +107,6 @@ int options_set(void *values, const struct option_spec *option, const char *text
 // Prints an error about the options as options_parse() does. Returns STATUS_USAGE.
 int options_usage_error(const struct subcommand *command, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+// Whether the command has this option where the user has called it.
+bool options_has(const struct subcommand *command, const struct option_spec *option);
 void options_print_help(const struct subcommand *command);

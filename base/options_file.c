@@ -8,15 +8,17 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/word_distance.h"
 
 enum { FILE_SIZE_LIMIT = 1 << 20 };
 
-static int report(const struct options_file *file, unsigned number, FILE *faults,
-                  const char *format, ...) __attribute__((format(printf, 4, 5)));
+static int options_file_report(const struct options_file *file, unsigned number, FILE *faults,
+                               const char *format, ...) __attribute__((format(printf, 4, 5)));
 
-static int report(const struct options_file *file, unsigned number, FILE *faults,
-                  const char *format, ...)
+static int options_file_report(const struct options_file *file, unsigned number, FILE *faults,
+                               const char *format, ...)
 {
     va_list args;
     fprintf(faults, "%s: %s, line %u: ", file->command->name, file->path, number);
@@ -44,10 +46,11 @@ static int report_unknown(const struct options_file *file, const char *name, uns
         }
     }
     if (nearest)
-        return report(file, number, faults, "there is no option '%s'; did you mean '%s'?", name,
-                      nearest);
-    return report(file, number, faults, "there is no option '%s' (`%s --help` lists all)", name,
-                  file->command->name);
+        return options_file_report(file, number, faults,
+                                   "there is no option '%s'; did you mean '%s'?", name, nearest);
+    return options_file_report(file, number, faults,
+                               "there is no option '%s' (`%s --help` lists all)", name,
+                               file->command->name);
 }
 
 static const struct option_spec *find_option(const struct options_file *file, const char *name)
@@ -81,14 +84,16 @@ static void remove_comment(char *line)
     }
 }
 
-static int read_line(struct options_file *file, char *line, unsigned number, FILE *faults)
+static int options_file_read_line(struct options_file *file, char *line, unsigned number,
+                                  FILE *faults)
 {
     remove_comment(line);
     char *name = trim(line), *equals = strchr(name, '=');
     if (!*name)
         return 0;
     if (!equals)
-        return report(file, number, faults, "'%s' has no value: write NAME = VALUE", name);
+        return options_file_report(file, number, faults, "'%s' has no value: write NAME = VALUE",
+                                   name);
     *equals = 0;
     char *value = trim(equals + 1);
     name = trim(name);
@@ -96,17 +101,19 @@ static int read_line(struct options_file *file, char *line, unsigned number, FIL
     if (!option)
         return report_unknown(file, name, number, faults);
     if (option->command_line_only)
-        return report(file, number, faults, "'%s' is only for the command line: remove this line",
-                      name);
+        return options_file_report(file, number, faults,
+                                   "'%s' is only for the command line: remove this line", name);
     if (!*value)
-        return report(file, number, faults, "'%s' has no value: add one, or remove this line",
-                      name);
+        return options_file_report(file, number, faults,
+                                   "'%s' has no value: add one, or remove this line", name);
     if (strchr("\"'", value[0]))
-        return report(file, number, faults, "'%s': write the value without quotation marks", name);
+        return options_file_report(file, number, faults,
+                                   "'%s': write the value without quotation marks", name);
     for (unsigned i = 0; i < file->count && !option->repeats; i++)
         if (file->lines[i].option == option)
-            return report(file, number, faults, "'%s' is in line %u, too: keep one of them", name,
-                          file->lines[i].number);
+            return options_file_report(file, number, faults,
+                                       "'%s' is in line %u, too: keep one of them", name,
+                                       file->lines[i].number);
     file->lines[file->count++] =
         (struct options_line){.option = option, .value = value, .number = number};
     return 0;
@@ -114,34 +121,17 @@ static int read_line(struct options_file *file, char *line, unsigned number, FIL
 
 // ---- files ----
 
-// Returns the number of bytes, or -errno.
-static ssize_t read_bytes(const char *path, char *out, size_t limit)
+static int options_file_read_text(struct options_file *file, FILE *faults)
 {
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return -errno;
-    size_t used = 0;
-    ssize_t n = 1;
-    while (n > 0 && used < limit) {
-        n = read(fd, out + used, limit - used);
-        used += n > 0 ? (size_t)n : 0;
-    }
-    int code = n < 0 ? errno : n > 0 ? EFBIG : 0;
-    close(fd);
-    return code ? -code : (ssize_t)used;
-}
-
-static int read_text(struct options_file *file, FILE *faults)
-{
-    file->text = malloc(FILE_SIZE_LIMIT + 1);
-    ssize_t length = file->text ? read_bytes(file->path, file->text, FILE_SIZE_LIMIT) : -ENOMEM;
-    if (length < 0) {
+    auto_close int fd = open(file->path, O_RDONLY | O_CLOEXEC);
+    size_t length;
+    int r = fd < 0 ? -errno : bounded_read(fd, FILE_SIZE_LIMIT, &file->text, &length);
+    if (r) {
         fprintf(faults, "%s: the configuration file '%s' can't be read: %s\n", file->command->name,
-                file->path, strerror((int)-length));
-        return (int)length;
+                file->path, strerror(-r));
+        return r;
     }
-    file->text[length] = 0;
-    if (strlen(file->text) == (size_t)length)
+    if (strlen(file->text) == length)
         return 0;
     fprintf(faults, "%s: the configuration file '%s' is not a text\n", file->command->name,
             file->path);
@@ -152,7 +142,7 @@ int options_file_read(struct options_file *file, const struct subcommand *comman
                       FILE *faults)
 {
     *file = (struct options_file){.command = command, .path = strdup(path)};
-    int r = file->path ? read_text(file, faults) : -ENOMEM;
+    int r = file->path ? options_file_read_text(file, faults) : -ENOMEM;
     if (r)
         return r;
     unsigned lines = 1, number = 0;
@@ -163,7 +153,7 @@ int options_file_read(struct options_file *file, const struct subcommand *comman
         return -ENOMEM;
     char *rest = file->text, *line;
     while ((line = strsep(&rest, "\n")))
-        if (read_line(file, line, ++number, faults))
+        if (options_file_read_line(file, line, ++number, faults))
             r = -EINVAL;
     return r;
 }
@@ -191,7 +181,8 @@ int options_file_apply(const struct options_file *file, const bool given[OPTIONS
         else
             options_set(values, option, line->value, &err);
         if (err.code)
-            r = report(file, line->number, faults, "%s: %s", option->name, err.message);
+            r = options_file_report(file, line->number, faults, "%s: %s", option->name,
+                                    err.message);
     }
     return r;
 }

@@ -13,6 +13,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+
+enum { OUTPUT_LIMIT = 64 << 20 };
+
 static int refuse_missing(const char *name, const char *package, struct error *err)
 {
     return error_set(err, ENOENT, "%s isn't installed (Debian: apt-get install %s)", name, package);
@@ -60,9 +65,7 @@ destroy_actions:
     return -r;
 }
 
-// Reads the line that says why the program failed, without its newline: the last one. Only ip and
-// nft begin with it, and then show where in the input it is.
-static void read_reason(int errors, char *line, size_t size)
+void program_read_reason(int errors, char *line, size_t size)
 {
     static const char begin[] = "Error: ";
     ssize_t first = pread(errors, line, size - 1, 0);
@@ -90,12 +93,13 @@ static int check_status(const char *program, int status, int errors, struct erro
         return 0;
     if (WIFSIGNALED(status))
         return error_set(err, EIO, "%s was ended by signal %d", program, WTERMSIG(status));
-    read_reason(errors, line, sizeof(line));
+    program_read_reason(errors, line, sizeof(line));
     return error_set(err, EIO, "%s failed: %s", program, *line ? line : "it gave no reason");
 }
 
 // Waits for the end of the program, for at most `limit_ms` (-1: no limit).
-static int await_end(pid_t child, const char *program, int limit_ms, int *status, struct error *err)
+static int run_program_await_end(pid_t child, const char *program, int limit_ms, int *status,
+                                 struct error *err)
 {
     enum { KILL_MS = 1000 };
     int process = limit_ms < 0 ? -1 : (int)syscall(SYS_pidfd_open, child, 0);
@@ -116,8 +120,8 @@ static int await_end(pid_t child, const char *program, int limit_ms, int *status
 }
 
 // Its errors and its output go to files in memory, so nothing needs to be read while it runs.
-static int run(const char *const *arguments, const char *package, int limit_ms, int output,
-               struct error *err)
+static int program_run(const char *const *arguments, const char *package, int limit_ms, int output,
+                       struct error *err)
 {
     int status = 0, errors = memfd_create("errors", MFD_CLOEXEC);
     pid_t child = 0;
@@ -127,7 +131,7 @@ static int run(const char *const *arguments, const char *package, int limit_ms, 
     else if (r)
         error_set_errno(err, -r, "starting %s", arguments[0]);
     if (!r)
-        r = await_end(child, arguments[0], limit_ms, &status, err);
+        r = run_program_await_end(child, arguments[0], limit_ms, &status, err);
     if (!r)
         r = check_status(arguments[0], status, errors, err);
     if (errors >= 0)
@@ -137,7 +141,7 @@ static int run(const char *const *arguments, const char *package, int limit_ms, 
 
 int run_program(const char *const *arguments, const char *package, struct error *err)
 {
-    return run(arguments, package, -1, -1, err);
+    return program_run(arguments, package, -1, -1, err);
 }
 
 int run_program_read(const char *const *arguments, const char *package, char **output,
@@ -149,17 +153,12 @@ int run_program_read(const char *const *arguments, const char *package, char **o
 int run_program_within(const char *const *arguments, const char *package, int limit_ms,
                        char **output, struct error *err)
 {
-    int file = memfd_create("output", MFD_CLOEXEC);
+    auto_close int file = memfd_create("output", MFD_CLOEXEC);
     int r = file < 0 ? error_set_errno(err, errno, "starting %s", arguments[0])
-                     : run(arguments, package, limit_ms, file, err);
-    off_t length = r ? 0 : lseek(file, 0, SEEK_END);
-    *output = r ? NULL : calloc(1, (size_t)length + 1);
-    if (!r && (!*output || pread(file, *output, (size_t)length, 0) != length)) {
-        free(*output);
-        *output = NULL;
-        r = error_set(err, ENOMEM, "out of memory");
-    }
-    if (file >= 0)
-        close(file);
+                     : program_run(arguments, package, limit_ms, file, err);
+    *output = NULL;
+    int unread = r ? 0 : bounded_read(file, OUTPUT_LIMIT, output, NULL);
+    if (unread)
+        r = error_set_errno(err, -unread, "the output of %s", arguments[0]);
     return r;
 }

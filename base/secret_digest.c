@@ -2,8 +2,8 @@
 
 #include <string.h>
 
-#include "base/gnutls_library.h"
 #include "base/hex.h"
+#include "base/tls/gnutls_library.h"
 
 bool secret_digest(const char *secret, char digest[SECRET_DIGEST_SIZE])
 {

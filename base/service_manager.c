@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/units.h"
 
@@ -41,10 +42,9 @@ void service_manager_notify(const struct service_manager *manager, const char *l
 {
     if (!manager->length)
         return;
-    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    auto_close int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return;
     (void)!sendto(fd, lines, strlen(lines), MSG_NOSIGNAL,
                   (const struct sockaddr *)&manager->address, manager->length);
-    close(fd);
 }

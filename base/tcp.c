@@ -1,8 +1,29 @@
 #include "base/tcp.h"
 
+#include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
-#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/wait_ready.h"
+
+int tcp_connect(const struct sockaddr *address, socklen_t length, uint64_t deadline_ns)
+{
+    int code = 0, fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    socklen_t size = sizeof(code);
+    if (fd < 0)
+        return -errno;
+    int r = connect(fd, address, length) == 0 ? 0 : -errno;
+    if (r == -EINPROGRESS) {
+        r = wait_ready(fd, POLLOUT, deadline_ns);
+        if (r == 0 && getsockopt(fd, SOL_SOCKET, SO_ERROR, &code, &size) == 0)
+            r = -code;
+    }
+    if (r == 0)
+        return fd;
+    close(fd);
+    return r;
+}
 
 void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause)
 {

@@ -7,7 +7,7 @@ static uint64_t at_most(uint64_t value)
     return value < TOKEN_BUCKET_LIMIT ? value : TOKEN_BUCKET_LIMIT;
 }
 
-static void refill(struct token_bucket *b, uint64_t now)
+static void token_bucket_refill(struct token_bucket *b, uint64_t now)
 {
     if (now <= b->now)
         return;
@@ -27,7 +27,7 @@ void token_bucket_set(struct token_bucket *b, uint64_t rate, uint64_t burst, uin
 {
     bool was_limited = b->rate > 0;
     if (was_limited)
-        refill(b, now); // applies the old rate up to now
+        token_bucket_refill(b, now); // applies the old rate up to now
     b->now = now;
     b->rate = at_most(rate);
     b->burst = burst ? at_most(burst) : 1;
@@ -43,7 +43,7 @@ bool token_bucket_allows(struct token_bucket *b, uint64_t now)
 {
     if (!b->rate)
         return true;
-    refill(b, now);
+    token_bucket_refill(b, now);
     return b->level > 0;
 }
 

@@ -61,6 +61,15 @@ int units_parse_size(const char *text, uint64_t *bytes)
     return 0;
 }
 
+int units_parse_memory(const char *text, uint64_t *bytes)
+{
+    enum { MIB = 1 << 20 };
+    if (units_parse_number(text, MIB - 1, bytes) != 0)
+        return units_parse_size(text, bytes);
+    *bytes *= MIB;
+    return 0;
+}
+
 int units_parse_duration(const char *text, uint64_t *ns)
 {
     static const struct {

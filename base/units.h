@@ -8,6 +8,9 @@
 // "iB" or "B". "1.5G" is refused. Returns 0, -EINVAL if it is no size, or -ERANGE if it exceeds
 // 2^64 - 1.
 int units_parse_size(const char *text, uint64_t *bytes);
+// The same for a machine's memory. A small number without a unit is in MiB, as QEMU and Proxmox
+// have it. From 1048576 on, it is in bytes.
+int units_parse_memory(const char *text, uint64_t *bytes);
 // Parses "10ms", "3s", "250us", "5m", "2h", "90d" or "100ns" to nanoseconds. The unit is required.
 // The result is at most INT64_MAX, because durations are added to times, and stored as JSON
 // integers.

@@ -1,13 +1,12 @@
-// ferry balloon and ferry vm balloon
+// ferry balloon
 #include <stdio.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "base/units.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/machine_link.h"
-#include "cli/output.h"
-#include "cli/vm.h"
+#include "cli/text/output.h"
 
 struct balloon_options {
     struct common_options common;
@@ -16,12 +15,13 @@ struct balloon_options {
     uint64_t size;
 };
 
-static uint64_t bytes_of(const json_t *status, const char *key)
+static uint64_t balloon_bytes_of(const json_t *status, const char *key)
 {
     return (uint64_t)json_integer_value(json_object_get(status, key));
 }
 
-static void print_status(const struct balloon_options *o, const char *name, const json_t *status)
+static void balloon_print_status(const struct balloon_options *o, const char *name,
+                                 const json_t *status)
 {
     char size[32], target[32], current[32];
     if (o->common.format == OUTPUT_JSON) {
@@ -29,9 +29,9 @@ static void print_status(const struct balloon_options *o, const char *name, cons
         return;
     }
     printf("%s: %s of %s (wanted: %s)%s\n", name,
-           units_format_size(bytes_of(status, "current_bytes"), current, sizeof(current)),
-           units_format_size(bytes_of(status, "size_bytes"), size, sizeof(size)),
-           units_format_size(bytes_of(status, "target_bytes"), target, sizeof(target)),
+           units_format_size(balloon_bytes_of(status, "current_bytes"), current, sizeof(current)),
+           units_format_size(balloon_bytes_of(status, "size_bytes"), size, sizeof(size)),
+           units_format_size(balloon_bytes_of(status, "target_bytes"), target, sizeof(target)),
            json_is_true(json_object_get(status, "driver"))
                ? ""
                : "; the guest has no driver for it yet");
@@ -48,13 +48,14 @@ static int await_size(struct control_client *client, uint64_t wait_ns, json_t **
 {
     uint64_t limit = clock_monotonic_ns() + wait_ns;
     int r = 0;
-    while (r == 0 && bytes_of(*status, "current_bytes") > bytes_of(*status, "target_bytes")) {
+    while (r == 0 &&
+           balloon_bytes_of(*status, "current_bytes") > balloon_bytes_of(*status, "target_bytes")) {
         uint64_t now = clock_monotonic_ns();
         if (now >= limit) {
             char current[32];
-            return error_set(
-                err, ETIMEDOUT, "the guest is still at %s",
-                units_format_size(bytes_of(*status, "current_bytes"), current, sizeof(current)));
+            return error_set(err, ETIMEDOUT, "the guest is still at %s",
+                             units_format_size(balloon_bytes_of(*status, "current_bytes"), current,
+                                               sizeof(current)));
         }
         json_t *event = NULL;
         r = control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
@@ -75,7 +76,7 @@ static int balloon_one(struct machine_link *link, void *opaque, struct error *er
 {
     const struct balloon_options *o = opaque;
     json_t *params = o->has_size ? json_pack("{s:I}", "size", (json_int_t)o->size) : NULL;
-    json_t *status = NULL;
+    json_auto_t *status = NULL;
     int r = o->wait_ns ? machine_link_call(link, "events.subscribe", NULL, NULL, err) : 0;
     if (r) {
         json_decref(params);
@@ -85,39 +86,30 @@ static int balloon_one(struct machine_link *link, void *opaque, struct error *er
     if (r == 0 && o->wait_ns)
         r = await_size(link->client, o->wait_ns, &status, err);
     if (r == 0)
-        print_status(o, link->name, status);
-    json_decref(status);
+        balloon_print_status(o, link->name, status);
     return r;
 }
 
-static int run(const struct subcommand *command, struct balloon_options o, int argc, char **argv)
+static int balloon_run(const struct subcommand *command, void *values, struct error *err)
 {
-    char **arguments;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    o.has_size = arguments[1] != NULL;
-    if (o.has_size && units_parse_size(arguments[1], &o.size) != 0)
-        return options_usage_error(command, "'%s' is not a size", arguments[1]);
-    char *names[] = {arguments[0], NULL};
-    return machine_link_each(command, &o.common, names, balloon_one, &o);
+    struct balloon_options *o = values;
+    const char *size = o->common.arguments[1];
+    o->has_size = size != NULL;
+    return size && units_parse_memory(size, &o->size) != 0
+               ? options_usage_error(command, "'%s' is not a size", size)
+               : command_run_on_machines(command, &o->common);
 }
 
-#define BALLOON_OPTIONS                                                                            \
-    {.name = "wait",                                                                               \
-     .letter = 'w',                                                                                \
-     .kind = OPTION_DURATION,                                                                      \
-     .offset = offsetof(struct balloon_options, wait_ns),                                          \
-     .argument = "TIME",                                                                           \
-     .help = "wait until the guest has shrunk to SIZE, at most this long"},                        \
-        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
-
-static int balloon(int argc, char **argv)
-{
-    return run(&command_balloon, (struct balloon_options){0}, argc, argv);
-}
-
-static const struct option_spec options[] = {BALLOON_OPTIONS, {0}};
+static const struct option_spec options[] = {
+    {.name = "wait",
+     .letter = 'w',
+     .kind = OPTION_DURATION,
+     .offset = offsetof(struct balloon_options, wait_ns),
+     .argument = "TIME",
+     .help = "wait until the guest has shrunk to SIZE, at most this long"},
+    OPTIONS_COMMON,
+    {0},
+};
 const struct subcommand command_balloon = {
     .name = "balloon",
     .arguments = "NAME [SIZE]",
@@ -128,24 +120,7 @@ const struct subcommand command_balloon = {
                "guest. Without SIZE,\n"
                "the command prints the present size and the guest's own statistics.",
     .options = options,
-    .least = 1,
-    .most = 2,
-    .run = balloon,
-};
-
-static int vm_balloon_run(int argc, char **argv)
-{
-    return run(&vm_balloon, (struct balloon_options){.common.in_cluster = true}, argc, argv);
-}
-
-static const struct option_spec vm_options[] = {BALLOON_OPTIONS, OPTIONS_CLUSTER, {0}};
-const struct subcommand vm_balloon = {
-    .name = "vm balloon",
-    .arguments = "NAME [SIZE]",
-    .summary = "shows or sets how much RAM a guest may use",
-    .details = "Its description needs \"balloon\", and its guest a driver.",
-    .options = vm_options,
-    .least = 1,
-    .most = 2,
-    .run = vm_balloon_run,
+    OPTION_VALUES(struct balloon_options),
+    .machines = &(const struct machine_command){.on_link = balloon_one},
+    .act = balloon_run,
 };

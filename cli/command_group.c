@@ -5,167 +5,25 @@
 
 #include "base/word_distance.h"
 #include "base/wrapped_text.h"
-
-// ---- names in similar tools ----
-
-// The names of commands in docker, virsh, incus and others, for hints. "" is ferry itself.
-static const struct {
-    const char *group, *theirs, *ours;
-} other_names[] = {
-    {"", "attach", "console"},
-    {"", "attach-device", "device add"},
-    {"", "attach-disk", "device add"},
-    {"", "attach-interface", "device add"},
-    {"", "autostart", "set NAME --restart always"},
-    {"", "bash", "ssh"},
-    {"", "blkdeviotune", "device set"},
-    {"", "blockresize", "device resize"},
-    {"", "commit", "snapshot"},
-    {"", "config", "set"},
-    {"", "create", "run"},
-    {"", "delete", "rm"},
-    {"", "destroy", "kill"},
-    {"", "detach-device", "device remove"},
-    {"", "detach-disk", "device remove"},
-    {"", "detach-interface", "device remove"},
-    {"", "disk", "device"},
-    {"", "domblklist", "device list"},
-    {"", "domifaddr", "ps"},
-    {"", "domiflist", "device list"},
-    {"", "dominfo", "inspect"},
-    {"", "domstate", "ps"},
-    {"", "domstats", "stats"},
-    {"", "down", "stop"},
-    {"", "dumpxml", "inspect"},
-    {"", "edit", "set"},
-    {"", "enter", "ssh"},
-    {"", "file", "cp"},
-    {"", "halt", "stop"},
-    {"", "host", "cluster hosts"},
-    {"", "hosts", "cluster hosts"},
-    {"", "images", "image ls"},
-    {"", "import", "image import"},
-    {"", "info", "inspect"},
-    {"", "init", "run"},
-    {"", "launch", "run"},
-    {"", "list", "ps"},
-    {"", "login", "ssh"},
-    {"", "ls", "ps"},
-    {"", "managedsave", "snapshot"},
-    {"", "monitor", "events"},
-    {"", "move", "migrate"},
-    {"", "net-create", "net create"},
-    {"", "net-destroy", "net rm"},
-    {"", "net-info", "net inspect"},
-    {"", "net-list", "net ls"},
-    {"", "net-start", "net up"},
-    {"", "network", "net"},
-    {"", "node", "cluster hosts"},
-    {"", "nodeinfo", "doctor"},
-    {"", "nodes", "cluster hosts"},
-    {"", "off", "stop"},
-    {"", "port", "run -p"},
-    {"", "poweroff", "stop"},
-    {"", "prune", "rm --all"},
-    {"", "pull", "image pull"},
-    {"", "qemu-agent-command", "exec"},
-    {"", "reboot", "restart"},
-    {"", "remove", "rm"},
-    {"", "resize", "device resize"},
-    {"", "rmi", "image rm"},
-    {"", "save", "snapshot"},
-    {"", "schedinfo", "cpu"},
-    {"", "search", "image search"},
-    {"", "service", "vm"},
-    {"", "setmem", "balloon"},
-    {"", "setvcpus", "set"},
-    {"", "shell", "ssh"},
-    {"", "show", "inspect"},
-    {"", "shutdown", "stop"},
-    {"", "snapshot-create", "snapshot"},
-    {"", "snapshot-revert", "restore"},
-    {"", "status", "ps"},
-    {"", "suspend", "pause"},
-    {"", "swarm", "cluster"},
-    {"", "terminal", "console"},
-    {"", "undefine", "rm"},
-    {"", "unpause", "resume"},
-    {"", "unsuspend", "resume"},
-    {"", "up", "start"},
-    {"", "update", "set"},
-    {"", "vcpuinfo", "cpu"},
-    {"", "vcpupin", "cpu"},
-    {"", "volume", "device"},
-    {"cluster", "add", "join"},
-    {"cluster", "create", "init"},
-    {"cluster", "evacuate", "drain"},
-    {"cluster", "evict", "remove"},
-    {"cluster", "info", "status"},
-    {"cluster", "join-token", "token"},
-    {"cluster", "leave", "remove"},
-    {"cluster", "list", "hosts"},
-    {"cluster", "ls", "hosts"},
-    {"cluster", "members", "hosts"},
-    {"cluster", "nodes", "hosts"},
-    {"cluster", "ps", "hosts"},
-    {"cluster", "rm", "remove"},
-    {"device", "attach", "add"},
-    {"device", "delete", "remove"},
-    {"device", "detach", "remove"},
-    {"device", "ls", "list"},
-    {"device", "rm", "remove"},
-    {"image", "delete", "rm"},
-    {"image", "list", "ls"},
-    {"image", "load", "import"},
-    {"image", "remove", "rm"},
-    {"net", "delete", "rm"},
-    {"net", "list", "ls"},
-    {"net", "remove", "rm"},
-    {"net", "show", "inspect"},
-    {"net", "start", "up"},
-    {"store", "delete", "del"},
-    {"store", "rm", "del"},
-    {"store", "set", "put"},
-    {"vm", "add", "create"},
-    {"vm", "attach", "console"},
-    {"vm", "destroy", "stop"},
-    {"vm", "info", "show"},
-    {"vm", "inspect", "show"},
-    {"vm", "kill", "stop"},
-    {"vm", "list", "ls"},
-    {"vm", "move", "migrate"},
-    {"vm", "ps", "ls"},
-    {"vm", "remove", "delete"},
-    {"vm", "rm", "delete"},
-    {"vm", "run", "create"},
-    {"vm", "shutdown", "stop"},
-    {"vm", "status", "show"},
-};
-
-static const char *find_other_name(const char *group, const char *name)
-{
-    for (size_t i = 0; i < sizeof(other_names) / sizeof(other_names[0]); i++)
-        if (strcmp(other_names[i].group, group) == 0 && strcmp(other_names[i].theirs, name) == 0)
-            return other_names[i].ours;
-    return NULL;
-}
+#include "cli/command.h"
+#include "cli/text/other_names.h"
 
 // ---- typing errors ----
 
-// Returns the command's name without that of its group.
-static const char *short_name(const char *group, const struct subcommand *command)
+const char *command_group_word(const struct subcommand *command)
 {
-    return command->name + (*group ? strlen(group) + 1 : 0);
+    const char *space = strrchr(command->name, ' ');
+    return space ? space + 1 : command->name;
 }
 
-static const char *find_similar(const char *group, const struct subcommand *const *commands,
-                                const char *name)
+static const char *command_group_find_similar(const struct subcommand *const *commands,
+                                              const char *name)
 {
     const char *best = NULL;
     // A short word has many neighbours that mean something else.
     unsigned limit = strlen(name) > 4 ? 3 : 2;
     for (; *commands; commands++) {
-        const char *command = short_name(group, *commands);
+        const char *command = command_group_word(*commands);
         bool begins = strlen(name) > 2 && strncmp(command, name, strlen(name)) == 0;
         unsigned away = begins ? 0 : word_distance(name, command);
         if (away < limit) {
@@ -178,55 +36,99 @@ static const char *find_similar(const char *group, const struct subcommand *cons
 
 // ---- groups ----
 
-const struct subcommand *
-command_group_find(const char *group, const struct subcommand *const *commands, const char *name)
+static const struct subcommand *command_group_find_own(const struct subcommand *const *commands,
+                                                       const char *name)
+{
+    for (; *commands; commands++)
+        if (strcmp(command_group_word(*commands), name) == 0)
+            return *commands;
+    return NULL;
+}
+
+// Finds "image ls" in ferry's own commands, and "ls" in a group's.
+static const struct subcommand *find_words(const struct subcommand *const *commands,
+                                           const char *words)
+{
+    char first[32];
+    snprintf(first, sizeof(first), "%.*s", (int)strcspn(words, " "), words);
+    const struct subcommand *command = command_group_find_own(commands, first);
+    const char *rest = strchr(words, ' ');
+    return command && rest ? command_group_find_own(command->group, rest + 1) : command;
+}
+
+static void command_group_report_unknown(const char *group,
+                                         const struct subcommand *const *commands, const char *name,
+                                         const struct other_name *other)
 {
     const char *space = *group ? " " : "";
-    for (const struct subcommand *const *c = commands; *c; c++)
-        if (strcmp(short_name(group, *c), name) == 0)
-            return *c;
-    const char *ours = find_other_name(group, name);
-    const char *similar = ours ? NULL : find_similar(group, commands, name);
+    const char *similar = other ? NULL : command_group_find_similar(commands, name);
     if (*group)
         fprintf(stderr, "ferry: %s: there is no command '%s'", group, name);
     else
         fprintf(stderr, "ferry: '%s' is not a command", name);
-    if (ours)
-        fprintf(stderr, ": use `ferry %s%s%s`", group, space, ours);
+    if (other && other->kind == OTHER_NAME_ADVICE)
+        fprintf(stderr, ": %s", other->ours);
+    else if (other)
+        fprintf(stderr, ": use `ferry %s%s%s`", group, space, other->ours);
     else if (similar)
         fprintf(stderr, ": did you mean `ferry %s%s%s`?", group, space, similar);
     fprintf(stderr, " (`ferry help%s%s` lists them)\n", space, group);
-    return NULL;
 }
 
-static void print_help(FILE *out, const char *group, const char *summary,
-                       const struct subcommand *const *commands)
+const struct subcommand *
+command_group_find(const char *group, const struct subcommand *const *commands, const char *name)
 {
-    fprintf(out, "Usage: ferry %s COMMAND [ARGUMENT]... [OPTION]...\n%s\n\n", group, summary);
-    for (; *commands; commands++) {
+    const struct subcommand *command = command_group_find_own(commands, name);
+    const struct other_name *other = command ? NULL : other_name_find(group, name);
+    if (other && other->kind == OTHER_NAME_SAME)
+        command = find_words(commands, other->ours);
+    if (!command)
+        command_group_report_unknown(group, commands, name, other);
+    return command;
+}
+
+// ---- running a group ----
+
+struct subcommand command_group_member(const struct subcommand *group,
+                                       const struct subcommand *command,
+                                       char name[COMMAND_NAME_SIZE])
+{
+    struct subcommand member = *command;
+    snprintf(name, COMMAND_NAME_SIZE, "%s %s", group->name, command_group_word(command));
+    member.name = name;
+    member.cluster_only = group->cluster_only;
+    return member;
+}
+
+static void command_group_print_help(FILE *out, const struct subcommand *group)
+{
+    fprintf(out, "Usage: ferry %s COMMAND [ARGUMENT]... [OPTION]...\n", group->name);
+    wrapped_text_print(out, group->summary, 0);
+    fputc('\n', out);
+    for (const struct subcommand *const *commands = group->group; *commands; commands++) {
         char name[40];
-        snprintf(name, sizeof(name), "  %s", short_name(group, *commands));
+        snprintf(name, sizeof(name), "  %s", command_group_word(*commands));
         wrapped_text_row(out, name, 22, (*commands)->summary);
     }
-    fprintf(out, "\n`ferry %s COMMAND --help` shows the options of a command.\n", group);
+    fprintf(out, "\n`ferry %s COMMAND --help` shows the options of a command.\n", group->name);
 }
 
-int command_group_run(const char *group, const char *summary,
-                      const struct subcommand *const *commands, int argc, char **argv)
+int command_group_run(const struct subcommand *group, int argc, char **argv)
 {
+    char name[COMMAND_NAME_SIZE];
     if (argc >= 2 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0)) {
-        print_help(stdout, group, summary, commands);
+        command_group_print_help(stdout, group);
         return STATUS_OK;
     }
     if (argc < 2) {
-        print_help(stderr, group, summary, commands);
+        command_group_print_help(stderr, group);
         return STATUS_USAGE;
     }
-    if (argv[1][0] == '-') {
-        fprintf(stderr, "ferry: %s: unknown option %s (see `ferry %s --help`)\n", group, argv[1],
-                group);
+    if (argv[1][0] == '-')
+        return options_usage_error(group, "unknown option %s", argv[1]);
+    const struct subcommand *found = command_group_find(group->name, group->group, argv[1]);
+    if (!found)
         return STATUS_USAGE;
-    }
-    const struct subcommand *command = command_group_find(group, commands, argv[1]);
-    return command ? command->run(argc - 1, argv + 1) : STATUS_USAGE;
+    const struct subcommand member = command_group_member(group, found, name);
+    return command_execute(&member, argc - 1, argv + 1);
 }

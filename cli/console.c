@@ -5,13 +5,14 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/local_socket.h"
+#include "base/control/local_socket.h"
+#include "base/terminal.h"
+#include "cli/cluster/vm_follow.h"
+#include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/console.h"
-#include "cli/machine_access.h"
-#include "cli/terminal.h"
 
-static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, {0}};
+static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
 
 struct console {
     int socket_fd;
@@ -20,7 +21,7 @@ struct console {
     bool left; // the user chose to leave in the menu
 };
 
-static int write_all(int fd, const char *bytes, size_t length)
+static int console_write_all(int fd, const char *bytes, size_t length)
 {
     while (length) {
         ssize_t n = write(fd, bytes, length);
@@ -38,9 +39,9 @@ static int write_all(int fd, const char *bytes, size_t length)
     return 0;
 }
 
-static int say(const char *text)
+static int console_say(const char *text)
 {
-    return write_all(STDERR_FILENO, text, strlen(text));
+    return console_write_all(STDERR_FILENO, text, strlen(text));
 }
 
 // Handles the key after Ctrl-]. Returns false if the key is for the guest.
@@ -50,7 +51,7 @@ static bool menu_took(struct console *c, char key)
     if (key == TERMINAL_ESCAPE)
         return false;
     c->left = key == 'q';
-    say("\r\n");
+    console_say("\r\n");
     return true;
 }
 
@@ -63,10 +64,11 @@ static int send_typed(struct console *c, const char *bytes, size_t length)
             continue;
         if (c->raw && !was_in_menu && bytes[i] == TERMINAL_ESCAPE) {
             c->in_menu = true;
-            say("\r\n[ferry] q leaves the console, Ctrl-] sends it, any other key goes back: ");
+            console_say(
+                "\r\n[ferry] q leaves the console, Ctrl-] sends it, any other key goes back: ");
             continue;
         }
-        r = write_all(c->socket_fd, bytes + i, 1);
+        r = console_write_all(c->socket_fd, bytes + i, 1);
     }
     return r;
 }
@@ -89,7 +91,7 @@ static int converse(struct console *c, struct error *err)
             ssize_t n = read(c->socket_fd, bytes, sizeof(bytes));
             if (n <= 0)
                 return 0; // the machine has ended
-            if (write_all(STDOUT_FILENO, bytes, (size_t)n) != 0)
+            if (console_write_all(STDOUT_FILENO, bytes, (size_t)n) != 0)
                 return 0; // standard output is closed
         }
         if (states[0].revents) {
@@ -109,7 +111,7 @@ int console_on(int fd, struct error *err)
 {
     struct console c = {.socket_fd = fd};
     if (terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO)) {
-        say("[ferry] Ctrl-] opens a menu, which has the way out\n");
+        console_say("[ferry] Ctrl-] opens a menu, which has the way out\n");
         terminal_restore_on_end_signals();
         c.raw = terminal_make_raw(STDIN_FILENO) == 0;
     }
@@ -122,10 +124,9 @@ int console_on(int fd, struct error *err)
 int console_connect(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     char path[PATH_MAX];
-    json_t *summary = NULL;
+    json_auto_t *summary = NULL;
     // This call explains why a machine can't be reached. An error of connect() wouldn't.
     int r = machine_access_call(dir, name, "query", &summary, err);
-    json_decref(summary);
     if (r)
         return r;
     if (runtime_dir_path(dir, name, "console.sock", path) != 0)
@@ -140,14 +141,15 @@ static int console_one(const struct runtime_dir *dir, const char *name, void *op
     return fd < 0 ? fd : console_on(fd, err);
 }
 
-static int console(int argc, char **argv)
+static int console_elsewhere(int fd, void *opaque, struct error *err)
 {
-    struct common_options common = {0};
-    char **names;
-    int status = options_parse(&command_console, argc, argv, &common, &names);
-    return status == OPTIONS_GO
-               ? machine_access_each(&command_console, &common, names, console_one, NULL)
-               : status;
+    return console_on(fd, err);
+}
+
+static int console_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    return vm_follow(opaque, name, json_pack("{s:s}", "what", "console"), console_one,
+                     console_elsewhere, NULL, err);
 }
 
 const struct subcommand command_console = {
@@ -158,7 +160,6 @@ const struct subcommand command_console = {
         "On a terminal Ctrl-] opens a menu. Otherwise standard input is sent and the console\n"
         "printed until the machine ends.",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = console,
+    .machines =
+        &(const struct machine_command){.here = console_one, .in_cluster = console_in_cluster},
 };

@@ -2,7 +2,7 @@
 #pragma once
 
 #include "base/error.h"
-#include "base/runtime_dir.h"
+#include "vmm/runtime_dir.h"
 
 // Copies bytes in both directions until the console ends or the user leaves. Closes `fd`. Returns
 // 0, or -errno with a message.

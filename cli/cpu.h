@@ -3,9 +3,9 @@
 
 #include <jansson.h>
 
-#include "base/control_client.h"
-#include "base/runtime_dir.h"
+#include "base/control/control_client.h"
+#include "vmm/runtime_dir.h"
 
-// `changes` are those of cpu_options_change(); NULL: only returns the settings.
+// `changes` are those of CPU_OPTIONS (cli/options/cpu_options.h); NULL: only returns the settings.
 int cpu_call(const struct runtime_dir *dir, struct control_client *client, json_t *changes,
              json_t **result, struct error *err);

@@ -1,20 +1,18 @@
-// ferry device and ferry vm device add|remove|list|resize|set
+// ferry device add|remove|list|resize|set
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "base/units.h"
-#include "cli/command_group.h"
+#include "cli/access/device_calls.h"
+#include "cli/cluster/vm_device.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/device_calls.h"
-#include "cli/machine_link.h"
-#include "cli/output.h"
-#include "cli/table.h"
-#include "cli/vm.h"
-#include "cli/vm_device.h"
+#include "cli/text/output.h"
+#include "cli/text/table.h"
+#include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
-#include "vmm/machine_limits.h"
 
 struct device_options {
     struct common_options common;
@@ -23,34 +21,9 @@ struct device_options {
     bool force;
 };
 
-// What one of the subcommands does, and with which arguments.
-struct device_action {
-    struct device_options *o;
-    char **arguments;
-    int (*act)(struct control_client *client, struct device_options *o, char **arguments,
-               struct error *err);
-};
-
-static int act_on_link(struct machine_link *link, void *opaque, struct error *err)
-{
-    const struct device_action *action = opaque;
-    return action->act(link->client, action->o, action->arguments, err);
-}
-
-// Connects to the machine that the first argument names and runs act(). Returns the exit status.
-static int with_machine(const struct subcommand *command, struct device_options *o,
-                        char **arguments,
-                        int (*act)(struct control_client *client, struct device_options *o,
-                                   char **arguments, struct error *err))
-{
-    struct device_action action = {o, arguments, act};
-    char *names[] = {arguments[0], NULL};
-    return machine_link_each(command, &o->common, names, act_on_link, &action);
-}
-
 // ---- add ----
 
-static int set_disk(void *values, const char *text, struct error *err)
+static int device_set_disk(void *values, const char *text, struct error *err)
 {
     return machine_config_add_disk(&((struct device_options *)values)->config, text, err);
 }
@@ -60,101 +33,98 @@ static int set_net(void *values, const char *text, struct error *err)
     return machine_config_add_net(&((struct device_options *)values)->config, text, err);
 }
 
-#define OPTIONS_ADD(made_by)                                                                       \
-    {.name = "disk",                                                                               \
-     .kind = OPTION_CALL,                                                                          \
-     .argument = "FILE[,ro][,size=SIZE][,base=IMAGE][,cache=C][,LIMIT]...",                        \
-     .call = set_disk,                                                                             \
-     .help = "a disk, as for `" made_by "`"},                                                      \
-        {.name = "net",                                                                            \
-         .letter = 'n',                                                                            \
-         .kind = OPTION_CALL,                                                                      \
-         .argument = "KIND[,...][,LIMIT]...",                                                      \
-         .call = set_net,                                                                          \
-         .help = "a network, as for `" made_by "`"},                                               \
-        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
-static const struct option_spec add_options[] = {OPTIONS_ADD("ferry run"), {0}};
-
-static int add_device(struct control_client *client, struct device_options *o, char **arguments,
-                      struct error *err)
+static int device_add_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                           struct error *err)
 {
-    json_t *result = NULL;
-    snprintf(o->config.name, sizeof(o->config.name), "%s", arguments[0]);
-    int created = device_create_disks(&o->config, err);
-    if (created < 0)
-        return created;
-    int r = o->config.disk_count
-                ? device_call_add_disk(client, &o->config, 0, false, false, &result, err)
-                : device_call_add_net(client, &o->config, 0, false, &result, err);
+    struct device_options *o = opaque;
+    struct control_client *client = NULL;
+    json_auto_t *result = NULL;
+    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (r)
+        return r;
+    snprintf(o->config.name, sizeof(o->config.name), "%s", name);
+    int created = machine_config_add_macs(&o->config, err);
+    if (!created)
+        created = device_create_disks(&o->config, err);
+    r = created < 0 ? created
+        : o->config.disk_count
+            ? device_call_add_disk(client, &o->config, 0, false, false, &result, err)
+            : device_call_add_net(client, &o->config, 0, false, &result, err);
+    control_client_close(client);
+    if (r && created >= 0)
         machine_files_undo_disks(&o->config, (unsigned)created);
-    if (r == 0 && o->common.format == OUTPUT_JSON)
+    if (r)
+        return error_prefix(err, "'%s'", name);
+    if (o->common.format == OUTPUT_JSON)
         output_json_line(result);
-    else if (r == 0)
-        printf("%s\n", json_string_value(json_object_get(result, "id")));
-    json_decref(result);
-    return r;
+    else
+        printf("%s\n", output_text_of(result, "id"));
+    return 0;
 }
 
-static int device_add(int argc, char **argv);
-static const struct subcommand add_command = {
-    .name = "device add",
-    .arguments = "NAME",
-    .summary = "adds a disk or a network to a running machine, and prints its id",
-    .options = add_options,
-    .least = 1,
-    .most = 1,
-    .run = device_add,
-};
-
-static int add_one(const struct subcommand *command, bool in_cluster, int argc, char **argv,
-                   int (*add)(const struct subcommand *command, struct device_options *o,
-                              char **arguments))
+static int device_add_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    struct device_options o = {.common.in_cluster = in_cluster};
-    char **arguments;
+    struct device_options *o = opaque;
+    char id[MACHINE_ID_SIZE];
+    bool running = false;
+    int r = vm_device_add(&o->common, name, &o->config, id, &running, err);
+    if (r)
+        return r;
+    if (o->common.format == OUTPUT_JSON) {
+        json_t *added = json_pack("{s:s, s:s}", "id", id, "when", running ? "now" : "next-start");
+        output_json_line(added);
+        json_decref(added);
+    } else {
+        printf("%s%s\n", id, running ? "" : ": at the next start");
+    }
+    return 0;
+}
+
+static int device_add_run(const struct subcommand *command, int argc, char **argv)
+{
+    struct device_options o = {0};
     if (machine_config_init(&o.config) != 0)
         return STATUS_FAILED;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status == OPTIONS_GO && o.config.disk_count + o.config.net_count != 1) {
-        fprintf(stderr, "ferry: %s: give one --disk or one --net\n", command->name);
-        status = STATUS_USAGE;
-    }
+    int status = options_parse(command, argc, argv, &o, &o.common.arguments);
+    if (status == OPTIONS_GO && o.config.disk_count + o.config.net_count != 1)
+        status = options_usage_error(command, "give one --disk or one --net");
     if (status == OPTIONS_GO)
-        status = add(command, &o, arguments);
+        status = machine_access_each(command, &o.common, o.common.arguments, device_add_here,
+                                     device_add_in_cluster, &o);
     machine_config_free(&o.config);
     return status;
 }
 
-static int add_here(const struct subcommand *command, struct device_options *o, char **arguments)
-{
-    return with_machine(command, o, arguments, add_device);
-}
-
-static int device_add(int argc, char **argv)
-{
-    return add_one(&add_command, false, argc, argv, add_here);
-}
+static const struct option_spec add_options[] = {
+    {.name = "disk",
+     .kind = OPTION_CALL,
+     .argument = "FILE[,ro][,size=SIZE][,base=IMAGE][,cache=C][,LIMIT]...",
+     .call = device_set_disk,
+     .help = "a disk, as for `ferry run` or `ferry vm create`"},
+    {.name = "net",
+     .letter = 'n',
+     .kind = OPTION_CALL,
+     .argument = "KIND[,...][,LIMIT]...",
+     .call = set_net,
+     .help = "a network, as for `ferry run` or `ferry vm create`"},
+    OPTIONS_COMMON,
+    {0},
+};
+static const struct subcommand add_command = {
+    .name = "device add",
+    .arguments = "NAME",
+    .summary = "adds a disk or a network to a running machine, and prints its id",
+    .details = "A machine of a cluster keeps it when it migrates or starts again. If it doesn't "
+               "run, it gets the device\nat its next start.",
+    .options = add_options,
+    .run = device_add_run,
+};
 
 // ---- remove ----
 
-#define OPTIONS_REMOVE                                                                             \
-    {.name = "timeout",                                                                            \
-     .letter = 't',                                                                                \
-     .kind = OPTION_TIMEOUT,                                                                       \
-     .offset = offsetof(struct device_options, timeout_ns),                                        \
-     .argument = "TIME",                                                                           \
-     .help = "how long to wait for the guest to release it (30s)"},                                \
-        {.name = "force",                                                                          \
-         .letter = 'f',                                                                            \
-         .kind = OPTION_FLAG,                                                                      \
-         .offset = offsetof(struct device_options, force),                                         \
-         .help = "don't ask the guest: data that it hasn't written yet is lost"},                  \
-        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
-static const struct option_spec remove_options[] = {OPTIONS_REMOVE, {0}};
-
-static void report_removal(const struct device_options *o, const char *id)
+static void report_removal(const struct device_options *o)
 {
+    const char *id = o->common.arguments[1];
     if (o->common.format == OUTPUT_JSON) {
         json_t *gone = json_pack("{s:s, s:b}", "id", id, "removed", true);
         output_json_line(gone);
@@ -164,50 +134,62 @@ static void report_removal(const struct device_options *o, const char *id)
     }
 }
 
-static int remove_device(struct control_client *client, struct device_options *o, char **arguments,
-                         struct error *err)
+static int device_remove_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                              struct error *err)
 {
-    const char *id = arguments[1];
-    int r = device_call_remove(client, id, o->force, o->timeout_ns, err);
-    if (r == 0)
-        report_removal(o, id);
+    const struct device_options *o = opaque;
+    struct control_client *client = NULL;
+    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (r)
+        return r;
+    r = device_call_remove(client, o->common.arguments[1], o->force, o->timeout_ns, err);
+    control_client_close(client);
+    if (r)
+        return error_prefix(err, "'%s'", name);
+    report_removal(o);
+    return 0;
+}
+
+static int device_remove_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct device_options *o = opaque;
+    int r =
+        vm_device_remove(&o->common, name, o->common.arguments[1], o->force, o->timeout_ns, err);
+    if (!r)
+        report_removal(o);
     return r;
 }
 
-static int device_remove(int argc, char **argv);
+static const struct option_spec remove_options[] = {
+    {.name = "timeout",
+     .letter = 't',
+     .kind = OPTION_TIMEOUT,
+     .offset = offsetof(struct device_options, timeout_ns),
+     .argument = "TIME",
+     .help = "how long to wait for the guest to release it (30s)"},
+    {.name = "force",
+     .letter = 'f',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct device_options, force),
+     .help = "don't ask the guest: data that it hasn't written yet is lost"},
+    OPTIONS_COMMON,
+    {0},
+};
 static const struct subcommand remove_command = {
     .name = "device remove",
     .arguments = "NAME ID",
-    .summary = "removes a disk or a network from a running machine",
-    .details = "Asks the guest to release the device, and waits until it has.",
+    .summary = "removes a disk or a network from a machine",
+    .details = "Asks a running guest to release the device, and waits until it has. The disk's "
+               "file stays.",
     .options = remove_options,
-    .least = 2,
-    .most = 2,
-    .run = device_remove,
+    OPTION_VALUES(struct device_options, .timeout_ns = DEVICE_REMOVE_NS),
+    .machines = &(const struct machine_command){.here = device_remove_here,
+                                                .in_cluster = device_remove_in_cluster},
 };
-
-static int device_remove(int argc, char **argv)
-{
-    struct device_options o = {.timeout_ns = DEVICE_REMOVE_NS};
-    char **arguments;
-    int status = options_parse(&remove_command, argc, argv, &o, &arguments);
-    return status == OPTIONS_GO ? with_machine(&remove_command, &o, arguments, remove_device)
-                                : status;
-}
 
 // ---- list ----
 
-static const struct option_spec plain_options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
-
-static int run_plain(const struct subcommand *command, bool in_cluster, int argc, char **argv,
-                     int (*act)(struct control_client *client, struct device_options *o,
-                                char **arguments, struct error *err))
-{
-    struct device_options o = {.common.in_cluster = in_cluster};
-    char **arguments;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    return status == OPTIONS_GO ? with_machine(command, &o, arguments, act) : status;
-}
+static const struct option_spec plain_options[] = {OPTIONS_COMMON, {0}};
 
 static const struct table_column columns[] = {
     {.title = "ID"},
@@ -231,7 +213,7 @@ static const char *source_of(const json_t *device)
                                                                  : "kind");
 }
 
-static void add_row(struct table *table, const json_t *device)
+static void device_add_row(struct table *table, const json_t *device)
 {
     bool down = strcmp(output_text_of(device, "link"), "down") == 0;
     const char *reason = output_text_of(device, "reason");
@@ -247,82 +229,68 @@ static void add_row(struct table *table, const json_t *device)
               *reason ? "not connected: " : "", reason);
 }
 
-static int list_devices(struct control_client *client, struct device_options *o, char **arguments,
-                        struct error *err)
+static int device_list_on_link(struct machine_link *link, void *opaque, struct error *err)
 {
+    const struct device_options *o = opaque;
     json_t *result = NULL, *device;
     size_t i;
-    int r =
-        control_client_call(client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &result, err);
+    int r = control_client_call(link->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
+                                &result, err);
     const json_t *devices = json_object_get(result, "devices");
     if (r == 0 && o->common.format == OUTPUT_JSON) {
         output_json(devices);
     } else if (r == 0) {
         struct table *table = table_create(columns, false);
-        json_array_foreach(devices, i, device) add_row(table, device);
+        json_array_foreach(devices, i, device) device_add_row(table, device);
         table_print(table);
     }
     json_decref(result);
     return r;
 }
 
-static int device_list(int argc, char **argv);
 static const struct subcommand list_command = {
     .name = "device list",
     .arguments = "NAME",
     .summary = "prints a machine's devices on the PCI bus",
     .options = plain_options,
-    .least = 1,
-    .most = 1,
-    .run = device_list,
+    OPTION_VALUES(struct device_options),
+    .machines = &(const struct machine_command){.on_link = device_list_on_link},
 };
-
-static int device_list(int argc, char **argv)
-{
-    return run_plain(&list_command, false, argc, argv, list_devices);
-}
 
 // ---- resize ----
 
-static int resize_device(struct control_client *client, struct device_options *o, char **arguments,
-                         struct error *err)
+static int resize_device(struct machine_link *link, void *opaque, struct error *err)
 {
+    const struct device_options *o = opaque;
     uint64_t size = 0;
-    json_t *result = NULL;
-    if (arguments[2] && (units_parse_size(arguments[2], &size) != 0 || size == 0))
-        return error_set(err, EINVAL, "'%s' is not a size", arguments[2]);
-    json_t *params = json_pack("{s:s}", "id", arguments[1]);
+    json_auto_t *result = NULL;
+    if (o->common.arguments[2] &&
+        (units_parse_size(o->common.arguments[2], &size) != 0 || size == 0))
+        return error_set(err, EINVAL, "'%s' is not a size", o->common.arguments[2]);
+    json_t *params = json_pack("{s:s}", "id", o->common.arguments[1]);
     if (size)
         json_object_set_new(params, "size", json_integer((json_int_t)size));
-    int r = control_client_call(client, "device.resize", params, NULL, 0, ACCESS_TIMEOUT_MS,
+    int r = control_client_call(link->client, "device.resize", params, NULL, 0, ACCESS_TIMEOUT_MS,
                                 &result, err);
     char text[32];
     if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (r == 0)
         printf(
-            "%s: %s\n", arguments[1],
+            "%s: %s\n", o->common.arguments[1],
             units_format_size((uint64_t)json_integer_value(json_object_get(result, "size_bytes")),
                               text, sizeof(text)));
-    json_decref(result);
     return r;
 }
 
-static int device_resize(int argc, char **argv);
 static const struct subcommand resize_command = {
     .name = "device resize",
     .arguments = "NAME ID [SIZE]",
     .summary = "enlarges a disk, or checks its new size without SIZE; the guest sees the change",
     .options = plain_options,
-    .least = 2,
-    .most = 3,
-    .run = device_resize,
+    OPTION_VALUES(struct device_options),
+    .machines = &(const struct machine_command){.on_link = resize_device},
 };
-
-static int device_resize(int argc, char **argv)
-{
-    return run_plain(&resize_command, false, argc, argv, resize_device);
-}
 
 // ---- set ----
 
@@ -352,189 +320,56 @@ static int read_setting(const char *word, json_t *params, json_t *limits, struct
     return 0;
 }
 
-static void print_settings(const char *id, const json_t *result)
+static void device_print_settings(const char *id, const json_t *result)
 {
-    const char *link = json_string_value(json_object_get(result, "link"));
+    const char *link = output_text_of(result, "link");
     if (json_object_get(result, "limits"))
         print_limits(id, json_object_get(result, "limits"));
-    if (link)
+    if (link[0])
         printf("%s: link %s\n", id, link);
 }
 
-static int set_device(struct control_client *client, struct device_options *o, char **arguments,
-                      struct error *err)
+static int set_device(struct machine_link *link, void *opaque, struct error *err)
 {
-    json_t *params = json_pack("{s:s}", "id", arguments[1]), *limits = json_object();
-    json_t *result = NULL;
+    const struct device_options *o = opaque;
+    json_auto_t *params = json_pack("{s:s}", "id", o->common.arguments[1]), *limits = json_object();
+    json_auto_t *result = NULL;
     int r = 0;
-    for (char **word = arguments + 2; *word && r == 0; word++)
+    for (char **word = o->common.arguments + 2; *word && r == 0; word++)
         r = read_setting(*word, params, limits, err);
     if (json_object_size(limits))
         json_object_set(params, "limits", limits);
     if (r == 0)
-        r = control_client_call(client, "device.set", json_incref(params), NULL, 0,
+        r = control_client_call(link->client, "device.set", json_incref(params), NULL, 0,
                                 ACCESS_TIMEOUT_MS, &result, err);
-    json_decref(params);
-    json_decref(limits);
+    if (r == 0 && link->is_relayed && json_object_size(limits))
+        r = vm_device_keep_limits(&o->common, link->uuid, o->common.arguments[1],
+                                  json_object_get(result, "limits"), err);
     if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (r == 0)
-        print_settings(arguments[1], result);
-    json_decref(result);
+        device_print_settings(o->common.arguments[1], result);
     return r;
 }
 
-static int device_set(int argc, char **argv);
 static const struct subcommand set_command = {
     .name = "device set",
     .arguments = "NAME ID bps=SIZE|iops=N|burst=TIME|link=up|down...",
     .summary = "limits a disk or a network (0 removes a limit), or connects and disconnects a "
                "network's link",
     .options = plain_options,
-    .least = 3,
-    .most = 6,
-    .run = device_set,
+    OPTION_VALUES(struct device_options),
+    .machines = &(const struct machine_command){.on_link = set_device},
 };
-
-static int device_set(int argc, char **argv)
-{
-    return run_plain(&set_command, false, argc, argv, set_device);
-}
 
 // ---- the command ----
 
 static const struct subcommand *const subcommands[] = {
     &add_command, &remove_command, &list_command, &resize_command, &set_command, NULL};
 
-static int device(int argc, char **argv)
-{
-    return command_group_run("device", "The devices of a running machine.", subcommands, argc,
-                             argv);
-}
-
 const struct subcommand command_device = {
     .name = "device",
     .arguments = "COMMAND ...",
     .summary = "adds, removes, lists, resizes and limits the devices of a running machine",
     .group = subcommands,
-    .run = device,
-};
-
-// ---- machines of a cluster ----
-
-static const struct option_spec vm_options[] = {
-    OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
-
-static int add_in_cluster(const struct subcommand *command, struct device_options *o,
-                          char **arguments)
-{
-    struct error err = {0};
-    char id[MACHINE_ID_SIZE];
-    bool running = false;
-    if (vm_device_add(&o->common, arguments[0], &o->config, id, &running, &err))
-        return machine_access_fail(command, &err);
-    if (o->common.format == OUTPUT_JSON) {
-        json_t *added = json_pack("{s:s, s:s}", "id", id, "when", running ? "now" : "next-start");
-        output_json_line(added);
-        json_decref(added);
-    } else {
-        printf("%s%s\n", id, running ? "" : ": at the next start");
-    }
-    return STATUS_OK;
-}
-
-static int vm_device_add_run(int argc, char **argv);
-static const struct option_spec vm_add_options[] = {
-    OPTIONS_ADD("ferry vm create"), OPTIONS_CLUSTER, {0}};
-static const struct subcommand vm_add_command = {
-    .name = "vm device add",
-    .arguments = "NAME",
-    .summary = "adds a disk or a network to a machine, and prints its id",
-    .details = "A running machine gets it at once, and keeps it when it migrates or starts again.",
-    .options = vm_add_options,
-    .least = 1,
-    .most = 1,
-    .run = vm_device_add_run,
-};
-
-static int vm_device_add_run(int argc, char **argv)
-{
-    return add_one(&vm_add_command, true, argc, argv, add_in_cluster);
-}
-
-static int vm_device_remove_run(int argc, char **argv);
-static const struct option_spec vm_remove_options[] = {OPTIONS_REMOVE, OPTIONS_CLUSTER, {0}};
-static const struct subcommand vm_remove_command = {
-    .name = "vm device remove",
-    .arguments = "NAME ID",
-    .summary = "removes a disk or a network from a machine",
-    .details = "Asks a running guest to release the device, and waits until it has. The disk's "
-               "file stays.",
-    .options = vm_remove_options,
-    .least = 2,
-    .most = 2,
-    .run = vm_device_remove_run,
-};
-
-static int vm_device_remove_run(int argc, char **argv)
-{
-    struct device_options o = {.common.in_cluster = true, .timeout_ns = DEVICE_REMOVE_NS};
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(&vm_remove_command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (vm_device_remove(&o.common, arguments[0], arguments[1], o.force, o.timeout_ns, &err))
-        return machine_access_fail(&vm_remove_command, &err);
-    report_removal(&o, arguments[1]);
-    return STATUS_OK;
-}
-
-static int vm_device_list(int argc, char **argv);
-static const struct subcommand vm_list_command = {
-    .name = "vm device list",
-    .arguments = "NAME",
-    .summary = "prints a machine's devices on the PCI bus",
-    .options = vm_options,
-    .least = 1,
-    .most = 1,
-    .run = vm_device_list,
-};
-
-static int vm_device_list(int argc, char **argv)
-{
-    return run_plain(&vm_list_command, true, argc, argv, list_devices);
-}
-
-static int vm_device_resize(int argc, char **argv);
-static const struct subcommand vm_resize_command = {
-    .name = "vm device resize",
-    .arguments = "NAME ID [SIZE]",
-    .summary = "enlarges a disk, or checks its new size without SIZE; the guest sees the change",
-    .options = vm_options,
-    .least = 2,
-    .most = 3,
-    .run = vm_device_resize,
-};
-
-static int vm_device_resize(int argc, char **argv)
-{
-    return run_plain(&vm_resize_command, true, argc, argv, resize_device);
-}
-
-static const struct subcommand *const vm_subcommands[] = {
-    &vm_add_command, &vm_remove_command, &vm_list_command, &vm_resize_command, NULL};
-
-static int vm_device_run(int argc, char **argv)
-{
-    return command_group_run("vm device", "The devices of a machine, on any host.", vm_subcommands,
-                             argc, argv);
-}
-
-const struct subcommand vm_device = {
-    .name = "vm device",
-    .arguments = "COMMAND ...",
-    .summary = "adds, removes, lists and resizes the devices of a machine",
-    .group = vm_subcommands,
-    .run = vm_device_run,
 };

@@ -14,10 +14,10 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/disk_right.h"
-#include "cli/vm_volumes.h"
-#include "cluster/pools/pools.h"
 #include "devices/block/block_image.h"
+#include "devices/block/disk_right.h"
+#include "host/pools/pools.h"
+#include "host/pools/volumes.h"
 #include "vmm/disk_epoch.h"
 
 enum { REQUEST_LIMIT_S = 10, LOCK_LIMIT_S = 60, LOCK_CHECK_MS = 20 };
@@ -39,7 +39,7 @@ static uint64_t in_seconds(unsigned seconds)
 
 static const uint8_t no_owner[DISK_RIGHT_KEY]; // after a release
 
-static int open_disk(struct client *c, struct error *err)
+static int disk_server_open_disk(struct client *c, struct error *err)
 {
     const struct block_file_config writable = {.no_links = true};
     char path[DISK_RIGHT_NAME + 8];
@@ -69,7 +69,7 @@ static int set_owner(const struct client *c, const uint8_t key[DISK_RIGHT_KEY], 
 }
 
 // The epoch is checked first, so that a machine that was replaced can't disturb its successor.
-static int claim(struct client *c, struct error *err)
+static int disk_server_claim(struct client *c, struct error *err)
 {
     const struct disk_right_request *q = &c->request;
     int fd = disk_epoch_open(c->image, q->name, q->create, err);
@@ -80,7 +80,7 @@ static int claim(struct client *c, struct error *err)
     return r < 0 || is_owner(c) ? r : set_owner(c, q->key, err);
 }
 
-static int release(struct client *c, struct error *err)
+static int disk_server_release(struct client *c, struct error *err)
 {
     return is_owner(c) ? set_owner(c, no_owner, err) : 0;
 }
@@ -156,12 +156,12 @@ static int may_remove(const char *path, const struct uuid *machine, struct error
 {
     uint64_t end = in_seconds(REQUEST_LIMIT_S);
     int r;
-    while ((r = vm_volumes_may_remove(path, machine, err)) == -EAGAIN && clock_monotonic_ns() < end)
+    while ((r = volumes_may_remove(path, machine, err)) == -EAGAIN && clock_monotonic_ns() < end)
         usleep(LOCK_CHECK_MS * 1000);
     return r;
 }
 
-static int manage(const struct disk_right_request *q, struct error *err)
+static int disk_server_manage(const struct disk_right_request *q, struct error *err)
 {
     const struct pool pool = {.path = "."};
     struct pool_space space;
@@ -189,12 +189,12 @@ static bool receive_request(struct client *c)
 static int carry_out(struct client *c, struct error *err)
 {
     if (c->request.action >= DISK_RIGHT_CREATE)
-        return manage(&c->request, err);
-    int r = open_disk(c, err);
+        return disk_server_manage(&c->request, err);
+    int r = disk_server_open_disk(c, err);
     if (r < 0)
         return r;
-    return c->request.action == DISK_RIGHT_CLAIM     ? claim(c, err)
-           : c->request.action == DISK_RIGHT_RELEASE ? release(c, err)
+    return c->request.action == DISK_RIGHT_CLAIM     ? disk_server_claim(c, err)
+           : c->request.action == DISK_RIGHT_RELEASE ? disk_server_release(c, err)
                                                      : connect_disk(c, err);
 }
 

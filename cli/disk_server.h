@@ -1,4 +1,4 @@
-// One connection to `ferry serve-disks` (base/disk_right.h has the protocol).
+// One connection to `ferry serve-disks` (devices/block/disk_right.h has the protocol).
 //
 // Beside each image, NAME.owner has the key of the process that may write, and NAME.epoch the epoch
 // of its machine (vmm/disk_epoch.h). Each connection is a process. To serve NBD, it starts nbdkit,
@@ -9,7 +9,7 @@
 // write has ended, however it ended. Only then does the new writer's nbdkit start.
 #pragma once
 
-#include "base/tls.h"
+#include "base/tls/tls.h"
 
 // Serves a client that has just connected, in a process of its own.
 void disk_server_connection(int fd, const struct tls_credentials *credentials);

@@ -2,13 +2,11 @@
 #include <stdio.h>
 
 #include "base/wrapped_text.h"
+#include "cli/access/machine_access.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/style.h"
+#include "cli/text/output.h"
+#include "cli/text/style.h"
 #include "vmm/doctor.h"
-
-static const struct option_spec options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
 
 enum { TEXT_COLUMN = 28 };
 
@@ -45,7 +43,7 @@ static void collect_finding(const struct doctor_finding *finding, void *opaque)
 }
 
 // Takes ownership of `findings`.
-static void print_json(const struct doctor_summary *summary, json_t *findings)
+static void doctor_print_json(const struct doctor_summary *summary, json_t *findings)
 {
     json_t *ring0 = summary->ring0_known ? json_boolean(summary->ring0_native) : json_null();
     json_t *object = json_pack("{s:b, s:o, s:o}", "kvm_usable", summary->kvm_usable, "ring0_native",
@@ -54,23 +52,18 @@ static void print_json(const struct doctor_summary *summary, json_t *findings)
     json_decref(object);
 }
 
-static int doctor(int argc, char **argv)
+static int doctor(const struct subcommand *command, void *values, struct error *err)
 {
-    struct common_options common = {0};
+    const struct common_options *common = values;
     struct runtime_dir dir;
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(&command_doctor, argc, argv, &common, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    bool have_dir = runtime_dir_open(&dir, common.runtime_dir, &err) == 0;
+    bool have_dir = runtime_dir_open(&dir, common->runtime_dir, err) == 0;
     if (!have_dir)
-        machine_access_fail(&command_doctor, &err);
+        command_fail(command, err);
     struct doctor_summary summary;
-    if (common.format == OUTPUT_JSON) {
+    if (common->format == OUTPUT_JSON) {
         json_t *list = json_array();
         doctor_examine(have_dir ? &dir : NULL, collect_finding, list, &summary);
-        print_json(&summary, list);
+        doctor_print_json(&summary, list);
     } else {
         doctor_examine(have_dir ? &dir : NULL, print_finding, NULL, &summary);
     }
@@ -84,6 +77,6 @@ const struct subcommand command_doctor = {
     .arguments = "",
     .summary = "checks whether this host can run machines, and what is missing",
     .details = "Exit status: 1 when no machine can run here.",
-    .options = options,
-    .run = doctor,
+    .options = options_here,
+    .act = doctor,
 };

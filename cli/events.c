@@ -1,31 +1,66 @@
 // ferry events
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <time.h>
 
+#include "base/clock.h"
+#include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/access/machine_access.h"
+#include "cli/cluster/cluster_access.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
+#include "cli/text/event_text.h"
+#include "cli/text/output.h"
 
-static const struct option_spec options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+enum { POLL_INTERVAL_MS = 200 };
 
-static void print_event(const json_t *event, int format)
+struct events_options {
+    struct common_options common;
+    uint64_t since;    // a revision; UINT64_MAX: none
+    uint64_t since_ms; // a time; 0: none
+    bool once;
+    struct event_text text;
+};
+
+// A revision, or how long ago.
+static int set_since(void *values, const char *text, struct error *err)
+{
+    struct events_options *o = values;
+    uint64_t ago, now = clock_realtime_ns();
+    o->since = UINT64_MAX;
+    o->since_ms = 0;
+    if (units_parse_number(text, UINT64_MAX - 1, &o->since) == 0)
+        return 0;
+    if (units_parse_duration(text, &ago) != 0)
+        return error_set(err, EINVAL, "'%s' is neither a time (examples: 1h, 10m) nor a revision",
+                         text);
+    o->since_ms = ago < now ? (now - ago) / NSEC_PER_MSEC : 1;
+    return 0;
+}
+
+// ---- a machine of this host ----
+
+static void events_print_one(const json_t *event, int format)
 {
     if (format == OUTPUT_JSON) {
         output_json_line(event);
         return;
     }
     const json_t *data = json_object_get(event, "data");
-    char *text = json_object_size(data) ? json_dumps(data, JSON_COMPACT) : NULL;
-    printf("%s %s%s%s\n", json_string_value(json_object_get(event, "time")),
-           json_string_value(json_object_get(event, "event")), text ? " " : "", text ? text : "");
+    char *text = json_object_size(data) ? json_dumps(data, JSON_COMPACT | JSON_ENSURE_ASCII) : NULL;
+    printf("%s %s%s%s\n", output_text_of(event, "time"), output_text_of(event, "event"),
+           text ? " " : "", text ? text : "");
     fflush(stdout);
     free(text);
 }
 
-static int follow_events(const struct runtime_dir *dir, const char *name, void *opaque,
-                         struct error *err)
+static int events_follow_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                              struct error *err)
 {
-    const struct common_options *common = opaque;
+    const struct events_options *o = opaque;
     struct control_client *client = NULL;
     int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (r)
@@ -36,29 +71,132 @@ static int follow_events(const struct runtime_dir *dir, const char *name, void *
         json_t *event = NULL;
         r = control_client_next_event(client, -1, &event, err);
         if (!r)
-            print_event(event, common->format);
+            events_print_one(event, o->common.format);
         json_decref(event);
     }
     control_client_close(client);
     return r == -ECONNRESET ? 0 : r; // the machine has ended
 }
 
-static int events(int argc, char **argv)
+// ---- the cluster ----
+
+// "2026-05-04 12:30:00 UTC", from "2026-05-04T12:30:00.250Z"
+static void print_time(const char *time)
 {
-    struct common_options common = {0};
-    char **names;
-    int status = options_parse(&command_events, argc, argv, &common, &names);
-    return status == OPTIONS_GO
-               ? machine_access_each(&command_events, &common, names, follow_events, &common)
-               : status;
+    enum { DATE = 10, CLOCK = 8 };
+    if (strlen(time) > DATE + 1 + CLOCK)
+        printf("%.*s %.*s UTC  ", DATE, time, CLOCK, time + DATE + 1);
 }
+
+static void events_print_all(const json_t *events, struct event_text *text)
+{
+    char name[DAEMON_NAME_SIZE], sentence[EVENT_TEXT_SIZE];
+    const json_t *event;
+    size_t i;
+    // Only some events of a deleted machine have its name, perhaps the last ones.
+    json_array_foreach(events, i, event)
+    {
+        if (output_text_of(event, "name")[0])
+            event_text_set_name(text, output_text_of(event, "uuid"),
+                                daemon_name_of(NULL, event, name));
+    }
+    json_array_foreach(events, i, event)
+    {
+        if (!event_text_write(text, event, sentence))
+            continue;
+        print_time(output_text_of(event, "time"));
+        puts(sentence);
+    }
+}
+
+// Prints the events after `since`, and advances it. UINT64_MAX only reads the present revision. If
+// there are `more` now, the next call prints them.
+static int poll_events(struct events_options *o, const char *name, uint64_t *since, bool *more,
+                       struct error *err)
+{
+    json_t *params = json_object(), *result = NULL, *event;
+    size_t i;
+    if (name)
+        json_object_set_new(params, "name", json_string(name));
+    if (*since != UINT64_MAX)
+        json_object_set_new(params, "since", json_integer((json_int_t)*since));
+    if (o->since_ms)
+        json_object_set_new(params, "since_ms", json_integer((json_int_t)o->since_ms));
+    int r = daemon_call(&o->common, "vm.events", params, &result, err);
+    if (r)
+        return r;
+    const json_t *events = json_object_get(result, "events");
+    if (o->common.format != OUTPUT_JSON)
+        events_print_all(events, &o->text);
+    else
+        json_array_foreach(events, i, event) output_json_line(event);
+    fflush(stdout);
+    *since = output_number_of(result, "revision");
+    *more = json_is_true(json_object_get(result, "more"));
+    json_decref(result);
+    return 0;
+}
+
+// `name`: only events of this machine. NULL: all.
+static int events_follow_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    struct events_options *o = opaque;
+    uint64_t since = o->since;
+    bool more = false;
+    event_text_init(&o->text);
+    int r = poll_events(o, name, &since, &more, err);
+    // After the first answer, wait while the store has no majority, and in a cluster elsewhere also
+    // while no host answers. Stop if this host's own ferryd is gone.
+    bool elsewhere = cluster_access_is_elsewhere(&o->common);
+    while ((!o->once || (more && !r)) && !ferror(stdout) &&
+           (!r || ((elsewhere || r == -EREMOTEIO) && since != UINT64_MAX &&
+                   !error_is(err, "compacted")))) {
+        if (!more || r)
+            nanosleep(&(struct timespec){.tv_nsec = POLL_INTERVAL_MS * (long)NSEC_PER_MSEC}, NULL);
+        *err = (struct error){0};
+        r = poll_events(o, name, &since, &more, err);
+    }
+    event_text_free(&o->text);
+    return r;
+}
+
+static int events(const struct subcommand *command, void *values, struct error *err)
+{
+    struct events_options *o = values;
+    return *o->common.arguments ? command_run_on_machines(command, &o->common)
+                                : events_follow_in_cluster(NULL, o, err);
+}
+
+static const struct option_spec options[] = {
+    {.name = "since",
+     .kind = OPTION_CALL,
+     .scope = OPTION_IN_CLUSTER,
+     .argument = "TIME|REVISION",
+     .call = set_since,
+     .help = "also events of this last time, such as 1h, or after a revision of the store (from "
+             "now on)"},
+    {.name = "once",
+     .kind = OPTION_FLAG,
+     .scope = OPTION_IN_CLUSTER,
+     .offset = offsetof(struct events_options, once),
+     .help = "print the events so far and end (needs --since)"},
+    OPTIONS_COMMON,
+    {0},
+};
 
 const struct subcommand command_events = {
     .name = "events",
-    .arguments = "NAME",
-    .summary = "prints events of a machine until it ends",
+    .arguments = "[NAME]",
+    .summary = "prints what happens to a machine, or to a whole cluster, as it happens",
+    .details =
+        "Without NAME, it prints the events of all machines and hosts of the cluster. With "
+        "--format json these\n"
+        "include each step of a start or a migration. Each has the store's revision. --since "
+        "continues after\n"
+        "it, on any host, and no event is lost.",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = events,
+    OPTION_VALUES(struct events_options, .since = UINT64_MAX),
+    .machines = &(const struct machine_command){.here = events_follow_here,
+                                                .in_cluster = events_follow_in_cluster},
+    .act = events,
 };

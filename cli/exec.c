@@ -1,4 +1,4 @@
-// ferry exec and ferry vm exec: run a command in a guest, through its agent
+// ferry exec: runs a command in a guest, through its agent
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,11 +7,10 @@
 
 #include "base/base64.h"
 #include "base/clock.h"
-#include "cli/agent_access.h"
+#include "cli/access/agent_access.h"
 #include "cli/commands.h"
-#include "cli/guest_text.h"
-#include "cli/saved_machine.h"
-#include "cli/vm.h"
+#include "cli/text/guest_text.h"
+#include "host/life/saved_machine.h"
 
 enum {
     INPUT_LIMIT = 16 << 20,
@@ -34,7 +33,7 @@ struct exec_options {
 
 static volatile sig_atomic_t end_signal;
 
-static void on_end_signal(int number)
+static void exec_on_end_signal(int number)
 {
     end_signal = number;
 }
@@ -42,7 +41,7 @@ static void on_end_signal(int number)
 // ---- the command's start ----
 
 // Reads standard input to its end. Returns a new JSON string with it as Base64.
-static int read_input(json_t **input, struct error *err)
+static int exec_read_input(json_t **input, struct error *err)
 {
     size_t length = 0;
     ssize_t n = 1;
@@ -68,11 +67,11 @@ static int read_input(json_t **input, struct error *err)
     return r;
 }
 
-static int start_command(const struct common_options *common, char **arguments, bool interactive,
-                         json_int_t *pid, struct error *err)
+static int exec_start_command(const struct common_options *common, char **arguments,
+                              bool interactive, json_int_t *pid, struct error *err)
 {
     json_t *input = NULL, *result = NULL, *list = json_array();
-    int r = interactive ? read_input(&input, err) : 0;
+    int r = interactive ? exec_read_input(&input, err) : 0;
     for (char **argument = arguments + 2; *argument && r == 0; argument++)
         if (json_array_append_new(list, json_string(*argument)) != 0)
             r = error_set(err, EINVAL, "the argument '%s' is not valid UTF-8", *argument);
@@ -106,20 +105,18 @@ static void pause_ms(unsigned ms)
 static bool is_paused(const struct common_options *common, const char *name)
 {
     struct error err = {0};
-    json_t *summary = NULL;
+    json_auto_t *summary = NULL;
     struct machine_link link;
     if (machine_link_open(&link, common, name, &err))
         return false;
     machine_link_call(&link, "query", NULL, &summary, &err);
     machine_link_close(&link);
     const char *state = json_string_value(json_object_get(summary, "state"));
-    bool paused = state && strcmp(state, "paused") == 0;
-    json_decref(summary);
-    return paused;
+    return state && strcmp(state, "paused") == 0;
 }
 
-static int await_end(const struct common_options *common, const char *name, json_int_t pid,
-                     json_t **status, struct error *err)
+static int exec_await_end(const struct common_options *common, const char *name, json_int_t pid,
+                          json_t **status, struct error *err)
 {
     unsigned wait = POLL_FIRST_MS;
     uint64_t answered = clock_monotonic_ns();
@@ -173,7 +170,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
         fprintf(stderr, "ferry: exec: the agent keeps only the first 16 MiB of the output\n");
 }
 
-static int finish(const json_t *status)
+static int exec_finish(const json_t *status)
 {
     const json_t *code = json_object_get(status, "exitcode");
     const json_t *killed_by = json_object_get(status, "signal");
@@ -192,59 +189,53 @@ static void hint_at_ssh(const char *runtime_dir, const char *name)
         fprintf(stderr, " (`ferry ssh %s` needs no agent)", name);
 }
 
-static int fail(const struct common_options *common, struct error *err, const char *name)
+static int exec_fail(const struct subcommand *command, const struct common_options *common,
+                     const struct error *err, const char *name)
 {
-    machine_access_explain(&command_exec, common, name, err);
     // The agent gives the reason only as text.
     int status = strstr(err->message, "No such file")        ? STATUS_NOT_FOUND
                  : strstr(err->message, "Permission denied") ? STATUS_NOT_EXECUTABLE
                                                              : STATUS_FERRY_FAILED;
-    fprintf(stderr, "ferry: %s: %s", common->in_cluster ? vm_exec.name : command_exec.name,
-            err->message);
-    if (status == STATUS_FERRY_FAILED && strstr(err->message, "agent") && !common->in_cluster)
+    fprintf(stderr, "ferry: %s: %s", command->name, err->message);
+    bool without_agent = err->answer || err->code == ETIMEDOUT || err->code == ENOTSUP;
+    if (status == STATUS_FERRY_FAILED && without_agent && !common->in_cluster)
         hint_at_ssh(common->runtime_dir, name);
     fprintf(stderr, "\n");
     return status;
 }
 
-static int run_command(const struct common_options *common, char **arguments, bool interactive)
+static int exec_run_command(const struct subcommand *command, const struct common_options *common,
+                            char **arguments, bool interactive)
 {
     struct error err = {0};
     json_int_t pid = 0;
-    json_t *status = NULL;
-    if (start_command(common, arguments, interactive, &pid, &err) != 0)
-        return fail(common, &err, arguments[0]);
-    const struct sigaction action = {.sa_handler = on_end_signal};
+    json_auto_t *status = NULL;
+    if (exec_start_command(common, arguments, interactive, &pid, &err) != 0)
+        return exec_fail(command, common, &err, arguments[0]);
+    const struct sigaction action = {.sa_handler = exec_on_end_signal};
     sigaction(SIGINT, &action, NULL);
     sigaction(SIGTERM, &action, NULL);
-    if (await_end(common, arguments[0], pid, &status, &err) != 0)
-        return fail(common, &err, arguments[0]);
+    if (exec_await_end(common, arguments[0], pid, &status, &err) != 0)
+        return exec_fail(command, common, &err, arguments[0]);
     if (end_signal) {
         kill_command(common, arguments[0], pid);
         return STATUS_SIGNAL + end_signal;
     }
-    int result = finish(status);
-    json_decref(status);
-    return result;
+    return exec_finish(status);
 }
 
-static int run(const struct subcommand *command, struct exec_options o, int argc, char **argv)
+static int exec(const struct subcommand *command, void *values, struct error *err)
 {
-    char **arguments;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
+    struct exec_options *o = values;
+    char **arguments = o->common.arguments;
+    if (machine_access_find(command, &o->common, arguments[0], err) != 0)
+        return exec_fail(command, &o->common, err, arguments[0]);
     // `ferry exec NAME -- COMMAND`: the dashes separate them for readers.
     if (strcmp(arguments[1], "--") == 0 && arguments[2]) {
         arguments[1] = arguments[0];
         arguments++;
     }
-    return run_command(&o.common, arguments, o.interactive);
-}
-
-static int exec(int argc, char **argv)
-{
-    return run(&command_exec, (struct exec_options){0}, argc, argv);
+    return exec_run_command(command, &o->common, arguments, o->interactive);
 }
 
 // Habits from docker, virsh and QEMU.
@@ -254,20 +245,16 @@ static const struct option_hint hints[] = {
     {0},
 };
 
-#define EXEC_OPTIONS                                                                               \
-    {.name = "interactive",                                                                        \
-     .letter = 'i',                                                                                \
-     .kind = OPTION_FLAG,                                                                          \
-     .offset = offsetof(struct exec_options, interactive),                                         \
-     .help = "pass standard input to the command: all of it, up to 16 MiB, before it starts"},     \
-        OPTIONS_RUNTIME_DIR
-#define EXEC_DETAILS                                                                               \
-    "\n"                                                                                           \
-    "Exit status: the command's own, or 128 + N if signal N killed it. 125: ferry or the agent "   \
-    "failed.\n"                                                                                    \
-    "126: the command can't be executed. 127: it was not found."
-
-static const struct option_spec options[] = {EXEC_OPTIONS, {0}};
+static const struct option_spec options[] = {
+    {.name = "interactive",
+     .letter = 'i',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct exec_options, interactive),
+     .help = "pass standard input to the command: all of it, up to 16 MiB, before it starts"},
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
 const struct subcommand command_exec = {
     .name = "exec",
     .arguments = "NAME [--] COMMAND [ARGUMENT]...",
@@ -277,34 +264,14 @@ const struct subcommand command_exec = {
         "pipes.\n"
         "Its output is printed when it ends, up to 16 MiB each of standard output and errors. "
         "`ferry ssh`\n"
-        "has neither limit. Ctrl-C ends the command.\n" EXEC_DETAILS,
+        "has neither limit. Ctrl-C ends the command. It goes on while a machine of a cluster "
+        "migrates.\n\n"
+        "Exit status: the command's own, or 128 + N if signal N killed it. 125: ferry or the agent "
+        "failed.\n"
+        "126: the command can't be executed. 127: it was not found.",
     .options = options,
     .hints = hints,
-    .least = 2,
-    .most = UINT32_MAX,
     .options_first = true,
-    .run = exec,
-};
-
-static int vm_exec_run(int argc, char **argv)
-{
-    return run(&vm_exec, (struct exec_options){.common.in_cluster = true}, argc, argv);
-}
-
-static const struct option_spec vm_options[] = {EXEC_OPTIONS, OPTIONS_CLUSTER, {0}};
-const struct subcommand vm_exec = {
-    .name = "vm exec",
-    .arguments = "NAME [--] COMMAND [ARGUMENT]...",
-    .summary = "runs a command in a guest, through its QEMU guest agent",
-    .details =
-        "The command runs as root, without a terminal and without a shell: use `sh -c '...'` for "
-        "pipes.\n"
-        "Its output is printed when it ends, up to 16 MiB each of standard output and errors. "
-        "Ctrl-C ends\n"
-        "the command. It goes on while the machine migrates.\n" EXEC_DETAILS,
-    .options = vm_options,
-    .least = 2,
-    .most = UINT32_MAX,
-    .options_first = true,
-    .run = vm_exec_run,
+    OPTION_VALUES(struct exec_options),
+    .act = exec,
 };

@@ -7,31 +7,31 @@
 #include <time.h>
 
 #include "base/units.h"
-#include "cli/command_group.h"
+#include "cli/access/daemon_access.h"
 #include "cli/commands.h"
-#include "cli/daemon_access.h"
-#include "cli/output.h"
-#include "images/catalogue.h"
+#include "cli/text/output.h"
+#include "host/images/catalogue.h"
 
 enum { DIGEST_SHOWN = 12 };
 
-int image_fail(const struct subcommand *command, const struct error *err)
+int image_run(const struct subcommand *command, void *values, struct error *err)
 {
-    fprintf(stderr, "ferry: %s: %s\n", command->name, err->message);
-    return STATUS_FAILED;
-}
-
-int image_begin(const struct subcommand *command, int argc, char **argv, struct image_options *o,
-                char ***arguments, struct image_store *store)
-{
-    struct error err = {0};
-    int status = options_parse(command, argc, argv, o, arguments);
-    if (status != OPTIONS_GO)
+    const struct image_options *o = values;
+    struct image_store store;
+    char **argument = o->common.arguments;
+    int status = image_store_open(&store, o->directory, err);
+    if (status)
         return status;
-    return image_store_open(store, o->directory, &err) ? image_fail(command, &err) : OPTIONS_GO;
+    do {
+        *err = (struct error){0};
+        if (o->each(o, &store, *argument, err))
+            status = command_fail(command, err);
+    } while (*argument && *++argument);
+    image_store_close(&store);
+    return status;
 }
 
-static json_t *to_json(const struct image *image)
+static json_t *image_to_json(const struct image *image)
 {
     return json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:i}", "name", image->name,
                      "digest", image->digest, "distribution", image->distribution, "user",
@@ -43,7 +43,7 @@ static json_t *to_json(const struct image *image)
 void image_print(const struct image *image, const char *state, int format)
 {
     if (format == OUTPUT_JSON) {
-        json_t *object = to_json(image);
+        json_t *object = image_to_json(image);
         json_object_set_new(object, "state", json_string(state));
         output_json_line(object);
         json_decref(object);
@@ -58,13 +58,13 @@ void image_print(const struct image *image, const char *state, int format)
 
 static const struct option_spec plain_options[] = {IMAGE_OPTIONS_DIRECTORY, OPTIONS_FORMAT, {0}};
 
-static int collect(const struct image *image, void *opaque)
+static int image_collect(const struct image *image, void *opaque)
 {
-    json_array_append_new(opaque, to_json(image));
+    json_array_append_new(opaque, image_to_json(image));
     return 0;
 }
 
-static int print_row(const struct image *image, void *opaque)
+static int image_print_row(const struct image *image, void *opaque)
 {
     char size[32], stored[32], date[20];
     time_t added = (time_t)image->added;
@@ -77,7 +77,21 @@ static int print_row(const struct image *image, void *opaque)
     return 0;
 }
 
-static int list(int argc, char **argv);
+static int image_list_all(const struct image_options *o, struct image_store *store,
+                          const char *name, struct error *err)
+{
+    if (o->common.format != OUTPUT_JSON) {
+        printf("%-20s %-13s %10s %10s %-10s %8s\n", "NAME", "DIGEST", "SIZE", "STORED", "ADDED",
+               "MACHINES");
+        return image_store_list(store, image_print_row, NULL, err);
+    }
+    json_auto_t *images = json_array();
+    int r = image_store_list(store, image_collect, images, err);
+    if (!r)
+        output_json(images);
+    return r;
+}
+
 static const struct subcommand image_ls = {
     .name = "image ls",
     .arguments = "",
@@ -85,37 +99,28 @@ static const struct subcommand image_ls = {
     .details = "STORED is the space that an image takes. MACHINES is the number of machines whose "
                "disks are based on it.",
     .options = plain_options,
-    .run = list,
+    OPTION_VALUES(struct image_options, .each = image_list_all),
+    .act = image_run,
 };
-
-static int list(int argc, char **argv)
-{
-    struct image_options o = {0};
-    struct image_store store;
-    struct error err = {0};
-    char **arguments;
-    int status = image_begin(&image_ls, argc, argv, &o, &arguments, &store);
-    if (status != OPTIONS_GO)
-        return status;
-    int r;
-    if (o.common.format == OUTPUT_JSON) {
-        json_t *images = json_array();
-        r = image_store_list(&store, collect, images, &err);
-        if (!r)
-            output_json(images);
-        json_decref(images);
-    } else {
-        printf("%-20s %-13s %10s %10s %-10s %8s\n", "NAME", "DIGEST", "SIZE", "STORED", "ADDED",
-               "MACHINES");
-        r = image_store_list(&store, print_row, NULL, &err);
-    }
-    image_store_close(&store);
-    return r ? image_fail(&image_ls, &err) : STATUS_OK;
-}
 
 // ---- inspect ----
 
-static int inspect(int argc, char **argv);
+static int image_inspect_one(const struct image_options *o, struct image_store *store,
+                             const char *name, struct error *err)
+{
+    struct image image;
+    int r = image_store_find(store, name, &image, err);
+    if (r)
+        return r;
+    json_t *object = image_to_json(&image), *machine = image_read_machine(&image);
+    if (machine)
+        json_object_set_new(object, "machine", machine);
+    output_json(object);
+    json_decref(object);
+    image_release(&image);
+    return 0;
+}
+
 static const struct subcommand image_inspect = {
     .name = "image inspect",
     .arguments = "IMAGE",
@@ -124,122 +129,77 @@ static const struct subcommand image_inspect = {
         "IMAGE is a name, or at least 8 digits of a digest. `path` is the raw disk, which must "
         "not be changed.",
     .options = plain_options,
-    .least = 1,
-    .most = 1,
-    .run = inspect,
+    OPTION_VALUES(struct image_options, .each = image_inspect_one),
+    .act = image_run,
 };
-
-static int inspect(int argc, char **argv)
-{
-    struct image_options o = {0};
-    struct image_store store;
-    struct image image;
-    struct error err = {0};
-    char **names;
-    int status = image_begin(&image_inspect, argc, argv, &o, &names, &store);
-    if (status != OPTIONS_GO)
-        return status;
-    int r = image_store_find(&store, names[0], &image, &err);
-    if (!r) {
-        json_t *object = to_json(&image);
-        output_json(object);
-        json_decref(object);
-        image_release(&image);
-    }
-    image_store_close(&store);
-    return r ? image_fail(&image_inspect, &err) : STATUS_OK;
-}
 
 // ---- search ----
 
 static const struct option_spec search_options[] = {OPTIONS_FORMAT, {0}};
 
-static void print_aliases(const json_t *entry)
+static void image_print_found(const json_t *found)
 {
-    const json_t *aliases = json_object_get(entry, "aliases");
-    for (size_t i = 0; i < json_array_size(aliases); i++)
-        printf("%s%s", i ? ", " : "", json_string_value(json_array_get(aliases, i)));
-    putchar('\n');
+    const char *name;
+    json_t *entry, *alias;
+    size_t i;
+    printf("%-16s %-28s %s\n", "NAME", "TITLE", "ALSO");
+    json_object_foreach((json_t *)(uintptr_t)found, name, entry)
+    {
+        printf("%-16s %-28s ", name, output_text_of(entry, "title"));
+        json_array_foreach(json_object_get(entry, "aliases"), i, alias)
+            printf("%s%s", i ? ", " : "", json_string_value(alias));
+        putchar('\n');
+    }
 }
 
-static int search(int argc, char **argv);
-static const struct subcommand image_search = {
-    .name = "image search",
-    .arguments = "[TEXT]",
-    .summary = "lists the images that can be downloaded",
-    .options = search_options,
-    .most = 1,
-    .run = search,
-};
-
-static int search(int argc, char **argv)
+static int cli_image_search(const struct subcommand *command, void *values, struct error *err)
 {
-    struct image_options o = {0};
+    const struct common_options *common = values;
+    const char *text = common->arguments[0] ? common->arguments[0] : "", *name;
     struct catalogue catalogue;
-    struct error err = {0};
-    char **arguments;
-    const char *name;
     json_t *entry, *found = json_object();
-    int status = options_parse(&image_search, argc, argv, &o, &arguments);
-    if (status == OPTIONS_GO && catalogue_load(&catalogue, &err) != 0)
-        status = image_fail(&image_search, &err);
-    if (status != OPTIONS_GO) {
+    int r = catalogue_load(&catalogue, err);
+    if (r) {
         json_decref(found);
-        return status;
+        return r;
     }
-    const char *text = arguments[0] ? arguments[0] : "";
     json_object_foreach(catalogue.images, name, entry)
     {
         if (strstr(name, text) || strcasestr(output_text_of(entry, "title"), text))
             json_object_set(found, name, entry);
     }
-    if (o.common.format == OUTPUT_JSON) {
-        output_json(found);
-    } else {
-        printf("%-16s %-28s %s\n", "NAME", "TITLE", "ALSO");
-        json_object_foreach(found, name, entry)
-        {
-            printf("%-16s %-28s ", name, output_text_of(entry, "title"));
-            print_aliases(entry);
-        }
-    }
-    json_decref(found);
+    output_answer(found, common->format, image_print_found);
     catalogue_free(&catalogue);
-    return STATUS_OK;
+    return 0;
 }
+
+static const struct subcommand image_search = {
+    .name = "image search",
+    .arguments = "[TEXT]",
+    .summary = "lists the images that can be downloaded",
+    .options = search_options,
+    .act = cli_image_search,
+};
 
 // ---- rm, prune ----
 
-static int rm(int argc, char **argv);
+static int image_remove_one(const struct image_options *o, struct image_store *store,
+                            const char *name, struct error *err)
+{
+    int r = image_store_remove(store, name, err);
+    if (!r)
+        output_name(name, "removed", o->common.format);
+    return r;
+}
+
 static const struct subcommand image_rm = {
     .name = "image rm",
     .arguments = "IMAGE...",
     .summary = "removes images that no machine uses",
     .options = plain_options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = rm,
+    OPTION_VALUES(struct image_options, .each = image_remove_one),
+    .act = image_run,
 };
-
-static int rm(int argc, char **argv)
-{
-    struct image_options o = {0};
-    struct image_store store;
-    char **names;
-    int status = image_begin(&image_rm, argc, argv, &o, &names, &store);
-    if (status != OPTIONS_GO)
-        return status;
-    status = STATUS_OK;
-    for (; *names; names++) {
-        struct error err = {0};
-        if (image_store_remove(&store, *names, &err) != 0)
-            status = image_fail(&image_rm, &err);
-        else
-            output_name(*names, "removed", o.common.format);
-    }
-    image_store_close(&store);
-    return status;
-}
 
 struct pruned {
     int format;
@@ -253,33 +213,25 @@ static void on_removed(const struct image *image, void *opaque)
     image_print(image, "removed", pruned->format);
 }
 
-static int prune(int argc, char **argv);
+static int image_prune_all(const struct image_options *o, struct image_store *store,
+                           const char *name, struct error *err)
+{
+    struct pruned pruned = {.format = o->common.format};
+    char size[32];
+    int r = image_store_prune(store, on_removed, &pruned, err);
+    if (!r && o->common.format == OUTPUT_TEXT)
+        fprintf(stderr, "freed %s\n", units_format_size(pruned.bytes, size, sizeof(size)));
+    return r;
+}
+
 static const struct subcommand image_prune = {
     .name = "image prune",
     .arguments = "",
     .summary = "removes all images that no machine uses, and interrupted downloads",
     .options = plain_options,
-    .run = prune,
+    OPTION_VALUES(struct image_options, .each = image_prune_all),
+    .act = image_run,
 };
-
-static int prune(int argc, char **argv)
-{
-    struct image_options o = {0};
-    struct image_store store;
-    struct error err = {0};
-    char **arguments, size[32];
-    int status = image_begin(&image_prune, argc, argv, &o, &arguments, &store);
-    if (status != OPTIONS_GO)
-        return status;
-    struct pruned pruned = {.format = o.common.format};
-    int r = image_store_prune(&store, on_removed, &pruned, &err);
-    image_store_close(&store);
-    if (r)
-        return image_fail(&image_prune, &err);
-    if (o.common.format == OUTPUT_TEXT)
-        fprintf(stderr, "freed %s\n", units_format_size(pruned.bytes, size, sizeof(size)));
-    return STATUS_OK;
-}
 
 // ---- the group ----
 
@@ -288,16 +240,9 @@ static const struct subcommand *const subcommands[] = {
     &image_import, &image_rm,      &image_prune,  NULL,
 };
 
-static int image(int argc, char **argv)
-{
-    return command_group_run("image", "Disk images that machines start from.", subcommands, argc,
-                             argv);
-}
-
 const struct subcommand command_image = {
     .name = "image",
     .arguments = "COMMAND ...",
     .summary = "disk images that machines start from",
     .group = subcommands,
-    .run = image,
 };

@@ -2,7 +2,7 @@
 #pragma once
 
 #include "cli/options.h"
-#include "images/image_store.h"
+#include "host/images/image_store.h"
 
 struct image_options {
     struct common_options common;
@@ -10,6 +10,10 @@ struct image_options {
     const char *name;
     bool http, quiet;
     uint64_t limit;
+    // What the command does. `argument` may be NULL. Returns 0, or -errno with a message.
+    int (*each)(const struct image_options *o, struct image_store *store, const char *argument,
+                struct error *err);
+    bool download; // for `each`
 };
 
 #define IMAGE_OPTIONS_DIRECTORY                                                                    \
@@ -19,11 +23,8 @@ struct image_options {
         .help = "the directory of this host's images (or FERRY_IMAGE_DIR)"                         \
     }
 
-// Prints "ferry: COMMAND: message" and returns STATUS_FAILED.
-int image_fail(const struct subcommand *command, const struct error *err);
-// Parses the options and opens the store. Returns OPTIONS_GO, or the exit status.
-int image_begin(const struct subcommand *command, int argc, char **argv, struct image_options *o,
-                char ***arguments, struct image_store *store);
+// Opens the store, and calls o->each() for each argument, or once without any.
+int image_run(const struct subcommand *command, void *values, struct error *err);
 // Prints an image that a command has added or removed: its name or digest, or an object.
 void image_print(const struct image *image, const char *state, int format);
 

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "cli/image.h"
-#include "cli/image_progress.h"
+#include "cli/text/image_progress.h"
 
 #define OPTIONS_TRANSFER                                                                           \
     {.name = "max-size",                                                                           \
@@ -16,19 +16,26 @@
         .offset = offsetof(struct image_options, quiet), .help = "show no progress"                \
     }
 
-struct transfer {
-    struct image_progress_display display;
-    struct image_pull_options options;
-};
-
-static void prepare(const struct image_options *o, struct transfer *t)
+// Downloads an image, or reads it from a file.
+static int image_transfer(const struct image_options *o, struct image_store *store,
+                          const char *source, struct error *err)
 {
-    image_progress_begin(&t->display);
-    t->display.quiet = o->quiet;
-    t->options = (struct image_pull_options){.progress = image_progress_show,
-                                             .opaque = &t->display,
-                                             .allow_http = o->http,
-                                             .size_limit = o->limit};
+    struct image_progress_display display;
+    const struct image_pull_options options = {.progress = image_progress_show,
+                                               .opaque = &display,
+                                               .allow_http = o->http,
+                                               .size_limit = o->limit};
+    struct image image;
+    image_progress_begin(&display);
+    display.quiet = o->quiet;
+    int r = o->download ? image_store_pull(store, source, &options, &image, err)
+                        : image_store_import(store, source, o->name, &options, &image, err);
+    image_progress_end(&display);
+    if (r)
+        return r;
+    image_print(&image, o->download ? "pulled" : "imported", o->common.format);
+    image_release(&image);
+    return 0;
 }
 
 static const struct option_spec pull_options[] = {
@@ -42,33 +49,6 @@ static const struct option_spec pull_options[] = {
     {0},
 };
 
-static int pull(int argc, char **argv)
-{
-    struct image_options o = {0};
-    struct image_store store;
-    char **names;
-    int status = image_begin(&image_pull, argc, argv, &o, &names, &store);
-    if (status != OPTIONS_GO)
-        return status;
-    status = STATUS_OK;
-    for (; *names; names++) {
-        struct error err = {0};
-        struct transfer transfer;
-        struct image image;
-        prepare(&o, &transfer);
-        int r = image_store_pull(&store, *names, &transfer.options, &image, &err);
-        image_progress_end(&transfer.display);
-        if (r) {
-            status = image_fail(&image_pull, &err);
-            continue;
-        }
-        image_print(&image, "pulled", o.common.format);
-        image_release(&image);
-    }
-    image_store_close(&store);
-    return status;
-}
-
 const struct subcommand image_pull = {
     .name = "image pull",
     .arguments = "NAME...",
@@ -76,9 +56,8 @@ const struct subcommand image_pull = {
     .details = "An interrupted download continues with the next pull. Proxies are taken from "
                "https_proxy, http_proxy and no_proxy.",
     .options = pull_options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = pull,
+    OPTION_VALUES(struct image_options, .each = image_transfer, .download = true),
+    .act = image_run,
 };
 
 static const struct option_spec import_options[] = {
@@ -93,35 +72,16 @@ static const struct option_spec import_options[] = {
     {0},
 };
 
-static int import(int argc, char **argv)
-{
-    struct image_options o = {0};
-    struct image_store store;
-    struct error err = {0};
-    struct transfer transfer;
-    struct image image;
-    char **files;
-    int status = image_begin(&image_import, argc, argv, &o, &files, &store);
-    if (status != OPTIONS_GO)
-        return status;
-    prepare(&o, &transfer);
-    int r = image_store_import(&store, files[0], o.name, &transfer.options, &image, &err);
-    image_progress_end(&transfer.display);
-    if (!r) {
-        image_print(&image, "imported", o.common.format);
-        image_release(&image);
-    }
-    image_store_close(&store);
-    return r ? image_fail(&image_import, &err) : STATUS_OK;
-}
-
 const struct subcommand image_import = {
     .name = "image import",
     .arguments = "FILE",
     .summary =
-        "copies a disk image into the store (raw, qcow2, vmdk, vhdx or vdi, also compressed)",
+        "copies a disk image into the store (raw, qcow2, vmdk, vhd, vhdx or vdi, also compressed)",
+    .details =
+        "FILE can also be a machine of another system: an OVA archive, or a description in "
+        "OVF or of libvirt\n(virsh dumpxml). `ferry run NAME` then gives the new machine the "
+        "same size, disks and network cards.",
     .options = import_options,
-    .least = 1,
-    .most = 1,
-    .run = import,
+    OPTION_VALUES(struct image_options, .each = image_transfer),
+    .act = image_run,
 };

@@ -2,10 +2,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/access/daemon_access.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/saved_machine.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
 
 struct inspect_options {
     struct common_options common;
@@ -17,18 +18,22 @@ static const struct option_spec options[] = {
      .kind = OPTION_FLAG,
      .offset = offsetof(struct inspect_options, next),
      .help = "what a running machine will be from its next start on"},
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    OPTIONS_COMMON,
     {0},
 };
 
-// Whether two members are the same. The process chooses the slots of devices.
-static bool is_same(const json_t *a, const json_t *b)
+// Whether two members are the same. The process chooses the slots of devices, and a disk's size
+// only matters until its image has it.
+static bool inspect_is_same(const json_t *a, const json_t *b)
 {
     json_t *copies[] = {json_deep_copy(a), json_deep_copy(b)}, *device;
     size_t i;
     for (int n = 0; n < 2; n++)
-        json_array_foreach(copies[n], i, device) json_object_del(device, "slot");
+        json_array_foreach(copies[n], i, device)
+        {
+            json_object_del(device, "slot");
+            json_object_del(device, "size");
+        }
     bool same = copies[0] == copies[1] || json_equal(copies[0], copies[1]);
     json_decref(copies[0]);
     json_decref(copies[1]);
@@ -41,10 +46,9 @@ static int inspect_saved(const char *runtime_dir, const char *name, struct error
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = saved_machine_read(runtime_dir, name, &config, err);
-    json_t *description = r ? NULL : machine_config_to_json(&config);
+    json_auto_t *description = r ? NULL : machine_config_to_json(&config);
     if (description)
         output_json(description);
-    json_decref(description);
     machine_config_free(&config);
     return r;
 }
@@ -62,7 +66,7 @@ static void note_changes(const struct common_options *common, const char *name,
                        ? NULL
                        : machine_config_to_json(&config);
     for (size_t i = 0; next && i < sizeof(keys) / sizeof(keys[0]); i++)
-        if (!is_same(json_object_get(present, keys[i]), json_object_get(next, keys[i])))
+        if (!inspect_is_same(json_object_get(present, keys[i]), json_object_get(next, keys[i])))
             snprintf(text + strlen(text), sizeof(text) - strlen(text), "%s%s", *text ? ", " : "",
                      keys[i]);
     if (*text)
@@ -79,7 +83,7 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
 {
     const struct inspect_options *o = opaque;
     const struct common_options *common = &o->common;
-    json_t *description = NULL;
+    json_auto_t *description = NULL;
     if ((o->next || runtime_dir_is_alive(dir, name) != 1) &&
         saved_machine_exists(common->runtime_dir, name))
         return inspect_saved(common->runtime_dir, name, err);
@@ -88,27 +92,34 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
         output_json(description);
         note_changes(common, name, description);
     }
-    json_decref(description);
     return r;
 }
 
-static int inspect(int argc, char **argv)
+// Also where the machine is, and in which state.
+static int inspect_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    struct inspect_options o = {0};
-    char **names;
-    int status = options_parse(&command_inspect, argc, argv, &o, &names);
-    return status == OPTIONS_GO
-               ? machine_access_each(&command_inspect, &o.common, names, inspect_one, &o)
-               : status;
+    const struct inspect_options *o = opaque;
+    json_auto_t *machine = NULL;
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    const json_t *next = json_object_get(machine, "next");
+    if (!r)
+        output_json(!o->next ? machine : next ? next : json_object_get(machine, "description"));
+    return r;
 }
 
+static const struct option_hint hints[] = {
+    {"-f", "use `ferry inspect NAME | jq`"},
+    {0},
+};
 const struct subcommand command_inspect = {
     .name = "inspect",
+    .hints = hints,
     .arguments = "NAME",
     .summary = "prints a machine's description as JSON, for `ferry run --config`",
-    .details = "The description is JSON in either format.",
+    .details = "The description is JSON in either format. That of a machine of a cluster is in the "
+               "member \"description\":\nthe others say where it is, and in which state.",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = inspect,
+    OPTION_VALUES(struct inspect_options),
+    .machines =
+        &(const struct machine_command){.here = inspect_one, .in_cluster = inspect_in_cluster},
 };

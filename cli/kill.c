@@ -4,14 +4,16 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "cli/cluster/vm.h"
+#include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
-#include "cli/output.h"
-#include "cli/saved_machine.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
 
 enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take long to free memory
 
-static const struct option_spec options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+static const struct option_spec options[] = {OPTIONS_COMMON, {0}};
 
 // Kills a process that doesn't answer. `pid` is that of the process that listens at the socket. The
 // pidfd is opened before the lock is checked again: otherwise the signal could hit another process
@@ -75,14 +77,24 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
     return r;
 }
 
-static int kill_machines(int argc, char **argv)
+// The cluster would start the machine again, so it gets to know first that it should stop.
+static int kill_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    struct common_options common = {0};
-    char **names;
-    int status = options_parse(&command_kill, argc, argv, &common, &names);
-    return status == OPTIONS_GO
-               ? machine_access_each(&command_kill, &common, names, kill_one, &common)
-               : status;
+    const struct common_options *common = opaque;
+    const struct vm_options o = {.common = *common};
+    struct error ignored = {0};
+    struct machine_link link;
+    int r = vm_change(&o, name, "vm.stop", "stopped", err);
+    // If this fails, the machine's host still shuts it down, and kills it after a time.
+    if (!r && machine_link_open(&link, common, name, &ignored) == 0) {
+        machine_link_call(&link, "kill", NULL, NULL, &ignored);
+        machine_link_close(&link);
+    }
+    if (!r)
+        r = vm_await_state(&o, name, "stopped", false, err);
+    if (!r)
+        output_ended(name, "killed", common->format);
+    return r;
 }
 
 // Habits from other tools.
@@ -99,7 +111,5 @@ const struct subcommand command_kill = {
     .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.",
     .options = options,
     .hints = hints,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = kill_machines,
+    .machines = &(const struct machine_command){.here = kill_one, .in_cluster = kill_in_cluster},
 };

@@ -1,8 +1,8 @@
 // Killing a machine, for `ferry kill`, and for `ferry stop` after its timeout.
 #pragma once
 
-#include "base/local_socket.h"
-#include "cli/machine_access.h"
+#include "base/control/local_socket.h"
+#include "cli/access/machine_access.h"
 
 // Kills the machine and waits until its process has ended. Returns 0, or -errno with a message.
 int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err);

@@ -7,11 +7,12 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/regular_file.h"
+#include "base/files/regular_file.h"
+#include "cli/cluster/vm_follow.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/guest_text.h"
-#include "cli/machine_access.h"
-#include "vmm/console_hub.h"
+#include "cli/text/guest_text.h"
+#include "vmm/control/console_hub.h"
 
 struct logs_options {
     struct common_options common;
@@ -37,6 +38,7 @@ static const struct option_spec options[] = {
      .argument = "N",
      .help = "print only the last N lines, and then what --follow adds"},
     OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
     {0},
 };
 
@@ -66,7 +68,7 @@ static off_t find_tail(int fd, uint64_t *lines)
 }
 
 // Prints what follows offset *at, and advances *at.
-static int print_rest(int fd, off_t *at, struct guest_text *text, struct error *err)
+static int logs_print_rest(int fd, off_t *at, struct guest_text *text, struct error *err)
 {
     char block[64 * 1024];
     struct stat st;
@@ -90,8 +92,8 @@ static int print_rest(int fd, off_t *at, struct guest_text *text, struct error *
 }
 
 // Prints new output until the machine ends.
-static int follow(const struct runtime_dir *dir, const char *name, int fd, const char *path,
-                  off_t *at, struct guest_text *text, struct error *err)
+static int logs_follow(const struct runtime_dir *dir, const char *name, int fd, const char *path,
+                       off_t *at, struct guest_text *text, struct error *err)
 {
     enum { ALIVE_CHECK_MS = 300 };
     int watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK), r = 0;
@@ -110,7 +112,7 @@ static int follow(const struct runtime_dir *dir, const char *name, int fd, const
         // Check first whether the machine is alive, then read. In the other order, the last output
         // of a machine that ends in between would be lost.
         alive = runtime_dir_is_alive(dir, name) == 1;
-        r = print_rest(fd, at, text, err);
+        r = logs_print_rest(fd, at, text, err);
     }
     close(watch_fd);
     return r;
@@ -127,7 +129,7 @@ static int print_earlier(const struct runtime_dir *dir, const char *name, uint64
     if (fd < 0)
         return 0; // most machines have been here from their start
     off_t at = lines == UINT64_MAX ? 0 : find_tail(fd, &lines);
-    int r = print_rest(fd, &at, text, err);
+    int r = logs_print_rest(fd, &at, text, err);
     close(fd);
     return r;
 }
@@ -151,21 +153,40 @@ static int logs_one(const struct runtime_dir *dir, const char *name, void *opaqu
     off_t at = lines == UINT64_MAX ? 0 : find_tail(fd, &lines);
     int r = o->vmm || !lines ? 0 : print_earlier(dir, name, lines, &o->text, err);
     if (!r)
-        r = print_rest(fd, &at, &o->text, err);
+        r = logs_print_rest(fd, &at, &o->text, err);
     if (!r && o->follow)
-        r = follow(dir, name, fd, path, &at, &o->text, err);
+        r = logs_follow(dir, name, fd, path, &at, &o->text, err);
     guest_text_end(&o->text, stdout);
     close(fd);
     return r;
 }
 
-static int logs(int argc, char **argv)
+// What another host sends.
+static int print_log(int fd, void *opaque, struct error *err)
 {
-    struct logs_options o = {.tail = UINT64_MAX};
-    char **names;
-    int status = options_parse(&command_logs, argc, argv, &o, &names);
-    return status == OPTIONS_GO ? machine_access_each(&command_logs, &o.common, names, logs_one, &o)
-                                : status;
+    struct logs_options *o = opaque;
+    char bytes[65536];
+    ssize_t n;
+    int r = 0;
+    while (!r && (n = read(fd, bytes, sizeof(bytes))) != 0) {
+        if (n < 0 && errno != EINTR)
+            r = error_set_errno(err, errno, "reading the log");
+        else if (n > 0 && (guest_text_print(&o->text, bytes, (size_t)n, stdout) || fflush(stdout)))
+            r = error_set_errno(err, errno, "printing the log");
+    }
+    guest_text_end(&o->text, stdout);
+    close(fd);
+    return r;
+}
+
+static int logs_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct logs_options *o = opaque;
+    json_t *question =
+        json_pack("{s:s, s:b}", "what", o->vmm ? "vmm-log" : "log", "follow", o->follow);
+    if (o->tail != UINT64_MAX)
+        json_object_set_new(question, "tail", json_integer((json_int_t)o->tail));
+    return vm_follow(&o->common, name, question, logs_one, print_log, opaque, err);
 }
 
 const struct subcommand command_logs = {
@@ -173,7 +194,6 @@ const struct subcommand command_logs = {
     .arguments = "NAME",
     .summary = "prints the console output of a machine (the newest 2 to 4 MiB)",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = logs,
+    OPTION_VALUES(struct logs_options, .tail = UINT64_MAX),
+    .machines = &(const struct machine_command){.here = logs_one, .in_cluster = logs_in_cluster},
 };

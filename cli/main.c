@@ -2,67 +2,61 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/cluster_mutant.h"
-#include "base/standard_files.h"
+#include "base/files/standard_files.h"
 #include "base/wrapped_text.h"
+#include "cli/command.h"
 #include "cli/command_group.h"
 #include "cli/commands.h"
-#include "cli/complete.h"
+#include "cli/text/complete.h"
+#include "host/process/machine_program.h"
 
 static const struct subcommand *const commands[] = {
-    &command_run,
-    &command_start,
-    &command_restart,
-    &command_ps,
-    &command_console,
-    &command_ssh,
-    &command_cp,
-    &command_exec,
-    &command_logs,
-    &command_stop,
-    &command_kill,
-    &command_rm,
-    &command_pause,
-    &command_resume,
-    &command_reset,
-    &command_snapshot,
-    &command_restore,
-    &command_migrate,
-    &command_receive,
-    &command_serve_disks,
-    &command_device,
-    &command_cpu,
-    &command_balloon,
-    &command_set,
+    &command_run,      &command_ps,          &command_ssh,     &command_console,
+    &command_logs,     &command_cp,          &command_stop,    &command_start,
+    &command_rm,       &command_image,
+
+    &command_restart,  &command_kill,        &command_pause,   &command_resume,
+    &command_reset,    &command_exec,        &command_wait,
+
+    &command_set,      &command_device,      &command_cpu,     &command_balloon,
     &command_inspect,
-    &command_stats,
-    &command_why,
-    &command_top,
-    &command_events,
-    &command_wait,
-    &command_cluster,
-    &command_vm,
-    &command_usage,
-    &command_store,
-    &command_image,
-    &command_net,
-    &command_ssh_config,
-    &command_relay,
-    &command_doctor,
-    &command_version,
-    NULL,
+
+    &command_why,      &command_top,         &command_stats,   &command_events,
+
+    &command_snapshot, &command_restore,     &command_migrate, &command_receive,
+
+    &command_net,      &command_ssh_config,  &command_doctor,  &command_version,
+
+    &command_cluster,  &command_vm,          &command_usage,   &command_api,
+    &command_store,    &command_serve_disks, &command_relay,   NULL,
+};
+
+// Each group begins with this command.
+static const struct {
+    const struct subcommand *first;
+    const char *text;
+} headings[] = {
+    {&command_run, "Most used"},
+    {&command_restart, "Run and end machines"},
+    {&command_set, "Change machines"},
+    {&command_why, "See what they do"},
+    {&command_snapshot, "Save and migrate"},
+    {&command_net, "This host"},
+    {&command_cluster, "Clusters"},
 };
 
 static void print_help(FILE *out)
 {
+    unsigned group = 0;
     fprintf(out, "Usage: ferry COMMAND [ARGUMENT]... [OPTION]...\n"
-                 "Runs guest machines on Linux KVM.\n\n");
+                 "Runs guest machines on Linux KVM.\n");
     for (int i = 0; commands[i]; i++) {
         char name[40];
+        if (group < sizeof(headings) / sizeof(headings[0]) && commands[i] == headings[group].first)
+            fprintf(out, "\n%s:\n", headings[group++].text);
         snprintf(name, sizeof(name), "  %s", commands[i]->name);
         wrapped_text_row(out, name, 15, commands[i]->summary);
     }
-    wrapped_text_row(out, "  help", 15, "prints this list, or the help of a COMMAND");
     fprintf(out, "\n`ferry COMMAND --help` shows the options of a command. See also: man ferry.\n");
 }
 
@@ -78,16 +72,13 @@ static int help(int argc, char **argv)
         return STATUS_USAGE;
     // A group of subcommands prints its own help.
     if (!command->options)
-        return command->run(2, (char *[]){argv[1], (char *)"--help", NULL});
+        return command_execute(command, 2, (char *[]){argv[1], (char *)"--help", NULL});
     options_print_help(command);
     return STATUS_OK;
 }
 
-static int run_command(int argc, char **argv)
+static int main_run_command(int argc, char **argv)
 {
-#ifdef CLUSTER_MUTANTS
-    cluster_mutant_choose();
-#endif
     if (argc < 2) {
         print_help(stderr);
         return STATUS_USAGE;
@@ -95,18 +86,20 @@ static int run_command(int argc, char **argv)
     const char *name = argv[1];
     if (strcmp(name, "help") == 0 || strcmp(name, "--help") == 0 || strcmp(name, "-h") == 0)
         return help(argc - 1, argv + 1);
+    if (strcmp(name, MACHINE_PROGRAM) == 0)
+        return machine_program_run();
     if (strcmp(name, "__complete") == 0)
         return complete(commands, argc - 2, argv + 2);
-    if (strcmp(name, "--version") == 0)
+    if (strcmp(name, "--version") == 0 || strcmp(name, "-v") == 0)
         name = "version";
     const struct subcommand *command = command_group_find("", commands, name);
-    return command ? command->run(argc - 1, argv + 1) : STATUS_USAGE;
+    return command ? command_execute(command, argc - 1, argv + 1) : STATUS_USAGE;
 }
 
 int main(int argc, char **argv)
 {
     standard_files_occupy();
-    int status = run_command(argc, argv);
+    int status = main_run_command(argc, argv);
     const char *fault = standard_output_end();
     if (!fault)
         return status;

@@ -10,22 +10,33 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/migration_sockets.h"
+#include "base/ids.h"
 #include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/access/machine_access.h"
+#include "cli/access/ssh_target.h"
+#include "cli/cluster/vm.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/style.h"
+#include "cli/text/output.h"
+#include "cli/text/style.h"
+#include "host/life/saved_machine.h"
+#include "host/make/login.h"
+#include "host/process/machine_launch.h"
 #include "migrate/channel.h"
+#include "migrate/source.h"
+#include "vmm/helpers/helper.h"
+#include "vmm/migration_sockets.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
 
 struct migrate_options {
-    struct common_options common;
-    uint64_t downtime_ns, timeout_ns, bandwidth, streams, throttle;
+    struct vm_options vm;
+    uint64_t downtime_ns, bandwidth, streams, throttle;
     int on_timeout; // enum on_timeout
+    const char *to; // as the user has written it; NULL: not given
+    int disks;      // enum migrate_disks
     const char *token, *tls_certificate, *tls_key, *tls_ca, *tls_name;
-    bool detach, cancel, status;
+    bool detach, status, offline;
 };
 
 enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
@@ -33,7 +44,7 @@ static const char *const on_timeout_names[] = {"cancel", "force", NULL};
 
 #define OPTION(option_name, option_kind_, member, argument_, help_)                                \
     {                                                                                              \
-        .name = (option_name), .kind = (option_kind_),                                             \
+        .name = (option_name), .kind = (option_kind_), .scope = OPTION_HERE,                       \
         .offset = offsetof(struct migrate_options, member), .argument = (argument_),               \
         .help = (help_)                                                                            \
     }
@@ -43,14 +54,24 @@ static const struct option_spec options[] = {
            "longest pause of the guest at the switch (10ms)"),
     OPTION("bandwidth", OPTION_SIZE, bandwidth, "SIZE", "bytes per second at most (no limit)"),
     OPTION("streams", OPTION_NUMBER, streams, "N", "data connections, 1 to 16 (1)"),
-    OPTION("timeout", OPTION_TIMEOUT, timeout_ns, "TIME",
-           "apply --on-timeout after this time (no limit)"),
+    {.name = "timeout",
+     .kind = OPTION_TIMEOUT,
+     .offset = offsetof(struct vm_options, timeout),
+     .argument = "TIME",
+     .help = "apply --on-timeout after this time (no limit). In a cluster, how long to wait (60s)"},
     {.name = "on-timeout",
      .kind = OPTION_CHOICE,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct migrate_options, on_timeout),
      .argument = "cancel|force",
      .help = "after --timeout: cancel, or switch over with a pause of any length (cancel)",
      .choices = on_timeout_names},
+    {.name = "disks",
+     .kind = OPTION_CHOICE,
+     .offset = offsetof(struct migrate_options, disks),
+     .argument = "auto|shared|copy",
+     .help = "copy the disks that the target doesn't reach, none, or all (auto)",
+     .choices = migrate_disks_names},
     OPTION("throttle", OPTION_NUMBER, throttle, "PERCENT",
            "slow the guest down by up to this much if it writes faster than the link carries (0)"),
     OPTION("token", OPTION_TEXT, token, "TEXT", "the token that `ferry receive` printed"),
@@ -61,18 +82,33 @@ static const struct option_spec options[] = {
            "the CA that must have signed the target's certificate"),
     OPTION("tls-name", OPTION_TEXT, tls_name, "NAME",
            "the host name that the target's certificate must have (any)"),
+    OPTION("offline", OPTION_FLAG, offline, NULL,
+           "migrate a stopped machine, which is stopped on the other host, too"),
     OPTION("detach", OPTION_FLAG, detach, NULL, "return at once; --status shows the progress"),
-    OPTION("cancel", OPTION_FLAG, cancel, NULL, "cancel the running migration"),
-    OPTION("status", OPTION_FLAG, status, NULL,
-           "print the progress, or the result of the last migration"),
+    {.name = "cancel",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct vm_options, cancel),
+     .help = "cancel the running migration, unless the machine has switched already"},
+    {.name = "status",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct migrate_options, status),
+     .help = "print the progress, or the result of the last migration"},
+    {.name = "to",
+     .kind = OPTION_TEXT,
+     .scope = OPTION_IN_CLUSTER,
+     .offset = offsetof(struct vm_options, host),
+     .argument = "HOST",
+     .help = "another way to write HOST"},
+    VM_OPTION_WAIT,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
     {0},
 };
 
 static volatile sig_atomic_t interrupted;
 
-static void on_interrupt(int number)
+static void migrate_on_interrupt(int number)
 {
     (void)number;
     interrupted = 1;
@@ -84,10 +120,10 @@ static bool has_phase(const json_t *status, const char *phase)
 }
 
 // Appends a part of the progress if the line still fits into `columns` characters (0: no limit).
-static void add_part(char *line, size_t size, unsigned columns, const char *format, ...)
+static void migrate_add_part(char *line, size_t size, unsigned columns, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 
-static void add_part(char *line, size_t size, unsigned columns, const char *format, ...)
+static void migrate_add_part(char *line, size_t size, unsigned columns, const char *format, ...)
 {
     char part[80];
     va_list args;
@@ -108,17 +144,43 @@ static void format_progress(const json_t *status, unsigned columns, char *line, 
     uint64_t seconds = bandwidth ? (remaining + bandwidth - 1) / bandwidth : 0;
     snprintf(line, size, "%s, round %" PRIu64, output_text_of(status, "phase"),
              output_number_of(status, "round"));
-    add_part(line, size, columns, ": %s left", units_format_size(remaining, text, sizeof(text)));
+    migrate_add_part(line, size, columns, ": %s left",
+                     units_format_size(remaining, text, sizeof(text)));
     if (seconds)
-        add_part(line, size, columns, " (%" PRIu64 " s)", seconds);
-    add_part(line, size, columns, ", %s/s", units_format_size(bandwidth, text, sizeof(text)));
-    add_part(
+        migrate_add_part(line, size, columns, " (%" PRIu64 " s)", seconds);
+    if (json_object_get(status, "remaining_disk_bytes"))
+        migrate_add_part(line, size, columns, ", %s of it on disks",
+                         units_format_size(output_number_of(status, "remaining_disk_bytes"), text,
+                                           sizeof(text)));
+    migrate_add_part(line, size, columns, ", %s/s",
+                     units_format_size(bandwidth, text, sizeof(text)));
+    migrate_add_part(
         line, size, columns, ", guest writes %s/s",
         units_format_size(output_number_of(status, "dirty_bytes_per_second"), text, sizeof(text)));
-    add_part(line, size, columns, ", downtime %" PRIu64 " ms",
-             output_number_of(status, "expected_downtime_us") / 1000);
-    add_part(line, size, columns, ", sent %s",
-             units_format_size(output_number_of(status, "bytes"), text, sizeof(text)));
+    migrate_add_part(line, size, columns, ", downtime %" PRIu64 " ms",
+                     output_number_of(status, "expected_downtime_us") / 1000);
+    migrate_add_part(line, size, columns, ", sent %s",
+                     units_format_size(output_number_of(status, "bytes"), text, sizeof(text)));
+}
+
+// Says once which disks the target gets copies of, and which it reaches by itself.
+static void print_disks(const json_t *status)
+{
+    static bool printed;
+    const json_t *disks = json_object_get(status, "disks"), *disk;
+    size_t i;
+    json_array_foreach(disks, i, disk)
+    {
+        char size[32];
+        if (printed)
+            break;
+        fprintf(stderr, "%s%s (%s) %s\n", isatty(STDERR_FILENO) ? "\r\033[K" : "",
+                output_text_of(disk, "id"),
+                units_format_size(output_number_of(disk, "size"), size, sizeof(size)),
+                json_is_true(json_object_get(disk, "copied")) ? "is copied"
+                                                              : "is used by both hosts");
+    }
+    printed |= disks != NULL;
 }
 
 // One line that overwrites itself on a terminal, a line for each round or phase elsewhere.
@@ -152,6 +214,7 @@ static void print_completed(const char *name, const json_t *status)
 static int print_end(const char *name, const json_t *status, int format)
 {
     bool completed = has_phase(status, "completed");
+    print_disks(status);
     if (format == OUTPUT_JSON) {
         output_json_line(status);
     } else if (completed) {
@@ -163,7 +226,7 @@ static int print_end(const char *name, const json_t *status, int format)
 }
 
 // Waits for the event "migration" and shows the progress. Ctrl-C cancels the migration.
-static int watch(struct control_client *client, json_t **end, struct error *err)
+static int migrate_watch(struct control_client *client, json_t **end, struct error *err)
 {
     bool terminal = isatty(STDERR_FILENO);
     int r;
@@ -186,8 +249,10 @@ static int watch(struct control_client *client, json_t **end, struct error *err)
                 fprintf(stderr, "ferry: migrate: %s\n", ignored.message);
         }
         if (control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
-                                err) == 0)
+                                err) == 0) {
+            print_disks(status);
             print_progress(status, terminal);
+        }
         json_decref(status);
     }
     if (terminal)
@@ -204,39 +269,56 @@ static void warn_of_networks(const char *name, const json_t *status)
         stderr,
         "ferry: migrate: %s: connections through %s break at the migration: it is a network of "
         "kind 'user', whose passt is a process of this host\n",
-        name, json_string_value(id) ? json_string_value(id) : "?");
+        name, output_text(id));
 }
 
-static int start_machine(struct control_client *client, const char *name, const char *place,
-                         const struct migrate_options *o, bool tls, struct error *err)
+// In a process, because the migration may go on after this one has ended.
+static int start_connector(const struct sockaddr_storage *target, int *socket, struct error *err)
+{
+    return helper_start("ferry-connect", connector_serve, target, -1, socket, err);
+}
+
+// Where the target is, and how the machine gets there.
+struct migrate_way {
+    char to[sizeof(((struct channel_address *)0)->text)]; // its numeric address
+    const char *through;                                  // a Unix socket that leads there, or `to`
+    const char *host;                                     // for messages; NULL: `to`
+    bool tls;
+    struct tls_files files; // with `tls`
+};
+
+static int migrate_start_machine(struct control_client *client, const char *name,
+                                 const struct migrate_way *way, const struct migrate_options *o,
+                                 struct error *err)
 {
     int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
     json_t *status = NULL;
     unsigned fd_count = 0;
     json_t *params = json_pack(
-        "{s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:b}", "to", place, "token", o->token ? o->token : "",
-        "downtime_ns", (json_int_t)o->downtime_ns, "timeout_ns", (json_int_t)o->timeout_ns,
-        "bandwidth", (json_int_t)o->bandwidth, "streams", (json_int_t)o->streams, "throttle_limit",
+        "{s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:b}", "to", way->to, "token",
+        o->token ? o->token : "", "disks", migrate_disks_names[o->disks], "downtime_ns",
+        (json_int_t)o->downtime_ns, "timeout_ns", (json_int_t)o->vm.timeout, "bandwidth",
+        (json_int_t)o->bandwidth, "streams", (json_int_t)o->streams, "throttle_limit",
         (json_int_t)o->throttle * 10, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
-    int r = 0;
-    if (tls) {
-        const struct tls_files files = {tls_source(o->tls_certificate), tls_source(o->tls_key),
-                                        tls_source(o->tls_ca)};
-        r = migration_tls_add(client, params, &files, tls_signer_start_process, fds, &fd_count,
-                              err);
-    }
-    if (r == 0 && tls && o->tls_name)
+    if (way->host)
+        json_object_set_new(params, "host", json_string(way->host));
+    int r = way->tls ? migration_tls_add(client, params, &way->files, tls_signer_start_process, fds,
+                                         &fd_count, err)
+                     : 0;
+    if (r == 0 && way->tls && o->tls_name)
         json_object_set_new(json_object_get(params, "tls"), "name", json_string(o->tls_name));
     // The machine refuses too many streams. This only limits the number of sockets to make.
     unsigned streams = o->streams < MIGRATION_SOCKETS_LIMIT - MIGRATION_SOCKETS_BESIDE_DATA
                            ? (unsigned)o->streams
                            : MIGRATION_SOCKETS_LIMIT - MIGRATION_SOCKETS_BESIDE_DATA;
     if (r == 0)
-        r = migration_sockets_add(client, params, place, streams, fds, &fd_count, err);
+        r = migration_sockets_add(client, params, way->through, streams, start_connector, fds,
+                                  &fd_count, err);
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, &status, err);
-    warn_of_networks(name, status);
+    if (!o->offline)
+        warn_of_networks(name, status);
     json_decref(status);
     json_decref(params);
     for (unsigned i = 0; i < fd_count; i++)
@@ -252,64 +334,144 @@ static void await_process(int pid_fd)
     poll(&ended, 1, END_MS); // if the process is still there, the next step reports it
 }
 
-static int start(struct control_client *client, const char *name, const char *to,
-                 const struct migrate_options *o, struct error *err)
+// To an address of `ferry receive`. Names are resolved here, so that the machine never waits for a
+// name server.
+static int migrate_find_address(const struct migrate_options *o, struct migrate_way *way,
+                                struct error *err)
 {
-    // Names are resolved here, so that the machine never waits for a name server.
     struct channel_address address;
-    char place[sizeof(address.text)];
-    int r = channel_address_parse(to, false, &address, err);
+    int r = channel_address_parse(o->to, false, &address, err);
     if (r < 0)
         return r;
-    channel_address_format(&address, place, sizeof(place));
+    channel_address_format(&address, way->to, sizeof(way->to));
+    way->through = way->to;
+    way->tls = address.tls;
+    way->files = (struct tls_files){tls_source(o->tls_certificate), tls_source(o->tls_key),
+                                    tls_source(o->tls_ca)};
     bool whole = o->tls_certificate && o->tls_key && o->tls_ca;
     if (address.tls && !whole)
         return error_set(err, EINVAL,
                          "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides show a "
                          "certificate",
-                         to);
+                         o->to);
     if (!address.tls && (o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name))
-        return error_set(err, EINVAL, "certificates are for tls://, not for '%s'", to);
-    json_t *end = NULL;
-    int pid_fd = (int)syscall(SYS_pidfd_open, control_client_peer_pid(client), 0);
-    r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
-                            err);
-    if (r == 0)
-        r = start_machine(client, name, place, o, address.tls, err);
-    if (r == 0 && !o->detach) {
-        struct sigaction action = {.sa_handler = on_interrupt};
-        sigaction(SIGINT, &action, NULL);
-        r = watch(client, &end, err);
-        if (r < 0)
-            error_prefix(err, "the machine ended during its migration");
-        else if (has_phase(end, "completed"))
-            await_process(pid_fd);
-    }
-    if (pid_fd >= 0)
-        close(pid_fd);
-    if (r < 0 || o->detach)
+        return error_set(err, EINVAL, "certificates are for tls://, not for '%s'", o->to);
+    return 0;
+}
+
+// To a host where ssh starts a target.
+static int migrate_find_host(const struct migrate_options *o, const char *name,
+                             struct ssh_target *target, struct migrate_way *way, struct error *err)
+{
+    if (o->token || o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name)
+        return error_set(err, EINVAL,
+                         "'%s' is reached by SSH, which needs no token and no certificates", o->to);
+    char directory[PATH_MAX];
+    int r = saved_machine_path(o->vm.common.runtime_dir, name, NULL, directory, err);
+    if (!r)
+        r = ssh_target_open(target, o->to, login_export(directory), o->offline, err);
+    if (r)
         return r;
-    int status = print_end(name, end, o->common.format);
+    snprintf(way->to, sizeof(way->to), "%s", target->address);
+    way->through = target->socket[0] ? target->socket : way->to;
+    way->host = o->to;
+    way->tls = true;
+    way->files = ssh_target_files(target);
+    if (target->socket[0])
+        fprintf(stderr,
+                "ferry: migrate: this host doesn't reach %s directly, so the data goes "
+                "through SSH\n",
+                way->to);
+    return 0;
+}
+
+// Waits for the end of the migration, and prints it.
+static int migrate_finish(struct control_client *client, const char *name, int pid_fd,
+                          const struct migrate_options *o, struct error *err)
+{
+    json_t *end = NULL;
+    int r = migrate_watch(client, &end, err);
+    if (r < 0)
+        return error_prefix(err, "the machine ended during its migration");
+    if (has_phase(end, "completed") || (o->offline && !has_phase(end, "in-doubt")))
+        await_process(pid_fd);
+    int status = print_end(name, end, o->vm.common.format);
     json_decref(end);
     *err = (struct error){0}; // the error has been printed already
     return status == STATUS_OK ? 0 : -ECANCELED;
 }
 
-// Prints the progress, or the result of the last migration. A machine that runs on another host now
-// has left the result in its exit status.
-static int print_status(const struct runtime_dir *dir, const char *name, int format,
-                        struct error *err)
+// The target ends if ssh does so before the machine has connected to it.
+static int migrate_await_connection(struct control_client *client, struct error *err)
 {
-    json_t *status = NULL;
-    int r = machine_access_call(dir, name, "migrate.status", &status, err);
-    if (r == -ESRCH) {
-        json_t *end = runtime_dir_read_exit(dir, name);
-        status = json_incref(json_object_get(end, "migration"));
-        json_decref(end);
-        r = status ? 0 : r;
+    for (bool connects = true; connects;) {
+        json_t *event = NULL, *status = NULL;
+        int r = control_client_next_event(client, PROGRESS_MS, &event, err);
+        json_decref(event);
+        if (r < 0 && r != -ETIMEDOUT && r != -EINTR)
+            return r;
+        r = control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
+                                err);
+        if (r < 0)
+            return r;
+        connects = has_phase(status, "connecting") || has_phase(status, "preparing");
+        json_decref(status);
     }
-    if (r)
-        return r;
+    return 0;
+}
+
+// Starts a stopped machine whose guest doesn't run. Its process ends with the migration.
+static int migrate_open_stopped(const struct runtime_dir *dir, const char *name,
+                                const struct migrate_options *o, struct control_client **client,
+                                struct error *err)
+{
+    struct start_request request = {.runtime_dir = o->vm.common.runtime_dir, .offline = true};
+    if (machine_launch_saved(name, &request, err) != STATUS_OK)
+        return err->code ? -err->code : -EIO;
+    return machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
+}
+
+// `*client` is NULL for a stopped machine, and gets a connection to it.
+static int migrate_start(const struct runtime_dir *dir, const char *name,
+                         const struct migrate_options *o, struct control_client **client,
+                         struct error *err)
+{
+    struct migrate_way way = {0};
+    struct ssh_target target = {0};
+    const struct sigaction action = {.sa_handler = migrate_on_interrupt};
+    bool by_ssh = ssh_target_is_meant(o->to);
+    sigaction(SIGINT, &action, NULL);
+    int r = by_ssh ? migrate_find_host(o, name, &target, &way, err)
+                   : migrate_find_address(o, &way, err);
+    if (r == 0 && !*client)
+        r = migrate_open_stopped(dir, name, o, client, err);
+    int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;
+    if (r == 0)
+        r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
+                                err);
+    if (r == 0)
+        r = migrate_start_machine(*client, name, &way, o, err);
+    if (r && o->offline && *client) {
+        struct error ignored = {0};
+        control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);
+        await_process(pid_fd);
+    }
+    if (r == 0 && !o->detach)
+        r = migrate_finish(*client, name, pid_fd, o, err);
+    else if (r == 0 && by_ssh)
+        r = migrate_await_connection(*client, err);
+    if (r == 0 && o->offline && !o->detach)
+        ssh_target_await_end(&target);
+    if (pid_fd >= 0)
+        close(pid_fd);
+    if (by_ssh)
+        ssh_target_close(&target);
+    return r;
+}
+
+// Prints the progress, or the result of the last migration.
+static void migrate_print_status(const char *name, const json_t *status, int format)
+{
     const char *phase = output_text_of(status, "phase"), *fault = output_text_of(status, "error");
     char line[256];
     format_progress(status, 0, line, sizeof(line));
@@ -322,65 +484,122 @@ static int print_status(const struct runtime_dir *dir, const char *name, int for
                fault);
     else
         printf("%s: %s\n", name, line);
+}
+
+// A machine that runs on another host now has left the result in its exit status.
+static int migrate_show_status(const struct runtime_dir *dir, const char *name, int format,
+                               struct error *err)
+{
+    json_t *status = NULL;
+    int r = machine_access_call(dir, name, "migrate.status", &status, err);
+    if (r == -ESRCH) {
+        json_t *end = runtime_dir_read_exit(dir, name);
+        status = json_incref(json_object_get(end, "migration"));
+        json_decref(end);
+        r = status ? 0 : r;
+    }
+    if (!r)
+        migrate_print_status(name, status, format);
     json_decref(status);
-    return 0;
+    return r;
 }
 
-static int run_with(struct control_client *client, char **arguments,
-                    const struct migrate_options *o, struct error *err)
+// Connects to a running machine, and with --offline makes sure that it is stopped.
+static int migrate_open(const struct runtime_dir *dir, const char *name,
+                        const struct migrate_options *o, struct control_client **client,
+                        struct error *err)
 {
-    if (o->cancel)
-        return control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
-                                   err);
-    return start(client, arguments[0], arguments[1], o, err);
+    const char *runtime_dir = o->vm.common.runtime_dir;
+    bool runs = name_is_valid(name) && runtime_dir_is_alive(dir, name) == 1;
+    if (o->offline && runs)
+        return error_set(err, EBUSY,
+                         "'%s' is running: migrate it without --offline, or stop it first (ferry "
+                         "stop %s)",
+                         name, name);
+    if (o->offline)
+        return saved_migration_check(runtime_dir, name, err);
+    if (!runs && !o->vm.cancel && saved_machine_exists(runtime_dir, name) &&
+        saved_migration_check(runtime_dir, name, NULL) == 0)
+        return error_set(err, ESRCH,
+                         "'%s' is not running: start it first (ferry start %s), or migrate it as "
+                         "it is (--offline)",
+                         name, name);
+    return machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
 }
 
-static int migrate(int argc, char **argv)
+static int migrate_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                        struct error *err)
 {
-    struct migrate_options o = {.downtime_ns = 10 * NSEC_PER_MSEC, .streams = 1};
-    struct error err = {0};
+    const struct migrate_options *o = opaque;
+    struct control_client *client = NULL;
+    if (o->status)
+        return migrate_show_status(dir, name, o->vm.common.format, err);
+    int r = migrate_open(dir, name, o, &client, err);
+    if (r)
+        return r;
+    r = o->vm.cancel ? control_client_call(client, "migrate.cancel", NULL, NULL, 0,
+                                           ACCESS_TIMEOUT_MS, NULL, err)
+                     : migrate_start(dir, name, o, &client, err);
+    control_client_close(client);
+    return r;
+}
+
+static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    struct migrate_options *o = opaque;
+    const char *method = o->status ? "vm.migration" : "vm.cancel_migration";
+    json_t *status = NULL;
+    if (o->to)
+        o->vm.host = o->to;
+    if (!o->status && !o->vm.cancel)
+        return vm_migrate(&o->vm, name, err);
+    int r = daemon_call(&o->vm.common, method, json_pack("{s:s}", "name", name), &status, err);
+    if (!r && o->status)
+        migrate_print_status(name, status, o->vm.common.format);
+    else if (!r)
+        output_name(name, "cancelling", o->vm.common.format);
+    json_decref(status);
+    return r;
+}
+
+static int migrate(const struct subcommand *command, int argc, char **argv)
+{
+    struct migrate_options o = {
+        .vm.wait = !command->cluster_only, .downtime_ns = 10 * NSEC_PER_MSEC, .streams = 1};
     char **arguments;
-    int status = options_parse(&command_migrate, argc, argv, &o, &arguments);
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.vm.common.given);
     if (status != OPTIONS_GO)
         return status;
-    bool wants_target = !o.cancel && !o.status;
-    if (wants_target != (arguments[1] != NULL)) {
-        fprintf(stderr, "ferry: migrate: %s\n",
-                wants_target ? "say where to: ferry migrate NAME tcp://HOST:PORT"
-                             : "--cancel and --status take only the NAME");
-        return STATUS_USAGE;
+    o.to = arguments[1];
+    if (o.to && (o.vm.cancel || o.status))
+        return options_usage_error(command, "--cancel and --status take only the NAME");
+    if (o.offline && (!o.to || !ssh_target_is_meant(o.to)))
+        return options_usage_error(command, "--offline needs a HOST that SSH reaches");
+    if (o.throttle > THROTTLE_MOST)
+        return options_usage_error(command, "--throttle: a guest can be slowed by up to %d percent",
+                                   THROTTLE_MOST);
+    struct error err = {0};
+    if (!o.to && !o.vm.cancel && !o.status) { // only a cluster chooses a host by itself
+        if (machine_access_find(command, &o.vm.common, arguments[0], &err))
+            return command_fail(command, &err);
+        if (!o.vm.common.in_cluster)
+            return options_usage_error(command, "say where to: ferry migrate %s HOST",
+                                       arguments[0]);
     }
-    if (o.throttle > THROTTLE_MOST) {
-        fprintf(stderr, "ferry: migrate: --throttle: a guest can be slowed by up to %d percent\n",
-                THROTTLE_MOST);
-        return STATUS_USAGE;
-    }
-    struct runtime_dir dir;
-    struct control_client *client;
-    if (runtime_dir_open(&dir, o.common.runtime_dir, &err) != 0)
-        return machine_access_fail(&command_migrate, &err);
-    int r = o.status ? print_status(&dir, arguments[0], o.common.format, &err)
-                     : machine_access_connect(&dir, arguments[0], ACCESS_TIMEOUT_MS, &client, &err);
-    if (r == 0 && !o.status) {
-        r = run_with(client, arguments, &o, &err);
-        control_client_close(client);
-    }
-    runtime_dir_close(&dir);
-    machine_access_explain(&command_migrate, &o.common, arguments[0], &err);
-    if (r < 0 && err.code)
-        return machine_access_fail(&command_migrate, &err);
-    return r < 0 ? STATUS_FAILED : STATUS_OK;
+    return machine_access_each(command, &o.vm.common, (char *[]){arguments[0], NULL}, migrate_here,
+                               migrate_in_cluster, &o);
 }
 
 const struct subcommand command_migrate = {
     .name = "migrate",
-    .arguments = "NAME [tcp://HOST:PORT|tls://HOST:PORT]",
-    .summary = "migrates a running machine to another host, where `ferry receive` waits",
+    .arguments = "NAME [[USER@]HOST|tcp://HOST:PORT|tls://HOST:PORT]",
+    .summary = "migrates a machine to another host",
     .details =
+        "HOST needs only ferry and an SSH login. With tcp:// or tls://, `ferry receive` must wait "
+        "there.\n"
+        "In a cluster, HOST is the name of a host, or the best one.\n\n"
         "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
         "fails before the switch, the machine continues to run here.",
     .options = options,
-    .least = 1,
-    .most = 2,
     .run = migrate,
 };

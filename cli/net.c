@@ -2,11 +2,10 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cli/command_group.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/output.h"
-#include "cli/table.h"
-#include "networks/network.h"
+#include "cli/text/output.h"
+#include "host/networks/network.h"
 
 enum { VXLAN_LIMIT = (1 << 24) - 1 };
 
@@ -15,12 +14,14 @@ struct net_options {
     struct network network;
     uint64_t vxlan;
     bool no_dhcp;
+    // For `up` and `rm`: what they do with each network, and in which state it is then.
+    int (*each)(const char *name, struct error *err);
+    const char *state;
 };
 
-static int fail(const struct subcommand *command, const struct error *err)
+static int net_fail(const struct subcommand *command, const struct error *err)
 {
-    fprintf(stderr, "ferry: %s: %s\n", command->name, err->message);
-    return err->code == EINVAL ? STATUS_USAGE : STATUS_FAILED;
+    return command_fail(command, err) && err->code == EINVAL ? STATUS_USAGE : STATUS_FAILED;
 }
 
 static const struct option_spec plain_options[] = {OPTIONS_FORMAT, {0}};
@@ -81,6 +82,8 @@ static const struct option_spec create_options[] = {
     {.name = "vxlan",
      .kind = OPTION_NUMBER,
      .offset = offsetof(struct net_options, vxlan),
+     .min = 1,
+     .max = VXLAN_LIMIT,
      .argument = "ID",
      .help = "connect the network with those of other hosts that have the same ID, 1 to 16777215"},
     {.name = "peers",
@@ -92,7 +95,27 @@ static const struct option_spec create_options[] = {
     {0},
 };
 
-static int create(int argc, char **argv);
+static int cli_net_create(const struct subcommand *command, void *values, struct error *err)
+{
+    struct net_options *o = values;
+    struct network *network = &o->network;
+    const char *name = o->common.arguments[0];
+    if (!network_name_is_valid(name))
+        return options_usage_error(command,
+                                   "'%s' can't be the name of a network: use up to %d lower-case "
+                                   "letters, digits and hyphens, and no word that --net knows",
+                                   name, NETWORK_NAME_LIMIT);
+    if (!o->vxlan != !network->peer_count)
+        return options_usage_error(command, "--vxlan and --peers belong together");
+    snprintf(network->name, sizeof(network->name), "%s", name);
+    network->vxlan = (uint32_t)o->vxlan;
+    network->dhcp = !o->no_dhcp;
+    if (network_create(network, err) != 0)
+        return net_fail(command, err);
+    output_name(network->name, "up", o->common.format);
+    return STATUS_OK;
+}
+
 static const struct subcommand net_create = {
     .name = "net create",
     .arguments = "NAME",
@@ -101,36 +124,9 @@ static const struct subcommand net_create = {
                "connects\n"
                "serves DHCP: use --no-dhcp on the others.",
     .options = create_options,
-    .least = 1,
-    .most = 1,
-    .run = create,
+    OPTION_VALUES(struct net_options),
+    .act = cli_net_create,
 };
-
-static int create(int argc, char **argv)
-{
-    struct net_options o = {0};
-    struct network *network = &o.network;
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(&net_create, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (!network_name_is_valid(arguments[0]))
-        return options_usage_error(&net_create,
-                                   "'%s' can't be the name of a network: use up to %d lower-case "
-                                   "letters, digits and hyphens, and no word that --net knows",
-                                   arguments[0], NETWORK_NAME_LIMIT);
-    if (o.vxlan > VXLAN_LIMIT || !o.vxlan != !network->peer_count)
-        return options_usage_error(&net_create, "--vxlan has an ID from 1 to %d, and needs --peers",
-                                   VXLAN_LIMIT);
-    snprintf(network->name, sizeof(network->name), "%s", arguments[0]);
-    network->vxlan = (uint32_t)o.vxlan;
-    network->dhcp = !o.no_dhcp;
-    if (network_create(network, &err) != 0)
-        return fail(&net_create, &err);
-    output_name(network->name, "up", o.common.format);
-    return STATUS_OK;
-}
 
 // ---- ls and inspect ----
 
@@ -154,134 +150,90 @@ static const struct table_column columns[] = {
     {0},
 };
 
-static void print_list(const json_t *list)
+static void net_add_row(struct table *table, const json_t *network)
 {
-    struct table *table = table_create(columns, false);
-    json_t *network;
-    size_t i;
-    json_array_foreach(list, i, network)
-    {
-        const char *subnet = output_text_of(network, "subnet");
-        table_add(table, "%s", output_text_of(network, "name"));
-        table_add(table, "%s", json_is_true(json_object_get(network, "up")) ? "up" : "down");
-        table_add(table, "%s", output_text_of(network, "bridge"));
-        table_add(table, "%s", *subnet ? subnet : "-");
-        table_add(table, "%zu", json_array_size(json_object_get(network, "machines")));
-    }
-    table_print(table);
+    const char *subnet = output_text_of(network, "subnet");
+    table_add(table, "%s", output_text_of(network, "name"));
+    table_add(table, "%s", json_is_true(json_object_get(network, "up")) ? "up" : "down");
+    table_add(table, "%s", output_text_of(network, "bridge"));
+    table_add(table, "%s", *subnet ? subnet : "-");
+    table_add(table, "%zu", json_array_size(json_object_get(network, "machines")));
 }
 
-static int ls(int argc, char **argv);
+static const struct method_command net_table = {.columns = columns, .add_row = net_add_row};
+
+static int ls(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    json_auto_t *list = json_array();
+    int status = network_list(add_to_list, list, err) ? net_fail(command, err) : STATUS_OK;
+    if (status == STATUS_OK && common->format == OUTPUT_JSON)
+        output_json(list);
+    else if (status == STATUS_OK)
+        command_print_table(&net_table, list, false);
+    return status;
+}
+
 static const struct subcommand net_ls = {
     .name = "net ls",
     .arguments = "",
     .summary = "lists the networks",
     .options = plain_options,
-    .run = ls,
+    .act = ls,
 };
 
-static int ls(int argc, char **argv)
+static int cli_net_inspect(const struct subcommand *command, void *values, struct error *err)
 {
-    struct net_options o = {0};
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(&net_ls, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    json_t *list = json_array();
-    if (network_list(add_to_list, list, &err) != 0)
-        status = fail(&net_ls, &err);
-    else if (o.common.format == OUTPUT_JSON)
-        output_json(list);
-    else
-        print_list(list);
-    json_decref(list);
-    return status == OPTIONS_GO ? STATUS_OK : status;
+    const struct common_options *common = values;
+    json_t *network;
+    if (network_inspect(common->arguments[0], &network, err) != 0)
+        return net_fail(command, err);
+    output_answer(network, common->format, NULL);
+    return STATUS_OK;
 }
 
-static int inspect(int argc, char **argv);
 static const struct subcommand net_inspect = {
     .name = "net inspect",
     .arguments = "NAME",
     .summary = "shows a network and its machines",
     .options = plain_options,
-    .least = 1,
-    .most = 1,
-    .run = inspect,
+    .act = cli_net_inspect,
 };
-
-static int inspect(int argc, char **argv)
-{
-    struct net_options o = {0};
-    struct error err = {0};
-    char **arguments;
-    json_t *network;
-    int status = options_parse(&net_inspect, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (network_inspect(arguments[0], &network, &err) != 0)
-        return fail(&net_inspect, &err);
-    if (o.common.format == OUTPUT_JSON)
-        output_json(network);
-    else
-        output_flat(network);
-    json_decref(network);
-    return STATUS_OK;
-}
 
 // ---- up and rm ----
 
-// Calls act() for each name, and reports `state` for those that succeed.
-static int with_each(const struct subcommand *command, int argc, char **argv, const char *state,
-                     int (*act)(const char *name, struct error *err))
+static int net_run_each(const struct subcommand *command, void *values, struct error *err)
 {
-    struct net_options o = {0};
-    char **names;
-    int status = options_parse(command, argc, argv, &o, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    for (status = STATUS_OK; *names; names++) {
-        struct error err = {0};
-        if (act(*names, &err) != 0)
-            status = fail(command, &err);
+    const struct net_options *o = values;
+    int status = STATUS_OK;
+    for (char **name = o->common.arguments; *name; name++) {
+        *err = (struct error){0};
+        if (o->each(*name, err) != 0)
+            status = net_fail(command, err);
         else
-            output_name(*names, state, o.common.format);
+            output_name(*name, o->state, o->common.format);
     }
     return status;
 }
 
-static int up(int argc, char **argv);
 static const struct subcommand net_up = {
     .name = "net up",
     .arguments = "NAME...",
     .summary = "makes a network's interfaces and rules again, after a reboot or a reset firewall",
     .details = "`ferry run` and `ferry start` do this by themselves if the bridge is missing.",
     .options = plain_options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = up,
+    OPTION_VALUES(struct net_options, .each = network_up, .state = "up"),
+    .act = net_run_each,
 };
 
-static int up(int argc, char **argv)
-{
-    return with_each(&net_up, argc, argv, "up", network_up);
-}
-
-static int rm(int argc, char **argv);
 static const struct subcommand net_rm = {
     .name = "net rm",
     .arguments = "NAME...",
     .summary = "removes networks that no running machine uses",
     .options = plain_options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = rm,
+    OPTION_VALUES(struct net_options, .each = network_remove, .state = "removed"),
+    .act = net_run_each,
 };
-
-static int rm(int argc, char **argv)
-{
-    return with_each(&net_rm, argc, argv, "removed", network_remove);
-}
 
 // ---- the group ----
 
@@ -289,16 +241,9 @@ static const struct subcommand *const subcommands[] = {
     &net_create, &net_ls, &net_inspect, &net_up, &net_rm, NULL,
 };
 
-static int net(int argc, char **argv)
-{
-    return command_group_run("net", "Networks on which machines reach each other by name.",
-                             subcommands, argc, argv);
-}
-
 const struct subcommand command_net = {
     .name = "net",
     .arguments = "COMMAND ...",
     .summary = "networks on which machines reach each other by name",
     .group = subcommands,
-    .run = net,
 };

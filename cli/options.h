@@ -11,7 +11,9 @@ struct common_options {
     // The address of a cluster elsewhere, or NULL to use the ferryd of this host; and the directory
     // with the certificates for it.
     const char *cluster, *certificates;
-    bool in_cluster; // set by `ferry vm`: the command's machines are those of the cluster
+    bool in_cluster;           // the machine is one of the cluster (machine_access_find())
+    char **arguments;          // what isn't an option; ends with NULL
+    bool given[OPTIONS_LIMIT]; // options_parse_given()
 };
 enum output_format { OUTPUT_TEXT, OUTPUT_JSON };
 extern const char *const output_format_names[];
@@ -22,13 +24,13 @@ extern const char *const output_format_names[];
         .offset = offsetof(struct common_options, runtime_dir), .argument = "DIR",                 \
         .help = "the directory of this host's running machines (or FERRY_RUNTIME_DIR)"             \
     }
-// For commands that also work with a cluster elsewhere (cli/cluster_access.h).
+// For commands that also work with a cluster elsewhere (cli/cluster/cluster_access.h).
 #define OPTIONS_CLUSTER                                                                            \
     {.name = "cluster",                                                                            \
      .kind = OPTION_TEXT,                                                                          \
      .offset = offsetof(struct common_options, cluster),                                           \
-     .argument = "DIR|tls://A,B",                                                                  \
-     .help = "a cluster elsewhere (or FERRY_CLUSTER)",                                             \
+     .argument = "DIR|tls://A,B|none",                                                             \
+     .help = "a cluster elsewhere, or none: only machines of this host (or FERRY_CLUSTER)",        \
      .environment = "FERRY_CLUSTER"},                                                              \
     {                                                                                              \
         .name = "certificates", .kind = OPTION_TEXT,                                               \
@@ -36,6 +38,7 @@ extern const char *const output_format_names[];
         .help = "with tls://: where cert.pem, key.pem and ca.pem are (or FERRY_CERTIFICATES)",     \
         .environment = "FERRY_CERTIFICATES"                                                        \
     }
+#define OPTIONS_COMMON OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER
 #define OPTIONS_WIDE                                                                               \
     {                                                                                              \
         .name = "wide", .kind = OPTION_FLAG, .offset = offsetof(struct common_options, wide),      \
@@ -47,3 +50,8 @@ extern const char *const output_format_names[];
         .offset = offsetof(struct common_options, format), .argument = "text|json",                \
         .help = "output format (text)", .choices = output_format_names                             \
     }
+// For commands without options of their own; `options_here` only reach this host.
+extern const struct option_spec options_common[], options_here[];
+
+// Prints "ferry: COMMAND: message" and returns STATUS_FAILED.
+int command_fail(const struct subcommand *command, const struct error *err);

@@ -1,41 +1,72 @@
-// ferry pause and ferry vm pause
-#include "cli/commands.h"
-#include "cli/machine_link.h"
-#include "cli/vm.h"
+// ferry pause, resume and reset: each calls the method of the machine that has its own name.
+#include <stdio.h>
 
-static int pause_machines(int argc, char **argv)
+#include "cli/command.h"
+#include "cli/commands.h"
+#include "cli/text/output.h"
+
+struct state_options {
+    struct common_options common;
+    const char *method;
+    bool force;
+};
+
+static int change_state(struct machine_link *link, void *opaque, struct error *err)
 {
-    return machine_link_method(&command_pause, false, argc, argv, "pause");
+    const struct state_options *o = opaque;
+    json_auto_t *result = NULL;
+    if (o->force && link->is_relayed)
+        return error_set(err, EINVAL,
+                         "the cluster itself decides which host resumes a machine after a "
+                         "migration, without --force");
+    int r = machine_link_call(link, o->method, o->force ? json_pack("{s:b}", "force", true) : NULL,
+                              &result, err);
+    if (!r && o->common.format == OUTPUT_JSON) {
+        json_object_set_new(result, "name", json_string(link->name));
+        output_json_line(result);
+    } else if (!r) {
+        printf("%s: %s\n", link->name, output_text_of(result, "state"));
+    }
+    return r;
 }
 
-static const struct option_spec options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+static const struct option_spec options[] = {OPTIONS_COMMON, {0}};
+
 const struct subcommand command_pause = {
     .name = "pause",
     .arguments = "NAME...",
     .summary = "pauses machines until `ferry resume`",
+    .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
+               "migrates. If its host\n"
+               "fails, it starts again on another one, and isn't paused there.",
     .options = options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = pause_machines,
+    OPTION_VALUES(struct state_options, .method = "pause"),
+    .machines = &(const struct machine_command){.on_link = change_state},
 };
 
-static int vm_pause_machines(int argc, char **argv)
-{
-    return machine_link_method(&vm_pause, true, argc, argv, "pause");
-}
-
-static const struct option_spec vm_options[] = {
-    OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
-const struct subcommand vm_pause = {
-    .name = "vm pause",
+const struct subcommand command_reset = {
+    .name = "reset",
     .arguments = "NAME...",
-    .summary = "pauses machines until `ferry vm resume`",
-    .details =
-        "The machine keeps its host and its memory. It stays paused when it migrates. If its "
-        "host fails, it\n"
-        "starts again on another one, and isn't paused there.",
-    .options = vm_options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = vm_pause_machines,
+    .summary = "resets machines, as a reset button does",
+    .options = options,
+    OPTION_VALUES(struct state_options, .method = "reset"),
+    .machines = &(const struct machine_command){.on_link = change_state},
+};
+
+static const struct option_spec resume_options[] = {
+    {.name = "force",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct state_options, force),
+     .help = "resume after a migration whose outcome is unknown. Check first that the machine "
+             "doesn't run on the target"},
+    OPTIONS_COMMON,
+    {0},
+};
+const struct subcommand command_resume = {
+    .name = "resume",
+    .arguments = "NAME...",
+    .summary = "resumes paused machines",
+    .options = resume_options,
+    OPTION_VALUES(struct state_options, .method = "resume"),
+    .machines = &(const struct machine_command){.on_link = change_state},
 };

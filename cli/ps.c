@@ -2,16 +2,20 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/ids.h"
 #include "base/units.h"
-#include "cli/agent_access.h"
+#include "cli/access/agent_access.h"
+#include "cli/access/daemon_access.h"
+#include "cli/access/machine_access.h"
+#include "cli/cluster/cluster_access.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/keeper.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/saved_machine.h"
-#include "cli/table.h"
+#include "cli/text/output.h"
+#include "cli/text/table.h"
+#include "host/life/keeper.h"
+#include "host/life/saved_machine.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
 enum { ANSWER_MS = 5000 };
@@ -36,8 +40,7 @@ static const struct option_spec options[] = {
      .help = "print only names, for `ferry stop $(ferry ps -q)`; without machines of a "
              "cluster"},
     OPTIONS_WIDE,
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    OPTIONS_COMMON,
     {0},
 };
 
@@ -63,7 +66,7 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
 static json_t *describe_dead(const struct runtime_dir *dir, const char *name)
 {
     json_t *summary = json_pack("{s:s, s:s}", "name", name, "state", "ended");
-    json_t *status = runtime_dir_read_exit(dir, name);
+    json_auto_t *status = runtime_dir_read_exit(dir, name);
     json_t *reason = json_object_get(status, "reason");
     if (reason) {
         json_object_set(summary, "reason", reason);
@@ -73,14 +76,16 @@ static json_t *describe_dead(const struct runtime_dir *dir, const char *name)
         json_object_set_new(summary, "reason", json_string("died"));
         json_object_set_new(summary, "death", json_string(death));
     }
+    json_t *target = json_object_get(json_object_get(status, "migration"), "target");
+    if (target && strcmp(output_text(reason), "migrated") == 0)
+        json_object_set(summary, "target", target);
     json_t *code = json_object_get(status, "exit_status");
     if (code)
         json_object_set(summary, "exit_status", code);
-    json_decref(status);
     return summary;
 }
 
-static int visit(const char *name, bool alive, void *opaque)
+static int ps_visit(const char *name, bool alive, void *opaque)
 {
     struct ps_options *o = opaque;
     json_t *summary = alive ? describe_alive(o->dir, name) : NULL;
@@ -123,8 +128,7 @@ static const char *format_uptime(json_int_t ms, char *out, size_t size)
 // The first address is that of the first network card: what most users want to know.
 static const char *address_of(const json_t *machine)
 {
-    const char *first = json_string_value(json_array_get(json_object_get(machine, "addresses"), 0));
-    return first ? first : "";
+    return output_text(json_array_get(json_object_get(machine, "addresses"), 0));
 }
 
 static const struct table_column columns[] = {
@@ -146,20 +150,27 @@ static const char *name_of(const json_t *machine)
     return name[0] ? name : output_text_of(machine, "name");
 }
 
-// Why the machine has ended; or which disk or folder of a running one has lost its server.
+// Why the machine has ended or waits; or which disk or folder of a running one has lost its server.
 static const char *explain_state(const json_t *machine, char *out, size_t size)
 {
     const json_t *lost = json_array_get(json_object_get(machine, "lost"), 0);
+    if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
+        output_text_of(machine, "waits_for")[0])
+        return "no space for a disk";
+    if (json_object_get(machine, "target")) {
+        snprintf(out, size, "migrated to %.90s", output_text_of(machine, "target"));
+        return out;
+    }
     if (!lost)
         return output_text_of(machine, "reason");
-    snprintf(out, size, "%.24s is lost", json_string_value(lost));
+    snprintf(out, size, "%.24s is lost", output_text(lost));
     return out;
 }
 
-static void add_row(struct table *table, const json_t *machine)
+static void ps_add_row(struct table *table, const json_t *machine)
 {
-    char memory[32] = "-", uptime[32] = "-", lost[40];
-    const char *reason = explain_state(machine, lost, sizeof(lost));
+    char memory[32] = "-", uptime[32] = "-", state[112];
+    const char *reason = explain_state(machine, state, sizeof(state));
     bool runs = json_object_get(machine, "pid") != NULL;
     if (runs) {
         units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory));
@@ -175,17 +186,39 @@ static void add_row(struct table *table, const json_t *machine)
     table_add(table, "%s", output_text_of(machine, "uuid"));
 }
 
-static void print_table(const json_t *list, bool wide)
+static const struct method_command ps_table = {.columns = columns, .add_row = ps_add_row};
+
+static bool has_uuid(const json_t *list, const char *uuid)
 {
+    const json_t *machine;
     size_t i;
-    json_t *machine;
-    struct table *table = table_create(columns, wide);
-    json_array_foreach(list, i, machine) add_row(table, machine);
-    table_print(table);
+    json_array_foreach(list, i, machine)
+    {
+        if (strcmp(output_text_of(machine, "uuid"), uuid) == 0)
+            return true;
+    }
+    return false;
+}
+
+// People may look for a machine that is on another host. Scripts list those with `ferry vm ls`.
+static void mention_cluster(const struct common_options *common, const json_t *list)
+{
+    if (!isatty(STDOUT_FILENO) || cluster_access_is_none(common))
+        return;
+    json_auto_t *cluster = daemon_call_briefly(common, "vm.list", NULL);
+    const json_t *machine;
+    size_t i, others = 0;
+    json_array_foreach(json_object_get(cluster, "machines"), i, machine)
+    {
+        others +=
+            output_text_of(machine, "host")[0] && !has_uuid(list, output_text_of(machine, "uuid"));
+    }
+    if (others)
+        printf("\nOther hosts of the cluster run %zu more: `ferry vm ls` lists them.\n", others);
 }
 
 // A cluster starts its machines again, so `ferry stop` isn't for them.
-static void print_names(const json_t *list)
+static void ps_print_names(const json_t *list)
 {
     size_t i;
     json_t *machine;
@@ -198,46 +231,47 @@ static void print_names(const json_t *list)
     }
 }
 
-static int ps(int argc, char **argv)
+static int ps(const struct subcommand *command, void *values, struct error *err)
 {
-    struct ps_options o = {0};
+    struct ps_options *o = values;
     struct runtime_dir dir;
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(&command_ps, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (runtime_dir_open(&dir, o.common.runtime_dir, &err) != 0)
-        return machine_access_fail(&command_ps, &err);
-    o.dir = &dir;
-    o.list = json_array();
-    int r = runtime_dir_list(&dir, visit, &o, &err);
-    if (!r && o.all)
-        r = saved_machine_list(o.common.runtime_dir, visit_saved, &o, &err);
+    int r = runtime_dir_open(&dir, o->common.runtime_dir, err);
+    if (r)
+        return r;
+    o->dir = &dir;
+    o->list = json_array();
+    r = runtime_dir_list(&dir, ps_visit, o, err);
+    if (!r && o->all)
+        r = saved_machine_list(o->common.runtime_dir, visit_saved, o, err);
     if (!r)
-        agent_access_add_addresses(&dir, o.list);
-    if (!r && o.common.format == OUTPUT_JSON)
-        output_json(o.list);
-    else if (!r && o.quiet)
-        print_names(o.list);
+        agent_access_add_addresses(&dir, o->list);
+    if (!r && o->common.format == OUTPUT_JSON)
+        output_json(o->list);
+    else if (!r && o->quiet)
+        ps_print_names(o->list);
     else if (!r)
-        print_table(o.list, o.common.wide);
-    json_decref(o.list);
+        command_print_table(&ps_table, o->list, o->common.wide);
+    if (!r && o->common.format != OUTPUT_JSON && !o->quiet)
+        mention_cluster(&o->common, o->list);
+    json_decref(o->list);
     runtime_dir_close(&dir);
-    return r ? machine_access_fail(&command_ps, &err) : STATUS_OK;
+    return r;
 }
 
 // Habits from docker, virsh and QEMU.
 static const struct option_hint hints[] = {
+    {"--filter", "use `ferry ps --format json | jq`"},
     {"--json", "use --format json"},
+    {"--no-trunc", "use --wide"},
     {0},
 };
 
 const struct subcommand command_ps = {
     .name = "ps",
     .arguments = "",
-    .summary = "lists machines",
+    .summary = "lists the machines of this host",
     .options = options,
     .hints = hints,
-    .run = ps,
+    OPTION_VALUES(struct ps_options),
+    .act = ps,
 };

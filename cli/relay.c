@@ -1,34 +1,39 @@
 // ferry relay: the far end of `ferry vm stats` and similar commands. On the machine's host, ferryd
-// starts it with the caller's connection as standard input and output (cluster/api/stream.h). It
-// speaks the control protocol there, and passes a fixed list of methods on to the machine.
+// starts it with the caller's connection as standard input and output (api/stream.h). It
+// speaks the control protocol there, and passes the methods on to the machine that callers
+// elsewhere may use.
 //
-// A caller on another host can't send descriptors, so some methods differ here: "cpu" gets this
+// Callers on other hosts can't send descriptors, so some methods differ here: "cpu" gets this
 // host's run queue, and "device.add" names a device of the machine's record. After the answer to
 // "agent.connect" or "console.connect", the connection is that of the guest agent or of the
-// console. After the answer to "snapshot", its file follows (cli/snapshot_stream.h). "ssh.connect"
-// exists only here: after {"connected": true}, and a byte from the caller, the connection is that
-// of the guest's SSH server.
+// console. After the answer to "snapshot", its file follows (cli/access/snapshot_stream.h).
+// "ssh.connect" exists only here: after {"connected": true}, and a byte from the caller, the
+// connection is that of the guest's SSH server.
 #include <fcntl.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/control_server.h"
+#include "api/methods.h"
+#include "base/byte_relay.h"
+#include "base/control/control_server.h"
+#include "cli/access/daemon_access.h"
+#include "cli/access/snapshot_stream.h"
+#include "cli/access/ssh_server.h"
+#include "cli/cluster/vm_device.h"
+#include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/cpu.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/snapshot_stream.h"
-#include "cli/ssh_server.h"
-#include "cli/stdio_bridge.h"
-#include "cli/vm_device.h"
+#include "cli/text/output.h"
 
-enum { CALL_MS = 60000 };
+enum { CALL_MS = 60000, ENTRY_ID_SIZE = 32 };
 
 struct relay_options {
     struct common_options common;
+    const char *caller, *origin;
     bool read_only;
 };
 
@@ -37,10 +42,12 @@ struct relay {
     const struct runtime_dir *dir;
     const char *name;
     struct control_client *machine;
+    const char *caller, *origin; // for the audit; NULL if it has an entry for all that follows
     bool read_only;
     bool over; // the connection doesn't speak the control protocol any more
     char *input;
     size_t length;
+    int fd; // what a caller on this host has sent with its request, or -1
 };
 
 // ---- methods with descriptors ----
@@ -58,7 +65,8 @@ static int add_device(struct relay *relay, json_t *params, json_t **result, stru
     return vm_device_plug(relay->machine, relay->common, relay->name, id, err);
 }
 
-static void answer(const json_t *request, json_t *result, const char *code, const struct error *err)
+static void relay_answer(const json_t *request, json_t *result, const char *code,
+                         const struct error *err)
 {
     json_t *id = json_object_get(request, "id");
     json_t *line = err ? json_pack("{s:O*, s:{s:s, s:s}}", "id", id, "error", "code", code,
@@ -77,7 +85,7 @@ static bool await_caller(void)
 }
 
 // "agent.connect" and "console.connect". An agent only answers, but a console begins by itself.
-static int connect_socket(struct relay *relay, json_t *request, struct error *err)
+static int relay_connect_socket(struct relay *relay, json_t *request, struct error *err)
 {
     int ends[2];
     const json_t *params = json_object_get(request, "params");
@@ -87,31 +95,29 @@ static int connect_socket(struct relay *relay, json_t *request, struct error *er
         return error_set_errno(err, errno, "making a socket");
     json_t *passed = params ? json_copy((json_t *)(uintptr_t)params) : json_object();
     json_object_set_new(passed, "socket", json_pack("{s:i}", "fd", 0));
-    json_t *result = NULL;
+    json_auto_t *result = NULL;
     int r = control_client_call(relay->machine, method, passed, ends, 1, CALL_MS, &result, err);
     close(ends[0]);
     if (!r) {
-        answer(request, result, NULL, NULL);
+        relay_answer(request, result, NULL, NULL);
         if (is_agent || await_caller())
-            stdio_bridge(ends[1]);
+            byte_relay_stdio(ends[1]);
         relay->over = true;
     }
     close(ends[1]);
-    json_decref(result);
     return r;
 }
 
-static int connect_ssh(struct relay *relay, json_t *request, struct error *err)
+static int relay_connect_ssh(struct relay *relay, json_t *request, struct error *err)
 {
     int fd = ssh_server_connect(relay->machine, err);
     if (fd < 0 && fd != -EAGAIN)
         return fd;
-    json_t *result = json_pack("{s:b}", "connected", fd >= 0);
-    answer(request, result, NULL, NULL);
-    json_decref(result);
+    json_auto_t *result = json_pack("{s:b}", "connected", fd >= 0);
+    relay_answer(request, result, NULL, NULL);
     if (fd >= 0) {
         if (await_caller()) // the server speaks first
-            stdio_bridge(fd);
+            byte_relay_stdio(fd);
         relay->over = true;
         close(fd);
     }
@@ -121,106 +127,144 @@ static int connect_ssh(struct relay *relay, json_t *request, struct error *err)
 static int send_snapshot(struct relay *relay, json_t *request, struct error *err)
 {
     const char *directory = getenv("TMPDIR");
-    json_t *result = NULL;
+    json_auto_t *result = NULL;
+    bool is_own = relay->fd >= 0;
     directory = directory && directory[0] == '/' ? directory : "/var/tmp";
-    int fd = open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
+    int fd = is_own ? relay->fd : open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
+    relay->fd = -1;
     if (fd < 0)
         return error_set_errno(err, errno, "a file for the snapshot in '%s' on its host",
                                directory);
     int r = control_client_call(relay->machine, "snapshot", json_pack("{s:{s:i}}", "file", "fd", 0),
                                 &fd, 1, -1, &result, err);
     if (!r) {
-        answer(request, result, NULL, NULL);
-        snapshot_stream_send(fd, stdout);
-        relay->over = true; // the caller also notices if the file is incomplete
+        relay_answer(request, result, NULL, NULL);
+        relay->over = !is_own; // the caller also notices if the file is incomplete
+        if (!is_own)
+            snapshot_stream_send(fd, stdout);
     }
-    json_decref(result);
     close(fd);
     return r;
 }
 
-// ---- the list ----
+// ---- the methods ----
 
+// Those that the machine can't serve alone. The table of methods (api/method_table.h) has all, and
+// says who may call them.
 static const struct relayed_method {
     const char *name;
-    // Who may only read, may call the method without this parameter. "": may not call it. NULL:
-    // may.
-    const char *changes;
-    const char *refused; // a parameter that nobody may use from another host
     int (*call)(struct relay *relay, json_t *params, json_t **result, struct error *err);
     int (*take_over)(struct relay *relay, json_t *request, struct error *err); // answers by itself
-} methods[] = {
-    {.name = "hello"},
-    {.name = "query"},
-    {.name = "inspect"},
-    {.name = "stats"},
-    {.name = "events.subscribe"},
-    {.name = "device.list"},
-    {.name = "migrate.status"},
-    {.name = "balloon", .changes = "size"},
-    {.name = "cpu", .changes = "cpu_time", .call = change_cpu},
-    {.name = "pause", .changes = ""},
-    // After a migration in doubt, only the cluster knows which host has the machine.
-    {.name = "resume", .changes = "", .refused = "force"},
-    {.name = "reset", .changes = ""},
-    {.name = "device.add", .changes = "", .call = add_device},
-    {.name = "device.remove", .changes = ""},
-    {.name = "device.set", .changes = ""},
-    {.name = "device.resize", .changes = ""},
-    {.name = "agent.connect", .changes = "", .take_over = connect_socket},
-    {.name = "console.connect", .changes = "", .take_over = connect_socket},
-    {.name = "ssh.connect", .changes = "", .take_over = connect_ssh},
-    {.name = "snapshot", .changes = "", .take_over = send_snapshot},
+} special_methods[] = {
+    {.name = "cpu", .call = change_cpu},
+    {.name = "device.add", .call = add_device},
+    {.name = "agent.connect", .take_over = relay_connect_socket},
+    {.name = "console.connect", .take_over = relay_connect_socket},
+    {.name = "ssh.connect", .take_over = relay_connect_ssh},
+    {.name = "snapshot", .take_over = send_snapshot},
+    {.name = NULL}, // all others
 };
 
-static const struct relayed_method *find_method(const struct relay *relay, const char *name,
-                                                const json_t *params, struct error *err)
+static const struct relayed_method *find_special(const char *name)
 {
-    const struct relayed_method *found = NULL;
-    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++)
-        if (name && strcmp(methods[i].name, name) == 0)
-            found = &methods[i];
-    if (!found || (found->refused && json_object_get(params, found->refused))) {
+    const struct relayed_method *method = special_methods;
+    while (method->name && strcmp(method->name, name) != 0)
+        method++;
+    return method;
+}
+
+static bool makes_change(const struct api_method_entry *method, const json_t *params)
+{
+    return api_method_changes(method) &&
+           (!method->reads_without || json_object_get(params, method->reads_without));
+}
+
+static const struct api_method_entry *relay_find_method(const struct relay *relay, const char *name,
+                                                        const json_t *params, struct error *err)
+{
+    const struct api_method_entry *found = name ? api_find_machine_method(name) : NULL;
+    const char *refused = found && found->here_only && json_object_get(params, found->here_only)
+                              ? found->here_only
+                              : NULL;
+    if (!found || refused) {
         error_set(err, EPERM, "'%.40s'%s%s can only be used on the machine's host",
-                  name ? name : "", found ? " with " : "", found ? found->refused : "");
+                  name ? name : "", refused ? " with " : "", refused ? refused : "");
         return NULL;
     }
-    if (relay->read_only && found->changes &&
-        (!found->changes[0] || json_object_get(params, found->changes))) {
+    if (relay->read_only && makes_change(found, params)) {
         error_set(err, EACCES, "a read-only certificate doesn't allow this (%s)", name);
         return NULL;
     }
     return found;
 }
 
-static const char *error_code(const struct relay *relay, int r)
+static const char *error_code(const struct error *err)
 {
-    return r == -EREMOTEIO               ? control_client_error_code(relay->machine)
-           : r == -EPERM || r == -EACCES ? "not-allowed"
-                                         : "failed";
+    return err->answer                                 ? err->answer
+           : err->code == EPERM || err->code == EACCES ? "not-allowed"
+                                                       : "failed";
 }
+
+// ---- the audit ----
+
+// Writes an entry for a change before it is made, and its result afterwards. `id` has "" before,
+// and then the entry's ID.
+static int write_audit(const struct relay *relay, const char *method, char id[ENTRY_ID_SIZE],
+                       const struct error *fault, struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = daemon_call(relay->common, "audit.write",
+                        json_pack("{s:s, s:s, s:s, s:s, s:s*, s:s*}", "who", relay->caller,
+                                  "origin", relay->origin, "name", relay->name, "method", method,
+                                  "id", id[0] ? id : NULL, "error", fault ? fault->message : NULL),
+                        &result, err);
+    snprintf(id, ENTRY_ID_SIZE, "%s", output_text_of(result, "id"));
+    return r;
+}
+
+static int relay_carry_out(struct relay *relay, const char *name, json_t *request, json_t **result,
+                           struct error *err)
+{
+    const struct relayed_method *special = find_special(name);
+    json_t *params = json_object_get(request, "params");
+    if (special->take_over)
+        return special->take_over(relay, request, err);
+    if (special->call)
+        return special->call(relay, params, result, err);
+    return control_client_call(relay->machine, name, json_incref(params), NULL, 0, CALL_MS, result,
+                               err);
+}
+
+static int carry_out_audited(struct relay *relay, const char *name, json_t *request,
+                             json_t **result, struct error *err)
+{
+    char id[ENTRY_ID_SIZE] = "";
+    struct error ignored = {0};
+    int r = write_audit(relay, name, id, NULL, err);
+    if (r)
+        return r;
+    r = relay_carry_out(relay, name, request, result, err);
+    write_audit(relay, name, id, r ? err : NULL, &ignored);
+    return r;
+}
+
+// ---- requests ----
 
 static void serve_line(struct relay *relay, const char *line, size_t length)
 {
     struct error err = {0};
-    json_t *request = json_loadb(line, length, JSON_REJECT_DUPLICATES, NULL), *result = NULL;
+    json_auto_t *request = json_loadb(line, length, JSON_REJECT_DUPLICATES, NULL), *result = NULL;
     json_t *params = json_object_get(request, "params");
     const char *name = json_string_value(json_object_get(request, "method"));
-    const struct relayed_method *method = find_method(relay, name, params, &err);
-    int r = method ? 0 : -EPERM;
-    if (method && method->take_over)
-        r = method->take_over(relay, request, &err);
-    else if (method && method->call)
-        r = method->call(relay, params, &result, &err);
-    else if (method)
-        r = control_client_call(relay->machine, name, json_incref(params), NULL, 0, CALL_MS,
-                                &result, &err);
+    const struct api_method_entry *method = relay_find_method(relay, name, params, &err);
+    bool audited = method && relay->caller && !method->is_frequent && makes_change(method, params);
+    int r = !method   ? -EPERM
+            : audited ? carry_out_audited(relay, name, request, &result, &err)
+                      : relay_carry_out(relay, name, request, &result, &err);
     if (r == -ECONNRESET)
         relay->over = true; // so the caller sees what it would see on this host
-    else if (r || !method->take_over)
-        answer(request, result, error_code(relay, r), r ? &err : NULL);
-    json_decref(result);
-    json_decref(request);
+    else if (r || !find_special(name)->take_over)
+        relay_answer(request, result, error_code(&err), r ? &err : NULL);
 }
 
 // ---- the connection ----
@@ -249,18 +293,27 @@ static void serve_input(struct relay *relay)
     }
 }
 
-static void serve(struct relay *relay)
+// Only callers on this host can send a descriptor, because ferryd passes on the bytes of others.
+static ssize_t relay_receive(struct relay *relay)
+{
+    int fd = -1;
+    ssize_t n = descriptor_message_receive(STDIN_FILENO, relay->input + relay->length,
+                                           CONTROL_LINE_LIMIT + 1 - relay->length, &fd, 0);
+    if (fd >= 0 && relay->fd >= 0)
+        close(relay->fd);
+    relay->fd = fd >= 0 ? fd : relay->fd;
+    return n;
+}
+
+static void relay_serve(struct relay *relay)
 {
     struct pollfd states[] = {{.fd = STDIN_FILENO, .events = POLLIN},
                               {.fd = control_client_descriptor(relay->machine), .events = POLLIN}};
     // Events can also have arrived during a call, so check for them before each wait.
     while (!relay->over && pass_events(relay) && !ferror(stdout)) {
-        if (!stdio_await_either(states))
-            return;
-        if (!states[0].revents)
+        if (poll(states, 2, -1) < 0 || !states[0].revents)
             continue;
-        ssize_t n = read(STDIN_FILENO, relay->input + relay->length,
-                         CONTROL_LINE_LIMIT + 1 - relay->length);
+        ssize_t n = relay_receive(relay);
         if (n <= 0) // also after a line that is too long
             return;
         relay->length += (size_t)n;
@@ -274,9 +327,8 @@ static int greet(struct relay *relay, struct error *err)
     int r = control_client_call(relay->machine, "hello", NULL, NULL, 0, CALL_MS, &hello, err);
     if (r)
         return r;
-    json_t *line = json_pack("{s:o}", "hello", hello);
+    json_auto_t *line = json_pack("{s:o}", "hello", hello);
     output_json_line(line);
-    json_decref(line);
     return 0;
 }
 
@@ -284,14 +336,19 @@ static int relay_machine(const struct runtime_dir *dir, const char *name, void *
                          struct error *err)
 {
     const struct relay_options *o = opaque;
-    struct relay relay = {
-        .common = &o->common, .dir = dir, .name = name, .read_only = o->read_only};
+    struct relay relay = {.common = &o->common,
+                          .dir = dir,
+                          .name = name,
+                          .fd = -1,
+                          .caller = o->caller,
+                          .origin = o->origin,
+                          .read_only = o->read_only};
     int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &relay.machine, err);
     if (!r)
         r = greet(&relay, err);
     relay.input = malloc(CONTROL_LINE_LIMIT + 1);
     if (!r && relay.input)
-        serve(&relay);
+        relay_serve(&relay);
     if (r) { // the caller reads it in place of the hello
         json_t *line =
             json_pack("{s:{s:s, s:s}}", "refused", "code", "failed", "message", err->message);
@@ -303,17 +360,17 @@ static int relay_machine(const struct runtime_dir *dir, const char *name, void *
     return r;
 }
 
-static int relay(int argc, char **argv)
-{
-    struct relay_options o = {0};
-    char **names;
-    int status = options_parse(&command_relay, argc, argv, &o, &names);
-    return status == OPTIONS_GO
-               ? machine_access_each(&command_relay, &o.common, names, relay_machine, &o)
-               : status;
-}
-
 static const struct option_spec options[] = {
+    {.name = "caller",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct relay_options, caller),
+     .argument = "NAME",
+     .help = "whom the audit names for each change"},
+    {.name = "origin",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct relay_options, origin),
+     .argument = "ADDRESS",
+     .help = "the caller's address"},
     {.name = "read-only",
      .kind = OPTION_FLAG,
      .offset = offsetof(struct relay_options, read_only),
@@ -327,7 +384,6 @@ const struct subcommand command_relay = {
     .summary = "lets a caller on another host control a machine (ferryd uses it)",
     .details = "Speaks the control protocol on standard input and output.",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = relay,
+    OPTION_VALUES(struct relay_options),
+    .machines = &(const struct machine_command){.here = relay_machine, .in_cluster = NULL},
 };

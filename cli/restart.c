@@ -1,23 +1,12 @@
 // ferry restart
+#include "cli/access/machine_access.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/saved_machine.h"
 #include "cli/start.h"
 #include "cli/stop.h"
-
-struct restart_options {
-    struct common_options common;
-    uint64_t timeout_ns;
-};
-
-static const struct option_spec options[] = {
-    OPTION_STOP_TIMEOUT(struct restart_options, timeout_ns),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
-    {0}};
+#include "host/life/saved_machine.h"
 
 // Checks what would make the start impossible, before the machine is stopped.
-static int check(const char *runtime_dir, const char *name, struct error *err)
+static int restart_check(const char *runtime_dir, const char *name, struct error *err)
 {
     struct machine_config config;
     if (!saved_machine_exists(runtime_dir, name))
@@ -37,37 +26,46 @@ static int check(const char *runtime_dir, const char *name, struct error *err)
 static int stop_if_alive(const struct runtime_dir *dir, const char *name, void *opaque,
                          struct error *err)
 {
-    const struct restart_options *o = opaque;
+    const struct vm_options *o = opaque;
     const char *how;
-    int r = check(o->common.runtime_dir, name, err);
+    int r = restart_check(o->common.runtime_dir, name, err);
     return r || runtime_dir_is_alive(dir, name) != 1
                ? r
-               : stop_machine(dir, o->common.runtime_dir, name, o->timeout_ns, &how, err);
+               : stop_machine(dir, o->common.runtime_dir, name, stop_timeout(o), &how, err);
 }
 
-static int restart(int argc, char **argv)
+static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    struct restart_options o = {.timeout_ns = STOP_TIMEOUT_NS};
-    char **names;
-    int status = options_parse(&command_restart, argc, argv, &o, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    for (status = STATUS_OK; *names; names++) {
-        char *one[] = {*names, NULL};
-        int r = machine_access_each(&command_restart, &o.common, one, stop_if_alive, &o);
-        if (!r)
-            r = start_machine(&o.common, *names, &command_restart);
+    const struct vm_options *o = opaque;
+    struct vm_options stop = *o;
+    stop.wait = true;
+    int r = vm_change(&stop, name, "vm.stop", "stopped", err);
+    return r ? r : vm_change_and_print(o, name, "vm.start", "running", err);
+}
+
+static int restart_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct vm_options *o = values;
+    int status = STATUS_OK;
+    o->wait |= !command->cluster_only;
+    for (char **name = o->common.arguments; *name; name++) {
+        char *one[] = {*name, NULL};
+        int r = machine_access_each(command, &o->common, one, stop_if_alive, restart_in_cluster, o);
+        if (!r && !o->common.in_cluster)
+            r = start_machine(&o->common, *name, command);
         status = r ? r : status;
     }
     return status;
 }
 
+static const struct option_spec options[] = {
+    VM_OPTION_WAIT, OPTION_STOP_TIMEOUT, OPTIONS_COMMON, {0}};
 const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",
-    .summary = "shuts machines down and starts them again",
+    .summary = "shuts machines down and starts them again, as `ferry set` has changed them",
+    .details = "If you interrupt it in between, the machine stays stopped: use `ferry start`.",
     .options = options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = restart,
+    OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),
+    .act = restart_run,
 };

@@ -1,29 +1,27 @@
 // ferry restore and ferry vm restore
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/ids.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/vm.h"
 #include "cli/commands.h"
-#include "cli/daemon_access.h"
-#include "cli/detach.h"
-#include "cli/grant_options.h"
-#include "cli/lease_option.h"
-#include "cli/login.h"
-#include "cli/machine_process.h"
-#include "cli/output.h"
-#include "cli/vm.h"
+#include "cli/options/grant_options.h"
+#include "cli/options/lease_option.h"
+#include "cli/snapshots.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
+#include "host/process/machine_launch.h"
+#include "host/process/machine_process.h"
 
 struct restore_options {
     struct grant_options granted; // must be the first member
-    struct lease_option lease;
-    bool detach, preload, force, keep_clock;
+    struct machine_lease_params lease;
+    bool detach, preload, force, keep_clock, yes;
+    const char *name;
     int sandbox;
 };
-
-static int set_lease(void *values, const char *text, struct error *err)
-{
-    return lease_option_parse(&((struct restore_options *)values)->lease, text, err);
-}
 
 static const struct option_spec options[] = {
     {.name = "detach",
@@ -40,16 +38,23 @@ static const struct option_spec options[] = {
      .kind = OPTION_FLAG,
      .offset = offsetof(struct restore_options, keep_clock),
      .help = "continue the guest's clock from the time of the snapshot, not from now"},
+    {.name = "yes",
+     .letter = 'y',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct restore_options, yes),
+     .help = "with MACHINE SNAPSHOT: don't ask before later changes are lost"},
+    {.name = "name",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct restore_options, name),
+     .argument = "NAME",
+     .help = "with MACHINE SNAPSHOT: make a second machine with this name, which boots from copies "
+             "of the disks"},
     {.name = "force",
      .kind = OPTION_FLAG,
      .offset = offsetof(struct restore_options, force),
      .help = "restore even if a disk has changed since the snapshot, or if the machine or a disk "
              "belongs to a cluster"},
-    {.name = "lease",
-     .kind = OPTION_CALL,
-     .argument = LEASE_OPTION_ARGUMENT,
-     .call = set_lease,
-     .help = LEASE_OPTION_HELP},
+    OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct restore_options, sandbox),
     OPTIONS_FORMAT,
@@ -57,100 +62,76 @@ static const struct option_spec options[] = {
     {0},
 };
 
-// The cluster alone decides where its machines run, and the snapshot doesn't say whether this one
-// still does. In a cluster, a machine's process has its UUID as name. With --force, the copy
-// becomes a machine of its own.
-static int check_cluster(const struct restore_options *o, struct machine_config *config,
-                         struct error *err)
-{
-    char uuid[UUID_TEXT_SIZE];
-    if (o->lease.given || strcmp(config->name, uuid_format(&config->uuid, uuid)) != 0)
-        return 0;
-    if (!o->force)
-        return error_set(err, EPERM,
-                         "the snapshot is of a machine of a cluster, which may still run there. "
-                         "--force makes a second machine of it");
-    return uuid_generate_random(&config->uuid)
-               ? error_set(err, EIO, "this host gives no random bytes")
-               : 0;
-}
-
-static int restore(int argc, char **argv)
+static int cli_restore(const struct subcommand *command, int argc, char **argv)
 {
     struct restore_options o = {0};
     struct error err = {0};
-    struct snapshot_file *file;
     char **arguments;
     if (grants_init(&o.granted.grants) < 0) {
         fprintf(stderr, "ferry: restore: out of memory\n");
         return STATUS_FAILED;
     }
-    int status = options_parse(&command_restore, argc, argv, &o, &arguments);
+    int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
-    if (arguments[1] && !name_is_valid(arguments[1])) {
-        fprintf(stderr, "ferry: restore: '%s' is not a name for a machine\n", arguments[1]);
+    if (arguments[1] && access(arguments[0], F_OK) != 0 &&
+        saved_machine_exists(o.granted.common.runtime_dir, arguments[0])) {
+        grants_free(&o.granted.grants);
+        return o.name
+                   ? snapshots_clone(command, &o.granted.common, arguments[0], arguments[1], o.name)
+                   : snapshots_restore(command, &o.granted.common, arguments[0], arguments[1],
+                                       o.yes);
+    }
+    const char *name = o.name ? o.name : arguments[1];
+    if (name && !(o.lease.epoch ? name_is_valid : name_is_free)(name)) {
+        fprintf(stderr, "ferry: restore: '%s' is not a name for a machine\n", name);
         return STATUS_USAGE;
     }
-    if (snapshot_open(&file, arguments[0], &err) < 0) {
+    struct start_request request = {.runtime_dir = o.granted.common.runtime_dir,
+                                    .foreground = !o.detach,
+                                    .started = o.detach ? output_running : NULL,
+                                    .opaque = &o.granted.common.format,
+                                    .name = name,
+                                    .grants = &o.granted.grants,
+                                    .load_whole = o.preload,
+                                    .keep_clock = o.keep_clock,
+                                    .force = o.force,
+                                    .lease = lease_option_params(&o.lease),
+                                    .sandbox_off = o.sandbox == SANDBOX_OFF};
+    status = machine_launch_snapshot(arguments[0], &request, &err);
+    if (err.code)
         fprintf(stderr, "ferry: restore: %s\n", err.message);
-        return STATUS_FAILED;
-    }
-    struct machine_config *config = snapshot_config(file);
-    struct process_options process = {.runtime_dir = o.granted.common.runtime_dir,
-                                      .foreground = !o.detach,
-                                      .snapshot = file,
-                                      .own_images = o.granted.grants.config != NULL,
-                                      .load_whole = o.preload,
-                                      .keep_clock = o.keep_clock,
-                                      .force = o.force,
-                                      .lease = lease_option_params(&o.lease),
-                                      .sandbox_off = o.sandbox == SANDBOX_OFF};
-    int refused = check_cluster(&o, config, &err);
-    if (arguments[1])
-        snprintf(config->name, sizeof(config->name), "%s", arguments[1]);
-    if (refused || lease_option_apply(&o.lease, config, &err) < 0 ||
-        grants_apply(&o.granted.grants, config, "the snapshot", "restore", &err) < 0 ||
-        (o.lease.given && login_add_port(config, &err) < 0)) {
-        fprintf(stderr, "ferry: restore: %s\n", err.message);
-        status = STATUS_FAILED;
-    } else if (o.detach) {
-        status = detach_machine(config, &process, o.granted.common.format, &command_restore);
-    } else {
-        status = machine_process_run(config, &process, &err);
-        if (err.code)
-            fprintf(stderr, "ferry: restore: %s\n", err.message);
-    }
-    snapshot_close(file);
     grants_free(&o.granted.grants);
     return status;
 }
 
 const struct subcommand command_restore = {
     .name = "restore",
-    .arguments = "FILE [NAME]",
-    .summary = "runs a machine from a snapshot",
-    .details = "The machine keeps its name, or gets NAME. If it was paused at the snapshot, it is "
-               "paused now.\n"
-               "It can use only the files and networks of this host that an option names or "
-               "allows, because a\n"
-               "snapshot can come from anywhere. If some are missing, the error message lists the "
-               "options to add.\n"
-               "Without --detach, the terminal is the machine's console, as with `ferry run`.",
+    .arguments = "MACHINE SNAPSHOT | FILE [NAME]",
+    .summary = "brings a machine back to a snapshot",
+    .details =
+        "MACHINE gets the disks and the memory of its snapshot, and continues in the "
+        "background.\n"
+        "\n"
+        "A machine from FILE keeps its name, or gets NAME. If it was paused at the snapshot, "
+        "it is paused now.\n"
+        "It can use only the files and networks of this host that an option names or "
+        "allows, because a\n"
+        "snapshot can come from anywhere. If some are missing, the error message lists the "
+        "options to add.\n"
+        "Without --detach, the terminal is the machine's console, as with `ferry run`.",
     .options = options,
-    .least = 1,
-    .most = 2,
-    .run = restore,
+    .run = cli_restore,
 };
 
 // ---- machines of a cluster ----
 
-static int vm_restore_run(int argc, char **argv)
+static int vm_restore_run(const struct subcommand *command, int argc, char **argv)
 {
     struct vm_options o = {0};
     struct error err = {0};
     char **arguments;
-    int status = options_parse(&vm_restore, argc, argv, &o, &arguments);
+    int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
     int r = daemon_call(
@@ -160,7 +141,7 @@ static int vm_restore_run(int argc, char **argv)
     if (!r && o.wait)
         r = vm_await_state(&o, arguments[0], "running", false, &err);
     if (r)
-        return daemon_fail(&vm_restore, &err);
+        return command_fail(command, &err);
     output_name(arguments[0], o.wait ? "running" : "restoring", o.common.format);
     return STATUS_OK;
 }
@@ -184,7 +165,5 @@ const struct subcommand vm_restore = {
                "POOL:FILE. If the\n"
                "snapshot can't be restored, the machine is stopped, and `ferry vm show` says why.",
     .options = vm_restore_options,
-    .least = 2,
-    .most = 2,
     .run = vm_restore_run,
 };

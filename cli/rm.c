@@ -1,54 +1,59 @@
 // ferry rm
 #include <stdio.h>
+#include <string.h>
 
+#include "base/ids.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/vm.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/rm.h"
-#include "cli/saved_machine.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
 
 struct rm_options {
-    struct common_options common;
+    struct vm_options vm;
     bool all;
+    bool stops; // `ferry vm delete` also removes machines that run
 };
 
 static const struct option_spec options[] = {
     {.name = "all",
      .letter = 'a',
      .kind = OPTION_FLAG,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct rm_options, all),
-     .help = "every machine that isn't running and has no disk of its own"},
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+     .help = "every machine that isn't running and has no disk of its own, except those of a "
+             "cluster"},
+    {.name = "keep-disks",
+     .kind = OPTION_FLAG,
+     .scope = OPTION_IN_CLUSTER,
+     .offset = offsetof(struct vm_options, keep_disks),
+     .help = "keep the disks that were made from images, too"},
+    VM_OPTION_WAIT,
+    VM_OPTION_TIMEOUT,
+    OPTIONS_COMMON,
     {0},
 };
 
-// Holds the machine's name meanwhile, so that no other process can start it.
-int remove_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                   struct error *err)
+static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
-    struct runtime_machine machine;
-    if (!saved_machine_has_directory(runtime_dir, name))
-        return runtime_dir_remove(dir, name, err);
-    int r =
-        runtime_dir_is_alive(dir, name) == 1
-            ? error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name)
-            : runtime_machine_claim(dir, name, &machine, err);
-    if (r)
-        return r;
-    r = saved_machine_remove(runtime_dir, name, err);
-    runtime_machine_release(dir, &machine, true);
-    return r;
-}
-
-static int remove_one(const struct runtime_dir *dir, const char *name, void *opaque,
-                      struct error *err)
-{
-    const struct common_options *common = opaque;
-    int r = remove_machine(dir, common->runtime_dir, name, err);
+    const struct common_options *common = &((const struct rm_options *)opaque)->vm.common;
+    int r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;
+}
+
+static int rm_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct rm_options *o = opaque;
+    json_auto_t *machine = NULL;
+    int r = o->stops ? 0
+                     : daemon_call(&o->vm.common, "vm.show", json_pack("{s:s}", "name", name),
+                                   &machine, err);
+    if (!r && strcmp(output_text_of(machine, "desired"), "running") == 0)
+        r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    return r ? r : vm_change_and_print(&o->vm, name, "vm.delete", "deleted", err);
 }
 
 struct removal {
@@ -61,7 +66,9 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
     const struct removal *removal = opaque;
     const char *runtime_dir = removal->common->runtime_dir;
     struct error err = {0};
-    if (alive)
+    struct uuid uuid;
+    // Machines of a cluster have their UUIDs as names. `ferry vm logs` still needs what they left.
+    if (alive || uuid_parse(name, &uuid) == 0)
         return 0;
     if (saved_machine_has_files(runtime_dir, name)) {
         fprintf(stderr, "ferry: rm: '%s' stays, because it has a disk: remove it by its name\n",
@@ -69,7 +76,7 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
         return 0;
     }
     // It is no error if the machine has just been started again, or was removed by another process.
-    if (remove_machine(removal->dir, runtime_dir, name, &err) == 0)
+    if (saved_machine_remove_whole(removal->dir, runtime_dir, name, &err) == 0)
         output_name(name, "removed", removal->common->format);
     else if (err.code != EBUSY && err.code != EEXIST && err.code != ENOENT)
         fprintf(stderr, "ferry: rm: %s\n", err.message);
@@ -83,33 +90,29 @@ static int remove_saved(const char *name, void *opaque)
     return remove_if_dead(name, runtime_dir_is_alive(removal->dir, name) == 1, opaque);
 }
 
-static int remove_all(const struct common_options *common)
+static int rm_all(const struct common_options *common, struct error *err)
 {
     struct runtime_dir dir;
-    struct error err = {0};
-    if (runtime_dir_open(&dir, common->runtime_dir, &err) != 0)
-        return machine_access_fail(&command_rm, &err);
+    int r = runtime_dir_open(&dir, common->runtime_dir, err);
+    if (r)
+        return r;
     struct removal removal = {.dir = &dir, .common = common};
-    int r = saved_machine_list(common->runtime_dir, remove_saved, &removal, &err);
+    r = saved_machine_list(common->runtime_dir, remove_saved, &removal, err);
     if (!r)
-        r = runtime_dir_list(&dir, remove_if_dead, &removal, &err);
+        r = runtime_dir_list(&dir, remove_if_dead, &removal, err);
     runtime_dir_close(&dir);
-    return r ? machine_access_fail(&command_rm, &err) : STATUS_OK;
+    return r;
 }
 
-static int rm(int argc, char **argv)
+static int rm_run(const struct subcommand *command, void *values, struct error *err)
 {
-    struct rm_options o = {0};
-    char **names;
-    int status = options_parse(&command_rm, argc, argv, &o, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    if (o.all == (*names != NULL)) {
-        fprintf(stderr, "ferry: rm: give names, or --all\n");
-        return STATUS_USAGE;
-    }
-    return o.all ? remove_all(&o.common)
-                 : machine_access_each(&command_rm, &o.common, names, remove_one, &o.common);
+    struct rm_options *o = values;
+    struct common_options *common = &o->vm.common;
+    o->stops = command->cluster_only;
+    o->vm.wait |= !command->cluster_only;
+    if (o->all == (*common->arguments != NULL))
+        return options_usage_error(command, "give names, or --all");
+    return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
 }
 
 // Habits from docker, virsh and QEMU.
@@ -119,13 +122,28 @@ static const struct option_hint hints[] = {
     {0},
 };
 
+static const struct machine_command rm_machines = {.here = rm_here, .in_cluster = rm_in_cluster};
 const struct subcommand command_rm = {
     .name = "rm",
-    .arguments = "NAME...|--all",
+    .arguments = "NAME... | --all",
     .summary = "removes ended machines, with their logs and their own disks",
     .options = options,
     .hints = hints,
-    .least = 0,
-    .most = UINT32_MAX,
-    .run = rm,
+    OPTION_VALUES(struct rm_options),
+    .machines = &rm_machines,
+    .act = rm_run,
+};
+
+const struct subcommand vm_delete = {
+    .name = "vm delete",
+    .arguments = "NAME...",
+    .summary = "stops and deletes machines, and their own disks",
+    .details =
+        "A machine's own disk is the one that `ferry vm create --image` has made. Disks that "
+        "you gave to\n"
+        "the machine stay.",
+    .options = options,
+    OPTION_VALUES(struct rm_options),
+    .machines = &rm_machines,
+    .act = rm_run,
 };

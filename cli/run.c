@@ -10,82 +10,37 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "cli/boot_reader.h"
+#include "base/terminal.h"
+#include "cli/access/ssh_server.h"
 #include "cli/commands.h"
 #include "cli/console.h"
-#include "cli/cpu_options.h"
-#include "cli/detach.h"
-#include "cli/image_check.h"
-#include "cli/lease_option.h"
-#include "cli/machine_options.h"
-#include "cli/machine_process.h"
-#include "cli/new_machine.h"
-#include "cli/ssh_server.h"
-#include "cli/start_phases.h"
-#include "cli/terminal.h"
-#include "vmm/port_forward.h"
+#include "cli/options/cpu_options.h"
+#include "cli/options/lease_option.h"
+#include "cli/start.h"
+#include "cli/text/image_progress.h"
+#include "cli/text/other_names.h"
+#include "cli/text/output.h"
+#include "cli/text/start_phases.h"
+#include "host/make/boot_reader.h"
+#include "host/make/machine_options.h"
+#include "host/make/new_machine.h"
+#include "host/process/image_check.h"
+#include "host/process/machine_launch.h"
+#include "host/process/machine_process.h"
+#include "vmm/helpers/port_forward.h"
 
 struct run_options {
     struct common_options common;
     struct machine_config config;
-    struct lease_option lease;
+    struct machine_lease_params lease;
     struct new_machine new_machine;
     const char *name; // NULL: that of the description, or a new one
+    json_t *cpu_time; // what options change in the description; NULL: nothing
     bool detach, no_wait;
     int sandbox;
 };
 
 // ---- options ----
-
-static int set_lease(void *values, const char *text, struct error *err)
-{
-    return lease_option_parse(&((struct run_options *)values)->lease, text, err);
-}
-
-static int set_vsock(void *values, const char *text, struct error *err)
-{
-    return machine_config_set_vsock(&((struct run_options *)values)->config, text, err);
-}
-
-static int add_share(void *values, const char *text, struct error *err)
-{
-    return machine_config_add_share(&((struct run_options *)values)->config, text, err);
-}
-
-static struct cpu_settings *cpu_time_of(void *values)
-{
-    return &((struct run_options *)values)->config.cpu_time;
-}
-
-static int set_cpu_weight(void *values, const char *text, struct error *err)
-{
-    return cpu_settings_parse(cpu_time_of(values), "weight", text, err);
-}
-
-static int set_cpu_cap(void *values, const char *text, struct error *err)
-{
-    return cpu_settings_parse(cpu_time_of(values), "cap", text, err);
-}
-
-static int set_cpu_slice(void *values, const char *text, struct error *err)
-{
-    return cpu_settings_parse(cpu_time_of(values), "slice", text, err);
-}
-
-static int set_cpu_affinity(void *values, const char *text, struct error *err)
-{
-    return cpu_settings_parse(cpu_time_of(values), "affinity", text, err);
-}
-
-static int set_cpu_backend(void *values, const char *text, struct error *err)
-{
-    return cpu_options_backend(cpu_time_of(values), text, err);
-}
-
-static int set_cpu_group(void *values, const char *text, struct error *err)
-{
-    return cpu_settings_parse_group(cpu_time_of(values), text, err);
-}
 
 static int read_config(void *values, const char *path, struct error *err)
 {
@@ -97,7 +52,7 @@ static int read_config(void *values, const char *path, struct error *err)
 
 #define IN_CONFIG(member) offsetof(struct run_options, config.member)
 
-static int set_restart(void *values, const char *text, struct error *err)
+static int run_set_restart(void *values, const char *text, struct error *err)
 {
     struct machine_config *config = &((struct run_options *)values)->config;
     return machine_config_parse_restart(text, &config->restart, &config->restart_limit, err);
@@ -111,8 +66,7 @@ static const struct option_spec run_options[] = {
      .help = "the machine's name (a new one)"},
     OPTIONS_MACHINE(struct run_options, config),
     OPTIONS_NEW_MACHINE(struct run_options, config, new_machine.options),
-    CPU_OPTIONS(set_cpu_weight, set_cpu_cap, set_cpu_slice, set_cpu_affinity, set_cpu_backend,
-                set_cpu_group),
+    CPU_OPTIONS(struct run_options, cpu_time),
     {.name = "balloon",
      .kind = OPTION_FLAG,
      .offset = IN_CONFIG(balloon),
@@ -120,19 +74,21 @@ static const struct option_spec run_options[] = {
     {.name = "vsock",
      .kind = OPTION_CALL,
      .argument = "cid=N,socket=PATH",
-     .call = set_vsock,
+     .call = machine_config_set_vsock,
+     .offset = offsetof(struct run_options, config),
      .help = "connections between guest and host: clients on the host connect to PATH and send "
              "\"CONNECT PORT\"; port P of the host is the socket PATH_P"},
     {.name = "share",
      .kind = OPTION_CALL,
      .argument = "DIR[:/PATH][,ro]",
-     .call = add_share,
+     .call = machine_config_add_share,
+     .offset = offsetof(struct run_options, config),
      .help = "share a folder of this host with the guest, which mounts it at PATH (/mnt/share0); "
              "ro: the guest can't write; can be repeated"},
     {.name = "restart",
      .kind = OPTION_CALL,
      .argument = "no|on-failure[:N]|always|unless-stopped",
-     .call = set_restart,
+     .call = run_set_restart,
      .choices = machine_restart_names,
      .help = "start the machine again when it has ended, unless `ferry stop` has ended it; with N: "
              "at most N times in a row (no)"},
@@ -174,11 +130,7 @@ static const struct option_spec run_options[] = {
      .choices = machine_on_panic_names,
      .help = "what happens when the guest's kernel panics, if it has a pvpanic driver (crash)"},
     OPTIONS_MACHINE_SPECIAL(struct run_options, config),
-    {.name = "lease",
-     .kind = OPTION_CALL,
-     .argument = LEASE_OPTION_ARGUMENT,
-     .call = set_lease,
-     .help = LEASE_OPTION_HELP},
+    OPTION_LEASE(struct run_options, lease),
     OPTION_SANDBOX(struct run_options, sandbox),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -197,54 +149,77 @@ static int publish_ports(struct run_options *o, struct error *err)
     return r;
 }
 
-static int set_name(struct run_options *o, struct error *err)
+static int run_set_name(struct run_options *o, struct error *err)
 {
     static const struct uuid none;
     struct machine_config *config = &o->config;
     if (!o->name || strcmp(o->name, config->name) == 0)
         return 0;
-    if (!name_is_valid(o->name))
+    // ferryd names its machines by their UUIDs.
+    if (!(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
         return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, o->name);
     snprintf(config->name, sizeof(config->name), "%s", o->name);
     config->uuid = none; // a machine with another name is another machine
     return 0;
 }
 
+static int check_restart(const struct run_options *o, struct error *err)
+{
+    if (o->config.restart == RESTART_NO)
+        return 0;
+    if (o->config.temporary)
+        return error_set(err, EINVAL,
+                         "--rm removes the machine, so --restart can't start it again");
+    return lease_option_params(&o->lease)
+               ? error_set(err, EINVAL,
+                           "the cluster starts its machines again: leave out --restart")
+               : 0;
+}
+
 // Adds what the first argument names. That can mean a long download, so everything that can be
 // checked at once is checked before. Returns the command's exit status, or OPTIONS_GO.
-static int prepare(struct run_options *o, const char *what, struct error *err)
+static int run_prepare(struct run_options *o, const char *what, struct error *err)
 {
     int failure = machine_process_failure_status(&o->config);
     if (publish_ports(o, err) != 0)
         return err->code == EINVAL ? STATUS_USAGE : failure;
-    if (set_name(o, err) != 0 || login_check(&o->new_machine.options.login, err) != 0)
+    if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
+        login_check(&o->new_machine.options.login, err) != 0)
         return STATUS_USAGE;
+    struct image_progress_display display;
+    image_progress_begin(&display);
+    o->new_machine.transfer =
+        (struct image_pull_options){.progress = image_progress_show, .opaque = &display};
     int r = what ? new_machine_prepare(&o->new_machine, &o->config, what, err) : 0;
+    image_progress_end(&display);
     if (r)
         return r == -EINVAL ? STATUS_USAGE : failure;
     return OPTIONS_GO;
 }
 
-static int complete_config(struct run_options *o, struct error *err)
+static int run_complete_config(struct run_options *o, struct error *err)
 {
     static const struct uuid none;
     struct machine_config *config = &o->config;
+    if (!config->cpus)
+        config->cpus = 1;
     if (!config->memory)
         config->memory = o->new_machine.from_image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
     new_machine_set_agent(&o->new_machine.options, config);
-    int r = machine_options_make_absolute(config, err);
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = image_check_format(&config->disks[i], err);
+    int r = o->cpu_time ? cpu_settings_from_json(&config->cpu_time, o->cpu_time, err) : 0;
+    json_decref(o->cpu_time);
+    if (!r)
+        r = machine_options_make_absolute(config, err);
+    if (!r)
+        r = image_check_disks(config, err);
     // ferryd's descriptions are complete.
-    if (!r && !o->lease.given)
+    if (!r && !o->lease.epoch)
         r = machine_option_complete_append(config, command_run.name, err);
     if (r)
         return r;
     if (o->new_machine.from_image && !*config->name)
         new_machine_choose_name(&o->new_machine, config);
-    r = lease_option_apply(&o->lease, config, err);
-    if (!r && o->lease.given)
-        r = login_add_port(config, err);
+    r = machine_launch_manage(config, lease_option_params(&o->lease), err);
     if (r)
         return r;
     if (uuid_equal(&config->uuid, &none) && uuid_generate_random(&config->uuid) != 0)
@@ -265,11 +240,6 @@ static int check_end(const struct run_options *o, struct error *err)
     const struct machine_config *config = &o->config;
     if (config->restart == RESTART_NO)
         return 0;
-    if (config->temporary)
-        return error_set(err, EINVAL,
-                         "--rm removes the machine, so --restart can't start it again");
-    if (lease_option_params(&o->lease))
-        return error_set(err, EINVAL, "the cluster starts its machines again: leave out --restart");
     if (!*config->name)
         return error_set(err, EINVAL, "--restart needs a machine with a name: add --name NAME");
     if (!o->detach && !o->new_machine.from_image)
@@ -287,34 +257,28 @@ static bool is_saved(const struct run_options *o)
     return *o->config.name && !lease_option_params(&o->lease);
 }
 
-static int run_detached(struct run_options *o)
-{
-    const char *boot_files = o->new_machine.boot_files;
-    struct process_options options = {.runtime_dir = o->common.runtime_dir,
-                                      .boot_files = *boot_files ? boot_files : NULL,
-                                      .lease = lease_option_params(&o->lease),
-                                      .save = is_saved(o),
-                                      .record = o->new_machine.record,
-                                      .sandbox_off = o->sandbox == SANDBOX_OFF};
-    return detach_machine(&o->config, &options, o->common.format, &command_run);
-}
-
-static int run_foreground(struct run_options *o)
+// Becomes the machine, or starts it in the background.
+static int run_start(struct run_options *o, bool detach)
 {
     struct error err = {0};
-    struct process_options options = {.runtime_dir = o->common.runtime_dir,
-                                      .foreground = true,
-                                      .lease = lease_option_params(&o->lease),
-                                      .save = is_saved(o),
-                                      .sandbox_off = o->sandbox == SANDBOX_OFF};
-    int status = machine_process_run(&o->config, &options, &err);
+    const char *boot_files = o->new_machine.boot_files;
+    struct start_request request = {.runtime_dir = o->common.runtime_dir,
+                                    .foreground = !detach,
+                                    .boot_files = detach && *boot_files ? boot_files : NULL,
+                                    .started = detach ? output_running : NULL,
+                                    .opaque = &o->common.format,
+                                    .lease = lease_option_params(&o->lease),
+                                    .save = is_saved(o),
+                                    .record = detach ? o->new_machine.record : 0,
+                                    .sandbox_off = o->sandbox == SANDBOX_OFF};
+    int status = machine_launch(&o->config, &request, &err);
     if (err.code)
         fprintf(stderr, "ferry: run: %s\n", err.message);
     return status;
 }
 
 // Makes this terminal the console of a machine that runs in the background.
-static int attach(const struct runtime_dir *dir, const char *name, struct error *err)
+static int run_attach(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     int fd = console_connect(dir, name, err);
     if (fd < 0)
@@ -326,7 +290,7 @@ static int attach(const struct runtime_dir *dir, const char *name, struct error 
 }
 
 // Ctrl-C only ends the wait. Without a word, it would look as if it had ended the machine.
-static void on_interrupt(int number)
+static void run_on_interrupt(int number)
 {
     static const char text[] = "\nThe machine runs on in the background: `ferry ps` shows it, and "
                                "`ferry stop` ends it.\n";
@@ -338,7 +302,7 @@ static void on_interrupt(int number)
 
 // Waits until users can log in to a machine from an image. Then the terminal becomes its console,
 // unless the machine belongs in the background.
-static int log_in(const struct run_options *o)
+static int run_log_in(const struct run_options *o)
 {
     struct runtime_dir dir;
     struct error err = {0};
@@ -346,7 +310,7 @@ static int log_in(const struct run_options *o)
     uint64_t begin = clock_monotonic_ns();
     int r = runtime_dir_open(&dir, o->common.runtime_dir, &err);
     if (!r) {
-        signal(SIGINT, on_interrupt);
+        signal(SIGINT, run_on_interrupt);
         r = start_phases_show(
             &dir, name,
             o->config.kernel || *o->new_machine.boot_files ? START_KERNEL : START_FIRMWARE,
@@ -355,7 +319,7 @@ static int log_in(const struct run_options *o)
         if (!r && o->config.firmware)
             boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);
         if (!r && !o->detach && terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO))
-            r = attach(&dir, name, &err);
+            r = run_attach(&dir, name, &err);
         runtime_dir_close(&dir);
     }
     if (r)
@@ -374,14 +338,16 @@ static int run_machine(struct run_options *o)
     }
     // A machine with a disk of its own outlives the command: it may have more to do than one login.
     bool detach = o->detach || o->new_machine.from_image;
-    int status = detach ? run_detached(o) : run_foreground(o);
+    int status = run_start(o, detach);
+    if (status == STATUS_OK && detach)
+        start_note_boot(o->config.restart, &command_run);
     new_machine_end(&o->new_machine, &o->config, !detach || status == STATUS_OK);
     if (status == STATUS_OK && o->new_machine.from_image && !o->no_wait)
-        status = log_in(o);
+        status = run_log_in(o);
     return status;
 }
 
-static int run(int argc, char **argv)
+static int run_main(const struct subcommand *command, int argc, char **argv)
 {
     struct run_options o = {0};
     struct error err = {0};
@@ -390,12 +356,13 @@ static int run(int argc, char **argv)
         fprintf(stderr, "ferry: run: out of memory\n");
         return STATUS_FAILED;
     }
-    o.config.memory = 0; // complete_config() sets the default
-    int status = options_parse(&command_run, argc, argv, &o, &arguments);
+    o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults
+    int status = options_parse(command, argc, argv, &o, &arguments);
     o.new_machine.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO) {
-        status = prepare(&o, arguments[0], &err);
-        if (status == OPTIONS_GO && (complete_config(&o, &err) != 0 || check_end(&o, &err) != 0))
+        status = run_prepare(&o, arguments[0], &err);
+        if (status == OPTIONS_GO &&
+            (run_complete_config(&o, &err) != 0 || check_end(&o, &err) != 0))
             status = STATUS_USAGE;
         if (status != OPTIONS_GO) {
             fprintf(stderr, "ferry: run: %s\n", err.message);
@@ -407,19 +374,6 @@ static int run(int argc, char **argv)
     machine_config_free(&o.config);
     return status;
 }
-
-// Habits from docker, virsh and QEMU.
-static const struct option_hint hints[] = {
-    {"-it", "leave it out, because the machine's console appears in this terminal anyway"},
-    {"-s", "use --cpus N"},
-    {"-t", "`ferry run` needs no terminal, and `ferry console` and `ferry ssh` bring their own"},
-    {"-v", "use --share DIR:/PATH"},
-    {"--hostname", "use --name NAME"},
-    {"--network", "use --net NAME, after `ferry net create NAME`"},
-    {"--vcpus", "use --cpus N"},
-    {"--volume", "use --share DIR:/PATH"},
-    {0},
-};
 
 const struct subcommand command_run = {
     .name = "run",
@@ -443,8 +397,6 @@ const struct subcommand command_run = {
                "| 1, and all errors\n"
                "of ferry are 2.",
     .options = run_options,
-    .hints = hints,
-    .least = 0,
-    .most = 1,
-    .run = run,
+    .hints = other_machine_options,
+    .run = run_main,
 };

@@ -6,10 +6,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/disk_right.h"
-#include "base/tls.h"
+#include "base/run_program.h"
+#include "base/tls/tls.h"
 #include "cli/commands.h"
 #include "cli/disk_server.h"
+#include "devices/block/disk_right.h"
 #include "migrate/channel.h"
 
 enum { CONNECTIONS_LIMIT = 512 }; // each is a process
@@ -48,7 +49,9 @@ static int open_server(const struct serve_options *o, const char *directory,
 {
     struct channel_address address;
     char text[96];
-    int r = channel_address_parse(o->listen, true, &address, err);
+    int r = program_check_installed("nbdkit", "nbdkit", err);
+    if (r == 0)
+        r = channel_address_parse(o->listen, true, &address, err);
     if (r == 0 && !address.tls)
         r = error_set(err, EINVAL, "'%s': disks are served only over TLS (tls://)", o->listen);
     if (r == 0)
@@ -89,7 +92,7 @@ static void accept_clients(int listen_fd, const struct tls_credentials *credenti
     }
 }
 
-static int serve_disks(int argc, char **argv)
+static int serve_disks(const struct subcommand *command, int argc, char **argv)
 {
     struct serve_options o = {.listen = "tls://*:" DISK_RIGHT_PORT,
                               .tls_certificate = DISK_RIGHT_CERTIFICATES "/host.pem",
@@ -98,7 +101,7 @@ static int serve_disks(int argc, char **argv)
     struct tls_credentials *credentials = NULL;
     struct error err = {0};
     char **arguments;
-    int status = options_parse(&command_serve_disks, argc, argv, &o, &arguments);
+    int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
     signal(SIGPIPE, SIG_IGN);
@@ -122,7 +125,5 @@ const struct subcommand command_serve_disks = {
                "can write to a disk, also if another host is slow to learn that it is not the "
                "owner any more.",
     .options = options,
-    .least = 1,
-    .most = 1,
     .run = serve_disks,
 };

@@ -3,28 +3,26 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cli/access/device_calls.h"
+#include "cli/access/machine_access.h"
+#include "cli/cluster/vm.h"
 #include "cli/commands.h"
 #include "cli/cpu.h"
-#include "cli/device_calls.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/saved_machine.h"
-#include "cli/set_options.h"
+#include "cli/options/cpu_options.h"
+#include "cli/options/set_options.h"
+#include "cli/start.h"
+#include "cli/text/other_names.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
 #include "vmm/machine.h"
 
 enum { UNCHANGED = -1 };
 
-struct saved_options {
-    struct set_options set; // must be the first member
-    int restart;            // enum restart_policy, or UNCHANGED
-    unsigned restart_limit;
-};
-
 // One call of the command.
 struct change {
     const struct set_options *set;
-    int restart;                   // see struct saved_options
-    unsigned restart_limit;        // the same
+    int restart; // enum restart_policy, or UNCHANGED
+    unsigned restart_limit;
     struct machine_config config;  // the saved description with the changes
     const struct runtime_dir *dir; // of this host
     struct control_client *client; // NULL: the machine doesn't run
@@ -35,35 +33,108 @@ struct change {
 
 // ---- options ----
 
-static int set_restart(void *values, const char *text, struct error *err)
+static int set_add_cpus(void *values, const char *text, struct error *err)
 {
-    struct saved_options *o = values;
-    enum restart_policy restart;
-    int r = machine_config_parse_restart(text, &restart, &o->restart_limit, err);
+    return machine_config_parse_cpus(text, &((struct set_options *)values)->cpus, err);
+}
+
+static int add_removal(void *values, const char *text, struct error *err)
+{
+    struct set_options *o = values;
+    if (o->removal_count == SET_REMOVALS_LIMIT)
+        return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
+    o->removals[o->removal_count++] = text;
+    return 0;
+}
+
+// "never" is the word of clusters.
+static int set_read_restart(const char *text, int *restart, unsigned *limit, struct error *err)
+{
+    enum restart_policy policy;
+    int r =
+        machine_config_parse_restart(strcmp(text, "never") == 0 ? "no" : text, &policy, limit, err);
     if (!r)
-        o->restart = (int)restart;
+        *restart = (int)policy;
     return r;
 }
 
+static int cli_set_restart(void *values, const char *text, struct error *err)
+{
+    int restart;
+    unsigned limit;
+    ((struct set_options *)values)->restart = text;
+    return set_read_restart(text, &restart, &limit, err);
+}
+
 static const struct option_spec options[] = {
-    OPTIONS_SET("ferry run", "ferry inspect",
-                "less than before at once, if the machine has a balloon", "at once",
-                "at once, when the guest has released it"),
+    {.name = "memory",
+     .letter = 'm',
+     .kind = OPTION_MEMORY,
+     .offset = offsetof(struct set_options, memory),
+     .argument = "SIZE",
+     .help = "RAM; at the next start, or at once if it is less than before and the machine has a "
+             "balloon"},
+    {.name = "cpus",
+     .letter = 'c',
+     .kind = OPTION_CALL,
+     .argument = "N",
+     .call = set_add_cpus,
+     .help = "virtual CPUs, 1 to 64; at the next start"},
+    {.name = "cpu-weight",
+     .kind = OPTION_CALL,
+     .offset = offsetof(struct set_options, cpu_time),
+     .argument = "[N=]WEIGHT",
+     .call = cpu_option_weight,
+     .help = "share of CPU time, 1 to 10000, of each vCPU or of vCPU N; at once"},
+    {.name = "cpu-cap",
+     .kind = OPTION_CALL,
+     .offset = offsetof(struct set_options, cpu_time),
+     .argument = "[N=]PERCENT",
+     .call = cpu_option_cap,
+     .help = "limit of CPU time for all vCPUs together or for vCPU N, or none; at once"},
+    {.name = "disk",
+     .kind = OPTION_CALL,
+     .offset = offsetof(struct set_options, added),
+     .argument = "FILE[,size=SIZE][,...]",
+     .call = machine_option_add_disk,
+     .help = "add a disk, as for `ferry run`; can be repeated"},
+    {.name = "net",
+     .letter = 'n',
+     .kind = OPTION_CALL,
+     .offset = offsetof(struct set_options, added),
+     .argument = "KIND[,...]",
+     .call = machine_option_add_net,
+     .help = "add a network, as for `ferry run`; can be repeated"},
+    {.name = "remove",
+     .kind = OPTION_CALL,
+     .argument = "ID",
+     .call = add_removal,
+     .help = "remove a disk or a network, such as disk1 (see `ferry inspect`); can be repeated"},
     {.name = "restart",
      .kind = OPTION_CALL,
      .argument = "no|on-failure[:N]|always|unless-stopped",
-     .call = set_restart,
+     .call = cli_set_restart,
      .choices = machine_restart_names,
      .help = "when the machine starts again after its end, as for `ferry run`; from the next start "
-             "on"},
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+             "on. In a cluster: always, on-failure or never, at once"},
+    OPTIONS_PLACEMENT(struct set_options, placement),
+    {.name = "any-host",
+     .kind = OPTION_FLAG,
+     .scope = OPTION_IN_CLUSTER,
+     .offset = offsetof(struct set_options, any_host),
+     .help = "it may run on any host: the opposite of --host"},
+    {.name = "no-rules",
+     .kind = OPTION_FLAG,
+     .scope = OPTION_IN_CLUSTER,
+     .offset = offsetof(struct set_options, no_rules),
+     .help = "first drop all that it requires of its host"},
+    OPTIONS_COMMON,
     {0},
 };
 
 // ---- the description ----
 
-static int edit(struct machine_config *config, void *opaque, struct error *err)
+static int set_edit(struct machine_config *config, void *opaque, struct error *err)
 {
     const struct change *change = opaque;
     int r = set_options_edit(change->set, config, err);
@@ -81,16 +152,15 @@ static int edit(struct machine_config *config, void *opaque, struct error *err)
 // ---- the running machine ----
 
 // A balloon can take memory from the guest, but not give it more than it had at its start.
-static int set_memory(struct change *change, struct error *err)
+static int set_change_memory(struct change *change, struct error *err)
 {
     uint64_t wanted = change->set->memory;
-    json_t *live = NULL;
+    json_auto_t *live = NULL;
     int r = change->client ? control_client_call(change->client, "inspect", NULL, NULL, 0,
                                                  ACCESS_TIMEOUT_MS, &live, err)
                            : 0;
     bool now = json_is_true(json_object_get(live, "balloon")) &&
                wanted <= output_number_of(live, "memory");
-    json_decref(live);
     if (!r && now)
         r = control_client_call(change->client, "balloon",
                                 json_pack("{s:I}", "size", (json_int_t)wanted), NULL, 0,
@@ -102,11 +172,10 @@ static int set_memory(struct change *change, struct error *err)
 
 static int set_cpu_time(struct change *change, struct error *err)
 {
-    json_t *result = NULL;
+    json_auto_t *result = NULL;
     int r = change->client
                 ? cpu_call(change->dir, change->client, change->set->cpu_time, &result, err)
                 : 0;
-    json_decref(result);
     if (!r)
         set_options_report(change->set, change->report, change->name, change->client, "CPU time");
     return r;
@@ -151,10 +220,10 @@ static int plug_devices(struct change *change, struct error *err)
 }
 
 // Applies what a running machine can take over. The rest waits for the next start.
-static int apply(struct change *change, struct error *err)
+static int set_apply(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
-    int r = o->memory ? set_memory(change, err) : 0;
+    int r = o->memory ? set_change_memory(change, err) : 0;
     if (!r && o->cpus)
         set_options_report_cpus(o, change->report, change->name);
     if (!r && change->restart != UNCHANGED)
@@ -169,10 +238,10 @@ static int apply(struct change *change, struct error *err)
 
 // ---- the command ----
 
-static int change_machine(struct change *change, struct error *err)
+static int set_change_machine(struct change *change, struct error *err)
 {
     const char *runtime_dir = change->set->common.runtime_dir;
-    int r = saved_machine_edit(runtime_dir, change->name, &change->config, edit, change, err);
+    int r = saved_machine_edit(runtime_dir, change->name, &change->config, set_edit, change, err);
     if (r) {
         machine_files_undo_disks(&change->set->added, change->new_disks);
         return error_prefix(err, "'%s'", change->name);
@@ -181,7 +250,7 @@ static int change_machine(struct change *change, struct error *err)
         r = machine_access_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
                                    err);
     if (!r)
-        r = apply(change, err);
+        r = set_apply(change, err);
     control_client_close(change->client);
     return r ? error_prefix(err, "'%s' is changed for its next start, but not yet now",
                             change->name)
@@ -190,56 +259,65 @@ static int change_machine(struct change *change, struct error *err)
 
 static int set_one(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
-    struct saved_options *given = opaque;
-    struct set_options *o = &given->set;
-    struct change change = {.set = o,
-                            .restart = given->restart,
-                            .restart_limit = given->restart_limit,
-                            .dir = dir,
-                            .name = name};
+    struct set_options *o = opaque;
+    struct change change = {.set = o, .restart = UNCHANGED, .dir = dir, .name = name};
     if (machine_config_init(&change.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_options_make_absolute(&o->added, err);
+    if (!r && o->restart)
+        r = set_read_restart(o->restart, &change.restart, &change.restart_limit, err);
+    if (!r)
+        r = machine_config_add_macs(&o->added, err);
     int created = r ? r : device_create_disks(&o->added, err);
     r = created < 0 ? created : 0;
     if (!r) {
         change.new_disks = (unsigned)created;
         change.report = json_array();
-        r = change_machine(&change, err);
+        r = set_change_machine(&change, err);
         if (o->common.format == OUTPUT_JSON)
             output_json(change.report);
         json_decref(change.report);
+        if (!r && change.restart != UNCHANGED)
+            start_note_boot((enum restart_policy)change.restart, &command_set);
     }
     machine_config_free(&change.config);
     return r;
 }
 
-static int set(int argc, char **argv)
+static int set_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    struct saved_options given = {.restart = UNCHANGED};
-    struct set_options *o = &given.set;
+    return vm_set(opaque, name, err);
+}
+
+static int set_run(const struct subcommand *command, int argc, char **argv)
+{
+    struct set_options o = {0};
     char **names;
-    if (machine_config_init(&o->added) != 0)
+    if (machine_config_init(&o.added) != 0)
         return STATUS_FAILED;
-    int status = options_parse(&command_set, argc, argv, &given, &names);
-    if (status == OPTIONS_GO && set_options_are_empty(o) && given.restart == UNCHANGED)
-        status = options_usage_error(&command_set, "nothing to change: give an option");
+    int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
+    if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
+        status = options_usage_error(command, "nothing to change: give an option");
     if (status == OPTIONS_GO)
-        status = machine_access_each(&command_set, &o->common, names, set_one, &given);
-    json_decref(o->cpu_time);
-    machine_config_free(&o->added);
+        status = machine_access_each(command, &o.common, names, set_one, set_in_cluster, &o);
+    json_decref(o.cpu_time);
+    json_decref(o.placement.constraints);
+    machine_config_free(&o.added);
     return status;
 }
 
 const struct subcommand command_set = {
     .name = "set",
+    .hints = other_machine_options,
     .arguments = "NAME",
     .summary = "changes a machine, at once or at its next start",
-    .details = "The command says for each change when it takes effect. `ferry inspect` shows the "
-               "running machine,\n"
-               "and the changed description when it has ended.",
+    .details =
+        "The command says for each change when it takes effect. `ferry inspect` shows the "
+        "running machine,\n"
+        "and the changed description when it has ended. In a cluster it has both. Rules about "
+        "a machine's host are\n"
+        "valid at once, and replace those of the same option. A machine that runs stays where "
+        "it is.",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = set,
+    .run = set_run,
 };

@@ -1,14 +1,16 @@
-// ferry snapshot and ferry vm snapshot
+// ferry snapshot
 #include <stdio.h>
 #include <string.h>
 
+#include "base/files/whole_file.h"
 #include "base/units.h"
-#include "cli/agent_access.h"
+#include "cli/access/agent_access.h"
+#include "cli/access/snapshot_stream.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/output.h"
-#include "cli/snapshot_stream.h"
-#include "cli/vm.h"
-#include "cli/whole_file.h"
+#include "cli/snapshots.h"
+#include "cli/text/output.h"
+#include "host/life/snapshots.h"
 
 enum { FREEZE_MS = 20000 }; // the guest writes its caches to its disks meanwhile
 
@@ -18,6 +20,7 @@ static const char *const freeze_choice_names[] = {"auto", "on", "off", NULL};
 struct snapshot_options {
     struct common_options common;
     int freeze; // enum freeze_choice
+    bool disks_only;
 };
 
 // Freezes the guest's file systems. The end of the connection makes the machine thaw them, even if
@@ -49,17 +52,16 @@ static void thaw(const struct subcommand *command, const struct common_options *
     const char *text = json_string_value(status);
     if (r || !text || strcmp(text, "thawed") != 0)
         fprintf(stderr,
-                "ferry: %s: the guest's file systems may still be frozen%s%s (try `ferry %sreset "
-                "%s` if it hangs)\n",
-                command->name, r ? ": " : "", r ? err.message : "", common->in_cluster ? "vm " : "",
-                name);
+                "ferry: %s: the guest's file systems may still be frozen%s%s (try `ferry reset %s` "
+                "if it hangs)\n",
+                command->name, r ? ": " : "", r ? err.message : "", name);
     json_decref(status);
 }
 
-// The machine writes the file itself, or the relay on its host sends it.
-static int write_snapshot(struct machine_link *link, int fd, json_t **result, struct error *err)
+// The machine writes the file itself, or the relay on another host sends it.
+static int cli_write_snapshot(struct machine_link *link, int fd, json_t **result, struct error *err)
 {
-    if (!link->is_remote)
+    if (!link->is_relayed || link->is_here)
         return control_client_call(link->client, "snapshot",
                                    json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1, result,
                                    err);
@@ -74,12 +76,16 @@ static int snapshot_to(struct machine_link *link, const char *path, json_t **res
     int r = whole_file_open(&file, path, err);
     if (r)
         return r;
-    r = write_snapshot(link, fileno(file.stream), result, err);
+    r = cli_write_snapshot(link, fileno(file.stream), result, err);
     return whole_file_end(&file, r, err);
 }
 
-static int run(const struct subcommand *command, struct snapshot_options o, int argc, char **argv)
+static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
 {
+    const struct subcommand *other = argc > 1 ? snapshots_command(argv[1]) : NULL;
+    if (other)
+        return command_execute(other, argc - 1, argv + 1);
+    struct snapshot_options o = {0};
     struct error err = {0};
     struct machine_link link;
     struct agent_link agent;
@@ -88,7 +94,11 @@ static int run(const struct subcommand *command, struct snapshot_options o, int 
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
-    int r = machine_link_open(&link, &o.common, arguments[0], &err);
+    int r = machine_access_find(command, &o.common, arguments[0], &err);
+    if (r == 0 && !o.common.in_cluster && snapshot_name_is_valid(arguments[1]))
+        return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only);
+    if (r == 0)
+        r = machine_link_open(&link, &o.common, arguments[0], &err);
     if (r == 0) {
         r = freeze(&o, arguments[0], &agent, &err);
         if (r == 0)
@@ -99,8 +109,7 @@ static int run(const struct subcommand *command, struct snapshot_options o, int 
     }
     if (r < 0) {
         json_decref(result);
-        machine_access_explain(command, &o.common, arguments[0], &err);
-        return machine_access_fail(command, &err);
+        return command_fail(command, &err);
     }
     char size[32];
     uint64_t bytes = (uint64_t)json_integer_value(json_object_get(result, "bytes"));
@@ -112,51 +121,40 @@ static int run(const struct subcommand *command, struct snapshot_options o, int 
     return STATUS_OK;
 }
 
-#define SNAPSHOT_OPTIONS                                                                           \
-    {.name = "freeze",                                                                             \
-     .kind = OPTION_CHOICE,                                                                        \
-     .offset = offsetof(struct snapshot_options, freeze),                                          \
-     .argument = "auto|on|off",                                                                    \
-     .choices = freeze_choice_names,                                                               \
-     .help = "freeze the guest's file systems meanwhile, through its agent, so that they are "     \
-             "complete on its disks (auto: if it has an agent)"},                                  \
-        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
-
-static int snapshot(int argc, char **argv)
-{
-    return run(&command_snapshot, (struct snapshot_options){0}, argc, argv);
-}
-
-static const struct option_spec options[] = {SNAPSHOT_OPTIONS, {0}};
+static const struct option_spec options[] = {
+    {.name = "disks-only",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct snapshot_options, disks_only),
+     .help = "leave the memory out: the machine then starts from its disks"},
+    {.name = "freeze",
+     .kind = OPTION_CHOICE,
+     .offset = offsetof(struct snapshot_options, freeze),
+     .argument = "auto|on|off",
+     .choices = freeze_choice_names,
+     .help = "freeze the guest's file systems meanwhile, through its agent, so that they are "
+             "complete on its disks (auto: if it has an agent)"},
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
 const struct subcommand command_snapshot = {
     .name = "snapshot",
-    .arguments = "NAME FILE",
-    .summary = "saves a machine's memory and state to a file",
-    .details = "The machine pauses meanwhile. The snapshot doesn't contain its disks: copy them "
-               "while it is paused,\n"
-               "or `ferry restore` refuses them once they have changed. The file is FILE.partial "
-               "until it is complete.",
+    .arguments = "MACHINE SNAPSHOT|FILE",
+    .summary = "saves a machine with its disks, to which `ferry restore` brings it back",
+    .details =
+        "The machine runs meanwhile, and pauses only for the last changes. A stopped machine "
+        "has no memory to\n"
+        "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
+        "MACHINE SNAPSHOT`\n"
+        "removes one.\n"
+        "A name with a dot or a slash is a file here. It gets the memory and the devices, "
+        "but not the disks:\n"
+        "copy them while the machine is paused, or `ferry restore` refuses them once they "
+        "have changed.\n"
+        "Machines of a cluster are always saved to a file. If the machine is on another "
+        "host, that host needs\n"
+        "as much free space in /var/tmp (or TMPDIR of ferryd) as the machine uses memory.",
     .options = options,
-    .least = 2,
-    .most = 2,
-    .run = snapshot,
-};
-
-static int vm_snapshot_run(int argc, char **argv)
-{
-    return run(&vm_snapshot, (struct snapshot_options){.common.in_cluster = true}, argc, argv);
-}
-
-static const struct option_spec vm_options[] = {SNAPSHOT_OPTIONS, OPTIONS_CLUSTER, {0}};
-const struct subcommand vm_snapshot = {
-    .name = "vm snapshot",
-    .arguments = "NAME FILE",
-    .summary = "saves a machine's memory and state to a file here",
-    .details = "The machine pauses meanwhile. The snapshot doesn't contain its disks. Its host "
-               "needs as much free\n"
-               "space in /var/tmp (or TMPDIR of ferryd) as the machine uses memory.",
-    .options = vm_options,
-    .least = 2,
-    .most = 2,
-    .run = vm_snapshot_run,
+    .run = cli_snapshot,
 };

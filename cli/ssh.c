@@ -1,5 +1,5 @@
-// ferry ssh, cp and ssh-config: the system's ssh and scp with the files that cli/login.h describes.
-// vm_ssh.c has what differs for machines of a cluster.
+// ferry ssh, cp and ssh-config: the system's ssh and scp with the files that host/make/login.h
+// describes. vm_ssh.c has what differs for machines of a cluster.
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <stdarg.h>
@@ -8,16 +8,15 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/regular_file.h"
-#include "base/runtime_dir.h"
+#include "base/files/regular_file.h"
+#include "cli/access/machine_access.h"
+#include "cli/access/ssh_server.h"
+#include "cli/cluster/vm_ssh.h"
 #include "cli/commands.h"
-#include "cli/login.h"
-#include "cli/machine_access.h"
-#include "cli/saved_machine.h"
-#include "cli/ssh_server.h"
-#include "cli/start_phases.h"
-#include "cli/vm.h"
-#include "cli/vm_ssh.h"
+#include "cli/text/start_phases.h"
+#include "host/life/saved_machine.h"
+#include "host/make/login.h"
+#include "vmm/runtime_dir.h"
 
 struct ssh_options {
     struct common_options common;
@@ -82,7 +81,7 @@ static int await_server(const struct runtime_dir *dir, const struct machine_conf
     return r ? r : ssh_way_add(way, err, "-oPort=%u", ntohs(server.sin_port));
 }
 
-static int find_local_way(const struct common_options *common, const char *name,
+static int find_local_way(const struct common_options *common, const char *name, const char *user,
                           struct ssh_way *way, struct error *err)
 {
     struct runtime_dir dir;
@@ -91,6 +90,8 @@ static int find_local_way(const struct common_options *common, const char *name,
     int r = find_config(common, name, path, err);
     if (!r)
         r = ssh_way_add(way, err, "-F%s", path);
+    if (!r && user)
+        r = ssh_way_add(way, err, "-oUser=%s", user);
     if (r)
         return r;
     if (machine_config_init(&config) != 0)
@@ -106,25 +107,37 @@ static int find_local_way(const struct common_options *common, const char *name,
     return r;
 }
 
-static int find_way(const struct ssh_options *o, const char *name, struct ssh_way *way,
-                    struct error *err)
+static int find_way(const struct subcommand *command, struct ssh_options *o, const char *name,
+                    struct ssh_way *way, struct error *err)
 {
     *way = (struct ssh_way){0};
+    int r = machine_access_find(command, &o->common, name, err);
+    if (r)
+        return r;
     return o->common.in_cluster ? vm_ssh_find_way(&o->common, name, o->user, way, err)
-                                : find_local_way(&o->common, name, way, err);
+                                : find_local_way(&o->common, name, o->user, way, err);
+}
+
+// Splits USER@NAME, as users of ssh write it. Returns the name.
+static char *take_user(struct ssh_options *o, char *text)
+{
+    char *at = strchr(text, '@');
+    if (!at)
+        return text;
+    *at = 0;
+    o->user = text;
+    return at + 1;
 }
 
 // Becomes ssh or scp.
-static int execute(const struct subcommand *command, const char **arguments)
+static int ssh_execute(const char **arguments, struct error *err)
 {
-    struct error err = {0};
     execvp(arguments[0], (char *const *)arguments);
-    if (errno == ENOENT)
-        error_set(&err, ENOENT, "%s isn't installed (Debian: apt-get install openssh-client)",
-                  arguments[0]);
-    else
-        error_set_errno(&err, errno, "starting %s", arguments[0]);
-    return machine_access_fail(command, &err);
+    return errno == ENOENT
+               ? error_set(err, ENOENT,
+                           "%s isn't installed (Debian: apt-get install openssh-client)",
+                           arguments[0])
+               : error_set_errno(err, errno, "starting %s", arguments[0]);
 }
 
 // Adds the machine's options to a command that has `count` words. Returns the new number.
@@ -137,74 +150,38 @@ static unsigned add_way(const struct ssh_way *way, const char **words, unsigned 
 
 // ---- ssh ----
 
-static int run_ssh(const struct subcommand *command, struct ssh_options o, int argc, char **argv)
+static int ssh(const struct subcommand *command, void *values, struct error *err)
 {
-    struct error err = {0};
+    struct ssh_options *o = values;
     struct ssh_way way;
-    char **arguments, host[NAME_LIMIT + 8];
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (o.stdio)
-        return vm_ssh_join(&o.common, arguments[0], &err) ? machine_access_fail(command, &err)
-                                                          : STATUS_OK;
-    if (find_way(&o, arguments[0], &way, &err) != 0) {
-        machine_access_explain(command, &o.common, arguments[0], &err);
-        return machine_access_fail(command, &err);
-    }
-    const char **call = calloc((size_t)argc + SSH_WAY_OPTIONS + 5, sizeof(*call));
+    char **words = o->common.arguments, host[NAME_LIMIT + 8];
+    const char *name = take_user(o, *words++);
+    o->common.in_cluster = o->stdio;
+    if (o->stdio)
+        return vm_ssh_join(&o->common, name, err);
+    int r = find_way(command, o, name, &way, err);
+    if (r)
+        return r;
+    size_t length = 0;
+    while (words[length])
+        length++;
+    const char **call = calloc(length + SSH_WAY_OPTIONS + 5, sizeof(*call));
     if (!call)
-        return STATUS_FAILED;
-    snprintf(host, sizeof(host), "%s.ferry", arguments[0]);
+        return error_set(err, ENOMEM, "out of memory");
+    snprintf(host, sizeof(host), "%s.ferry", name);
     call[0] = "ssh";
     unsigned count = add_way(&way, call, 1);
-    if (o.terminal)
+    if (o->terminal)
         call[count++] = "-t";
     call[count++] = "--";
     call[count++] = host;
-    arguments++;
-    if (*arguments && strcmp(*arguments, "--") == 0)
-        arguments++;
-    for (; *arguments; arguments++)
-        call[count++] = *arguments;
-    status = execute(command, call);
+    if (*words && strcmp(*words, "--") == 0)
+        words++;
+    for (; *words; words++)
+        call[count++] = *words;
+    r = ssh_execute(call, err);
     free(call);
-    return status;
-}
-
-static int ssh(int argc, char **argv)
-{
-    return run_ssh(&command_ssh, (struct ssh_options){0}, argc, argv);
-}
-
-#define SSH_OPTIONS                                                                                \
-    {.name = "tty",                                                                                \
-     .letter = 't',                                                                                \
-     .kind = OPTION_FLAG,                                                                          \
-     .offset = offsetof(struct ssh_options, terminal),                                             \
-     .help = "give the command a terminal, as full-screen programs need"},                         \
-        OPTIONS_RUNTIME_DIR
-#define SSH_DETAILS                                                                                \
-    "As with ssh, the guest's shell reads the command. Exit status: the command's, or "            \
-    "255 if the\n"                                                                                 \
-    "connection failed."
-
-static const struct option_spec ssh_options[] = {SSH_OPTIONS, {0}};
-const struct subcommand command_ssh = {
-    .name = "ssh",
-    .arguments = "NAME [[--] COMMAND [ARGUMENT]...]",
-    .summary = "logs in to a machine, or runs a command in it",
-    .details = SSH_DETAILS,
-    .options = ssh_options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .options_first = true,
-    .run = ssh,
-};
-
-static int vm_ssh_run(int argc, char **argv)
-{
-    return run_ssh(&vm_ssh, (struct ssh_options){.common.in_cluster = true}, argc, argv);
+    return r;
 }
 
 #define OPTION_USER                                                                                \
@@ -213,37 +190,47 @@ static int vm_ssh_run(int argc, char **argv)
         .offset = offsetof(struct ssh_options, user), .argument = "NAME",                          \
         .help = "who logs in (the user that the machine was made for)"                             \
     }
-static const struct option_spec vm_ssh_options[] = {
+
+static const struct option_spec ssh_options[] = {
     OPTION_USER,
-    SSH_OPTIONS,
+    {.name = "tty",
+     .letter = 't',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct ssh_options, terminal),
+     .help = "give the command a terminal, as full-screen programs need"},
     {.name = "stdio",
      .kind = OPTION_FLAG,
      .offset = offsetof(struct ssh_options, stdio),
+     .scope = OPTION_IN_CLUSTER,
      .help = "connect standard input and output to the machine's SSH server, as a ProxyCommand "
              "of ssh"},
+    OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},
 };
-const struct subcommand vm_ssh = {
-    .name = "vm ssh",
-    .arguments = "NAME [[--] COMMAND [ARGUMENT]...]",
-    .summary = "logs in to a machine on any host, or runs a command in it",
-    .details = "The connection goes through the cluster's hosts, so the machine needs no address "
-               "that can be\n"
-               "reached from here. ssh uses your own keys, and remembers the machine's key at the "
-               "first login.\n" SSH_DETAILS,
-    .options = vm_ssh_options,
-    .least = 1,
-    .most = UINT32_MAX,
+const struct subcommand command_ssh = {
+    .name = "ssh",
+    .arguments = "[USER@]NAME [[--] COMMAND [ARGUMENT]...]",
+    .summary = "logs in to a machine, or runs a command in it",
+    .details = "As with ssh, the guest's shell reads the command. Exit status: the command's, or "
+               "255 if the\n"
+               "connection failed.\n\n"
+               "The connection to a machine of a cluster goes through the cluster's hosts, so the "
+               "machine needs no\n"
+               "address that can be reached from here. ssh uses your own keys, and remembers the "
+               "machine's key at\n"
+               "the first login.",
+    .options = ssh_options,
     .options_first = true,
-    .run = vm_ssh_run,
+    OPTION_VALUES(struct ssh_options),
+    .act = ssh,
 };
 
 // ---- cp ----
 
 // Splits NAME:PATH. Returns false for a file of this host. A host's file whose name contains a
 // colon is written ./NAME:PATH, as for scp.
-static bool split(const char *text, char name[NAME_LIMIT + 1], const char **path)
+static bool ssh_split(const char *text, char name[NAME_LIMIT + 1], const char **path)
 {
     size_t length = strcspn(text, ":/");
     if (text[length] != ':' || length > NAME_LIMIT)
@@ -254,24 +241,24 @@ static bool split(const char *text, char name[NAME_LIMIT + 1], const char **path
     return name_is_valid(name);
 }
 
-static int run_cp(const struct subcommand *command, struct ssh_options o, int argc, char **argv)
+static int cp(const struct subcommand *command, void *values, struct error *err)
 {
-    struct error err = {0};
+    struct ssh_options *o = values;
     struct ssh_way way;
-    char **arguments, name[NAME_LIMIT + 1], *remote;
+    char **arguments = o->common.arguments, name[NAME_LIMIT + 1], *remote;
     const char *guest_path;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    bool from_machine = split(arguments[0], name, &guest_path);
-    if (split(arguments[1], name, &guest_path) == from_machine)
+    for (int i = 0; i < 2; i++)
+        if (arguments[i][strcspn(arguments[i], ":/")] == ':' &&
+            strcspn(arguments[i], "@") < strcspn(arguments[i], ":/"))
+            arguments[i] = take_user(o, arguments[i]);
+    bool from_machine = ssh_split(arguments[0], name, &guest_path);
+    if (ssh_split(arguments[1], name, &guest_path) == from_machine)
         return options_usage_error(command, "one of the two is a machine's file, as in web:/srv");
     int side = from_machine ? 0 : 1;
-    split(arguments[side], name, &guest_path);
-    if (find_way(&o, name, &way, &err) != 0) {
-        machine_access_explain(command, &o.common, name, &err);
-        return machine_access_fail(command, &err);
-    }
+    ssh_split(arguments[side], name, &guest_path);
+    int r = find_way(command, o, name, &way, err);
+    if (r)
+        return r;
     if (asprintf(&remote, "%s.ferry:%s", name, guest_path) < 0)
         return STATUS_FAILED;
     arguments[side] = remote;
@@ -280,49 +267,23 @@ static int run_cp(const struct subcommand *command, struct ssh_options o, int ar
     call[count++] = "--";
     call[count++] = arguments[0];
     call[count++] = arguments[1];
-    status = execute(command, call);
+    r = ssh_execute(call, err);
     free(remote);
-    return status;
+    return r;
 }
 
-static int cp(int argc, char **argv)
-{
-    return run_cp(&command_cp, (struct ssh_options){0}, argc, argv);
-}
-
-#define CP_DETAILS                                                                                 \
-    "Files of a machine are written NAME:PATH. A PATH without a slash at its beginning "           \
-    "is in the home\n"                                                                             \
-    "directory."
-
-static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, {0}};
+static const struct option_spec cp_options[] = {
+    OPTION_USER, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
 const struct subcommand command_cp = {
     .name = "cp",
     .arguments = "SOURCE TARGET",
-    .summary = "copies files and directories between this host and a machine",
-    .details = CP_DETAILS,
-    .options = options,
-    .least = 2,
-    .most = 2,
-    .run = cp,
-};
-
-static int vm_cp_run(int argc, char **argv)
-{
-    return run_cp(&vm_cp, (struct ssh_options){.common.in_cluster = true}, argc, argv);
-}
-
-static const struct option_spec vm_cp_options[] = {
-    OPTION_USER, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
-const struct subcommand vm_cp = {
-    .name = "vm cp",
-    .arguments = "SOURCE TARGET",
-    .summary = "copies files and directories between here and a machine on any host",
-    .details = CP_DETAILS,
-    .options = vm_cp_options,
-    .least = 2,
-    .most = 2,
-    .run = vm_cp_run,
+    .summary = "copies files and directories between here and a machine",
+    .details = "Files of a machine are written [USER@]NAME:PATH. A PATH without a slash at its "
+               "beginning is in the home\n"
+               "directory.",
+    .options = cp_options,
+    OPTION_VALUES(struct ssh_options),
+    .act = cp,
 };
 
 // ---- ssh-config ----
@@ -365,17 +326,13 @@ static int print_if_known(const char *name, void *opaque)
     return 0;
 }
 
-static int ssh_config(int argc, char **argv)
+static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, {0}};
+static int ssh_config(const struct subcommand *command, void *values, struct error *err)
 {
-    struct common_options common = {0};
-    struct error err = {0};
-    char **names;
-    int status = options_parse(&command_ssh_config, argc, argv, &common, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    int r = *names ? print_config(&common, *names, &err)
-                   : saved_machine_list(common.runtime_dir, print_if_known, &common, &err);
-    return r ? machine_access_fail(&command_ssh_config, &err) : STATUS_OK;
+    struct common_options *common = values;
+    const char *name = common->arguments[0];
+    return name ? print_config(common, name, err)
+                : saved_machine_list(common->runtime_dir, print_if_known, common, err);
 }
 
 const struct subcommand command_ssh_config = {
@@ -386,7 +343,5 @@ const struct subcommand command_ssh_config = {
                "  ferry ssh-config >~/.ssh/ferry      # and in ~/.ssh/config: Include ferry\n"
                "  rsync -a site/ web.ferry:/srv/",
     .options = options,
-    .least = 0,
-    .most = 1,
-    .run = ssh_config,
+    .act = ssh_config,
 };

@@ -1,17 +1,19 @@
 // ferry start: starts machines that have ended
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
+#include "cli/access/machine_access.h"
+#include "cli/cluster/vm.h"
 #include "cli/commands.h"
-#include "cli/detach.h"
-#include "cli/machine_access.h"
-#include "cli/machine_process.h"
-#include "cli/rm.h"
-#include "cli/saved_machine.h"
 #include "cli/start.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
+#include "host/process/machine_launch.h"
+#include "host/process/machine_process.h"
 
 struct start_options {
-    struct common_options common;
+    struct vm_options vm;
     bool attach, force, at_boot;
     int sandbox;
 };
@@ -20,56 +22,47 @@ static const struct option_spec options[] = {
     {.name = "attach",
      .letter = 'a',
      .kind = OPTION_FLAG,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct start_options, attach),
      .help = "use this terminal as the guest's console, as `ferry run` does"},
     {.name = "force",
      .kind = OPTION_FLAG,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct start_options, force),
      .help = "start it even if it was migrated to another host: only if it is gone there"},
     {.name = "at-boot",
      .kind = OPTION_FLAG,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct start_options, at_boot),
      .help = "start all machines whose --restart policy says so: for a service that runs at boot"},
     OPTION_SANDBOX(struct start_options, sandbox),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    VM_OPTION_WAIT,
+    VM_OPTION_TIMEOUT,
+    OPTIONS_COMMON,
     {0},
 };
 
 static int start_one(const struct start_options *o, const char *name,
                      const struct subcommand *command)
 {
-    struct machine_config config;
     struct error err = {0};
-    struct process_options process = {.runtime_dir = o->common.runtime_dir,
-                                      .foreground = o->attach,
-                                      .save = true,
-                                      .again = true,
-                                      .force = o->force,
-                                      .sandbox_off = o->sandbox == SANDBOX_OFF};
-    if (machine_config_init(&config) != 0) {
-        fprintf(stderr, "ferry: %s: out of memory\n", command->name);
-        return STATUS_FAILED;
-    }
-    int status = STATUS_FAILED;
-    int r = saved_machine_read(o->common.runtime_dir, name, &config, &err);
-    // The machine's process checks this again, when no other process can start the machine. But by
-    // then the logs of the last run are gone.
-    if (!r && !o->force)
-        r = saved_migration_check(o->common.runtime_dir, name, &err);
-    if (!r)
-        status = o->attach ? machine_process_run(&config, &process, &err)
-                           : detach_machine(&config, &process, o->common.format, command);
+    int format = o->vm.common.format;
+    struct start_request request = {.runtime_dir = o->vm.common.runtime_dir,
+                                    .foreground = o->attach,
+                                    .started = o->attach ? NULL : output_running,
+                                    .opaque = &format,
+                                    .force = o->force,
+                                    .sandbox_off = o->sandbox == SANDBOX_OFF};
+    int status = machine_launch_saved(name, &request, &err);
     if (err.code)
         fprintf(stderr, "ferry: %s: %s\n", command->name, err.message);
-    machine_config_free(&config);
     return status;
 }
 
 int start_machine(const struct common_options *common, const char *name,
                   const struct subcommand *command)
 {
-    return start_one(&(struct start_options){.common = *common}, name, command);
+    return start_one(&(struct start_options){.vm.common = *common}, name, command);
 }
 
 // ---- at boot ----
@@ -85,13 +78,13 @@ struct boot {
 static int act_at_boot(const struct boot *boot, const char *name,
                        const struct machine_config *config, struct error *err)
 {
-    const char *runtime_dir = boot->options->common.runtime_dir;
+    const char *runtime_dir = boot->options->vm.common.runtime_dir;
     int migration = saved_migration_read(runtime_dir, name);
     bool stopped = migration == SAVED_STOPPED;
     if (migration == SAVED_MIGRATED)
         return 0;
     if (config->temporary && (stopped || migration == SAVED_AT_HOME))
-        return remove_machine(&boot->dir, runtime_dir, name, err);
+        return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);
     if (config->restart != RESTART_ALWAYS && (config->restart != RESTART_UNLESS_STOPPED || stopped))
         return 0;
     return start_one(boot->options, name, &command_start) == STATUS_OK ? 0 : -EIO;
@@ -100,7 +93,7 @@ static int act_at_boot(const struct boot *boot, const char *name,
 static int visit_at_boot(const char *name, void *opaque)
 {
     struct boot *boot = opaque;
-    const char *runtime_dir = boot->options->common.runtime_dir;
+    const char *runtime_dir = boot->options->vm.common.runtime_dir;
     struct machine_config config;
     struct error err = {0};
     if (runtime_dir_is_alive(&boot->dir, name) == 1 || !saved_machine_exists(runtime_dir, name) ||
@@ -110,52 +103,77 @@ static int visit_at_boot(const char *name, void *opaque)
     if (!r)
         r = act_at_boot(boot, name, &config, &err);
     if (err.code)
-        machine_access_fail(&command_start, &err);
+        command_fail(&command_start, &err);
     if (r)
         boot->status = STATUS_FAILED;
     machine_config_free(&config);
     return 0; // the others start all the same
 }
 
-static int start_all_at_boot(const struct start_options *o)
+static int start_all_at_boot(const struct start_options *o, struct error *err)
 {
     struct boot boot = {.options = o, .status = STATUS_OK};
-    struct error err = {0};
-    int r = runtime_dir_open(&boot.dir, o->common.runtime_dir, &err);
-    if (!r) {
-        r = saved_machine_list(o->common.runtime_dir, visit_at_boot, &boot, &err);
-        runtime_dir_close(&boot.dir);
-    }
-    return r ? machine_access_fail(&command_start, &err) : boot.status;
+    int r = runtime_dir_open(&boot.dir, o->vm.common.runtime_dir, err);
+    if (r)
+        return r;
+    r = saved_machine_list(o->vm.common.runtime_dir, visit_at_boot, &boot, err);
+    runtime_dir_close(&boot.dir);
+    return r ? r : boot.status;
 }
 
-static int start(int argc, char **argv)
+void start_note_boot(enum restart_policy policy, const struct subcommand *command)
 {
-    struct start_options o = {0};
-    char **names;
-    int status = options_parse(&command_start, argc, argv, &o, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    if (o.at_boot ? *names || o.attach || o.force : !*names)
-        return options_usage_error(&command_start, "give names, or only --at-boot");
-    if (o.at_boot)
-        return start_all_at_boot(&o);
-    if (o.attach && names[1])
-        return options_usage_error(&command_start, "--attach is for one machine");
-    for (status = STATUS_OK; *names; names++) {
-        int r = start_one(&o, *names, &command_start);
+    static const char unit[] = "/etc/systemd/system/multi-user.target.wants/ferry-machines.service";
+    if (policy != RESTART_ALWAYS && policy != RESTART_UNLESS_STOPPED)
+        return;
+    if (geteuid() != 0)
+        fprintf(stderr,
+                "ferry: %s: note: after a reboot of this host, `ferry start --at-boot` starts your "
+                "machines again (crontab -e: @reboot ferry start --at-boot)\n",
+                command->name);
+    else if (access(unit, F_OK) != 0)
+        fprintf(stderr,
+                "ferry: %s: note: nothing starts the machine after a reboot of this host: "
+                "`systemctl enable ferry-machines` changes that\n",
+                command->name);
+}
+
+static int cli_start(const struct subcommand *command, void *values, struct error *err)
+{
+    struct start_options *o = values;
+    char **names = o->vm.common.arguments;
+    int status = STATUS_OK;
+    o->vm.wait |= !command->cluster_only;
+    if (o->at_boot ? *names || o->attach || o->force : !*names)
+        return options_usage_error(command, "give names, or only --at-boot");
+    if (o->at_boot)
+        return start_all_at_boot(o, err);
+    if (o->attach && names[1])
+        return options_usage_error(command, "--attach is for one machine");
+    for (; *names; names++) {
+        *err = (struct error){0};
+        int r = machine_access_find(command, &o->vm.common, *names, err);
+        if (!r)
+            r = o->vm.common.in_cluster
+                    ? vm_change_and_print(&o->vm, *names, "vm.start", "running", err)
+                    : start_one(o, *names, command);
+        r = r < 0 ? command_fail(command, err) : r;
         status = r ? r : status;
     }
     return status;
 }
 
+static const struct option_hint hints[] = {
+    {"--all", "give the names, which `ferry ps -a` lists"},
+    {0},
+};
 const struct subcommand command_start = {
     .name = "start",
-    .arguments = "NAME...|--at-boot",
+    .hints = hints,
+    .arguments = "NAME... | --at-boot",
     .summary = "starts machines that have ended",
     .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`.",
     .options = options,
-    .least = 0,
-    .most = UINT32_MAX,
-    .run = start,
+    OPTION_VALUES(struct start_options),
+    .act = cli_start,
 };

@@ -1,14 +1,13 @@
-// ferry stats and ferry vm stats
+// ferry stats
 #include <inttypes.h>
 #include <stdio.h>
 #include <unistd.h>
 
 #include "base/units.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/machine_link.h"
-#include "cli/output.h"
-#include "cli/style.h"
-#include "cli/vm.h"
+#include "cli/text/output.h"
+#include "cli/text/style.h"
 
 struct stats_options {
     struct common_options common;
@@ -117,11 +116,10 @@ static void print_stats(const struct stats_options *o, const json_t *stats)
 
 static int print_once(struct machine_link *link, const struct stats_options *o, struct error *err)
 {
-    json_t *stats = NULL;
+    json_auto_t *stats = NULL;
     int r = machine_link_call(link, "stats", NULL, &stats, err);
     if (!r)
         print_stats(o, stats);
-    json_decref(stats);
     return r;
 }
 
@@ -139,55 +137,25 @@ static int stats_one(struct machine_link *link, void *opaque, struct error *err)
     return r;
 }
 
-static int run(const struct subcommand *command, struct stats_options o, int argc, char **argv)
-{
-    char **names;
-    int status = options_parse(command, argc, argv, &o, &names);
-    return status == OPTIONS_GO ? machine_link_each(command, &o.common, names, stats_one, &o)
-                                : status;
-}
-
-#define STATS_OPTIONS                                                                              \
-    {.name = "watch",                                                                              \
-     .letter = 'w',                                                                                \
-     .kind = OPTION_FLAG,                                                                          \
-     .offset = offsetof(struct stats_options, watch),                                              \
-     .help = "print every second until the machine ends"},                                         \
-        {.name = "all",                                                                            \
-         .letter = 'a',                                                                            \
-         .kind = OPTION_FLAG,                                                                      \
-         .offset = offsetof(struct stats_options, all),                                            \
-         .help = "all counters, as --format json has them, instead of a summary"},                 \
-        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
-
-static int stats(int argc, char **argv)
-{
-    return run(&command_stats, (struct stats_options){0}, argc, argv);
-}
-
-static const struct option_spec options[] = {STATS_OPTIONS, {0}};
+static const struct option_spec options[] = {
+    {.name = "watch",
+     .letter = 'w',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct stats_options, watch),
+     .help = "print every second until the machine ends"},
+    {.name = "all",
+     .letter = 'a',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct stats_options, all),
+     .help = "all counters, as --format json has them, instead of a summary"},
+    OPTIONS_COMMON,
+    {0},
+};
 const struct subcommand command_stats = {
     .name = "stats",
     .arguments = "NAME",
     .summary = "prints counters of a machine's CPUs, memory and devices",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = stats,
-};
-
-static int vm_stats_run(int argc, char **argv)
-{
-    return run(&vm_stats, (struct stats_options){.common.in_cluster = true}, argc, argv);
-}
-
-static const struct option_spec vm_options[] = {STATS_OPTIONS, OPTIONS_CLUSTER, {0}};
-const struct subcommand vm_stats = {
-    .name = "vm stats",
-    .arguments = "NAME",
-    .summary = "prints counters of a machine's CPUs, memory and devices",
-    .options = vm_options,
-    .least = 1,
-    .most = 1,
-    .run = vm_stats_run,
+    OPTION_VALUES(struct stats_options),
+    .machines = &(const struct machine_command){.on_link = stats_one},
 };

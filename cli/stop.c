@@ -4,30 +4,31 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
-#include "cli/agent_access.h"
+#include "cli/access/agent_access.h"
+#include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
-#include "cli/output.h"
-#include "cli/saved_machine.h"
 #include "cli/stop.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
 
 enum { SHUTDOWN_MS = 1000 };
 
 struct stop_options {
-    struct common_options common;
+    struct vm_options vm;
     bool at_shutdown;
-    uint64_t timeout_ns;
 };
 
 static const struct option_spec options[] = {
     {.name = "at-shutdown",
      .kind = OPTION_FLAG,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct stop_options, at_shutdown),
      .help = "shut all machines down, except those of a cluster, and let them start again at boot: "
              "for a service that ends with the host"},
-    OPTION_STOP_TIMEOUT(struct stop_options, timeout_ns),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    VM_OPTION_WAIT,
+    OPTION_STOP_TIMEOUT,
+    OPTIONS_COMMON,
     {0},
 };
 
@@ -52,6 +53,11 @@ static bool press_until_end(const struct runtime_dir *dir, const char *name, uin
     return machine_access_await_end(dir, name, (int)(timeout_ns / NSEC_PER_MSEC));
 }
 
+uint64_t stop_timeout(const struct vm_options *o)
+{
+    return o->timeout == VM_TIMEOUT_UNSET ? 30 * NSEC_PER_SEC : o->timeout;
+}
+
 int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                  uint64_t timeout_ns, const char **how, struct error *err)
 {
@@ -71,10 +77,15 @@ static int stop_one(const struct runtime_dir *dir, const char *name, void *opaqu
 {
     const struct stop_options *o = opaque;
     const char *how;
-    int r = stop_machine(dir, o->common.runtime_dir, name, o->timeout_ns, &how, err);
+    int r = stop_machine(dir, o->vm.common.runtime_dir, name, stop_timeout(&o->vm), &how, err);
     if (!r)
-        output_ended(name, how, o->common.format);
+        output_ended(name, how, o->vm.common.format);
     return r;
+}
+
+static int stop_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    return vm_change_and_print(opaque, name, "vm.stop", "stopped", err);
 }
 
 // ---- at shutdown ----
@@ -99,10 +110,10 @@ static int add_running(const char *name, bool alive, void *opaque)
     return 0;
 }
 
-static int end_all(const struct runtime_dir *dir, const struct names *names,
-                   const struct stop_options *o)
+static int stop_end_all(const struct runtime_dir *dir, const struct names *names,
+                        const struct stop_options *o)
 {
-    uint64_t limit = clock_monotonic_ns() + o->timeout_ns;
+    uint64_t limit = clock_monotonic_ns() + stop_timeout(&o->vm);
     int status = STATUS_OK;
     // First presses all buttons, so that the guests shut down at the same time.
     for (unsigned i = 0; i < names->count; i++)
@@ -111,43 +122,39 @@ static int end_all(const struct runtime_dir *dir, const struct names *names,
         uint64_t now = clock_monotonic_ns();
         struct error err = {0};
         const char *name = names->list[i], *how = "stopped";
-        int r = stop_machine(dir, o->common.runtime_dir, name, now < limit ? limit - now : 0, &how,
-                             &err);
+        int r = stop_machine(dir, o->vm.common.runtime_dir, name, now < limit ? limit - now : 0,
+                             &how, &err);
         if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
-            status = machine_access_fail(&command_stop, &err);
+            status = command_fail(&command_stop, &err);
         else
-            output_ended(name, how, o->common.format);
-        saved_machine_forget_stop(o->common.runtime_dir, name);
+            output_ended(name, how, o->vm.common.format);
+        saved_machine_forget_stop(o->vm.common.runtime_dir, name);
     }
     return status;
 }
 
-static int stop_at_shutdown(const struct stop_options *o)
+static int stop_at_shutdown(const struct stop_options *o, struct error *err)
 {
     struct names names = {0};
     struct runtime_dir dir;
-    struct error err = {0};
-    int r = runtime_dir_open(&dir, o->common.runtime_dir, &err);
+    int r = runtime_dir_open(&dir, o->vm.common.runtime_dir, err);
     if (r)
-        return machine_access_fail(&command_stop, &err);
-    r = runtime_dir_list(&dir, add_running, &names, &err);
-    int status = end_all(&dir, &names, o);
+        return r;
+    r = runtime_dir_list(&dir, add_running, &names, err);
+    int status = stop_end_all(&dir, &names, o);
     free(names.list);
     runtime_dir_close(&dir);
-    return r ? machine_access_fail(&command_stop, &err) : status;
+    return r ? r : status;
 }
 
-static int stop(int argc, char **argv)
+static int stop_run(const struct subcommand *command, void *values, struct error *err)
 {
-    struct stop_options o = {.timeout_ns = STOP_TIMEOUT_NS};
-    char **names;
-    int status = options_parse(&command_stop, argc, argv, &o, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    if (o.at_shutdown == (*names != NULL))
-        return options_usage_error(&command_stop, "give names, or only --at-shutdown");
-    return o.at_shutdown ? stop_at_shutdown(&o)
-                         : machine_access_each(&command_stop, &o.common, names, stop_one, &o);
+    struct stop_options *o = values;
+    o->vm.wait |= !command->cluster_only;
+    if (o->at_shutdown == (*o->vm.common.arguments != NULL))
+        return options_usage_error(command, "give names, or only --at-shutdown");
+    return o->at_shutdown ? stop_at_shutdown(o, err)
+                          : command_run_on_machines(command, &o->vm.common);
 }
 
 // Habits from other tools.
@@ -159,10 +166,11 @@ static const struct option_hint hints[] = {
 
 const struct subcommand command_stop = {
     .name = "stop",
-    .arguments = "NAME...|--at-shutdown",
+    .arguments = "NAME... | --at-shutdown",
     .summary = "shuts machines down: presses the power button, and kills them after a timeout",
     .options = options,
     .hints = hints,
-    .most = UINT32_MAX,
-    .run = stop,
+    OPTION_VALUES(struct stop_options, .vm.timeout = VM_TIMEOUT_UNSET),
+    .machines = &(const struct machine_command){.here = stop_one, .in_cluster = stop_in_cluster},
+    .act = stop_run,
 };

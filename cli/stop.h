@@ -2,16 +2,20 @@
 #pragma once
 
 #include "base/clock.h"
-#include "base/runtime_dir.h"
+#include "cli/cluster/vm.h"
+#include "vmm/runtime_dir.h"
 
-#define STOP_TIMEOUT_NS (30 * NSEC_PER_SEC)
-#define OPTION_STOP_TIMEOUT(type, member)                                                          \
+// For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
+#define OPTION_STOP_TIMEOUT                                                                        \
     {                                                                                              \
         .name = "timeout", .letter = 't', .kind = OPTION_TIMEOUT,                                  \
-        .offset = offsetof(type, member), .argument = "TIME",                                      \
-        .help = "how long the guest may take before it is killed (30s)"                            \
+        .offset = offsetof(struct vm_options, timeout), .argument = "TIME",                        \
+        .help = "how long the guest may take before it is killed (30s). In a cluster, how long "   \
+                "to wait (60s)"                                                                    \
     }
 
+// Returns how long the guest may take.
+uint64_t stop_timeout(const struct vm_options *o);
 // Presses the power button, and kills the machine after the timeout. `runtime_dir` is the command's
 // option; may be NULL. *how becomes "stopped" or "killed". Returns 0 or -errno with a message.
 int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,

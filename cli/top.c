@@ -7,11 +7,11 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/terminal.h"
+#include "cli/access/machine_access.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/style.h"
-#include "cli/terminal.h"
+#include "cli/text/output.h"
+#include "cli/text/style.h"
 
 enum sort_key { SORT_CPU, SORT_NAME, SORT_STEAL, SORT_EXITS };
 static const char *const sort_names[] = {"cpu", "name", "steal", "exits", NULL};
@@ -45,7 +45,7 @@ static const struct option_spec options[] = {
     {0},
 };
 
-// A machine (vcpu -1) or one of its vCPUs. The fields hold counters first, and after compare()
+// A machine (vcpu -1) or one of its vCPUs. The fields hold counters first, and after top_compare()
 // rates over the interval.
 struct row {
     char name[NAME_LIMIT + 1], state[16], backend[16];
@@ -64,7 +64,7 @@ struct sample {
 
 // ---- samples ----
 
-static struct row *add_row(struct sample *sample)
+static struct row *top_add_row(struct sample *sample)
 {
     if (sample->count == sample->capacity) {
         size_t capacity = sample->capacity ? 2 * sample->capacity : 64;
@@ -79,39 +79,39 @@ static struct row *add_row(struct sample *sample)
     return row;
 }
 
-static uint64_t number(const json_t *object, const char *key)
+static uint64_t top_number(const json_t *object, const char *key)
 {
     return (uint64_t)json_integer_value(json_object_get(object, key));
 }
 
-static void copy_text(char *to, size_t size, const json_t *value)
+static void top_copy_text(char *to, size_t size, const json_t *value)
 {
-    snprintf(to, size, "%s", json_is_string(value) ? json_string_value(value) : "");
+    snprintf(to, size, "%s", output_text(value));
 }
 
-static int add_machine(struct sample *sample, const char *name, const json_t *stats)
+static int top_add_machine(struct sample *sample, const char *name, const json_t *stats)
 {
     struct row sum = {.vcpu = -1};
     size_t at = sample->count, i;
     const json_t *vcpu;
-    if (!add_row(sample))
+    if (!top_add_row(sample))
         return -ENOMEM;
     snprintf(sum.name, sizeof(sum.name), "%s", name);
-    copy_text(sum.state, sizeof(sum.state), json_object_get(stats, "state"));
-    copy_text(sum.backend, sizeof(sum.backend),
-              json_object_get(json_object_get(stats, "cpu"), "backend"));
+    top_copy_text(sum.state, sizeof(sum.state), json_object_get(stats, "state"));
+    top_copy_text(sum.backend, sizeof(sum.backend),
+                  json_object_get(json_object_get(stats, "cpu"), "backend"));
     json_array_foreach(json_object_get(stats, "vcpus"), i, vcpu)
     {
-        struct row *row = add_row(sample);
+        struct row *row = top_add_row(sample);
         if (!row)
             return -ENOMEM;
         *row = sum;
         row->vcpu = (int)i;
-        row->cpu_ns = number(vcpu, "cpu_ns");
-        row->steal_ns = number(vcpu, "run_delay_ns") + number(vcpu, "ferry_steal_ns");
-        row->exits = number(vcpu, "exits_total");
-        row->share = (unsigned)number(vcpu, "share");
-        row->wake_p99_us = number(vcpu, "wake_p99_us");
+        row->cpu_ns = top_number(vcpu, "cpu_ns");
+        row->steal_ns = top_number(vcpu, "run_delay_ns") + top_number(vcpu, "ferry_steal_ns");
+        row->exits = top_number(vcpu, "exits_total");
+        row->share = (unsigned)top_number(vcpu, "share");
+        row->wake_p99_us = top_number(vcpu, "wake_p99_us");
     }
     for (size_t n = at + 1; n < sample->count; n++) {
         const struct row *row = &sample->rows[n];
@@ -131,17 +131,15 @@ struct visit {
     struct sample *sample;
 };
 
-static int visit_machine(const char *name, bool alive, void *opaque)
+static int top_visit_machine(const char *name, bool alive, void *opaque)
 {
     const struct visit *visit = opaque;
     struct error err = {0};
-    json_t *stats = NULL;
+    json_auto_t *stats = NULL;
     // A machine that starts, ends or hangs isn't part of this sample.
     if (!alive || machine_access_call(visit->dir, name, "stats", &stats, &err) != 0)
         return 0;
-    int r = add_machine(visit->sample, name, stats);
-    json_decref(stats);
-    return r;
+    return top_add_machine(visit->sample, name, stats);
 }
 
 static int take_sample(const struct runtime_dir *dir, struct sample *sample, struct error *err)
@@ -149,11 +147,11 @@ static int take_sample(const struct runtime_dir *dir, struct sample *sample, str
     struct visit visit = {dir, sample};
     sample->count = 0;
     sample->at = clock_monotonic_ns();
-    return runtime_dir_list(dir, visit_machine, &visit, err);
+    return runtime_dir_list(dir, top_visit_machine, &visit, err);
 }
 
 // Computes rates from two samples. A machine that is new in the second sample has no rates yet.
-static void compare(struct sample *now, const struct sample *before)
+static void top_compare(struct sample *now, const struct sample *before)
 {
     double seconds = (double)(now->at - before->at) / 1e9;
     for (size_t i = 0; i < now->count; i++) {
@@ -179,7 +177,7 @@ static double sort_value(const struct row *row, int key)
 }
 
 // Sorts machines by the key. Each is followed by its vCPUs.
-static int compare_machines(const void *a, const void *b, void *key)
+static int top_compare_machines(const void *a, const void *b, void *key)
 {
     const struct row *x = *(const struct row *const *)a, *y = *(const struct row *const *)b;
     double difference =
@@ -196,7 +194,7 @@ struct page {
     bool wide;
 };
 
-static void print_row(const struct row *row, const struct page *page)
+static void top_print_row(const struct row *row, const struct page *page)
 {
     char name[NAME_LIMIT + 8], share[16] = "-", wait[24] = "-", line[160];
     if (row->vcpu >= 0)
@@ -216,8 +214,8 @@ static void print_row(const struct row *row, const struct page *page)
     printf("%.*s%s", (int)page->columns, line, page->end);
 }
 
-static void print_table(const struct sample *sample, int sort, bool with_vcpus,
-                        const struct page *page)
+static void top_print_table(const struct sample *sample, int sort, bool with_vcpus,
+                            const struct page *page)
 {
     const struct row **machines = calloc(sample->count + 1, sizeof(machines[0]));
     size_t count = 0;
@@ -229,12 +227,12 @@ static void print_table(const struct sample *sample, int sort, bool with_vcpus,
         if (sample->rows[i].vcpu < 0)
             machines[count++] = &sample->rows[i];
     if (count)
-        qsort_r(machines, count, sizeof(machines[0]), compare_machines, &sort);
+        qsort_r(machines, count, sizeof(machines[0]), top_compare_machines, &sort);
     unsigned printed = 1;
     for (size_t i = 0; i < count && printed < page->lines; i++) {
         const struct row *row = machines[i];
         do {
-            print_row(row++, page);
+            top_print_row(row++, page);
             printed++;
         } while (with_vcpus && printed < page->lines && row < sample->rows + sample->count &&
                  row->vcpu >= 0);
@@ -243,9 +241,9 @@ static void print_table(const struct sample *sample, int sort, bool with_vcpus,
     fflush(stdout);
 }
 
-static void print_json(const struct sample *sample)
+static void top_print_json(const struct sample *sample)
 {
-    json_t *list = json_array();
+    json_auto_t *list = json_array();
     for (size_t i = 0; i < sample->count; i++) {
         const struct row *row = &sample->rows[i];
         json_t *object =
@@ -258,7 +256,6 @@ static void print_json(const struct sample *sample)
         json_array_append_new(list, object);
     }
     output_json(list);
-    json_decref(list);
 }
 
 // ---- live ----
@@ -310,11 +307,11 @@ static int run_live(const struct runtime_dir *dir, struct top_options *o, struct
         r = take_sample(dir, now, err);
         if (r)
             break;
-        compare(now, &samples[turn ^ 1]);
+        top_compare(now, &samples[turn ^ 1]);
         struct page page = screen();
         page.wide = o->common.wide;
         printf("\033[H\033[J");
-        print_table(now, o->sort, with_vcpus, &page);
+        top_print_table(now, o->sort, with_vcpus, &page);
         if (!serve_keys(o, &with_vcpus))
             break;
     }
@@ -324,7 +321,8 @@ static int run_live(const struct runtime_dir *dir, struct top_options *o, struct
     return r;
 }
 
-static int run_once(const struct runtime_dir *dir, const struct top_options *o, struct error *err)
+static int top_run_once(const struct runtime_dir *dir, const struct top_options *o,
+                        struct error *err)
 {
     struct sample before = {0}, now = {0};
     struct timespec pause = {.tv_sec = (time_t)(o->interval_ns / NSEC_PER_SEC),
@@ -335,11 +333,11 @@ static int run_once(const struct runtime_dir *dir, const struct top_options *o, 
         r = take_sample(dir, &now, err);
     if (!r) {
         unsigned columns = o->common.wide ? 0 : style_columns(stdout);
-        compare(&now, &before);
+        top_compare(&now, &before);
         if (o->common.format == OUTPUT_JSON)
-            print_json(&now);
+            top_print_json(&now);
         else
-            print_table(
+            top_print_table(
                 &now, o->sort, true,
                 &(struct page){UINT32_MAX, columns ? columns : INT16_MAX, "\n", o->common.wide});
     }
@@ -348,22 +346,18 @@ static int run_once(const struct runtime_dir *dir, const struct top_options *o, 
     return r;
 }
 
-static int top(int argc, char **argv)
+static int top(const struct subcommand *command, void *values, struct error *err)
 {
-    struct top_options o = {.interval_ns = NSEC_PER_SEC};
+    struct top_options *o = values;
     struct runtime_dir dir;
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(&command_top, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (runtime_dir_open(&dir, o.common.runtime_dir, &err) != 0)
-        return machine_access_fail(&command_top, &err);
-    bool live = !o.once && o.common.format == OUTPUT_TEXT && isatty(STDOUT_FILENO) &&
+    int r = runtime_dir_open(&dir, o->common.runtime_dir, err);
+    if (r)
+        return r;
+    bool live = !o->once && o->common.format == OUTPUT_TEXT && isatty(STDOUT_FILENO) &&
                 terminal_is_ours(STDIN_FILENO);
-    int r = live ? run_live(&dir, &o, &err) : run_once(&dir, &o, &err);
+    r = live ? run_live(&dir, o, err) : top_run_once(&dir, o, err);
     runtime_dir_close(&dir);
-    return r ? machine_access_fail(&command_top, &err) : STATUS_OK;
+    return r;
 }
 
 const struct subcommand command_top = {
@@ -372,7 +366,6 @@ const struct subcommand command_top = {
     .summary = "shows the CPU time that machines and vCPUs use, live",
     .details = "Keys: q ends; c, n, s, e sort by CPU, name, steal time, exits; v hides vCPUs.",
     .options = options,
-    .least = 0,
-    .most = 0,
-    .run = top,
+    OPTION_VALUES(struct top_options, .interval_ns = NSEC_PER_SEC),
+    .act = top,
 };

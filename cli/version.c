@@ -1,27 +1,22 @@
 // ferry version
 #include <stdio.h>
 
-#include "base/control_server.h"
+#include "base/control/control_server.h"
 #include "cli/commands.h"
-#include "cli/output.h"
+#include "cli/text/output.h"
 
 static const struct option_spec options[] = {OPTIONS_FORMAT, {0}};
 
-static int version(int argc, char **argv)
+static void version_print(const json_t *answer)
 {
-    struct common_options common = {0};
-    char **arguments;
-    int status = options_parse(&command_version, argc, argv, &common, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    if (common.format == OUTPUT_JSON) {
-        json_t *object =
-            json_pack("{s:s, s:s}", "version", FERRY_VERSION, "protocol", CONTROL_PROTOCOL);
-        output_json(object);
-        json_decref(object);
-    } else {
-        printf("ferry %s (control protocol %s)\n", FERRY_VERSION, CONTROL_PROTOCOL);
-    }
+    printf("ferry %s (control protocol %s)\n", FERRY_VERSION, CONTROL_PROTOCOL);
+}
+
+static int version(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    output_answer(json_pack("{s:s, s:s}", "version", FERRY_VERSION, "protocol", CONTROL_PROTOCOL),
+                  common->format, version_print);
     return STATUS_OK;
 }
 
@@ -30,5 +25,5 @@ const struct subcommand command_version = {
     .arguments = "",
     .summary = "prints ferry's version",
     .options = options,
-    .run = version,
+    .act = version,
 };

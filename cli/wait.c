@@ -1,21 +1,23 @@
 // ferry wait
 #include <stdio.h>
+#include <string.h>
 
+#include "cli/access/daemon_access.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
+#include "cli/text/output.h"
 
 struct wait_options {
     struct common_options common;
     int status; // exit status of the last machine that ended
 };
 
-static const struct option_spec options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+static const struct option_spec options[] = {OPTIONS_COMMON, {0}};
 
-static int report(const struct runtime_dir *dir, const char *name, struct wait_options *o,
-                  struct error *err)
+static int wait_report(const struct runtime_dir *dir, const char *name, struct wait_options *o,
+                       struct error *err)
 {
-    json_t *status = runtime_dir_read_exit(dir, name);
+    json_auto_t *status = runtime_dir_read_exit(dir, name);
     if (!status) {
         char death[RUNTIME_DEATH_SIZE];
         runtime_dir_read_death(dir, name, death);
@@ -24,13 +26,12 @@ static int report(const struct runtime_dir *dir, const char *name, struct wait_o
     const json_t *number = json_object_get(status, "exit_status");
     json_int_t value = json_integer_value(number);
     o->status = json_is_integer(number) && value >= 0 && value <= 255 ? (int)value : STATUS_FAILED;
-    const char *reason = json_string_value(json_object_get(status, "reason"));
+    const char *reason = output_text_of(status, "reason");
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);
     else
-        printf("%s: %s\n", name, reason ? reason : "?");
+        printf("%s: %s\n", name, reason[0] ? reason : "?");
     fflush(stdout);
-    json_decref(status);
     return 0;
 }
 
@@ -43,27 +44,54 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
             "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
             name);
     machine_access_await_end(dir, name, -1);
-    return report(dir, name, opaque, err);
+    return wait_report(dir, name, opaque, err);
 }
 
-static int wait_for_machines(int argc, char **argv)
+static int wait_check_end(void *opaque, const json_t *machine, struct error *err)
 {
-    struct wait_options o = {0};
-    char **names;
-    int status = options_parse(&command_wait, argc, argv, &o, &names);
-    if (status != OPTIONS_GO)
-        return status;
-    status = machine_access_each(&command_wait, &o.common, names, wait_one, &o);
-    return status == STATUS_OK ? o.status : status;
+    json_t **end = opaque;
+    const char *state = output_text_of(machine, "state");
+    if (!machine && error_is(err, "not-found"))
+        *end = json_pack("{s:s}", "state", "deleted");
+    else if (strcmp(state, "stopped") == 0 || strcmp(state, "failed") == 0)
+        *end = json_pack("{s:s, s:s}", "state", state, "reason", output_text_of(machine, "reason"));
+    return *end == NULL;
+}
+
+// A machine that its cluster starts again, perhaps on another host, hasn't ended.
+static int wait_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    struct wait_options *o = opaque;
+    json_auto_t *end = NULL;
+    int r = daemon_await(&o->common, DAEMON_WAIT_FOR_EVER, "vm.show",
+                         json_pack("{s:s}", "name", name), wait_check_end, &end, err);
+    if (r)
+        return r;
+    const char *state = output_text_of(end, "state"), *reason = output_text_of(end, "reason");
+    o->status = strcmp(state, "failed") == 0 ? STATUS_FAILED : STATUS_OK;
+    if (o->common.format == OUTPUT_JSON)
+        output_json_line(end);
+    else
+        printf("%s: %s%s%s\n", name, state, reason[0] ? ": " : "", reason);
+    return 0;
+}
+
+static int wait_for_machines(const struct subcommand *command, void *values, struct error *err)
+{
+    struct wait_options *o = values;
+    int status = command_run_on_machines(command, &o->common);
+    return status == STATUS_OK ? o->status : status;
 }
 
 const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
     .summary = "waits until machines end, and prints how they ended",
-    .details = "Exit status: that of the (last) machine's run, or 1 when it isn't known.",
+    .details =
+        "Exit status: that of the (last) machine's run, or 1 when it isn't known. For a machine "
+        "of a cluster:\n1 if its start has failed.",
     .options = options,
-    .least = 1,
-    .most = UINT32_MAX,
-    .run = wait_for_machines,
+    OPTION_VALUES(struct wait_options),
+    .machines = &(const struct machine_command){.here = wait_one, .in_cluster = wait_in_cluster},
+    .act = wait_for_machines,
 };

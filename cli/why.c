@@ -8,12 +8,13 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/control/control_server.h"
+#include "base/files/bounded_read.h"
+#include "cli/cluster/vm_follow.h"
+#include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/daemon_access.h"
-#include "cli/machine_access.h"
-#include "cli/output.h"
-#include "cli/style.h"
-#include "cli/vm_stream.h"
+#include "cli/text/output.h"
+#include "cli/text/style.h"
 
 // A machine that doesn't answer in this time is left out, unless it is the one in question.
 enum { ANSWER_MS = 2000 };
@@ -29,9 +30,7 @@ static const struct option_spec options[] = {
      .offset = offsetof(struct why_options, interval_ns),
      .argument = "TIME",
      .help = "how long to measure (3s)"},
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
-    OPTIONS_CLUSTER,
+    OPTIONS_COMMON,
     {0},
 };
 
@@ -101,7 +100,7 @@ struct visit {
     json_t *machines;
 };
 
-static int visit_machine(const char *name, bool alive, void *opaque)
+static int why_visit_machine(const char *name, bool alive, void *opaque)
 {
     const struct visit *visit = opaque;
     struct error ignored = {0};
@@ -110,13 +109,13 @@ static int visit_machine(const char *name, bool alive, void *opaque)
     return 0;
 }
 
-static json_t *measure(const struct runtime_dir *dir, const char *name, struct error *err)
+static json_t *why_measure(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     struct visit visit = {dir, name, json_object()};
     json_t *measurement = json_pack("{s:I, s:o, s:o}", "time_ns", (json_int_t)clock_monotonic_ns(),
                                     "host", measure_host(), "machines", visit.machines);
     if (measure_machine(dir, name, visit.machines, err) == 0 &&
-        runtime_dir_list(dir, visit_machine, &visit, err) == 0)
+        runtime_dir_list(dir, why_visit_machine, &visit, err) == 0)
         return measurement;
     json_decref(measurement);
     return NULL;
@@ -135,41 +134,19 @@ static void pause_for(uint64_t ns)
 }
 
 // Returns the answer as a new object, or NULL with a message.
-static json_t *examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,
-                       struct error *err)
+static json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,
+                           struct error *err)
 {
-    json_t *answer = NULL, *after = NULL, *before = measure(dir, name, err);
+    json_t *answer = NULL, *after = NULL, *before = why_measure(dir, name, err);
     if (before) {
         pause_for(interval_ns);
-        after = measure(dir, name, err);
+        after = why_measure(dir, name, err);
     }
     if (after)
         answer = json_pack("{s:s, s:f, s:o}", "name", name, "seconds", (double)interval_ns / 1e9,
                            "findings", why_analyse(name, before, after));
     json_decref(before);
     json_decref(after);
-    return answer;
-}
-
-// ---- a machine of the cluster ----
-
-// Its host runs this command, and ferryd passes on what it prints.
-static json_t *ask_host(const struct why_options *o, const json_t *machine, struct error *err)
-{
-    struct vm_stream stream;
-    json_t *answer = NULL;
-    json_t *question =
-        json_pack("{s:s, s:I}", "what", "why", "interval_ns", (json_int_t)o->interval_ns);
-    if (vm_stream_open(&stream, &o->common, machine, question, err) == 0) {
-        json_error_t why;
-        answer = json_loadfd(stream.fd, JSON_DISABLE_EOF_CHECK, &why);
-        if (!json_is_object(answer))
-            error_set(err, EPROTO, "host '%s' has sent no result", output_text_of(machine, "host"));
-        close(stream.fd);
-    } else {
-        error_prefix(err, "host '%s'", output_text_of(machine, "host"));
-    }
-    vm_stream_close(&stream);
     return answer;
 }
 
@@ -191,31 +168,8 @@ static void print_answer(const json_t *answer)
     }
 }
 
-static json_t *find_and_examine(const struct runtime_dir *dir, const char *name,
-                                const struct why_options *o, struct error *err)
+static int why_finish(const struct why_options *o, json_t *answer, const struct error *err)
 {
-    bool elsewhere = cluster_access_is_elsewhere(&o->common);
-    json_t *machine = NULL, *answer = NULL;
-    if (elsewhere &&
-        daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err))
-        return NULL;
-    if (!elsewhere && !(name_is_valid(name) && runtime_dir_is_alive(dir, name) == 1))
-        machine = daemon_find_machine(&o->common, name);
-    if (machine && !output_text_of(machine, "host")[0])
-        error_set(err, ESRCH, "'%s' is on no host (`ferry vm explain %s`)", name, name);
-    else if (machine && (elsewhere || !json_is_true(json_object_get(machine, "here"))))
-        answer = ask_host(o, machine, err);
-    else
-        answer =
-            examine(dir, machine ? output_text_of(machine, "uuid") : name, o->interval_ns, err);
-    json_decref(machine);
-    return answer;
-}
-
-static int why_one(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
-{
-    const struct why_options *o = opaque;
-    json_t *answer = find_and_examine(dir, name, o, err);
     if (!answer)
         return -err->code;
     if (o->common.format == OUTPUT_JSON)
@@ -226,13 +180,37 @@ static int why_one(const struct runtime_dir *dir, const char *name, void *opaque
     return 0;
 }
 
-static int why(int argc, char **argv)
+static int why_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                    struct error *err)
 {
-    struct why_options o = {.interval_ns = 3 * NSEC_PER_SEC};
-    char **names;
-    int status = options_parse(&command_why, argc, argv, &o, &names);
-    return status == OPTIONS_GO ? machine_access_each(&command_why, &o.common, names, why_one, &o)
-                                : status;
+    const struct why_options *o = opaque;
+    return why_finish(o, why_examine(dir, name, o->interval_ns, err), err);
+}
+
+// The machine's host runs this command, and ferryd passes on what it prints.
+static int why_elsewhere(int fd, void *opaque, struct error *err)
+{
+    char *text = NULL;
+    size_t length = 0;
+    json_t *answer = bounded_read(fd, CONTROL_LINE_LIMIT, &text, &length) == 0
+                         ? json_loadb(text, length, 0, NULL)
+                         : NULL;
+    free(text);
+    close(fd);
+    if (!json_is_object(answer)) {
+        json_decref(answer);
+        return error_set(err, EPROTO, "the machine's host has sent no result");
+    }
+    return why_finish(opaque, answer, err);
+}
+
+static int why_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct why_options *o = opaque;
+    return vm_follow(
+        &o->common, name,
+        json_pack("{s:s, s:I}", "what", "why", "interval_ns", (json_int_t)o->interval_ns), why_here,
+        why_elsewhere, opaque, err);
 }
 
 const struct subcommand command_why = {
@@ -241,9 +219,8 @@ const struct subcommand command_why = {
     .summary = "says what slows a machine down, and what to do about it",
     .details =
         "It compares the machine with the others on its host. The most important reason comes "
-        "first. Works also\nfor machines of the cluster, on any host.",
+        "first.",
     .options = options,
-    .least = 1,
-    .most = 1,
-    .run = why,
+    OPTION_VALUES(struct why_options, .interval_ns = 3 * NSEC_PER_SEC),
+    .machines = &(const struct machine_command){.here = why_here, .in_cluster = why_in_cluster},
 };

@@ -57,7 +57,7 @@ static uint64_t timer_ticks(const struct acpi_pm *pm)
 
 // TMR_STS is computed when it is read. Every guest with a better timer keeps the PM timer's
 // interrupt off, so the host needs no timer for it.
-static uint16_t read_status(const struct acpi_pm *pm)
+static uint16_t acpi_pm_read_status(const struct acpi_pm *pm)
 {
     bool carried = timer_ticks(pm) / TIMER_HALF != pm->timer_halves;
     return pm->pm1_status | (carried ? PM1_TIMER : 0);
@@ -93,9 +93,9 @@ static uint8_t read_byte(const struct acpi_pm *pm, unsigned offset, uint64_t tic
 {
     switch (offset) {
     case ACPI_PM1_EVENT:
-        return (uint8_t)read_status(pm);
+        return (uint8_t)acpi_pm_read_status(pm);
     case ACPI_PM1_EVENT + 1:
-        return (uint8_t)(read_status(pm) >> 8);
+        return (uint8_t)(acpi_pm_read_status(pm) >> 8);
     case ACPI_PM1_EVENT + 2:
         return (uint8_t)pm->pm1_enable;
     case ACPI_PM1_EVENT + 3:
@@ -238,7 +238,7 @@ void acpi_pm_set_gpe(struct acpi_pm *pm, unsigned event, bool pending)
 
 // Creation and state
 
-static struct acpi_pm *from_device(struct device *device)
+static struct acpi_pm *acpi_pm_from_device(struct device *device)
 {
     return (struct acpi_pm *)device; // the first member
 }
@@ -250,7 +250,7 @@ struct device *acpi_pm_device(struct acpi_pm *pm)
 
 static void pm_reset(struct device *device)
 {
-    struct acpi_pm *pm = from_device(device);
+    struct acpi_pm *pm = acpi_pm_from_device(device);
     pthread_mutex_lock(&pm->lock);
     pm->pm1_status = pm->pm1_enable = pm->pm1_control = 0;
     pm->gpe0_status = pm->gpe0_enable = 0;
@@ -275,7 +275,7 @@ static const struct state_section section = {.name = "acpi-pm", .version = 1, .f
 
 static void pm_save(struct device *device, struct byte_writer *writer)
 {
-    struct acpi_pm *pm = from_device(device);
+    struct acpi_pm *pm = acpi_pm_from_device(device);
     pthread_mutex_lock(&pm->lock);
     pm->saved_timer = timer_ticks(pm);
     pm->gpe0_status |= pm->gpe0_pending; // for versions that only know this field
@@ -285,7 +285,7 @@ static void pm_save(struct device *device, struct byte_writer *writer)
 
 static int pm_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct acpi_pm *pm = from_device(device);
+    struct acpi_pm *pm = acpi_pm_from_device(device);
     pthread_mutex_lock(&pm->lock);
     int r = state_section_load(&section, pm, reader, err);
     if (r == 0) {
@@ -304,7 +304,7 @@ static int pm_load(struct device *device, struct byte_reader *reader, struct err
 
 static void pm_destroy(struct device *device)
 {
-    struct acpi_pm *pm = from_device(device);
+    struct acpi_pm *pm = acpi_pm_from_device(device);
     bus_remove(pm->ports, pm->config.pm_port);
     bus_remove(pm->ports, pm->config.gpe0_port);
     pthread_mutex_destroy(&pm->lock);

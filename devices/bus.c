@@ -63,7 +63,7 @@ void bus_reclaim(struct bus *bus)
 }
 
 // Publishes the new table for look-ups. Called with the lock held.
-static void publish(struct bus *bus, struct bus_table *table)
+static void bus_publish(struct bus *bus, struct bus_table *table)
 {
     struct bus_table *old = atomic_exchange(&bus->table, table);
     old->next_retired = bus->retired;
@@ -111,7 +111,7 @@ int bus_add(struct bus *bus, const struct bus_range *range)
     memcpy(table->ranges, old->ranges, at * sizeof(*range));
     table->ranges[at] = *range;
     memcpy(&table->ranges[at + 1], &old->ranges[at], (old->count - at) * sizeof(*range));
-    publish(bus, table);
+    bus_publish(bus, table);
 out:
     pthread_mutex_unlock(&bus->lock);
     return r;
@@ -130,7 +130,7 @@ void bus_remove(struct bus *bus, uint64_t start)
         memcpy(table->ranges, old->ranges, at * sizeof(old->ranges[0]));
         memcpy(&table->ranges[at], &old->ranges[at + 1],
                (old->count - at - 1) * sizeof(old->ranges[0]));
-        publish(bus, table);
+        bus_publish(bus, table);
     } else {
         // Removal must not fail, because the caller frees the object next. Instead of a new table,
         // the range gets an empty handler in place. A look-up sees the range either before or after
@@ -143,7 +143,7 @@ out:
 }
 
 // Copies the range that contains `address`; false if there is none.
-static bool find(struct bus *bus, uint64_t address, struct bus_range *range)
+static bool bus_find(struct bus *bus, uint64_t address, struct bus_range *range)
 {
     atomic_fetch_add(&bus->readers, 1);
     const struct bus_table *table = atomic_load(&bus->table);
@@ -157,7 +157,7 @@ static bool find(struct bus *bus, uint64_t address, struct bus_range *range)
 }
 
 // Whether a handler can serve the access as one piece.
-static bool fits(const struct bus_range *range, uint64_t address, unsigned length)
+static bool bus_fits(const struct bus_range *range, uint64_t address, unsigned length)
 {
     return (length == 1 || length == 2 || length == 4 || length == 8) &&
            length <= range->size - (address - range->start);
@@ -180,8 +180,8 @@ static void to_bytes(uint64_t value, uint8_t *bytes, unsigned length)
 static void read_piece(struct bus *bus, uint64_t address, uint8_t *data, unsigned length)
 {
     struct bus_range range;
-    bool found = find(bus, address, &range);
-    if (length > 1 && (!found || !fits(&range, address, length))) {
+    bool found = bus_find(bus, address, &range);
+    if (length > 1 && (!found || !bus_fits(&range, address, length))) {
         for (unsigned i = 0; i < length; i++)
             read_piece(bus, address + i, data + i, 1);
         return;
@@ -192,13 +192,13 @@ static void read_piece(struct bus *bus, uint64_t address, uint8_t *data, unsigne
     to_bytes(value, data, length);
 }
 
-static void write_piece(struct bus *bus, uint64_t address, const uint8_t *data, unsigned length)
+static void bus_write_piece(struct bus *bus, uint64_t address, const uint8_t *data, unsigned length)
 {
     struct bus_range range;
-    bool found = find(bus, address, &range);
-    if (length > 1 && (!found || !fits(&range, address, length))) {
+    bool found = bus_find(bus, address, &range);
+    if (length > 1 && (!found || !bus_fits(&range, address, length))) {
         for (unsigned i = 0; i < length; i++)
-            write_piece(bus, address + i, data + i, 1);
+            bus_write_piece(bus, address + i, data + i, 1);
         return;
     }
     if (found && range.handler->write)
@@ -212,5 +212,5 @@ void bus_read(struct bus *bus, uint64_t address, void *data, unsigned length)
 
 void bus_write(struct bus *bus, uint64_t address, const void *data, unsigned length)
 {
-    write_piece(bus, address, data, length);
+    bus_write_piece(bus, address, data, length);
 }

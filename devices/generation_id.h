@@ -10,7 +10,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 
 enum {
     GENERATION_ID_SIZE = 16,

@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/guest_memory.h"
-#include "base/lease.h"
+#include "devices/guest_memory.h"
+#include "devices/lease.h"
 
 // Why a device stops or restarts the machine.
 enum machine_request {

@@ -376,7 +376,7 @@ static const struct pci_bar *find_assigned(const struct pci_bus *bus, uint64_t a
 }
 
 // The lowest free place in the window; 0 if there is none.
-static uint32_t find_place(const struct pci_bus *bus, uint32_t size)
+static uint32_t pci_find_place(const struct pci_bus *bus, uint32_t size)
 {
     uint64_t mask = size - 1;
     uint64_t address = (bus->window_start + mask) & ~mask;
@@ -414,7 +414,7 @@ int pci_bus_assign(struct pci_bus *bus, struct error *err)
             struct pci_bar *bar = &function->bars[i];
             if (bar->size == 0 || bar->assigned)
                 continue;
-            bar->assigned = find_place(bus, bar->size);
+            bar->assigned = pci_find_place(bus, bar->size);
             if (!bar->assigned) {
                 r = error_set(err, ENOSPC, "no space in the PCI window for %u bytes of device '%s'",
                               bar->size, function->name);
@@ -526,14 +526,14 @@ static const struct state_field host_fields[] = {
 static const struct state_section host_section = {
     .name = "pci-host", .version = 1, .fields = host_fields};
 
-static struct pci_bus *from_device(struct device *device)
+static struct pci_bus *pci_from_device(struct device *device)
 {
     return (struct pci_bus *)device; // the first member
 }
 
 static void host_reset(struct device *device)
 {
-    struct pci_bus *bus = from_device(device);
+    struct pci_bus *bus = pci_from_device(device);
     pthread_mutex_lock(&bus->lock);
     bus->config_address = 0;
     bus->reset_control = 0;
@@ -543,7 +543,7 @@ static void host_reset(struct device *device)
 
 static void host_save(struct device *device, struct byte_writer *writer)
 {
-    struct pci_bus *bus = from_device(device);
+    struct pci_bus *bus = pci_from_device(device);
     pthread_mutex_lock(&bus->lock);
     const struct host_state state = {.config_address = bus->config_address,
                                      .reset_control = bus->reset_control};
@@ -554,7 +554,7 @@ static void host_save(struct device *device, struct byte_writer *writer)
 
 static int host_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct pci_bus *bus = from_device(device);
+    struct pci_bus *bus = pci_from_device(device);
     struct host_state state = {0};
     int r = state_section_load(&host_section, &state, reader, err);
     if (r < 0)
@@ -568,7 +568,7 @@ static int host_load(struct device *device, struct byte_reader *reader, struct e
 
 static void host_destroy(struct device *device)
 {
-    pci_bus_destroy(from_device(device));
+    pci_bus_destroy(pci_from_device(device));
 }
 
 static const struct device_ops host_ops = {

@@ -42,7 +42,7 @@ static void ask_again(struct pci_hotplug *h)
     pthread_mutex_unlock(&h->lock);
 }
 
-static uint32_t read_register(struct pci_hotplug *h, unsigned offset)
+static uint32_t pci_hotplug_read_register(struct pci_hotplug *h, unsigned offset)
 {
     if (offset == PCI_HOTPLUG_PRESENT) {
         ask_again(h);
@@ -55,18 +55,19 @@ static uint32_t read_register(struct pci_hotplug *h, unsigned offset)
 }
 
 // An access within a register reads the bytes there.
-static uint64_t port_read(void *opaque, uint64_t offset, unsigned length)
+static uint64_t pci_hotplug_port_read(void *opaque, uint64_t offset, unsigned length)
 {
     uint64_t value = 0;
     for (unsigned i = 0; i < length && offset + i < PCI_HOTPLUG_LENGTH; i++) {
         uint64_t at = offset + i;
-        value |= (uint64_t)(uint8_t)(read_register(opaque, at & ~3u) >> (8 * (at & 3))) << (8 * i);
+        value |= (uint64_t)(uint8_t)(pci_hotplug_read_register(opaque, at & ~3u) >> (8 * (at & 3)))
+                 << (8 * i);
     }
     return value;
 }
 
 // Only whole double words count: half a mask would mean other slots.
-static void port_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
+static void pci_hotplug_port_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     struct pci_hotplug *h = opaque;
     uint32_t slots = (uint32_t)value;
@@ -88,7 +89,8 @@ static void port_write(void *opaque, uint64_t offset, unsigned length, uint64_t 
         h->config.ejected(h->config.opaque);
 }
 
-static const struct bus_handler handler = {.read = port_read, .write = port_write};
+static const struct bus_handler handler = {.read = pci_hotplug_port_read,
+                                           .write = pci_hotplug_port_write};
 
 void pci_hotplug_insert(struct pci_hotplug *h, unsigned slot)
 {
@@ -130,7 +132,7 @@ uint32_t pci_hotplug_take_ejected(struct pci_hotplug *h)
 
 // Life and state
 
-static struct pci_hotplug *from_device(struct device *device)
+static struct pci_hotplug *pci_hotplug_from_device(struct device *device)
 {
     return (struct pci_hotplug *)device; // the first member
 }
@@ -142,7 +144,7 @@ struct device *pci_hotplug_device(struct pci_hotplug *h)
 
 static void hotplug_reset(struct device *device)
 {
-    struct pci_hotplug *h = from_device(device);
+    struct pci_hotplug *h = pci_hotplug_from_device(device);
     pthread_mutex_lock(&h->lock);
     // The next kernel finds the present devices by itself. Removals that the last kernel did not
     // answer are requested again.
@@ -170,7 +172,7 @@ static const struct state_section section = {.name = "pci-hotplug", .version = 1
 
 static void hotplug_save(struct device *device, struct byte_writer *writer)
 {
-    struct pci_hotplug *h = from_device(device);
+    struct pci_hotplug *h = pci_hotplug_from_device(device);
     pthread_mutex_lock(&h->lock);
     state_section_save(&section, h, writer);
     pthread_mutex_unlock(&h->lock);
@@ -178,7 +180,7 @@ static void hotplug_save(struct device *device, struct byte_writer *writer)
 
 static int hotplug_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct pci_hotplug *h = from_device(device);
+    struct pci_hotplug *h = pci_hotplug_from_device(device);
     pthread_mutex_lock(&h->lock);
     h->unanswered = 0; // missing in states of older versions
     int r = state_section_load(&section, h, reader, err);
@@ -189,7 +191,7 @@ static int hotplug_load(struct device *device, struct byte_reader *reader, struc
 
 static void hotplug_destroy(struct device *device)
 {
-    struct pci_hotplug *h = from_device(device);
+    struct pci_hotplug *h = pci_hotplug_from_device(device);
     bus_remove(h->ports, h->config.port);
     pthread_mutex_destroy(&h->lock);
     free(h);

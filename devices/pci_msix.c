@@ -42,7 +42,7 @@ static uint16_t read_control(const struct pci_function *function)
     return bytes_get_u16(function->config + function->msix->capability + PCI_MSIX_FLAGS);
 }
 
-static void drain(const struct msix_vector *vector)
+static void pci_msix_drain(const struct msix_vector *vector)
 {
     uint64_t count;
     struct pollfd poller = {.fd = vector->event_fd, .events = POLLIN};
@@ -166,7 +166,7 @@ void pci_msix_control_written(struct pci_function *function)
             // Interrupts that were pending when the driver disabled MSI-X must not reach the next
             // driver.
             if (was_enabled && !enabled)
-                drain(&msix->vectors[i]);
+                pci_msix_drain(&msix->vectors[i]);
         }
     }
     pthread_mutex_unlock(&msix->lock);
@@ -183,7 +183,7 @@ void pci_msix_reset(struct pci_function *function)
         msix->table[(size_t)i * PCI_MSIX_ENTRY_SIZE + PCI_MSIX_ENTRY_VECTOR_CTRL] =
             PCI_MSIX_ENTRY_CTRL_MASKBIT;
         update_vector(function, i, false);
-        drain(&msix->vectors[i]);
+        pci_msix_drain(&msix->vectors[i]);
     }
     pthread_mutex_unlock(&msix->lock);
 }
@@ -327,7 +327,7 @@ int pci_msix_load(struct pci_function *function, struct byte_reader *reader, str
     atomic_store(&msix->enabled, (control & PCI_MSIX_FLAGS_ENABLE) != 0);
     msix->function_masked = control & PCI_MSIX_FLAGS_MASKALL;
     for (unsigned i = 0; i < msix->count; i++) {
-        drain(&msix->vectors[i]);
+        pci_msix_drain(&msix->vectors[i]);
         update_vector(function, i, true);
         if (pending[i / 8] & (1 << (i % 8)) && atomic_load(&msix->enabled))
             raise_vector(&msix->vectors[i]);

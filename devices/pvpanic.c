@@ -11,12 +11,12 @@ struct pvpanic {
     uint16_t port;
 };
 
-static uint64_t port_read(void *opaque, uint64_t offset, unsigned length)
+static uint64_t pvpanic_port_read(void *opaque, uint64_t offset, unsigned length)
 {
     return PVPANIC_EVENTS; // the supported events
 }
 
-static void port_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
+static void pvpanic_port_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     struct pvpanic *p = opaque;
     unsigned events = value & PVPANIC_EVENTS;
@@ -24,16 +24,16 @@ static void port_write(void *opaque, uint64_t offset, unsigned length, uint64_t 
         p->machine->ops->request(p->machine->machine, MACHINE_REQUEST_PANIC, (int)events);
 }
 
-static const struct bus_handler handler = {.read = port_read, .write = port_write};
+static const struct bus_handler handler = {.read = pvpanic_port_read, .write = pvpanic_port_write};
 
-static void destroy(struct device *device)
+static void pvpanic_destroy(struct device *device)
 {
     struct pvpanic *p = (struct pvpanic *)device; // its first member
     bus_remove(p->ports, p->port);
     free(p);
 }
 
-static const struct device_ops ops = {.kind = "pvpanic", .destroy = destroy};
+static const struct device_ops ops = {.kind = "pvpanic", .destroy = pvpanic_destroy};
 
 int pvpanic_create(struct device **device, struct machine_bus *machine, struct bus *ports,
                    const struct pvpanic_config *config, struct error *err)

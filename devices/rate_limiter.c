@@ -30,7 +30,7 @@ static void stop_waiting(struct rate_limiter *l)
     l->waiting = false;
 }
 
-static void timer_fired(void *opaque)
+static void rate_limiter_timer_fired(void *opaque)
 {
     struct rate_limiter *l = opaque;
     uint64_t count;
@@ -63,11 +63,13 @@ int rate_limiter_set(struct rate_limiter *l, const struct rate_limits *limits)
 }
 
 // Starts the timer. 0, or -errno: then nothing would resume the device.
-static int arm(struct rate_limiter *l, uint64_t wait)
+static int rate_limiter_arm(struct rate_limiter *l, uint64_t wait)
 {
     struct itimerspec in = {.it_value = {.tv_sec = (time_t)(wait / NSEC_PER_SEC),
                                          .tv_nsec = (long)(wait % NSEC_PER_SEC)}};
-    int r = l->watch ? 0 : io_thread_watch(l->thread, l->timer_fd, timer_fired, l, &l->watch);
+    int r = l->watch
+                ? 0
+                : io_thread_watch(l->thread, l->timer_fd, rate_limiter_timer_fired, l, &l->watch);
     if (r == 0 && timerfd_settime(l->timer_fd, 0, &in, NULL) < 0)
         r = -errno;
     return r;
@@ -89,7 +91,7 @@ bool rate_limiter_allows_limited(struct rate_limiter *l)
     if (wait > LONGEST_S * NSEC_PER_SEC)
         wait = LONGEST_S * NSEC_PER_SEC;
     // Without memory for a watch the device would hang. Exceeding the limit is better.
-    if (arm(l, wait) < 0)
+    if (rate_limiter_arm(l, wait) < 0)
         return true;
     l->waiting = true;
     atomic_fetch_add_explicit(&l->throttled, 1, memory_order_relaxed);

@@ -85,12 +85,12 @@ static int64_t guest_second(const struct rtc *rtc)
     return (int64_t)(clock_realtime_ns() / NSEC_PER_SEC) + rtc->offset;
 }
 
-static uint8_t encode(const struct rtc *rtc, int value)
+static uint8_t rtc_encode(const struct rtc *rtc, int value)
 {
     return (uint8_t)(rtc->cmos[REG_B] & B_BINARY ? value : value / 10 << 4 | value % 10);
 }
 
-static int decode(const struct rtc *rtc, uint8_t value)
+static int rtc_decode(const struct rtc *rtc, uint8_t value)
 {
     return rtc->cmos[REG_B] & B_BINARY ? value : (value >> 4) * 10 + (value & 15);
 }
@@ -98,15 +98,15 @@ static int decode(const struct rtc *rtc, uint8_t value)
 static uint8_t encode_hours(const struct rtc *rtc, int hours)
 {
     if (rtc->cmos[REG_B] & B_24_HOURS)
-        return encode(rtc, hours);
-    return encode(rtc, hours % 12 ? hours % 12 : 12) | (hours >= 12 ? HOURS_PM : 0);
+        return rtc_encode(rtc, hours);
+    return rtc_encode(rtc, hours % 12 ? hours % 12 : 12) | (hours >= 12 ? HOURS_PM : 0);
 }
 
 static int decode_hours(const struct rtc *rtc, uint8_t value)
 {
     if (rtc->cmos[REG_B] & B_24_HOURS)
-        return decode(rtc, value);
-    return decode(rtc, value & ~HOURS_PM) % 12 + (value & HOURS_PM ? 12 : 0);
+        return rtc_decode(rtc, value);
+    return rtc_decode(rtc, value & ~HOURS_PM) % 12 + (value & HOURS_PM ? 12 : 0);
 }
 
 // Stores the time in the registers.
@@ -118,28 +118,29 @@ static void store_time(struct rtc *rtc)
     gmtime_r(&now, &tm);
     int year = tm.tm_year + 1900;
     uint8_t *cmos = rtc->cmos;
-    cmos[REG_SECONDS] = encode(rtc, tm.tm_sec);
-    cmos[REG_MINUTES] = encode(rtc, tm.tm_min);
+    cmos[REG_SECONDS] = rtc_encode(rtc, tm.tm_sec);
+    cmos[REG_MINUTES] = rtc_encode(rtc, tm.tm_min);
     cmos[REG_HOURS] = encode_hours(rtc, tm.tm_hour);
-    cmos[REG_WEEKDAY] = encode(rtc, tm.tm_wday + 1);
-    cmos[REG_DAY] = encode(rtc, tm.tm_mday);
-    cmos[REG_MONTH] = encode(rtc, tm.tm_mon + 1);
-    cmos[REG_YEAR] = encode(rtc, (year % 100 + 100) % 100);
-    cmos[REG_CENTURY] = encode(rtc, year / 100 % 100);
+    cmos[REG_WEEKDAY] = rtc_encode(rtc, tm.tm_wday + 1);
+    cmos[REG_DAY] = rtc_encode(rtc, tm.tm_mday);
+    cmos[REG_MONTH] = rtc_encode(rtc, tm.tm_mon + 1);
+    cmos[REG_YEAR] = rtc_encode(rtc, (year % 100 + 100) % 100);
+    cmos[REG_CENTURY] = rtc_encode(rtc, year / 100 % 100);
 }
 
 // Sets the clock from the registers. Fields out of range carry over, as in timegm(). Each is at
 // most 255, so the result is limited (rtc_load() knows the limit).
-static void take_time(struct rtc *rtc)
+static void rtc_take_time(struct rtc *rtc)
 {
     const uint8_t *cmos = rtc->cmos;
     struct tm tm = {
-        .tm_sec = decode(rtc, cmos[REG_SECONDS]),
-        .tm_min = decode(rtc, cmos[REG_MINUTES]),
+        .tm_sec = rtc_decode(rtc, cmos[REG_SECONDS]),
+        .tm_min = rtc_decode(rtc, cmos[REG_MINUTES]),
         .tm_hour = decode_hours(rtc, cmos[REG_HOURS]),
-        .tm_mday = decode(rtc, cmos[REG_DAY]),
-        .tm_mon = decode(rtc, cmos[REG_MONTH]) - 1,
-        .tm_year = decode(rtc, cmos[REG_CENTURY]) * 100 + decode(rtc, cmos[REG_YEAR]) - 1900,
+        .tm_mday = rtc_decode(rtc, cmos[REG_DAY]),
+        .tm_mon = rtc_decode(rtc, cmos[REG_MONTH]) - 1,
+        .tm_year =
+            rtc_decode(rtc, cmos[REG_CENTURY]) * 100 + rtc_decode(rtc, cmos[REG_YEAR]) - 1900,
     };
     rtc->offset += timegm(&tm) - guest_second(rtc);
     rtc->seen_second = guest_second(rtc);
@@ -172,7 +173,7 @@ static bool alarm_field_matches(const struct rtc *rtc, unsigned reg, int value)
     uint8_t field = rtc->cmos[reg];
     if ((field & ALARM_ANY) == ALARM_ANY)
         return true;
-    return (reg == REG_HOURS_ALARM ? decode_hours(rtc, field) : decode(rtc, field)) == value;
+    return (reg == REG_HOURS_ALARM ? decode_hours(rtc, field) : rtc_decode(rtc, field)) == value;
 }
 
 // Whether the alarm is due in one of the seconds (from, to].
@@ -190,7 +191,7 @@ static bool alarm_rings(const struct rtc *rtc, int64_t from, int64_t to)
     return false;
 }
 
-static void update_line(struct rtc *rtc)
+static void rtc_update_line(struct rtc *rtc)
 {
     uint8_t *c = &rtc->cmos[REG_C];
     bool level = *c & rtc->cmos[REG_B] & B_ENABLES;
@@ -216,7 +217,7 @@ static void count_events(struct rtc *rtc)
     if (tick > rtc->seen_tick)
         rtc->cmos[REG_C] |= C_PERIODIC;
     rtc->seen_tick = tick;
-    update_line(rtc);
+    rtc_update_line(rtc);
 }
 
 // Nanoseconds until the next event of an enabled kind that is not flagged yet; 0 for none. So a
@@ -238,7 +239,7 @@ static uint64_t next_event(const struct rtc *rtc)
     return wait;
 }
 
-static void set_timer(struct rtc *rtc)
+static void rtc_set_timer(struct rtc *rtc)
 {
     uint64_t wait = rtc->quiesced ? 0 : next_event(rtc);
     const struct itimerspec when = {.it_value = {.tv_sec = (time_t)(wait / NSEC_PER_SEC),
@@ -246,7 +247,7 @@ static void set_timer(struct rtc *rtc)
     timerfd_settime(rtc->timer_fd, 0, &when, NULL);
 }
 
-static void timer_fired(void *opaque)
+static void rtc_timer_fired(void *opaque)
 {
     struct rtc *rtc = opaque;
     uint64_t count;
@@ -255,14 +256,14 @@ static void timer_fired(void *opaque)
     pthread_mutex_lock(&rtc->lock);
     if (!rtc->quiesced) {
         count_events(rtc);
-        set_timer(rtc);
+        rtc_set_timer(rtc);
     }
     pthread_mutex_unlock(&rtc->lock);
 }
 
 // Registers, with the lock held
 
-static uint8_t read_register(struct rtc *rtc, unsigned reg)
+static uint8_t rtc_read_register(struct rtc *rtc, unsigned reg)
 {
     bool held = rtc->cmos[REG_B] & B_SET;
     if (is_time_register(reg) && !held)
@@ -276,8 +277,8 @@ static uint8_t read_register(struct rtc *rtc, unsigned reg)
         count_events(rtc);
         value = rtc->cmos[REG_C];
         rtc->cmos[REG_C] = 0;
-        update_line(rtc);
-        set_timer(rtc);
+        rtc_update_line(rtc);
+        rtc_set_timer(rtc);
     }
     return value;
 }
@@ -293,19 +294,19 @@ static void write_b(struct rtc *rtc, uint8_t value)
     bool released = (before & B_SET) && !(value & B_SET);
     rtc->cmos[REG_B] = value;
     if (released)
-        take_time(rtc);
-    update_line(rtc);
-    set_timer(rtc);
+        rtc_take_time(rtc);
+    rtc_update_line(rtc);
+    rtc_set_timer(rtc);
 }
 
-static void write_register(struct rtc *rtc, unsigned reg, uint8_t value)
+static void rtc_write_register(struct rtc *rtc, unsigned reg, uint8_t value)
 {
     switch (reg) {
     case REG_A:
         count_events(rtc);
         rtc->cmos[REG_A] = value & (uint8_t)~A_UPDATING;
         rtc->seen_tick = periodic_tick(rtc);
-        set_timer(rtc);
+        rtc_set_timer(rtc);
         return;
     case REG_B:
         write_b(rtc, value);
@@ -329,7 +330,7 @@ static void write_register(struct rtc *rtc, unsigned reg, uint8_t value)
     // A time field while the clock runs.
     store_time(rtc);
     rtc->cmos[reg] = value;
-    take_time(rtc);
+    rtc_take_time(rtc);
 }
 
 static uint64_t rtc_read(void *opaque, uint64_t offset, unsigned length)
@@ -339,7 +340,7 @@ static uint64_t rtc_read(void *opaque, uint64_t offset, unsigned length)
     pthread_mutex_lock(&rtc->lock);
     for (unsigned i = 0; i < length; i++)
         if (offset + i == PORT_DATA)
-            value ^= (uint64_t)(read_register(rtc, rtc->index) ^ 0xff) << (8 * i);
+            value ^= (uint64_t)(rtc_read_register(rtc, rtc->index) ^ 0xff) << (8 * i);
     pthread_mutex_unlock(&rtc->lock);
     return value;
 }
@@ -354,7 +355,7 @@ static void rtc_write(void *opaque, uint64_t offset, unsigned length, uint64_t v
         if (offset + i == PORT_INDEX)
             rtc->index = byte % CMOS_SIZE; // the top bit masks NMIs, of which there are none
         else
-            write_register(rtc, rtc->index, byte);
+            rtc_write_register(rtc, rtc->index, byte);
     }
     pthread_mutex_unlock(&rtc->lock);
 }
@@ -363,7 +364,7 @@ static const struct bus_handler handler = {.read = rtc_read, .write = rtc_write}
 
 // Life and state
 
-static struct rtc *from_device(struct device *device)
+static struct rtc *rtc_from_device(struct device *device)
 {
     return (struct rtc *)device; // the first member
 }
@@ -398,7 +399,7 @@ static void store_memory_size(struct rtc *rtc)
 
 static void rtc_reset(struct device *device)
 {
-    struct rtc *rtc = from_device(device);
+    struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
     rtc->index = 0;
     rtc->cmos[REG_A] = A_POWER_ON;
@@ -409,8 +410,8 @@ static void rtc_reset(struct device *device)
     store_memory_size(rtc);
     rtc->seen_second = guest_second(rtc);
     rtc->seen_tick = periodic_tick(rtc);
-    update_line(rtc);
-    set_timer(rtc);
+    rtc_update_line(rtc);
+    rtc_set_timer(rtc);
     pthread_mutex_unlock(&rtc->lock);
 }
 
@@ -420,10 +421,10 @@ static void nothing(void *opaque)
 
 static void rtc_quiesce(struct device *device)
 {
-    struct rtc *rtc = from_device(device);
+    struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
     rtc->quiesced = true;
-    set_timer(rtc);
+    rtc_set_timer(rtc);
     pthread_mutex_unlock(&rtc->lock);
     // When this call returns, a callback that had started has ended.
     io_thread_call(rtc->config.thread, nothing, NULL);
@@ -431,11 +432,11 @@ static void rtc_quiesce(struct device *device)
 
 static void rtc_resume(struct device *device)
 {
-    struct rtc *rtc = from_device(device);
+    struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
     rtc->quiesced = false;
     count_events(rtc);
-    set_timer(rtc);
+    rtc_set_timer(rtc);
     pthread_mutex_unlock(&rtc->lock);
 }
 
@@ -449,7 +450,7 @@ static const struct state_section section = {.name = "rtc", .version = 1, .field
 
 static void rtc_save(struct device *device, struct byte_writer *writer)
 {
-    struct rtc *rtc = from_device(device);
+    struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
     rtc->saved_offset = (uint64_t)rtc->offset;
     state_section_save(&section, rtc, writer);
@@ -469,7 +470,7 @@ static int rtc_load(struct device *device, struct byte_reader *reader, struct er
 {
     // More than the registers can express: century and year are bytes, so the latest year is 25755.
     const int64_t limit = INT64_C(30000) * 366 * DAY_SECONDS;
-    struct rtc *rtc = from_device(device);
+    struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
     int r = state_section_load(&section, rtc, reader, err);
     clean_registers(rtc);
@@ -484,12 +485,12 @@ static int rtc_load(struct device *device, struct byte_reader *reader, struct er
     rtc->line_level = rtc->cmos[REG_C] & rtc->cmos[REG_B] & B_ENABLES;
     rtc->cmos[REG_C] |= rtc->line_level ? C_REQUEST : 0;
     rtc->machine->ops->irq_line(rtc->machine->machine, rtc->config.gsi, rtc->line_level);
-    set_timer(rtc);
+    rtc_set_timer(rtc);
     pthread_mutex_unlock(&rtc->lock);
     return r;
 }
 
-static void unwatch(void *opaque)
+static void rtc_unwatch(void *opaque)
 {
     struct rtc *rtc = opaque;
     io_thread_unwatch(rtc->watch);
@@ -497,9 +498,9 @@ static void unwatch(void *opaque)
 
 static void rtc_destroy(struct device *device)
 {
-    struct rtc *rtc = from_device(device);
+    struct rtc *rtc = rtc_from_device(device);
     bus_remove(rtc->ports, rtc->config.port);
-    io_thread_call(rtc->config.thread, unwatch, rtc);
+    io_thread_call(rtc->config.thread, rtc_unwatch, rtc);
     close(rtc->timer_fd);
     pthread_mutex_destroy(&rtc->lock);
     free(rtc);
@@ -524,7 +525,8 @@ static void watch(void *opaque)
 {
     struct watch_request *request = opaque;
     struct rtc *rtc = request->rtc;
-    request->r = io_thread_watch(rtc->config.thread, rtc->timer_fd, timer_fired, rtc, &rtc->watch);
+    request->r =
+        io_thread_watch(rtc->config.thread, rtc->timer_fd, rtc_timer_fired, rtc, &rtc->watch);
 }
 
 int rtc_create(struct rtc **rtc, struct machine_bus *machine, struct bus *ports,
@@ -563,7 +565,7 @@ int rtc_create(struct rtc **rtc, struct machine_bus *machine, struct bus *ports,
     return 0;
 
 fail_watch:
-    io_thread_call(config->thread, unwatch, created);
+    io_thread_call(config->thread, rtc_unwatch, created);
 fail_timer:
     close(created->timer_fd);
 fail:

@@ -132,7 +132,7 @@ static uint8_t interrupt_source(const struct serial *serial)
 
 // Called with the lock held after each change. On a PC, OUT2 enables the line. Here it does not: no
 // other device shares the line, and some guests never set that bit.
-static void update_line(struct serial *serial)
+static void serial_update_line(struct serial *serial)
 {
     bool level = interrupt_source(serial) != IIR_NONE;
     if (level == serial->line_level)
@@ -144,7 +144,7 @@ static void update_line(struct serial *serial)
 // Passes output from the transmitter to the sink until the sink is full. Called without the lock.
 // Bytes leave the transmitter only after the sink has accepted them. So when a guest sees an empty
 // transmitter, its output has arrived.
-static void drain(struct serial *serial)
+static void serial_drain(struct serial *serial)
 {
     pthread_mutex_lock(&serial->lock);
     if (serial->draining || serial->quiesced) {
@@ -173,13 +173,13 @@ static void drain(struct serial *serial)
     } while (serial->drain_again && !serial->quiesced);
     serial->draining = false;
     pthread_cond_broadcast(&serial->idle);
-    update_line(serial);
+    serial_update_line(serial);
     pthread_mutex_unlock(&serial->lock);
 }
 
 // Register writes, with the lock held.
 
-static void receive(struct serial *serial, uint8_t byte)
+static void serial_receive(struct serial *serial, uint8_t byte)
 {
     struct serial_fifo *fifo = &serial->receiver;
     if (fifo->count < capacity(serial)) {
@@ -195,7 +195,7 @@ static void write_data(struct serial *serial, uint8_t value)
 {
     serial->transmitter_interrupt = false;
     if (serial->mcr & MCR_LOOP) {
-        receive(serial, value);
+        serial_receive(serial, value);
         serial->transmitter_interrupt = true;
         return;
     }
@@ -216,7 +216,7 @@ static void write_interrupt_enable(struct serial *serial, uint8_t value)
 
 static void clear_transmitter(struct serial *serial)
 {
-    serial->transmitter.count = 0;
+    serial->transmitter = (struct serial_fifo){0};
     serial->transmitter_interrupt = true;
     serial->output_dropped = true;
 }
@@ -243,7 +243,7 @@ static void write_modem_control(struct serial *serial, uint8_t value)
     serial->modem_deltas |= changed;
 }
 
-static void write_register(struct serial *serial, unsigned reg, uint8_t value)
+static void serial_write_register(struct serial *serial, unsigned reg, uint8_t value)
 {
     bool divisor = serial->lcr & LCR_DLAB;
     switch (reg) {
@@ -310,7 +310,7 @@ static uint8_t read_modem_status(struct serial *serial)
     return value;
 }
 
-static uint8_t read_register(struct serial *serial, unsigned reg)
+static uint8_t serial_read_register(struct serial *serial, unsigned reg)
 {
     bool divisor = serial->lcr & LCR_DLAB;
     switch (reg) {
@@ -344,7 +344,7 @@ static bool take_input_request(struct serial *serial)
     return notify;
 }
 
-static void notify_input_ready(const struct serial *serial)
+static void serial_notify_input_ready(const struct serial *serial)
 {
     if (serial->config.input_ready)
         serial->config.input_ready(serial->config.opaque);
@@ -358,12 +358,12 @@ static uint64_t serial_read(void *opaque, uint64_t offset, unsigned length)
     uint64_t value = 0;
     pthread_mutex_lock(&serial->lock);
     for (unsigned i = 0; i < length; i++)
-        value |= (uint64_t)read_register(serial, (unsigned)offset + i) << (8 * i);
-    update_line(serial);
+        value |= (uint64_t)serial_read_register(serial, (unsigned)offset + i) << (8 * i);
+    serial_update_line(serial);
     bool notify = take_input_request(serial);
     pthread_mutex_unlock(&serial->lock);
     if (notify)
-        notify_input_ready(serial);
+        serial_notify_input_ready(serial);
     return value;
 }
 
@@ -372,22 +372,22 @@ static void serial_write(void *opaque, uint64_t offset, unsigned length, uint64_
     struct serial *serial = opaque;
     pthread_mutex_lock(&serial->lock);
     for (unsigned i = 0; i < length; i++)
-        write_register(serial, (unsigned)offset + i, (uint8_t)(value >> (8 * i)));
-    update_line(serial);
+        serial_write_register(serial, (unsigned)offset + i, (uint8_t)(value >> (8 * i)));
+    serial_update_line(serial);
     bool notify = take_input_request(serial);
     bool output = serial->transmitter.count > 0;
     pthread_mutex_unlock(&serial->lock);
     if (output)
-        drain(serial);
+        serial_drain(serial);
     if (notify)
-        notify_input_ready(serial);
+        serial_notify_input_ready(serial);
 }
 
 static const struct bus_handler handler = {.read = serial_read, .write = serial_write};
 
 void serial_output_ready(struct serial *serial)
 {
-    drain(serial);
+    serial_drain(serial);
 }
 
 size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length)
@@ -396,8 +396,8 @@ size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length)
     pthread_mutex_lock(&serial->lock);
     if (!serial->quiesced && !(serial->mcr & MCR_LOOP)) {
         while (taken < length && serial->receiver.count < capacity(serial))
-            receive(serial, bytes[taken++]);
-        update_line(serial);
+            serial_receive(serial, bytes[taken++]);
+        serial_update_line(serial);
     }
     if (taken < length)
         serial->input_waits = true;
@@ -407,7 +407,7 @@ size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length)
 
 // Creation and state
 
-static struct serial *from_device(struct device *device)
+static struct serial *serial_from_device(struct device *device)
 {
     return (struct serial *)device; // the first member
 }
@@ -417,27 +417,27 @@ struct device *serial_device(struct serial *serial)
     return &serial->device;
 }
 
-static void serial_reset(struct device *device)
+static void devices_serial_reset(struct device *device)
 {
-    struct serial *serial = from_device(device);
+    struct serial *serial = serial_from_device(device);
     pthread_mutex_lock(&serial->lock);
     serial->ier = serial->fcr = serial->lcr = serial->mcr = serial->scratch = 0;
     serial->divisor_low = 12; // 9600 baud
     serial->divisor_high = 0;
     serial->line_errors = serial->modem_deltas = 0;
-    serial->receiver.count = 0;
+    serial->receiver = (struct serial_fifo){0}; // also what was read: it would be saved
     clear_transmitter(serial);
     serial->transmitter_interrupt = false;
-    update_line(serial);
+    serial_update_line(serial);
     bool notify = take_input_request(serial);
     pthread_mutex_unlock(&serial->lock);
     if (notify)
-        notify_input_ready(serial);
+        serial_notify_input_ready(serial);
 }
 
 static void serial_quiesce(struct device *device)
 {
-    struct serial *serial = from_device(device);
+    struct serial *serial = serial_from_device(device);
     pthread_mutex_lock(&serial->lock);
     serial->quiesced = true;
     while (serial->draining)
@@ -447,14 +447,14 @@ static void serial_quiesce(struct device *device)
 
 static void serial_resume(struct device *device)
 {
-    struct serial *serial = from_device(device);
+    struct serial *serial = serial_from_device(device);
     pthread_mutex_lock(&serial->lock);
     serial->quiesced = false;
     bool notify = take_input_request(serial);
     pthread_mutex_unlock(&serial->lock);
-    drain(serial);
+    serial_drain(serial);
     if (notify)
-        notify_input_ready(serial);
+        serial_notify_input_ready(serial);
 }
 
 static const struct state_field fields[] = {
@@ -476,17 +476,17 @@ static const struct state_field fields[] = {
 };
 static const struct state_section section = {.name = "serial", .version = 1, .fields = fields};
 
-static void serial_save(struct device *device, struct byte_writer *writer)
+static void devices_serial_save(struct device *device, struct byte_writer *writer)
 {
-    struct serial *serial = from_device(device);
+    struct serial *serial = serial_from_device(device);
     pthread_mutex_lock(&serial->lock);
     state_section_save(&section, serial, writer);
     pthread_mutex_unlock(&serial->lock);
 }
 
-static int serial_load(struct device *device, struct byte_reader *reader, struct error *err)
+static int devices_serial_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct serial *serial = from_device(device);
+    struct serial *serial = serial_from_device(device);
     pthread_mutex_lock(&serial->lock);
     int r = state_section_load(&section, serial, reader, err);
     // A hostile state may contain anything: counts are checked, and bits that no register write
@@ -509,9 +509,9 @@ static int serial_load(struct device *device, struct byte_reader *reader, struct
     return r;
 }
 
-static void serial_destroy(struct device *device)
+static void devices_serial_destroy(struct device *device)
 {
-    struct serial *serial = from_device(device);
+    struct serial *serial = serial_from_device(device);
     bus_remove(serial->ports, serial->config.port);
     pthread_cond_destroy(&serial->idle);
     pthread_mutex_destroy(&serial->lock);
@@ -520,12 +520,12 @@ static void serial_destroy(struct device *device)
 
 static const struct device_ops ops = {
     .kind = "serial",
-    .reset = serial_reset,
+    .reset = devices_serial_reset,
     .quiesce = serial_quiesce,
     .resume = serial_resume,
-    .save = serial_save,
-    .load = serial_load,
-    .destroy = serial_destroy,
+    .save = devices_serial_save,
+    .load = devices_serial_load,
+    .destroy = devices_serial_destroy,
 };
 
 int serial_create(struct serial **serial, struct machine_bus *machine, struct bus *ports,
@@ -553,7 +553,7 @@ int serial_create(struct serial **serial, struct machine_bus *machine, struct bu
         free(s);
         return error_set_errno(err, -r, "serial port '%s' at port 0x%x", config->id, config->port);
     }
-    serial_reset(&s->device);
+    devices_serial_reset(&s->device);
     *serial = s;
     return 0;
 }

@@ -21,7 +21,8 @@ struct test_devices {
 
 // The bus guarantees that accesses stay inside their range.
 
-static uint64_t read_bytes(struct test_devices *devices, const uint8_t *bytes, unsigned length)
+static uint64_t test_devices_read_bytes(struct test_devices *devices, const uint8_t *bytes,
+                                        unsigned length)
 {
     uint64_t value = 0;
     pthread_mutex_lock(&devices->lock);
@@ -31,8 +32,8 @@ static uint64_t read_bytes(struct test_devices *devices, const uint8_t *bytes, u
     return value;
 }
 
-static void write_bytes(struct test_devices *devices, uint8_t *bytes, unsigned length,
-                        uint64_t value)
+static void test_devices_write_bytes(struct test_devices *devices, uint8_t *bytes, unsigned length,
+                                     uint64_t value)
 {
     pthread_mutex_lock(&devices->lock);
     for (unsigned i = 0; i < length; i++)
@@ -43,25 +44,25 @@ static void write_bytes(struct test_devices *devices, uint8_t *bytes, unsigned l
 static uint64_t latch_read(void *opaque, uint64_t offset, unsigned length)
 {
     struct test_devices *devices = opaque;
-    return read_bytes(devices, devices->latch + offset, length);
+    return test_devices_read_bytes(devices, devices->latch + offset, length);
 }
 
 static void latch_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     struct test_devices *devices = opaque;
-    write_bytes(devices, devices->latch + offset, length, value);
+    test_devices_write_bytes(devices, devices->latch + offset, length, value);
 }
 
-static uint64_t memory_read(void *opaque, uint64_t offset, unsigned length)
+static uint64_t test_devices_memory_read(void *opaque, uint64_t offset, unsigned length)
 {
     struct test_devices *devices = opaque;
-    return read_bytes(devices, devices->memory + offset, length);
+    return test_devices_read_bytes(devices, devices->memory + offset, length);
 }
 
 static void memory_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     struct test_devices *devices = opaque;
-    write_bytes(devices, devices->memory + offset, length, value);
+    test_devices_write_bytes(devices, devices->memory + offset, length, value);
 }
 
 // The value, whatever its width, is the level of the line that belongs to the port.
@@ -83,13 +84,14 @@ static void exit_write(void *opaque, uint64_t offset, unsigned length, uint64_t 
 }
 
 static const struct bus_handler latch_handler = {.read = latch_read, .write = latch_write};
-static const struct bus_handler memory_handler = {.read = memory_read, .write = memory_write};
+static const struct bus_handler memory_handler = {.read = test_devices_memory_read,
+                                                  .write = memory_write};
 static const struct bus_handler irq_handler = {.write = irq_write};
 static const struct bus_handler exit_handler = {.write = exit_write};
 
 // Life and state
 
-static struct test_devices *from_device(struct device *device)
+static struct test_devices *test_devices_from_device(struct device *device)
 {
     return (struct test_devices *)device; // the first member
 }
@@ -110,7 +112,7 @@ static void show_lines(struct test_devices *devices, bool level)
 
 static void test_reset(struct device *device)
 {
-    struct test_devices *devices = from_device(device);
+    struct test_devices *devices = test_devices_from_device(device);
     pthread_mutex_lock(&devices->lock);
     memset(devices->latch, 0, sizeof(devices->latch));
     memset(devices->memory, 0, sizeof(devices->memory));
@@ -130,7 +132,7 @@ static const struct state_section section = {
 
 static void test_save(struct device *device, struct byte_writer *writer)
 {
-    struct test_devices *devices = from_device(device);
+    struct test_devices *devices = test_devices_from_device(device);
     pthread_mutex_lock(&devices->lock);
     state_section_save(&section, devices, writer);
     pthread_mutex_unlock(&devices->lock);
@@ -138,7 +140,7 @@ static void test_save(struct device *device, struct byte_writer *writer)
 
 static int test_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct test_devices *devices = from_device(device);
+    struct test_devices *devices = test_devices_from_device(device);
     pthread_mutex_lock(&devices->lock);
     int r = state_section_load(&section, devices, reader, err);
     if (r == 0)
@@ -157,7 +159,7 @@ static void remove_ranges(struct test_devices *devices)
 
 static void test_destroy(struct device *device)
 {
-    struct test_devices *devices = from_device(device);
+    struct test_devices *devices = test_devices_from_device(device);
     remove_ranges(devices);
     pthread_mutex_destroy(&devices->lock);
     free(devices);

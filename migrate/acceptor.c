@@ -72,8 +72,8 @@ static void log_refused(struct acceptor *g, const char *reason)
 
 // Closes the connection. `answer` is sent to the peer; NULL if the peer is not ferry or must not
 // know the reason.
-static void refuse(struct acceptor *g, struct pending *pending, const char *reason,
-                   const char *answer)
+static void acceptor_refuse(struct acceptor *g, struct pending *pending, const char *reason,
+                            const char *answer)
 {
     log_refused(g, reason);
     if (answer)
@@ -102,7 +102,7 @@ static unsigned count_from(const struct acceptor *g, const struct in6_addr *from
 
 // Returns a free slot. If there is none, closes the oldest connection of the address that has the
 // most.
-static struct pending *find_place(struct acceptor *g)
+static struct pending *acceptor_find_place(struct acceptor *g)
 {
     struct pending *worst = NULL;
     unsigned most = 0;
@@ -116,7 +116,7 @@ static struct pending *find_place(struct acceptor *g)
             worst = one;
         }
     }
-    refuse(g, worst, "too many connections are silent", NULL);
+    acceptor_refuse(g, worst, "too many connections are silent", NULL);
     return worst;
 }
 
@@ -135,13 +135,13 @@ static void accept_one(struct acceptor *g)
         g->accept_ns = clock_monotonic_ns() + ACCEPT_PAUSE;
         return;
     }
-    struct pending *pending = find_place(g);
+    struct pending *pending = acceptor_find_place(g);
     *pending = (struct pending){.since_ns = clock_monotonic_ns(), .secured = !g->params.tls};
     take_address(&address, &pending->from);
     channel_adopt(&pending->channel, fd);
     channel_set_limit(&pending->channel, SENDING_LIMIT);
     if (g->params.tls && channel_begin_tls(&pending->channel, g->params.tls) < 0)
-        refuse(g, pending, "out of memory", NULL);
+        acceptor_refuse(g, pending, "out of memory", NULL);
 }
 
 // ---- handshakes ----
@@ -180,7 +180,7 @@ static int read_hello(struct pending *pending)
     }
 }
 
-static int secure(struct acceptor *g, struct pending *pending)
+static int acceptor_secure(struct acceptor *g, struct pending *pending)
 {
     struct error err = {0};
     int r = channel_handshake(&pending->channel, &err);
@@ -188,24 +188,26 @@ static int secure(struct acceptor *g, struct pending *pending)
         return 0;
     pending->secured = r == 0;
     if (r < 0)
-        refuse(g, pending, err.message, NULL);
+        acceptor_refuse(g, pending, err.message, NULL);
     else if (g->params.tls_peer && channel_check_peer(&pending->channel, g->params.tls_peer, &err))
-        refuse(g, pending, err.message, err.message); // TLS alerts cannot carry this reason
+        acceptor_refuse(g, pending, err.message,
+                        err.message); // TLS alerts cannot carry this reason
     return pending->channel.fd >= 0;
 }
 
 // Continues the handshake. True when it is complete and `hello` is valid.
-static bool advance(struct acceptor *g, struct pending *pending, struct migrate_hello *hello)
+static bool acceptor_advance(struct acceptor *g, struct pending *pending,
+                             struct migrate_hello *hello)
 {
     char versions[MIGRATE_TEXT_LIMIT];
-    if (!pending->secured && !secure(g, pending))
+    if (!pending->secured && !acceptor_secure(g, pending))
         return false;
     int r = read_hello(pending);
     if (r == 0)
         return false;
     if (r < 0 || !migrate_hello_decode(hello, pending->frame + FRAME_HEADER_SIZE,
                                        pending->length - FRAME_HEADER_SIZE)) {
-        refuse(g, pending, "it doesn't speak the migration protocol", NULL);
+        acceptor_refuse(g, pending, "it doesn't speak the migration protocol", NULL);
         return false;
     }
     if (hello->major != MIGRATE_VERSION_MAJOR) {
@@ -213,12 +215,12 @@ static bool advance(struct acceptor *g, struct pending *pending, struct migrate_
                  "the source speaks version %u.%u of the migration protocol, this target %u.%u: "
                  "bring both to the same version of ferry",
                  hello->major, hello->minor, MIGRATE_VERSION_MAJOR, MIGRATE_VERSION_MINOR);
-        refuse(g, pending, versions, versions);
+        acceptor_refuse(g, pending, versions, versions);
         return false;
     }
     if (g->params.token[0] && !same_token(g->params.token, hello->token)) {
-        refuse(g, pending, "its token is wrong",
-               "the token is wrong (see what `ferry receive` printed)");
+        acceptor_refuse(g, pending, "its token is wrong",
+                        "the token is wrong (see what `ferry receive` printed)");
         return false;
     }
     return true;
@@ -241,7 +243,7 @@ static void drop_late(struct acceptor *g)
     for (unsigned i = 0; i < CONNECTIONS_LIMIT; i++) {
         struct pending *pending = &g->pending[i];
         if (pending->channel.fd >= 0 && now - pending->since_ns > HANDSHAKE_LIMIT)
-            refuse(g, pending, "it sent no HELLO in time", NULL);
+            acceptor_refuse(g, pending, "it sent no HELLO in time", NULL);
     }
     if (g->accept_ns && now >= g->accept_ns)
         g->accept_ns = 0;
@@ -263,7 +265,7 @@ int acceptor_next(struct acceptor *g, uint64_t until_ns, int stop_fd, struct cha
             return 0;
         for (unsigned i = 0; i < CONNECTIONS_LIMIT && n > 0; i++) {
             struct pending *pending = &g->pending[i];
-            if (!fds[i].revents || !advance(g, pending, hello))
+            if (!fds[i].revents || !acceptor_advance(g, pending, hello))
                 continue;
             *channel = pending->channel;
             pending->channel = (struct channel){.fd = -1};

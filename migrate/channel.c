@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/connector.h"
 #include "base/host_port.h"
 #include "base/units.h"
 #include "migrate/channel_tls.h"
@@ -52,8 +53,8 @@ static bool take_last_port(char *place, uint16_t *last)
     return true;
 }
 
-static int parse(const char *text, bool for_listening, int flags, struct channel_address *address,
-                 struct error *err)
+static int channel_parse(const char *text, bool for_listening, int flags,
+                         struct channel_address *address, struct error *err)
 {
     bool tls = strncmp(text, "tls://", SCHEME_LENGTH) == 0;
     struct host_port place;
@@ -104,13 +105,13 @@ static int parse(const char *text, bool for_listening, int flags, struct channel
 int channel_address_parse(const char *text, bool for_listening, struct channel_address *address,
                           struct error *err)
 {
-    return parse(text, for_listening, for_listening ? AI_PASSIVE : 0, address, err);
+    return channel_parse(text, for_listening, for_listening ? AI_PASSIVE : 0, address, err);
 }
 
 int channel_address_parse_numeric(const char *text, struct channel_address *address,
                                   struct error *err)
 {
-    return parse(text, false, AI_NUMERICHOST, address, err);
+    return channel_parse(text, false, AI_NUMERICHOST, address, err);
 }
 
 void channel_address_format(const struct channel_address *address, char *out, size_t size)
@@ -124,15 +125,6 @@ void channel_address_format(const struct channel_address *address, char *out, si
         snprintf(percent + 1, sizeof(host) - (size_t)(percent + 1 - host), "%u", v6->sin6_scope_id);
     snprintf(out, size, strchr(host, ':') ? "%s://[%s]:%s" : "%s://%s:%s",
              address->tls ? "tls" : "tcp", host, port);
-}
-
-bool channel_address_is_loopback(const struct channel_address *address)
-{
-    const struct sockaddr_in *v4 = (const struct sockaddr_in *)&address->address;
-    const struct sockaddr_in6 *v6 = (const struct sockaddr_in6 *)&address->address;
-    if (address->address.ss_family == AF_INET)
-        return ntohl(v4->sin_addr.s_addr) >> 24 == 127;
-    return address->address.ss_family == AF_INET6 && IN6_IS_ADDR_LOOPBACK(&v6->sin6_addr);
 }
 
 // The port is at the same place for both families (struct sockaddr_in and sockaddr_in6).
@@ -228,49 +220,31 @@ static int wait_connected(int fd, uint64_t limit_ns, const atomic_bool *cancelle
     return -code;
 }
 
-int channel_check_socket(int fd, const struct channel_address *address, struct error *err)
+// Returns a connected socket or -errno.
+static int channel_connect_here(const struct channel_address *address, uint64_t limit_ns,
+                                const atomic_bool *cancelled)
 {
-    static const int options[] = {SO_DOMAIN, SO_TYPE, SO_PROTOCOL};
-    const int wanted[] = {address->address.ss_family, SOCK_STREAM, IPPROTO_TCP};
-    for (unsigned i = 0; i < 3; i++) {
-        int value = -1;
-        socklen_t size = sizeof(value);
-        if (getsockopt(fd, SOL_SOCKET, options[i], &value, &size) < 0 || value != wanted[i])
-            return error_set(err, EINVAL, "'%s' wants unconnected TCP sockets of IPv%d",
-                             address->text, wanted[0] == AF_INET ? 4 : 6);
-    }
-    return 0;
-}
-
-int channel_renew_socket(int fd)
-{
-    const struct sockaddr nowhere = {.sa_family = AF_UNSPEC};
-    int code = 0;
-    socklen_t size = sizeof(code);
-    if (connect(fd, &nowhere, sizeof(nowhere)) < 0)
+    int fd = socket(address->address.ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd < 0)
         return -errno;
-    // Clears the error of the last attempt, which would otherwise be taken for that of the next
-    // one.
-    return getsockopt(fd, SOL_SOCKET, SO_ERROR, &code, &size) < 0 ? -errno : 0;
-}
-
-int channel_connect(struct channel *channel, int fd, const struct channel_address *address,
-                    uint64_t limit_ns, const atomic_bool *cancelled, struct error *err)
-{
-    *channel = (struct channel){.fd = -1};
-    if (fd < 0)
-        fd = socket(address->address.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (fd < 0)
-        return error_set_errno(err, errno, "connecting to '%s'", address->text);
-    fcntl(fd, F_SETFL, fcntl(fd, F_GETFL) | O_NONBLOCK);
     int rc =
         connect(fd, (const struct sockaddr *)&address->address, address->length) < 0 ? -errno : 0;
     if (rc == -EINPROGRESS)
         rc = wait_connected(fd, limit_ns, cancelled);
-    if (rc < 0) {
+    if (rc < 0)
         close(fd);
-        return error_set_errno(err, -rc, "connecting to '%s'", address->text);
-    }
+    return rc < 0 ? rc : fd;
+}
+
+int channel_connect(struct channel *channel, int connector, const struct channel_address *address,
+                    uint64_t limit_ns, const atomic_bool *cancelled, struct error *err)
+{
+    *channel = (struct channel){.fd = -1};
+    int fd = connector < 0
+                 ? channel_connect_here(address, limit_ns, cancelled)
+                 : connector_connect(connector, channel_address_port(address), limit_ns, cancelled);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "connecting to '%s'", address->text);
     fcntl(fd, F_SETFL, fcntl(fd, F_GETFL) & ~O_NONBLOCK);
     channel_adopt(channel, fd);
     channel_set_limit(channel, limit_ns);
@@ -404,15 +378,6 @@ int channel_receive(struct channel *channel, void *out, size_t length)
         length -= (size_t)n;
     }
     return 0;
-}
-
-void channel_send_garbage(struct channel *channel)
-{
-    uint8_t noise[64];
-    struct iovec iov = {noise, sizeof(noise)};
-    memset(noise, 0xff, sizeof(noise));
-    if (channel->fd >= 0)
-        channel_send(channel, &iov, 1);
 }
 
 int channel_exchange_error(int code, const char *doing, struct error *err)

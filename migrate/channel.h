@@ -14,7 +14,7 @@
 
 #include "base/bytes.h"
 #include "base/error.h"
-#include "base/tls.h"
+#include "base/tls/tls.h"
 
 struct channel_tls;
 
@@ -42,22 +42,16 @@ int channel_address_parse_numeric(const char *text, struct channel_address *addr
                                   struct error *err);
 // Writes the address as "tcp://NUMBER:PORT" or "tls://NUMBER:PORT".
 void channel_address_format(const struct channel_address *address, char *out, size_t size);
-// Whether only this host can reach the address.
-bool channel_address_is_loopback(const struct channel_address *address);
 uint16_t channel_address_port(const struct channel_address *address);
 void channel_address_set_port(struct channel_address *address, uint16_t port);
 // Returns the listening descriptor or -errno. Port 0 and a range choose a free port, which is
 // stored in `address`.
 int channel_listen(struct channel_address *address, struct error *err);
 
-// Connects within the limit. -ECANCELED soon after *cancelled (NULL for never) became true. `fd` is
-// a socket that the caller made, which is taken over also on failure; -1 makes a new one.
-int channel_connect(struct channel *channel, int fd, const struct channel_address *address,
+// Connects within the limit. -ECANCELED soon after *cancelled (NULL for never) became true. In the
+// sandbox only `connector` (base/connector.h) can do it; -1 without one.
+int channel_connect(struct channel *channel, int connector, const struct channel_address *address,
                     uint64_t limit_ns, const atomic_bool *cancelled, struct error *err);
-// Checks that `fd` is a TCP socket that can reach the address.
-int channel_check_socket(int fd, const struct channel_address *address, struct error *err);
-// Ends any connection or attempt of the socket, so that it can connect again. 0 or -errno.
-int channel_renew_socket(int fd);
 // Takes over a connected descriptor.
 void channel_adopt(struct channel *channel, int fd);
 // Performs the TLS handshake on a new connection, within the present deadline and limit.
@@ -88,8 +82,6 @@ void channel_close(struct channel *channel);
 
 // Sends everything, or returns -errno. May change the iovecs.
 int channel_send(struct channel *channel, struct iovec *iov, unsigned count);
-// Sends bytes that are no frame, for tests of the other side (failure_point.h).
-void channel_send_garbage(struct channel *channel);
 // Receives exactly `length` bytes, or returns -errno; -ECONNRESET at the end of the stream.
 int channel_receive(struct channel *channel, void *out, size_t length);
 

@@ -33,7 +33,7 @@ struct channel_tls {
 
 // ---- below the session ----
 
-static int flush(struct channel_tls *t)
+static int channel_tls_flush(struct channel_tls *t)
 {
     struct iovec iov = {t->out, t->out_length};
     int rc = t->out_length ? channel_socket_send(t->fd, &iov, 1) : 0;
@@ -46,7 +46,7 @@ static int flush(struct channel_tls *t)
 static ssize_t push(gnutls_transport_ptr_t opaque, const void *bytes, size_t length)
 {
     struct channel_tls *t = opaque;
-    if (t->out_length + length > WIRE_SIZE && flush(t) < 0)
+    if (t->out_length + length > WIRE_SIZE && channel_tls_flush(t) < 0)
         goto failed;
     if (length <= WIRE_SIZE) {
         memcpy(t->out + t->out_length, bytes, length);
@@ -62,10 +62,10 @@ failed:
     return -1;
 }
 
-static ssize_t pull(gnutls_transport_ptr_t opaque, void *bytes, size_t length)
+static ssize_t channel_tls_pull(gnutls_transport_ptr_t opaque, void *bytes, size_t length)
 {
     struct channel_tls *t = opaque;
-    if (t->shaking && flush(t) < 0) {
+    if (t->shaking && channel_tls_flush(t) < 0) {
         gnutls_transport_set_errno(t->session, EPIPE);
         return -1;
     }
@@ -94,7 +94,7 @@ static ssize_t pull(gnutls_transport_ptr_t opaque, void *bytes, size_t length)
     return (ssize_t)length; // 0: the end of the stream
 }
 
-// Always 0: pull() applies the socket's time limits.
+// Always 0: channel_tls_pull() applies the socket's time limits.
 static int pull_timeout(gnutls_transport_ptr_t opaque, unsigned milliseconds)
 {
     (void)opaque;
@@ -109,7 +109,7 @@ static int handshake_step(struct channel_tls *t, struct error *err)
     int code;
     t->shaking = true;
     int r = tls_handshake_continue(t->session, &code);
-    if ((r == 0 || (r == -EAGAIN && t->polled)) && flush(t) == 0) {
+    if ((r == 0 || (r == -EAGAIN && t->polled)) && channel_tls_flush(t) == 0) {
         t->shaking = r != 0;
         return r;
     }
@@ -117,7 +117,7 @@ static int handshake_step(struct channel_tls *t, struct error *err)
     if (failed < 0)
         return error_set(err, -failed, "TLS: %s%s", strerror(-failed),
                          failed == -ECONNRESET || failed == -EPIPE ? OTHER_SIDE : "");
-    flush(t); // sends the alert
+    channel_tls_flush(t); // sends the alert
     if (code == GNUTLS_E_UNEXPECTED_PACKET || code == GNUTLS_E_UNEXPECTED_PACKET_LENGTH ||
         code == GNUTLS_E_PREMATURE_TERMINATION)
         return error_set(err, EPROTO, "TLS: %s" OTHER_SIDE, gnutls_strerror(code));
@@ -145,7 +145,7 @@ static int make_session(struct channel_tls **out, int fd, const struct tls_crede
     t->fd = fd;
     gnutls_transport_set_ptr(t->session, t);
     gnutls_transport_set_push_function(t->session, push);
-    gnutls_transport_set_pull_function(t->session, pull);
+    gnutls_transport_set_pull_function(t->session, channel_tls_pull);
     gnutls_transport_set_pull_timeout_function(t->session, pull_timeout);
     *out = t;
     return 0;
@@ -247,7 +247,7 @@ int channel_tls_send(struct channel_tls *t, const struct iovec *iov, unsigned co
         if (rc == 0)
             rc = send_record(t, bytes, left);
     }
-    return rc == 0 ? flush(t) : rc;
+    return rc == 0 ? channel_tls_flush(t) : rc;
 }
 
 ssize_t channel_tls_receive(struct channel_tls *t, void *out, size_t length)

@@ -8,7 +8,7 @@
 #include <sys/uio.h>
 
 #include "base/error.h"
-#include "base/tls.h"
+#include "base/tls/tls.h"
 
 // Sends everything, or returns -errno (-ETIMEDOUT after the socket's limit). May change the iovecs.
 int channel_socket_send(int fd, struct iovec *iov, unsigned count);

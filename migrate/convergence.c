@@ -8,6 +8,8 @@ enum {
     WANTED = 400, // a slowed guest may write as much as this share of the link's rate
     LEAST_WANTED = 50,
     FLAT_ROUNDS = 2, // this many in a row, where single rounds are too short to be significant
+    LEAST_DISK_LIMIT = 64 << 10,
+    MOST_DISK_STEPS = 16,
 };
 #define SIGNIFICANT_ROUND (100 * NSEC_PER_MSEC)
 
@@ -69,6 +71,15 @@ static void slow_down(struct convergence *c, const struct convergence_sample *sa
     c->steps++;
 }
 
+// Unlike the guest's CPU time, this is exact: the limit counts what has to be sent again.
+static void slow_disks(struct convergence *c, const struct convergence_sample *sample)
+{
+    uint64_t limit = sample->bandwidth / 1000 * WANTED >> c->disk_steps;
+    c->disk_limit = limit > LEAST_DISK_LIMIT ? limit : LEAST_DISK_LIMIT;
+    c->disk_steps += c->disk_steps < MOST_DISK_STEPS;
+    c->flat_rounds = 0;
+}
+
 enum convergence_decision convergence_decide(struct convergence *c,
                                              const struct convergence_sample *sample)
 {
@@ -78,7 +89,12 @@ enum convergence_decision convergence_decide(struct convergence *c,
     if (c->timeout_ns && sample->elapsed_ns >= c->timeout_ns)
         return c->force_on_timeout ? CONVERGENCE_FORCE : CONVERGENCE_TIMEOUT;
     uint64_t share = written_share(sample);
-    if (c->throttle < c->throttle_limit && is_flat(c, sample, share))
-        slow_down(c, sample, share);
+    bool disks = sample->disks > sample->remaining / 2;
+    if ((disks || c->throttle < c->throttle_limit) && is_flat(c, sample, share)) {
+        if (disks)
+            slow_disks(c, sample);
+        else
+            slow_down(c, sample, share);
+    }
     return CONVERGENCE_ROUND;
 }

@@ -9,6 +9,10 @@
 // short time costs the guest no more than a small step for a long time, because the link must catch
 // up with the same writes.
 //
+// Writes to copied disks are slowed in the same way, without a limit: a disk can change by 40 % of
+// what the link transfers, and by half of that if it isn't enough. So disks never keep a migration
+// from its end.
+//
 // At the timeout it cancels, or switches anyway if the user asked for that.
 #pragma once
 
@@ -33,12 +37,15 @@ struct convergence {
     unsigned flat_rounds;          // in a row
     unsigned steps;                // how many times the guest was slowed
     unsigned throttle;             // thousandths that the caller shall apply now
+    unsigned disk_steps;           // how many times the writes to disks were slowed
+    uint64_t disk_limit;           // bytes a second by which copied disks may change; 0: any
     uint64_t expected_downtime_ns; // of the last call
 };
 
 struct convergence_sample {
     uint64_t elapsed_ns; // since the start
     uint64_t remaining;  // bytes that are dirty now, after the round
+    uint64_t disks;      // those of them that are on disks
     uint64_t sent;       // bytes that the round transferred
     uint64_t round_ns;   // duration of the round, until the target had applied it
     uint64_t bandwidth;  // bytes a second, from the rounds so far; 0 = unknown

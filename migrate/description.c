@@ -57,13 +57,41 @@ static int cpuid_from_json(struct cpuid_table *table, const json_t *list, struct
     return 0;
 }
 
+static json_t *disks_to_json(const struct migrate_description *d)
+{
+    json_t *list = json_array();
+    for (unsigned i = 0; i < d->config.disk_count; i++)
+        json_array_append_new(
+            list, json_pack("{s:I, s:I, s:I}", "size", (json_int_t)d->disks[i].size, "data",
+                            (json_int_t)d->disks[i].data, "mark", (json_int_t)d->disks[i].mark));
+    return list;
+}
+
+static int disks_from_json(struct migrate_description *d, const json_t *list, struct error *err)
+{
+    size_t i;
+    json_t *disk;
+    json_array_foreach(list, i, disk)
+    {
+        json_int_t size = json_integer_value(json_object_get(disk, "size"));
+        json_int_t data = json_integer_value(json_object_get(disk, "data"));
+        if (i >= d->config.disk_count || size < 0 || size % 512 || data < 0 || data > size)
+            return error_set(err, EPROTO, "disk %zu has an impossible size", i);
+        d->disks[i].size = (uint64_t)size;
+        d->disks[i].data = (uint64_t)data;
+        d->disks[i].mark = (uint64_t)json_integer_value(json_object_get(disk, "mark"));
+    }
+    return 0;
+}
+
 int migrate_description_encode(const struct migrate_description *d, struct byte_writer *w,
                                struct error *err)
 {
-    json_t *object = json_pack("{s:s, s:i, s:[I, I], s:o, s:o}", "version", FERRY_VERSION,
-                               "streams", (int)d->streams, "images", (json_int_t)d->image_size[0],
-                               (json_int_t)d->image_size[1], "cpuid", cpuid_to_json(&d->cpuid),
-                               "machine", machine_config_to_json(&d->config));
+    json_t *object =
+        json_pack("{s:s, s:i, s:[I, I], s:o, s:o, s:o}", "version", FERRY_VERSION, "streams",
+                  (int)d->streams, "images", (json_int_t)d->image_size[0],
+                  (json_int_t)d->image_size[1], "disks", disks_to_json(d), "cpuid",
+                  cpuid_to_json(&d->cpuid), "machine", machine_config_to_json(&d->config));
     char *text = object ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)
@@ -138,7 +166,8 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
     return 0;
 }
 
-static int decode(struct migrate_description *d, const json_t *object, struct error *err)
+static int description_decode(struct migrate_description *d, const json_t *object,
+                              struct error *err)
 {
     int rc = machine_config_from_json(&d->config, json_object_get(object, "machine"), err);
     if (rc == 0)
@@ -149,6 +178,8 @@ static int decode(struct migrate_description *d, const json_t *object, struct er
         rc = cpuid_from_json(&d->cpuid, json_object_get(object, "cpuid"), err);
     if (rc == 0)
         rc = decode_sizes(d, object, err);
+    if (rc == 0)
+        rc = disks_from_json(d, json_object_get(object, "disks"), err);
     const char *version = json_string_value(json_object_get(object, "version"));
     snprintf(d->version, sizeof(d->version), "%s", version ? version : "unknown");
     return rc;
@@ -170,7 +201,7 @@ int migrate_description_decode(struct migrate_description *d, const void *data, 
         json_decref(object);
         return error_set_errno(err, -rc, "reading the description of the machine");
     }
-    rc = decode(d, object, err);
+    rc = description_decode(d, object, err);
     json_decref(object);
     if (rc < 0) {
         machine_config_free(&d->config);

@@ -1,18 +1,26 @@
 // What a source sends before the first page, as JSON: the machine's description, its CPUID, the
-// sizes of its images and the number of data connections. The target treats it as hostile.
+// sizes of its images and disks, and the number of data connections. The target treats it as
+// hostile.
 #pragma once
 
 #include <stdint.h>
 
 #include "base/bytes.h"
 #include "base/error.h"
-#include "vmm/cpuid.h"
-#include "vmm/machine_config.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/cpu/cpuid.h"
+
+struct migrate_disk {
+    uint64_t size; // bytes; 0 if the source won't send a copy
+    uint64_t data; // bytes of it that are no holes; 0 if unknown
+    uint64_t mark; // on the source's open file (devices/block/block_image.h); 0 for none
+};
 
 struct migrate_description {
     struct machine_config config;
     struct cpuid_table cpuid;
-    uint64_t image_size[2]; // kernel, initrd; 0 for none
+    uint64_t image_size[2];                         // kernel, initrd; 0 for none
+    struct migrate_disk disks[MACHINE_DISKS_LIMIT]; // as in `config`; zero from older sources
     unsigned streams;
     char version[32]; // of the source's ferry
 };

@@ -5,13 +5,14 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/control_server.h"
+#include "base/control/control_server.h"
 #include "base/filter/thread_filter.h"
 #include "migrate/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_space.h"
 
 struct migrate_control {
     uv_loop_t *loop;
@@ -24,7 +25,6 @@ struct migrate_control {
     struct migration_target *target;  // if this machine came from another host; else NULL
     struct snapshot_writer *snapshot; // the one under way, or the last one
     struct control_request *snapshot_request;
-    int snapshot_fd;
 };
 
 // ---- parameters ----
@@ -56,6 +56,12 @@ static int read_params(const json_t *object, struct migration_params *params, st
     if (token && strlen(token) >= sizeof(params->token))
         return error_set(err, EINVAL, "\"token\" is too long");
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
+    const char *disks = json_string_value(json_object_get(object, "disks"));
+    while (disks && migrate_disks_names[params->disks] &&
+           strcmp(disks, migrate_disks_names[params->disks]) != 0)
+        params->disks++;
+    if (!migrate_disks_names[params->disks])
+        return error_set(err, EINVAL, "\"disks\" must be \"auto\", \"shared\" or \"copy\"");
     params->force_on_timeout = json_is_true(json_object_get(object, "force_on_timeout"));
     int rc = read_number(object, "downtime_ns", 10000000, 0, any, &params->downtime_ns, err);
     if (rc == 0)
@@ -70,7 +76,11 @@ static int read_params(const json_t *object, struct migration_params *params, st
         return rc;
     params->streams = (unsigned)streams;
     params->throttle_limit = (unsigned)throttle;
-    return channel_address_parse_numeric(to, &params->target, err);
+    rc = channel_address_parse_numeric(to, &params->target, err);
+    const char *host = json_string_value(json_object_get(object, "host"));
+    if (host)
+        snprintf(params->target.text, sizeof(params->target.text), "%s", host);
+    return rc;
 }
 
 // Takes the descriptor params["tls"][key]. -1 after a failure.
@@ -125,30 +135,20 @@ static int read_tls(struct control_request *request, const json_t *object,
     return rc;
 }
 
-// Takes the sockets that connect to the target. A sandboxed machine cannot make any.
-static int read_sockets(struct control_request *request, const json_t *object,
-                        struct migration_params *params, struct error *err)
+// Takes the connector to the target, because a sandboxed machine can't connect.
+static int read_connector(struct control_request *request, const json_t *object,
+                          struct migration_params *params, struct error *err)
 {
-    const json_t *sockets = json_object_get(object, "sockets");
-    size_t wanted = params->streams + MIGRATE_SOCKETS_BESIDE_DATA;
-    if (!sockets && !thread_filter_is_armed())
-        return 0;
-    if (json_array_size(sockets) != wanted)
-        return error_set(err, EINVAL,
-                         "migrate.start wants \"sockets\": %zu unconnected TCP sockets, two more "
-                         "than \"streams\" (this machine can open no connection by itself; the "
-                         "ferry of its own version brings them)",
-                         wanted);
-    for (size_t i = 0; i < wanted; i++) {
-        int fd = control_request_take_fd(request, json_array_get(sockets, i), err);
-        if (fd < 0)
-            return error_prefix(err, "\"sockets\"");
-        params->sockets[params->socket_count++] = fd;
-        int rc = channel_check_socket(fd, &params->target, err);
-        if (rc < 0)
-            return error_prefix(err, "\"sockets\"");
-    }
-    return 0;
+    const json_t *connector = json_object_get(object, "connector");
+    if (!connector)
+        return thread_filter_is_armed()
+                   ? error_set(err, EINVAL,
+                               "migrate.start wants a \"connector\", because this machine can't "
+                               "connect by itself: migrate it with the ferry (or ferryd) of "
+                               "version " FERRY_VERSION)
+                   : 0;
+    params->connector = control_request_take_fd(request, connector, err);
+    return params->connector < 0 ? error_prefix(err, "\"connector\"") : 0;
 }
 
 // ---- methods ----
@@ -206,7 +206,7 @@ static int read_id(const json_t *params, uint8_t id[MIGRATE_ID_SIZE], struct err
     return wrong ? error_set(err, EINVAL, "\"migration_id\" must be a UUID") : 0;
 }
 
-static void decide(void *opaque, struct control_request *request, json_t *params)
+static void migrate_control_decide(void *opaque, struct control_request *request, json_t *params)
 {
     struct migrate_control *mc = opaque;
     struct error err = {0};
@@ -235,10 +235,10 @@ static void decide(void *opaque, struct control_request *request, json_t *params
         control_request_fail(request, "no-migration", "this machine has no such migration now");
 }
 
-static void start(void *opaque, struct control_request *request, json_t *object)
+static void migrate_control_start(void *opaque, struct control_request *request, json_t *object)
 {
     struct migrate_control *mc = opaque;
-    struct migration_params params = {0};
+    struct migration_params params = {.connector = -1};
     struct error err = {0};
     const struct migration_listener listener = {on_done, on_ask, mc};
     int rc = 0;
@@ -247,6 +247,8 @@ static void start(void *opaque, struct control_request *request, json_t *object)
         rc = error_set(&err, EBUSY, "a migration or snapshot of this machine is under way");
     else if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
         rc = error_set(&err, EBUSY, "can't migrate: the machine is %s", machine_state_name(state));
+    else if (machine_space_reason(mc->machine)) // the writes that wait can't migrate
+        rc = error_set(&err, EBUSY, "can't migrate: %s", machine_space_reason(mc->machine));
     else if (machine_is_in_doubt(mc->machine))
         rc = error_set(
             &err, EBUSY,
@@ -262,7 +264,7 @@ static void start(void *opaque, struct control_request *request, json_t *object)
     if (rc == 0 && params.has_id)
         rc = read_id(object, params.id, &err);
     if (rc == 0)
-        rc = read_sockets(request, object, &params, &err);
+        rc = read_connector(request, object, &params, &err);
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0 && mc->listener.begins)
@@ -307,53 +309,99 @@ static void cancel(void *opaque, struct control_request *request, json_t *params
         control_request_reply(request, json_object());
 }
 
-static void on_snapshot_done(void *opaque, int result, uint64_t bytes, const struct error *err)
+static void on_snapshot_done(void *opaque, const struct snapshot_result *result,
+                             const struct error *err)
 {
     struct migrate_control *mc = opaque;
     struct control_request *request = mc->snapshot_request;
     mc->snapshot_request = NULL;
-    close(mc->snapshot_fd);
-    if (result < 0)
+    json_t *files = json_array();
+    for (unsigned i = 0; i < result->disks->count; i++)
+        json_array_append_new(
+            files, json_pack("{s:I, s:I}", "size", (json_int_t)result->disks->files[i].size,
+                             "changed_ns", (json_int_t)result->disks->files[i].changed_ns));
+    if (err->code)
         control_request_fail_error(request, err);
     else
-        control_request_reply(request, json_pack("{s:I}", "bytes", (json_int_t)bytes));
+        control_request_reply(request,
+                              json_pack("{s:I, s:I, s:b, s:O}", "bytes", (json_int_t)result->bytes,
+                                        "paused_ns", (json_int_t)result->paused_ns, "running",
+                                        result->was_running, "files", files));
+    json_decref(files);
     if (mc->listener.ended)
         mc->listener.ended(mc->listener.opaque);
+}
+
+// Takes the descriptors of the copies.
+static int read_files(struct control_request *request, const json_t *files,
+                      struct snapshot_disks *disks, struct error *err)
+{
+    const json_t *file;
+    size_t i;
+    json_array_foreach(files, i, file)
+    {
+        const char *path = json_string_value(json_object_get(file, "path"));
+        if (!path || disks->count == SNAPSHOT_FILES_LIMIT)
+            return error_set(err, EINVAL, "\"files\" must have a \"path\" for each, and %d at most",
+                             SNAPSHOT_FILES_LIMIT);
+        int fd = control_request_take_fd(request, json_object_get(file, "copy"), err);
+        if (fd < 0)
+            return fd;
+        disks->files[disks->count++] = (struct snapshot_file_copy){.path = strdup(path), .fd = fd};
+        if (!disks->files[i].path)
+            return error_set(err, ENOMEM, "out of memory");
+    }
+    return 0;
+}
+
+static int snapshot_check(const struct migrate_control *mc, struct error *err)
+{
+    enum machine_state state = machine_state(mc->machine);
+    if (machine_is_held(mc->machine))
+        return error_set(err, EBUSY, "a migration or snapshot of this machine is under way");
+    if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
+        return error_set(err, EBUSY, "can't take a snapshot: the machine is %s",
+                         machine_state_name(state));
+    return machine_config_check_no_shares(machine_config(mc->machine),
+                                          "the machine can't have snapshots", err);
 }
 
 static void snapshot(void *opaque, struct control_request *request, json_t *params)
 {
     struct migrate_control *mc = opaque;
     const struct snapshot_listener listener = {on_snapshot_done, mc};
+    const json_t *files = json_object_get(params, "files"), *file = json_object_get(params, "file");
+    struct snapshot_disks disks = {0};
     struct error err = {0};
-    int fd = control_request_take_fd(request, json_object_get(params, "file"), &err);
-    int rc = fd < 0 ? fd : 0;
-    if (rc == 0 && machine_is_held(mc->machine))
-        rc = error_set(&err, EBUSY, "a migration or snapshot of this machine is under way");
+    int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
+    int rc = err.code ? fd : read_files(request, files, &disks, &err);
     if (rc == 0)
-        rc = machine_config_check_no_shares(machine_config(mc->machine),
-                                            "the machine can't have snapshots", &err);
+        rc = snapshot_check(mc, &err);
     if (rc == 0) {
         snapshot_writer_free(mc->snapshot);
         mc->snapshot = NULL;
-        rc = snapshot_start(&mc->snapshot, mc->machine, mc->loop, fd, &listener, &err);
-    }
-    if (rc < 0) {
+        rc = snapshot_start(&mc->snapshot, mc->machine, mc->loop, fd, &disks, &listener, &err);
+    } else {
+        snapshot_disks_end(&disks);
         if (fd >= 0)
             close(fd);
-        control_request_fail_error(request, &err);
-        return;
     }
-    mc->snapshot_fd = fd;
-    mc->snapshot_request = request;
+    if (rc < 0)
+        control_request_fail_error(request, &err);
+    else
+        mc->snapshot_request = request;
 }
 
 static const struct control_method methods[] = {
-    {"snapshot", snapshot},     {"migrate.start", start},     {"migrate.status", status},
-    {"migrate.cancel", cancel}, {"migration.decide", decide}, {NULL, NULL},
+    {"snapshot", snapshot},
+    {"migrate.start", migrate_control_start},
+    {"migrate.status", status},
+    {"migrate.cancel", cancel},
+    {"migration.decide", migrate_control_decide},
+    {NULL, NULL},
 };
-static const char *const features[] = {"migrate", "migrate-sockets", "migrate-signer", "snapshot",
-                                       NULL};
+static const char *const features[] = {"migrate",  "migrate-connector", "migrate-signer",
+                                       "snapshot", "snapshot-files",    NULL};
 
 // ---- life ----
 
@@ -386,8 +434,10 @@ bool migrate_control_is_busy(const struct migrate_control *mc)
 
 void migrate_control_machine_stopped(struct migrate_control *mc)
 {
-    if (mc && mc->busy) // a snapshot ends by itself; the machine is paused until then
+    if (mc && mc->busy)
         migration_source_abandon(mc->source);
+    if (mc && mc->snapshot_request)
+        snapshot_writer_cancel(mc->snapshot);
 }
 
 void migrate_control_destroy(struct migrate_control *mc)
@@ -396,9 +446,7 @@ void migrate_control_destroy(struct migrate_control *mc)
         return;
     migration_source_free(mc->source);
     snapshot_writer_free(mc->snapshot);
-    if (mc->snapshot_request) { // no reply was sent yet
-        close(mc->snapshot_fd);
+    if (mc->snapshot_request) // no reply was sent yet
         control_request_fail(mc->snapshot_request, "failed", "the machine ended");
-    }
     free(mc);
 }

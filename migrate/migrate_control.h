@@ -7,7 +7,7 @@
 
 #include "base/error.h"
 #include "migrate/arbiter.h"
-#include "vmm/control.h"
+#include "vmm/control/control.h"
 #include "vmm/machine.h"
 
 struct migrate_control;

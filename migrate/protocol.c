@@ -51,6 +51,10 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_DISK_CHECK] = "DISK_CHECK",
         [MIGRATE_DISK_SUMS] = "DISK_SUMS",
         [MIGRATE_PAUSED] = "PAUSED",
+        [MIGRATE_DISK_DATA] = "DISK_DATA",
+        [MIGRATE_DISK_ZERO] = "DISK_ZERO",
+        [MIGRATE_DISK_COMPARE] = "DISK_COMPARE",
+        [MIGRATE_DISK_MISSING] = "DISK_MISSING",
     };
     return type < sizeof(names) / sizeof(names[0]) && names[type] ? names[type]
                                                                   : "an unknown frame";

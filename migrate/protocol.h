@@ -9,11 +9,15 @@
 //   DESCRIBE, IMAGE...          ->
 //                               <-      READY or REFUSE         the machine is built, nothing runs
 //   DISK_MARKS                  ->
-//                               <-      DISK_MARKS_SEEN         which disks are the same here
+//                               <-      DISK_MARKS_SEEN         which disks are the same here, and
+//                                                               which are new and want a copy
 //   DISK_CHECK...               ->                              of read-only disks that aren't
 //                               <-      DISK_SUMS
 //   HELLO (data) each           ->                              no answer
-//   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well
+//   DISK_COMPARE...             ->                              of new disks that don't begin empty
+//                               <-      DISK_MISSING
+//   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
+//                                                               DISK_DATA, DISK_ZERO of new disks
 //                               <-      ROUND_DONE n            all data connections passed round n
 //   ... machine frozen ...
 //   DISK_CHECK                  ->                              of disks that carry no mark
@@ -41,20 +45,31 @@ enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
     // A newer minor version only adds what the older side can do without. One exception: a machine
     // with disks needs the disk frames on both sides.
-    MIGRATE_VERSION_MINOR = 2,
+    MIGRATE_VERSION_MINOR = 3,
     MIGRATE_MINOR_COMING = 1, // of a target that knows COMING
     MIGRATE_MINOR_DISKS = 2,  // of sides that know the frames of disks
     MIGRATE_MINOR_PAUSED = 2, // of a target that knows PAUSED
+    MIGRATE_MINOR_COPIES = 3, // of a target that can receive disks
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
-    MIGRATE_TEXT_LIMIT = 600,        // a message of struct error
-    MIGRATE_DISK_FRAME_LIMIT = 1024, // a question about disks
-    MIGRATE_TOKEN_SIZE = 65,         // with the terminating zero
+    MIGRATE_TEXT_LIMIT = 600, // a message of struct error
+    // Clusters whose contents one DISK_COMPARE describes, and the bytes of the key and of each
+    // fingerprint (disk_fingerprint.h).
+    MIGRATE_COMPARE_LIMIT = 4096,
+    MIGRATE_COMPARE_KEY_SIZE = 4096,
+    MIGRATE_FINGERPRINT_SIZE = 16,
+    // Of a question about disks. DISK_COMPARE is the longest.
+    MIGRATE_DISK_FRAME_LIMIT =
+        20 + MIGRATE_COMPARE_KEY_SIZE + MIGRATE_COMPARE_LIMIT * MIGRATE_FINGERPRINT_SIZE,
+    MIGRATE_TOKEN_SIZE = 65, // with the terminating zero
     MIGRATE_DESCRIPTION_LIMIT = 1 << 20,
     MIGRATE_STATE_LIMIT = 64 << 20,
     MIGRATE_IMAGE_CHUNK = 1 << 20,
-    MIGRATE_RUN_LIMIT = 256,    // pages in one PAGES frame
-    MIGRATE_COMING_LIMIT = 512, // pages in one COMING frame
+    MIGRATE_RUN_LIMIT = 256,            // pages in one PAGES frame
+    MIGRATE_COMING_LIMIT = 512,         // pages in one COMING frame
+    MIGRATE_DISK_PLACE_SIZE = 12,       // of disk and offset
+    MIGRATE_DISK_DATA_LIMIT = 64 << 10, // bytes of a disk in one DISK_DATA or DISK_ZERO frame
+    MIGRATE_DISK_ZERO_SIZE = 20,
 };
 
 enum migrate_frame {
@@ -76,10 +91,23 @@ enum migrate_frame {
     MIGRATE_ABORT = 16,       // string reason
     MIGRATE_COMING = 17,      // u64 gpa, u64 pages: most of these follow soon on this connection
     MIGRATE_DISK_MARKS = 18,  // u32 disks, each: u64 mark, 0 for none
-    MIGRATE_DISK_MARKS_SEEN = 19, // u32 disks, each: u8 seen
+    MIGRATE_DISK_MARKS_SEEN = 19, // u32 disks, each: u8, enum migrate_disk_state
     MIGRATE_DISK_CHECK = 20,      // u32 disk, u32 ranges, each: u64 offset, u32 length
     MIGRATE_DISK_SUMS = 21,       // u32 ranges, each: u32 CRC-32C
-    MIGRATE_PAUSED = 22, // u64 ns that have passed on the guest's clock when this frame arrives
+    MIGRATE_PAUSED = 22,    // u64 ns that have passed on the guest's clock when this frame arrives
+    MIGRATE_DISK_DATA = 23, // u32 disk, u64 offset, bytes
+    MIGRATE_DISK_ZERO = 24, // u32 disk, u64 offset, u64 length
+    // u32 disk, u64 offset, u64 length; then nothing, if all of it is zero, or the key and the
+    // fingerprint of each cluster of 4 KiB
+    MIGRATE_DISK_COMPARE = 25,
+    MIGRATE_DISK_MISSING = 26, // one bit for each of these clusters: it must be sent
+};
+
+enum migrate_disk_state {
+    MIGRATE_DISK_UNMARKED, // the target doesn't see the source's mark
+    MIGRATE_DISK_SAME,
+    MIGRATE_DISK_NEW,     // an empty one, for a copy
+    MIGRATE_DISK_SIMILAR, // the same, but this host may have some of the contents already
 };
 
 enum migrate_role { MIGRATE_ROLE_CONTROL = 0, MIGRATE_ROLE_DATA = 1, MIGRATE_ROLE_QUERY = 2 };

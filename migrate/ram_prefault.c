@@ -30,7 +30,7 @@ struct ram_prefault {
     bool ending;
 };
 
-static void populate(uint8_t *hva, size_t length)
+static void ram_prefault_populate(uint8_t *hva, size_t length)
 {
     madvise(hva, length, MADV_POPULATE_WRITE);
 }
@@ -50,7 +50,7 @@ static void work_at(struct ram_prefault *p, struct piece *piece)
 {
     piece->state = PIECE_WORKED_AT;
     pthread_mutex_unlock(&p->lock);
-    populate(piece->hva, piece->length);
+    ram_prefault_populate(piece->hva, piece->length);
     pthread_mutex_lock(&p->lock);
     piece->state = PIECE_THERE;
     pthread_cond_broadcast(&p->changed);
@@ -100,7 +100,8 @@ void ram_prefault_ask(struct ram_prefault *p, uint8_t *hva, size_t length)
     pthread_mutex_unlock(&p->lock);
 }
 
-static struct piece *find_piece(struct ram_prefault *p, const uint8_t *hva, size_t length)
+static struct piece *ram_prefault_find_piece(struct ram_prefault *p, const uint8_t *hva,
+                                             size_t length)
 {
     for (unsigned i = 0; i < PIECE_LIMIT; i++) {
         struct piece *piece = &p->pieces[i];
@@ -116,7 +117,7 @@ void ram_prefault_finish(struct ram_prefault *p, uint8_t *hva, size_t length)
     struct piece *piece = NULL;
     if (p) {
         pthread_mutex_lock(&p->lock);
-        piece = find_piece(p, hva, length);
+        piece = ram_prefault_find_piece(p, hva, length);
         if (piece && piece->state == PIECE_WANTED)
             work_at(p, piece);
         while (piece && piece->state == PIECE_WORKED_AT)
@@ -124,7 +125,7 @@ void ram_prefault_finish(struct ram_prefault *p, uint8_t *hva, size_t length)
         pthread_mutex_unlock(&p->lock);
     }
     if (!piece)
-        populate(hva, length);
+        ram_prefault_populate(hva, length);
 }
 
 void ram_prefault_stop(struct ram_prefault *p)

@@ -19,12 +19,14 @@ struct stream {
     bool started;
     bool later;                    // beyond the first round
     struct ram_prefault *prefault; // from the first COMING to the first barrier
+    uint8_t *buffer;               // for disks; NULL without any
 };
 
 struct ram_receiver {
     struct guest_memory *memory;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
     unsigned stream_count;
+    struct disk_receiver *disks; // NULL for none
     struct ram_receiver_events events;
     _Atomic uint64_t bytes;
 
@@ -57,7 +59,7 @@ static uint8_t *find_pages(const struct ram_receiver *r, uint64_t gpa, uint64_t 
 // the socket locked. Clearing 2 MiB takes long, in particular if this host is itself a guest that
 // gets page by page from its own host. Meanwhile the sender receives no acknowledgement, assumes
 // that packets were lost, and slows down.
-static void populate(const struct stream *t, uint8_t *hva, uint64_t pages)
+static void ram_receiver_populate(const struct stream *t, uint8_t *hva, uint64_t pages)
 {
     // Pages that were written once have memory.
     if (!t->later)
@@ -78,7 +80,7 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     uint8_t *hva = find_pages(r, bytes_get_u64(gpa), pages);
     if (!hva)
         return bad(err, "a run of pages lies outside of RAM");
-    populate(t, hva, pages);
+    ram_receiver_populate(t, hva, pages);
     rc = channel_receive(t->channel, hva, pages * GUEST_PAGE_SIZE);
     return rc < 0 ? receive_failed(rc, err) : 0;
 }
@@ -169,6 +171,10 @@ static int receive_one(struct stream *t, struct error *err)
         return receive_failed(rc, err);
     atomic_fetch_add_explicit(&t->receiver->bytes, length + FRAME_HEADER_SIZE,
                               memory_order_relaxed);
+    if (t->buffer && type == MIGRATE_DISK_DATA)
+        return disk_receiver_take_data(t->receiver->disks, t->channel, length, t->buffer, err);
+    if (t->buffer && type == MIGRATE_DISK_ZERO)
+        return disk_receiver_take_zeroes(t->receiver->disks, t->channel, length, err);
     switch (type) {
     case MIGRATE_PAGES:
         return receive_pages(t, length, err);
@@ -184,7 +190,7 @@ static int receive_one(struct stream *t, struct error *err)
     }
 }
 
-static void *stream_main(void *opaque)
+static void *ram_receiver_stream_main(void *opaque)
 {
     struct stream *t = opaque;
     struct ram_receiver *r = t->receiver;
@@ -205,27 +211,36 @@ static void *stream_main(void *opaque)
     return NULL;
 }
 
+static int ram_receiver_start_stream(struct ram_receiver *r, struct stream *t,
+                                     struct channel *channel)
+{
+    t->receiver = r;
+    t->channel = channel;
+    t->buffer = r->disks ? malloc(MIGRATE_DISK_DATA_LIMIT) : NULL;
+    if (r->disks && !t->buffer)
+        return -ENOMEM;
+    int rc = -pthread_create(&t->thread, NULL, ram_receiver_stream_main, t);
+    t->started = rc == 0;
+    return rc;
+}
+
 int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memory,
-                       struct channel *channels, unsigned count,
+                       struct disk_receiver *disks, struct channel *channels, unsigned count,
                        const struct ram_receiver_events *events, struct error *err)
 {
     struct ram_receiver *r = calloc(1, sizeof(*r));
     if (!r)
         return error_set_errno(err, ENOMEM, "preparing to receive RAM");
     r->memory = memory;
+    r->disks = disks;
     r->events = *events;
     r->stream_count =
         count; // before the first thread starts, because it counts the streams at the barrier
     pthread_mutex_init(&r->lock, NULL);
     pthread_cond_init(&r->changed, NULL);
     int rc = 0;
-    for (unsigned i = 0; i < count && rc == 0; i++) {
-        struct stream *t = &r->streams[i];
-        t->receiver = r;
-        t->channel = &channels[i];
-        rc = -pthread_create(&t->thread, NULL, stream_main, t);
-        t->started = rc == 0;
-    }
+    for (unsigned i = 0; i < count && rc == 0; i++)
+        rc = ram_receiver_start_stream(r, &r->streams[i], &channels[i]);
     if (rc < 0) {
         ram_receiver_stop(r);
         return error_set_errno(err, -rc, "starting a migration thread");
@@ -258,9 +273,11 @@ void ram_receiver_stop(struct ram_receiver *r)
     for (unsigned i = 0; i < r->stream_count; i++)
         if (r->streams[i].channel)
             channel_shutdown(r->streams[i].channel);
-    for (unsigned i = 0; i < r->stream_count; i++)
+    for (unsigned i = 0; i < r->stream_count; i++) {
         if (r->streams[i].started)
             pthread_join(r->streams[i].thread, NULL);
+        free(r->streams[i].buffer);
+    }
     pthread_mutex_destroy(&r->lock);
     pthread_cond_destroy(&r->changed);
     free(r);

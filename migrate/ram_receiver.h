@@ -10,8 +10,9 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 #include "migrate/channel.h"
+#include "migrate/disk_receiver.h"
 
 struct ram_receiver;
 
@@ -23,9 +24,10 @@ struct ram_receiver_events {
     void *opaque;
 };
 
-// The memory must be fresh, that is all zero. `channels` must outlive the receiver.
+// The memory must be fresh, that is all zero. `channels` must outlive the receiver, as `disks`
+// (NULL for none).
 int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memory,
-                       struct channel *channels, unsigned count,
+                       struct disk_receiver *disks, struct channel *channels, unsigned count,
                        const struct ram_receiver_events *events, struct error *err);
 // Any thread: bytes received so far, which shows whether the source is alive.
 uint64_t ram_receiver_bytes(const struct ram_receiver *receiver);

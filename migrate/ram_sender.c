@@ -15,12 +15,8 @@
 enum {
     PIECE_PAGES = 512, // whole words of the bitmap, so that no two pieces share one
     PIECE_WORDS = PIECE_PAGES / 64,
-    AHEAD = 3,         // pieces that a connection announces to the target in advance
-    SAMPLE_STEP = 64,  // distance between the pages that are sampled for that
-    CAP_BURST_MS = 20, // how far the sent bytes may run ahead of the bandwidth cap
-    CAP_RUN_MS =
-        100, // a capped run takes no longer, or the target would assume that the source has died
-    CAP_SLEEP_MS = 50, // how often a sleeping sender checks for a cancellation
+    AHEAD = 3,        // pieces that a connection announces to the target in advance
+    SAMPLE_STEP = 64, // distance between the pages that are sampled for that
 };
 
 // Bits of a page map entry (Linux, Documentation/admin-guide/mm/pagemap.rst).
@@ -32,7 +28,8 @@ struct stream {
     struct channel *channel;
     pthread_t thread;
     bool started;
-    int result; // of the round under way
+    uint8_t *buffer;  // for disks; NULL without any
+    struct error err; // of the round under way
 };
 
 struct ram_sender {
@@ -42,6 +39,8 @@ struct ram_sender {
     int pagemap_fd;             // -1: every page counts as touched
     struct page_bitmap nonzero; // pages of which the target has the contents
     uint64_t piece_count;
+    struct disk_sender *disks; // NULL for none
+    struct send_rate rate;
 
     pthread_mutex_t lock; // guards what follows, except the atomics
     pthread_cond_t changed;
@@ -52,49 +51,17 @@ struct ram_sender {
     bool first_round;
     bool announce; // the target understands COMING
 
-    atomic_bool cancelled;
     _Atomic uint64_t next_piece;
-    _Atomic uint64_t bytes, page_total, zero_total, skipped;
-
-    uint64_t bandwidth;
-    bool capped;
-    pthread_mutex_t cap_lock; // guards cap_clock
-    uint64_t cap_clock;       // when the bytes sent so far may have left, by the bandwidth cap
+    _Atomic uint64_t page_total, zero_total, skipped;
 };
 
 static const uint8_t zero_page[GUEST_PAGE_SIZE];
 
-// ---- the bandwidth cap ----
-
-static void wait_for_cap(struct ram_sender *s, uint64_t bytes)
-{
-    if (!s->bandwidth || !s->capped)
-        return;
-    uint64_t cost = (uint64_t)((unsigned __int128)bytes * NSEC_PER_SEC / s->bandwidth);
-    uint64_t now = clock_monotonic_ns(), burst = CAP_BURST_MS * NSEC_PER_MSEC;
-    pthread_mutex_lock(&s->cap_lock);
-    if (s->cap_clock < now)
-        s->cap_clock = now;
-    s->cap_clock += cost;
-    uint64_t until = s->cap_clock;
-    pthread_mutex_unlock(&s->cap_lock);
-    if (until <= now + burst)
-        return;
-    for (uint64_t wake = until - burst; now < wake && !atomic_load(&s->cancelled);
-         now = clock_monotonic_ns()) {
-        uint64_t left = wake - now, most = CAP_SLEEP_MS * NSEC_PER_MSEC;
-        struct timespec t = {.tv_nsec = (long)(left < most ? left : most)};
-        nanosleep(&t, NULL);
-    }
-}
-
 // The largest number of pages in one run.
 static unsigned run_limit(const struct ram_sender *s)
 {
-    if (!s->bandwidth || !s->capped)
-        return MIGRATE_RUN_LIMIT;
-    uint64_t pages = s->bandwidth / 1000 * CAP_RUN_MS / GUEST_PAGE_SIZE;
-    return pages > MIGRATE_RUN_LIMIT ? MIGRATE_RUN_LIMIT : pages < 1 ? 1 : (unsigned)pages;
+    return (unsigned)(send_rate_piece(&s->rate, MIGRATE_RUN_LIMIT * GUEST_PAGE_SIZE) /
+                      GUEST_PAGE_SIZE);
 }
 
 // ---- one piece ----
@@ -118,7 +85,7 @@ static uint64_t piece_gpa(const struct ram_sender *s, const struct piece *p)
     return s->memory->regions[p->region].gpa + p->first_page * GUEST_PAGE_SIZE;
 }
 
-static struct piece find_piece(const struct ram_sender *s, uint64_t index)
+static struct piece ram_sender_find_piece(const struct ram_sender *s, uint64_t index)
 {
     unsigned region = 0;
     for (;; region++) {
@@ -181,9 +148,8 @@ static int send_full(struct stream *t, uint64_t gpa, uint8_t *hva, unsigned coun
     bytes_put_u32(header + 4, (uint32_t)(length + 8));
     bytes_put_u64(header + 8, gpa);
     struct iovec iov[2] = {{header, sizeof(header)}, {hva, length}};
-    wait_for_cap(s, length + sizeof(header));
+    send_rate_take(&s->rate, length + sizeof(header));
     int rc = channel_send(t->channel, iov, 2);
-    atomic_fetch_add_explicit(&s->bytes, length + sizeof(header), memory_order_relaxed);
     atomic_fetch_add_explicit(&s->page_total, count, memory_order_relaxed);
     return rc;
 }
@@ -197,8 +163,8 @@ static int send_zero(struct stream *t, uint64_t gpa, unsigned count)
     bytes_put_u64(frame + 8, gpa);
     bytes_put_u64(frame + 16, count);
     struct iovec iov = {frame, sizeof(frame)};
+    send_rate_take(&s->rate, sizeof(frame));
     int rc = channel_send(t->channel, &iov, 1);
-    atomic_fetch_add_explicit(&s->bytes, sizeof(frame), memory_order_relaxed);
     atomic_fetch_add_explicit(&s->zero_total, count, memory_order_relaxed);
     return rc;
 }
@@ -256,20 +222,20 @@ static int announce(struct stream *t, const struct piece *p)
     bytes_put_u64(frame + 8, piece_gpa(s, p));
     bytes_put_u64(frame + 16, p->pages);
     struct iovec iov = {frame, sizeof(frame)};
-    atomic_fetch_add_explicit(&s->bytes, sizeof(frame), memory_order_relaxed);
+    send_rate_take(&s->rate, sizeof(frame));
     return channel_send(t->channel, &iov, 1);
 }
 
 // ---- rounds ----
 
 // Claims the next piece of the round that contains pages; false at its end.
-static bool claim(struct ram_sender *s, struct piece *piece)
+static bool ram_sender_claim(struct ram_sender *s, struct piece *piece)
 {
     for (;;) {
         uint64_t index = atomic_fetch_add(&s->next_piece, 1), any = 0;
         if (index >= s->piece_count)
             return false;
-        *piece = find_piece(s, index);
+        *piece = ram_sender_find_piece(s, index);
         for (unsigned w = 0; w < (piece->pages + 63) / 64; w++)
             any |= piece->words[w];
         if (any)
@@ -277,36 +243,49 @@ static bool claim(struct ram_sender *s, struct piece *piece)
     }
 }
 
-static int send_round(struct stream *t, uint32_t round)
+static int send_pages(struct stream *t)
 {
     struct ram_sender *s = t->sender;
     struct piece pieces[AHEAD + 1]; // ring of the pieces that are claimed and not sent yet
     unsigned claimed = 0, sent = 0, ahead = s->announce && s->first_round ? AHEAD : 0;
     for (;;) {
         int rc = 0;
-        while (rc == 0 && claimed - sent <= ahead && claim(s, &pieces[claimed % (AHEAD + 1)])) {
+        while (rc == 0 && claimed - sent <= ahead &&
+               ram_sender_claim(s, &pieces[claimed % (AHEAD + 1)])) {
             struct piece *piece = &pieces[claimed++ % (AHEAD + 1)];
             read_touched(s, piece);
             rc = announce(t, piece);
         }
         if (claimed == sent)
-            break;
-        if (atomic_load(&s->cancelled))
+            return rc;
+        if (atomic_load(&s->rate.cancelled))
             return -ECANCELED;
         if (rc == 0)
             rc = send_piece(t, &pieces[sent++ % (AHEAD + 1)]);
         if (rc < 0)
             return rc;
     }
+}
+
+// Disks come first, because the guest writes to RAM more often.
+static int ram_sender_send_round(struct stream *t, uint32_t round, struct error *err)
+{
+    struct ram_sender *s = t->sender;
+    int rc = s->disks ? disk_sender_run(s->disks, t->channel, &s->rate, t->buffer, err) : 0;
+    if (rc < 0)
+        return rc;
+    rc = send_pages(t);
     uint8_t number[4];
     bytes_put_u32(number, round);
     struct byte_writer w;
     byte_writer_init_fixed(&w, number, sizeof(number));
     w.length = sizeof(number);
-    return channel_send_frame(t->channel, MIGRATE_ROUND, &w);
+    if (rc == 0)
+        rc = channel_send_frame(t->channel, MIGRATE_ROUND, &w);
+    return rc < 0 ? channel_exchange_error(rc, "sending RAM to the target", err) : 0;
 }
 
-static void *stream_main(void *opaque)
+static void *ram_sender_stream_main(void *opaque)
 {
     struct stream *t = opaque;
     struct ram_sender *s = t->sender;
@@ -321,9 +300,8 @@ static void *stream_main(void *opaque)
             break;
         done = s->round;
         pthread_mutex_unlock(&s->lock);
-        int rc = send_round(t, done);
+        ram_sender_send_round(t, done, &t->err);
         pthread_mutex_lock(&s->lock);
-        t->result = rc;
         s->busy--;
         pthread_cond_broadcast(&s->changed);
     }
@@ -337,25 +315,42 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
     pthread_mutex_lock(&s->lock);
     s->first_round = s->round == 0;
     s->pages = pages;
-    s->capped = capped;
+    s->rate.capped = capped;
+    if (s->disks)
+        disk_sender_begin_round(s->disks);
     s->busy = s->stream_count;
     atomic_store(&s->next_piece, 0);
     s->round = round;
     pthread_cond_broadcast(&s->changed);
     while (s->busy > 0)
         pthread_cond_wait(&s->changed, &s->lock);
-    int rc = 0;
-    for (unsigned i = 0; i < s->stream_count && rc == 0; i++)
-        rc = s->streams[i].result;
+    int code = 0;
+    for (unsigned i = 0; i < s->stream_count && !code; i++) {
+        code = s->streams[i].err.code;
+        if (code && err)
+            *err = s->streams[i].err;
+    }
     pthread_mutex_unlock(&s->lock);
-    return rc < 0 ? channel_exchange_error(rc, "sending RAM to the target", err) : 0;
+    return -code;
 }
 
 // ---- life ----
 
+static int ram_sender_start_stream(struct ram_sender *s, struct channel *channel)
+{
+    struct stream *t = &s->streams[s->stream_count++];
+    t->sender = s;
+    t->channel = channel;
+    if (s->disks && posix_memalign((void **)&t->buffer, GUEST_PAGE_SIZE, DISK_SENDER_BUFFER))
+        return -ENOMEM;
+    int rc = -pthread_create(&t->thread, NULL, ram_sender_stream_main, t);
+    t->started = rc == 0;
+    return rc;
+}
+
 int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memory,
-                     struct channel *channels, unsigned count, uint64_t bandwidth, bool announce,
-                     struct error *err)
+                     struct disk_sender *disks, struct channel *channels, unsigned count,
+                     uint64_t bandwidth, bool announce, struct error *err)
 {
     struct ram_sender *s = calloc(1, sizeof(*s));
     int rc = s ? page_bitmap_init(&s->nonzero, memory) : -ENOMEM;
@@ -364,23 +359,17 @@ int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memo
         return error_set_errno(err, -rc, "preparing to send RAM");
     }
     s->memory = memory;
-    s->bandwidth = bandwidth;
+    s->disks = disks;
+    send_rate_init(&s->rate, bandwidth);
     s->announce = announce;
     s->pagemap_fd = open("/proc/self/pagemap", O_RDONLY | O_CLOEXEC);
     for (unsigned i = 0; i < memory->count; i++)
         s->piece_count +=
             (memory->regions[i].size / GUEST_PAGE_SIZE + PIECE_PAGES - 1) / PIECE_PAGES;
     pthread_mutex_init(&s->lock, NULL);
-    pthread_mutex_init(&s->cap_lock, NULL);
     pthread_cond_init(&s->changed, NULL);
-    for (unsigned i = 0; i < count && rc == 0; i++) {
-        struct stream *t = &s->streams[i];
-        t->sender = s;
-        t->channel = &channels[i];
-        rc = -pthread_create(&t->thread, NULL, stream_main, t);
-        t->started = rc == 0;
-        s->stream_count = i + 1;
-    }
+    for (unsigned i = 0; i < count && rc == 0; i++)
+        rc = ram_sender_start_stream(s, &channels[i]);
     if (rc < 0) {
         ram_sender_stop(s);
         return error_set_errno(err, -rc, "starting a migration thread");
@@ -394,7 +383,7 @@ struct ram_sender_totals ram_sender_totals(const struct ram_sender *s)
     uint64_t claimed = atomic_load(&s->next_piece); // beyond the last piece at the end
     uint64_t pieces = claimed < s->piece_count ? s->piece_count - claimed : 0;
     return (struct ram_sender_totals){
-        .bytes = atomic_load(&s->bytes),
+        .bytes = atomic_load(&s->rate.bytes),
         .pages = atomic_load(&s->page_total),
         .zero_pages = atomic_load(&s->zero_total),
         .skipped = atomic_load(&s->skipped),
@@ -404,7 +393,7 @@ struct ram_sender_totals ram_sender_totals(const struct ram_sender *s)
 
 void ram_sender_cancel(struct ram_sender *s)
 {
-    atomic_store(&s->cancelled, true);
+    atomic_store(&s->rate.cancelled, true);
 }
 
 void ram_sender_stop(struct ram_sender *s)
@@ -415,14 +404,16 @@ void ram_sender_stop(struct ram_sender *s)
     s->ending = true;
     pthread_cond_broadcast(&s->changed);
     pthread_mutex_unlock(&s->lock);
-    for (unsigned i = 0; i < s->stream_count; i++)
+    for (unsigned i = 0; i < s->stream_count; i++) {
         if (s->streams[i].started)
             pthread_join(s->streams[i].thread, NULL);
+        free(s->streams[i].buffer);
+    }
     if (s->pagemap_fd >= 0)
         close(s->pagemap_fd);
     page_bitmap_free(&s->nonzero);
     pthread_mutex_destroy(&s->lock);
-    pthread_mutex_destroy(&s->cap_lock);
+    send_rate_destroy(&s->rate);
     pthread_cond_destroy(&s->changed);
     free(s);
 }

@@ -14,26 +14,28 @@
 
 #include "base/error.h"
 #include "migrate/channel.h"
+#include "migrate/disk_sender.h"
 #include "vmm/dirty_log.h"
 
 struct ram_sender;
 
 struct ram_sender_totals {
-    uint64_t bytes;      // on the wire, frames included
+    uint64_t bytes;      // on the wire, frames and disks included
     uint64_t pages;      // sent with their contents
     uint64_t zero_pages; // sent as zero
     uint64_t skipped;    // not sent at all
     uint64_t left;       // bytes of RAM that the current round has yet to send, at most
 };
 
-// `channels` must be connected and outlive the sender. `bandwidth` limits all of them together, in
-// bytes per second; 0 = no limit. `announce`: the target understands COMING.
+// `channels` must be connected and outlive the sender, as `disks` (NULL for none). `bandwidth`
+// limits all of them together, in bytes per second; 0 = no limit. `announce`: the target
+// understands COMING.
 int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memory,
-                     struct channel *channels, unsigned count, uint64_t bandwidth, bool announce,
-                     struct error *err);
-// Sends the set and the barrier on every connection. Returns when the kernel has accepted the last
-// byte. `capped` false ignores the bandwidth limit, for the switch. Fails if a connection failed or
-// ram_sender_cancel() was called.
+                     struct disk_sender *disks, struct channel *channels, unsigned count,
+                     uint64_t bandwidth, bool announce, struct error *err);
+// Sends what changed on the disks, the set and the barrier on every connection. Returns when the
+// kernel has accepted the last byte. `capped` false ignores the bandwidth limit, for the switch.
+// Fails if a connection failed or ram_sender_cancel() was called.
 int ram_sender_round(struct ram_sender *sender, const struct page_bitmap *pages, uint32_t round,
                      bool capped, struct error *err);
 // Any thread. The numbers need not match each other exactly.

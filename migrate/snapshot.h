@@ -6,8 +6,9 @@
 //   ...    images (page-aligned), then RAM, each region at a multiple of 2 MiB, with holes for zero
 //   pages
 //
-// The machine is paused while its snapshot is written. After a failure it continues as before, and
-// the file has no header, so it cannot be loaded.
+// Everything is written while the machine runs, and then what it has changed meanwhile, in rounds
+// as in a migration. A short pause gets the last changes. After a failure the machine continues as
+// before, and the file has no header, so it cannot be loaded.
 //
 // A restore maps the RAM copy-on-write from the file, so that the machine runs at once. Then the
 // file must not change while that machine exists. Alternatively the RAM is loaded as a whole.
@@ -19,20 +20,33 @@
 
 #include "base/error.h"
 #include "migrate/description.h"
+#include "migrate/snapshot_disks.h"
 #include "vmm/machine.h"
 
 struct snapshot_writer;
 
+struct snapshot_result {
+    uint64_t bytes; // written, without holes
+    uint64_t paused_ns;
+    bool was_running;
+    const struct snapshot_disks *disks; // the copied files
+};
+
 struct snapshot_listener {
     // The machine runs again, or stays paused if it was. On the main thread.
-    void (*done)(void *opaque, int result, uint64_t bytes, const struct error *err);
+    void (*done)(void *opaque, const struct snapshot_result *result, const struct error *err);
     void *opaque;
 };
 
-// Writes a snapshot to `fd`, an empty file opened for writing, which stays the caller's.
+// Writes a snapshot to `fd`, an empty file opened for writing; -1: the memory isn't saved. Copies
+// the files of `disks`, whose `files` and `count` are set. Takes over all descriptors, also on
+// failure.
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
-                   int fd, const struct snapshot_listener *listener, struct error *err);
-// Call it after `done`; before that it waits for the end. NULL is allowed.
+                   int fd, const struct snapshot_disks *disks,
+                   const struct snapshot_listener *listener, struct error *err);
+// The machine has stopped, so its snapshot fails. NULL is allowed.
+void snapshot_writer_cancel(struct snapshot_writer *writer);
+// Call it after `done`; before that it cancels and waits for the end. NULL is allowed.
 void snapshot_writer_free(struct snapshot_writer *writer);
 
 struct snapshot_file;

@@ -6,8 +6,8 @@
 
 #include "base/bytes.h"
 #include "base/error.h"
-#include "base/guest_memory.h"
-#include "vmm/machine_config.h"
+#include "devices/guest_memory.h"
+#include "vmm/config/machine_config.h"
 
 #define SNAPSHOT_MAGIC UINT64_C(0x504e535952524546) // "FERRYSNP"
 

@@ -8,6 +8,8 @@
 #include <unistd.h>
 
 #include "base/crc32c.h"
+#include "base/files/confined_path.h"
+#include "base/files/file_range.h"
 #include "migrate/snapshot.h"
 #include "migrate/snapshot_format.h"
 #include "vmm/machine_clock.h"
@@ -25,22 +27,13 @@ struct snapshot_file {
     size_t state_length;
 };
 
-static int read_at(int fd, void *out, size_t length, uint64_t offset, struct error *err)
+static int snapshot_reader_read_at(int fd, void *out, size_t length, uint64_t offset,
+                                   struct error *err)
 {
-    uint8_t *p = out;
-    while (length > 0) {
-        ssize_t n = pread(fd, p, length, (off_t)offset);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n < 0)
-            return error_set_errno(err, errno, "reading the snapshot");
-        if (n == 0)
-            return error_set(err, EPROTO, "the snapshot is cut off");
-        p += n;
-        length -= (size_t)n;
-        offset += (uint64_t)n;
-    }
-    return 0;
+    ssize_t n = file_range_read(fd, out, length, offset);
+    if (n < 0)
+        return error_set_errno(err, (int)-n, "reading the snapshot");
+    return (size_t)n == length ? 0 : error_set(err, EPROTO, "the snapshot is cut off");
 }
 
 static bool lies_in_file(const struct snapshot_file *f, uint64_t offset, uint64_t length)
@@ -75,7 +68,7 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
     uint8_t header[SNAPSHOT_HEADER_SIZE];
     uint64_t length = 0;
     uint32_t checksum = 0;
-    int rc = read_at(f->fd, header, sizeof(header), 0, err);
+    int rc = snapshot_reader_read_at(f->fd, header, sizeof(header), 0, err);
     if (rc == 0)
         rc = snapshot_header_decode(header, &length, &checksum, err);
     if (rc < 0)
@@ -83,7 +76,7 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
     uint8_t *buffer = byte_writer_reserve(&f->metadata, (size_t)length);
     if (!buffer)
         return error_set_errno(err, ENOMEM, "reading the snapshot");
-    rc = read_at(f->fd, buffer, (size_t)length, SNAPSHOT_METADATA_OFFSET, err);
+    rc = snapshot_reader_read_at(f->fd, buffer, (size_t)length, SNAPSHOT_METADATA_OFFSET, err);
     if (rc < 0)
         return rc;
     if (crc32c(0, buffer, (size_t)length) != checksum)
@@ -112,8 +105,10 @@ int snapshot_open(struct snapshot_file **file, const char *path, struct error *e
     if (!f)
         return error_set_errno(err, ENOMEM, "reading the snapshot");
     byte_writer_init(&f->metadata);
-    f->fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-    int rc = f->fd < 0 || fstat(f->fd, &st) < 0 ? error_set_errno(err, errno, "opening it") : 0;
+    f->fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    int rc = f->fd < 0               ? error_set_errno(err, -f->fd, "opening it")
+             : fstat(f->fd, &st) < 0 ? error_set_errno(err, errno, "opening it")
+                                     : 0;
     if (rc == 0 && !S_ISREG(st.st_mode))
         rc = error_set(err, EINVAL, "not a file");
     if (rc == 0) {
@@ -145,7 +140,8 @@ bool snapshot_was_running(const struct snapshot_file *f)
 
 // Copies an image into memory of its own. The machine may outlive the file if it was loaded as a
 // whole.
-static int copy_image(const struct snapshot_file *f, unsigned which, struct error *err)
+static int snapshot_reader_copy_image(const struct snapshot_file *f, unsigned which,
+                                      struct error *err)
 {
     uint64_t size = f->description.image_size[which];
     int fd = memfd_create(which == 0 ? "kernel" : "initrd", MFD_CLOEXEC);
@@ -158,7 +154,7 @@ static int copy_image(const struct snapshot_file *f, unsigned which, struct erro
     void *buffer = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     int rc = buffer == MAP_FAILED
                  ? error_set_errno(err, errno, "allocating memory for the machine's images")
-                 : read_at(f->fd, buffer, size, f->layout.image_offset[which], err);
+                 : snapshot_reader_read_at(f->fd, buffer, size, f->layout.image_offset[which], err);
     if (buffer != MAP_FAILED)
         munmap(buffer, size);
     if (rc < 0)
@@ -175,7 +171,7 @@ int snapshot_give_images(struct snapshot_file *f, struct machine_files *files, s
     for (unsigned i = 0; i < 2; i++) {
         if (f->description.image_size[i] == 0)
             continue;
-        int fd = copy_image(f, i, err);
+        int fd = snapshot_reader_copy_image(f, i, err);
         if (fd < 0)
             return fd;
         *fds[i] = fd;
@@ -201,8 +197,9 @@ int snapshot_check_disks(const struct snapshot_file *f, const struct machine_fil
     return 0;
 }
 
-static int map_region(const struct snapshot_file *f, const struct snapshot_region *from,
-                      struct guest_memory_region *to, struct error *err)
+static int snapshot_reader_map_region(const struct snapshot_file *f,
+                                      const struct snapshot_region *from,
+                                      struct guest_memory_region *to, struct error *err)
 {
     // Copy-on-write: pages are read from the file on first access, and the guest's writes stay
     // private.
@@ -228,8 +225,8 @@ static int read_region(const struct snapshot_file *f, const struct snapshot_regi
             return 0;
         if (hole > end)
             hole = end;
-        int rc = read_at(f->fd, to->hva + (data - (off_t)from->offset), (size_t)(hole - data),
-                         (uint64_t)data, err);
+        int rc = snapshot_reader_read_at(f->fd, to->hva + (data - (off_t)from->offset),
+                                         (size_t)(hole - data), (uint64_t)data, err);
         if (rc < 0)
             return rc;
         at = hole;
@@ -250,7 +247,8 @@ int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole, 
         if (from->gpa != to->gpa || from->size != to->size)
             return error_set(err, EPROTO,
                              "the snapshot's RAM has other regions than this version's");
-        int rc = whole ? read_region(f, from, to, err) : map_region(f, from, to, err);
+        int rc =
+            whole ? read_region(f, from, to, err) : snapshot_reader_map_region(f, from, to, err);
         if (rc < 0)
             return rc;
     }

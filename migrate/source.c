@@ -9,7 +9,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/failure_point.h"
 #include "base/filter/thread_filter.h"
 #include "base/ids.h"
 #include "base/log.h"
@@ -57,18 +56,24 @@ static void cut_connections(struct migration_source *s)
         channel_shutdown(&s->data[i]);
 }
 
-void source_pass_failure_point(struct migration_source *s, const char *name)
+// ---- rounds ----
+
+static void track_disks_on_main(void *opaque)
 {
-    enum failure_action action = failure_point(name);
-    if (action == FAILURE_CUT)
-        cut_connections(s);
-    if (action == FAILURE_GARBAGE) {
-        channel_send_garbage(&s->control);
-        channel_send_garbage(&s->data[0]);
-    }
+    struct migration_source *s = opaque;
+    s->result = disk_sender_create(&s->disk_sender, s->machine, s->new_disks, &s->err);
 }
 
-// ---- rounds ----
+static int start_disks(struct migration_source *s, struct error *err)
+{
+    if (!s->new_disks)
+        return 0;
+    loop_call(s->main, track_disks_on_main, s);
+    if (s->result < 0)
+        return s->result;
+    disk_sender_find_data(s->disk_sender);
+    return source_find_difference(s, err);
+}
 
 static int start_log(struct migration_source *s, struct error *err)
 {
@@ -82,8 +87,8 @@ static int start_log(struct migration_source *s, struct error *err)
         return rc;
     s->log_started = true;
     struct ram_sender *sender;
-    rc = ram_sender_start(&sender, memory, s->data, s->params.streams, s->params.bandwidth,
-                          s->target_minor >= MIGRATE_MINOR_COMING, err);
+    rc = ram_sender_start(&sender, memory, s->disk_sender, s->data, s->params.streams,
+                          s->params.bandwidth, s->target_minor >= MIGRATE_MINOR_COMING, err);
     if (rc < 0)
         return rc;
     pthread_mutex_lock(&s->lock);
@@ -95,7 +100,7 @@ static int start_log(struct migration_source *s, struct error *err)
 }
 
 // Sends the set as one more round and empties it.
-static int send_round(struct migration_source *s, bool capped, struct error *err)
+static int source_send_round(struct migration_source *s, bool capped, struct error *err)
 {
     int rc = ram_sender_round(s->sender, &s->pages, ++s->round, capped, err);
     if (rc < 0) {
@@ -112,6 +117,11 @@ static int send_round(struct migration_source *s, bool capped, struct error *err
     }
     page_bitmap_clear(&s->pages);
     return 0;
+}
+
+static uint64_t disks_left(const struct migration_source *s)
+{
+    return s->disk_sender ? disk_sender_left(s->disk_sender) : 0;
 }
 
 static int wait_round_done(struct migration_source *s, struct error *err)
@@ -143,6 +153,14 @@ static void note_round(struct migration_source *s, const struct convergence_samp
              s->convergence.throttle);
 }
 
+static void limit_disks_on_main(void *opaque)
+{
+    struct migration_source *s = opaque;
+    log_info("migration: the guest may change %" PRIu64 " KiB of its disks a second",
+             s->convergence.disk_limit >> 10);
+    disk_sender_limit(s->disk_sender, s->convergence.disk_limit);
+}
+
 // Sends one round, then decides how to continue.
 static int run_round(struct migration_source *s, uint64_t *bandwidth,
                      enum convergence_decision *decision, struct error *err)
@@ -151,7 +169,7 @@ static int run_round(struct migration_source *s, uint64_t *bandwidth,
     // Both dirty logs are cleared before the first page is read.
     int rc = dirty_log_take(&s->log, &s->pages, err);
     if (rc == 0)
-        rc = send_round(s, true, err);
+        rc = source_send_round(s, true, err);
     if (rc == 0)
         rc = wait_round_done(s, err);
     if (rc < 0)
@@ -171,11 +189,15 @@ static int run_round(struct migration_source *s, uint64_t *bandwidth,
     rc = dirty_log_take(&s->log, &s->pages, err);
     if (rc < 0)
         return rc;
-    sample.remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE;
+    sample.disks = disks_left(s);
+    sample.remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + sample.disks;
     unsigned throttle_before = s->convergence.throttle;
+    uint64_t disk_limit_before = s->convergence.disk_limit;
     *decision = convergence_decide(&s->convergence, &sample);
     if (s->convergence.throttle != throttle_before)
         machine_throttle(s->machine, s->convergence.throttle);
+    if (s->convergence.disk_limit != disk_limit_before)
+        loop_call(s->main, limit_disks_on_main, s);
     note_round(s, &sample);
     return 0;
 }
@@ -185,9 +207,10 @@ static int run_rounds(struct migration_source *s, struct error *err)
     uint64_t bandwidth = 0;
     enum convergence_decision decision = CONVERGENCE_ROUND;
     source_set_phase(s, PHASE_ROUNDS);
-    int rc = start_log(s, err);
+    int rc = start_disks(s, err);
+    if (rc == 0)
+        rc = start_log(s, err);
     while (rc == 0 && decision == CONVERGENCE_ROUND) {
-        source_pass_failure_point(s, s->round == 0 ? "source-first-round" : "source-round");
         rc = run_round(s, &bandwidth, &decision, err);
         if (rc == 0)
             rc = source_interruption(s, err);
@@ -211,7 +234,7 @@ struct freeze_call {
     int result;
 };
 
-static void freeze_on_main(void *opaque)
+static void source_freeze_on_main(void *opaque)
 {
     struct freeze_call *call = opaque;
     struct migration_source *s = call->source;
@@ -232,14 +255,14 @@ static void release_on_main(void *opaque)
     call->source->disks_released = call->result == 0;
 }
 
-static int freeze(struct migration_source *s, struct error *err)
+static int source_freeze(struct migration_source *s, struct error *err)
 {
     struct freeze_call call = {.source = s, .err = err};
     // Includes everything that was written up to the last run of the last vCPU. The state is sent
     // first because it takes longest to load.
     byte_writer_u32(&s->state, s->round + 1);
     byte_writer_u8(&s->state, 0); // running: known after the freeze
-    loop_call(s->main, freeze_on_main, &call);
+    loop_call(s->main, source_freeze_on_main, &call);
     if (call.result < 0)
         return call.result;
     s->state.data[4] = s->was_running;
@@ -271,16 +294,13 @@ static int send_rest(struct migration_source *s, struct error *err)
 {
     struct byte_writer frame;
     byte_writer_init(&frame);
-    int rc = send_round(s, false, err);
+    int rc = source_send_round(s, false, err);
     if (rc == 0)
         rc = wait_round_done(s, err);
-    if (rc == 0) {
-        source_pass_failure_point(s, "source-state");
+    if (rc == 0)
         rc = send_paused_time(s, err);
-    }
-    if (rc == 0) {
+    if (rc == 0)
         rc = source_send(s, MIGRATE_STATE, &s->state, err);
-    }
     if (rc == 0)
         rc = source_expect(s, MIGRATE_LOADED, &frame, err);
     s->loaded_ns = clock_boottime_ns();
@@ -290,20 +310,14 @@ static int send_rest(struct migration_source *s, struct error *err)
 
 static int switch_over(struct migration_source *s, struct error *err)
 {
-    source_pass_failure_point(s, "source-before-freeze");
-    int rc = freeze(s, err);
+    int rc = source_freeze(s, err);
     source_set_phase(s, PHASE_FROZEN);
-    if (rc == 0) {
-        source_pass_failure_point(s, "source-frozen");
+    if (rc == 0)
         rc = source_check_frozen_disks(s, err);
-    }
-    if (rc == 0) {
+    if (rc == 0)
         rc = send_rest(s, err);
-    }
-    if (rc == 0) {
-        source_pass_failure_point(s, "source-loaded");
+    if (rc == 0)
         rc = release_disks(s, err);
-    }
     if (rc == 0)
         rc = source_commit(s, err);
     return rc;
@@ -318,6 +332,7 @@ static void settle_on_main(void *opaque)
     struct migration_source *s = opaque;
     struct error err = {0};
     if (s->result == 0) {
+        machine_disks_disown(s->machine, s->new_disks);
         machine_migrated(s->machine);
     } else if (s->phase == PHASE_IN_DOUBT) {
         machine_set_doubt(s->machine, true);
@@ -333,6 +348,8 @@ static void settle_on_main(void *opaque)
             machine_unfreeze(s->machine, s->was_running);
         }
     }
+    machine_disks_unmark(s->machine);
+    disk_sender_untrack(s->disk_sender);
     if (s->held)
         machine_hold(s->machine, false);
     s->held = false;
@@ -371,7 +388,6 @@ static void *source_main(void *opaque)
     s->ended_ns = now;
     s->downtime_ns = rc == 0 && s->was_running ? now - s->frozen_ns : 0;
     pthread_mutex_unlock(&s->lock);
-    source_pass_failure_point(s, "source-ended");
     if (rc == 0)
         log_info("migration: completed; downtime at most %" PRIu64 " us",
                  s->downtime_ns / NSEC_PER_USEC);
@@ -407,12 +423,12 @@ static void on_watchdog(uv_timer_t *watchdog)
     pthread_mutex_unlock(&s->lock);
 }
 
-static void free_handle(uv_handle_t *handle)
+static void source_free_handle(uv_handle_t *handle)
 {
     free(handle);
 }
 
-static void on_finished(uv_async_t *finished)
+static void source_on_finished(uv_async_t *finished)
 {
     struct migration_source *s = finished->data;
     if (!s || !s->thread_started)
@@ -420,6 +436,11 @@ static void on_finished(uv_async_t *finished)
     pthread_join(s->thread, NULL);
     s->thread_started = false;
     uv_timer_stop(s->watchdog);
+    // No connection follows. A guest that takes over this process later must not find the
+    // connector.
+    if (s->params.connector >= 0)
+        close(s->params.connector);
+    s->params.connector = -1;
     // Only at the end: a client that reads "failed" may start the next migration at once.
     if (s->phase != PHASE_IN_DOUBT)
         source_set_phase(s, s->result == 0 ? PHASE_COMPLETED : PHASE_FAILED);
@@ -429,10 +450,9 @@ static void on_finished(uv_async_t *finished)
 
 void migration_params_free(struct migration_params *params)
 {
-    for (unsigned i = 0; i < params->socket_count; i++)
-        if (params->sockets[i] >= 0)
-            close(params->sockets[i]);
-    params->socket_count = 0;
+    if (params->connector >= 0)
+        close(params->connector);
+    params->connector = -1;
     tls_credentials_free(params->tls);
     params->tls = NULL;
 }
@@ -476,7 +496,8 @@ int migration_source_start(struct migration_source **source, struct machine *mac
     s->finished = calloc(1, sizeof(*s->finished));
     s->watchdog = calloc(1, sizeof(*s->watchdog));
     if (rc == 0)
-        rc = s->finished && s->watchdog ? uv_async_init(loop, s->finished, on_finished) : -ENOMEM;
+        rc = s->finished && s->watchdog ? uv_async_init(loop, s->finished, source_on_finished)
+                                        : -ENOMEM;
     if (rc < 0) {
         free(s->finished);
         free(s->watchdog);
@@ -552,6 +573,21 @@ static json_t *broken_networks(const struct machine_config *config)
     return ids;
 }
 
+// Which disks the target gets copies of.
+static json_t *source_list_disks(const struct migration_source *s)
+{
+    const struct machine_config *config = machine_config(s->machine);
+    json_t *disks = json_array();
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        char id[16];
+        snprintf(id, sizeof(id), "disk%u", config->disks[i].number);
+        json_array_append_new(disks, json_pack("{s:s, s:I, s:b}", "id", id, "size",
+                                               (json_int_t)machine_disk_size(s->machine, i),
+                                               "copied", (s->new_disks & 1u << i) != 0));
+    }
+    return disks;
+}
+
 json_t *migration_source_status(struct migration_source *s)
 {
     pthread_mutex_lock(&s->lock);
@@ -563,7 +599,7 @@ json_t *migration_source_status(struct migration_source *s)
     // The bandwidth is unknown until a whole round was measured, and the first round is the
     // longest.
     if (s->phase == PHASE_ROUNDS && bandwidth == 0 && s->sender) {
-        remaining = totals.left;
+        remaining = totals.left + disks_left(s);
         bandwidth =
             (uint64_t)((unsigned __int128)totals.bytes * NSEC_PER_SEC / ((end - s->rounds_ns) | 1));
     }
@@ -576,6 +612,11 @@ json_t *migration_source_status(struct migration_source *s)
         (json_int_t)bandwidth, "dirty_bytes_per_second", (json_int_t)s->dirty_rate,
         "expected_downtime_us", (json_int_t)(s->convergence.expected_downtime_ns / NSEC_PER_USEC),
         "downtime_us", (json_int_t)(s->downtime_ns / NSEC_PER_USEC), "throttle", (int)s->throttle);
+    if (status && s->disk_sender)
+        json_object_set_new(status, "remaining_disk_bytes",
+                            json_integer((json_int_t)disks_left(s)));
+    if (status && s->phase >= PHASE_ROUNDS && s->disk_sender)
+        json_object_set_new(status, "disks", source_list_disks(s));
     if (status)
         json_object_set_new(status, "breaks_connections_of",
                             broken_networks(machine_config(s->machine)));
@@ -598,14 +639,15 @@ void migration_source_free(struct migration_source *s)
     }
     if (s->finished) {
         s->finished->data = NULL;
-        uv_close((uv_handle_t *)s->finished, free_handle);
+        uv_close((uv_handle_t *)s->finished, source_free_handle);
     }
     if (s->watchdog) {
         s->watchdog->data = NULL;
-        uv_close((uv_handle_t *)s->watchdog, free_handle);
+        uv_close((uv_handle_t *)s->watchdog, source_free_handle);
     }
     loop_call_close(s->main);
     ram_sender_stop(s->sender);
+    disk_sender_free(s->disk_sender);
     page_bitmap_free(&s->pages);
     byte_writer_free(&s->state);
     channel_close(&s->control);

@@ -28,22 +28,23 @@
 
 struct migration_source;
 
-enum { MIGRATE_SOCKET_CONTROL, MIGRATE_SOCKET_QUESTION, MIGRATE_SOCKETS_BESIDE_DATA };
+// What happens to the disks. AUTO: the target uses those that it reaches too, and gets copies of
+// other files, if it takes them.
+enum migrate_disks { MIGRATE_DISKS_AUTO, MIGRATE_DISKS_SHARED, MIGRATE_DISKS_COPY };
+extern const char *const migrate_disks_names[]; // by value; ends with NULL
 
 struct migration_params {
     struct channel_address target;
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
     uint64_t downtime_ns;           // the longest downtime that the user allows
     uint64_t timeout_ns;            // 0 = none
-    bool force_on_timeout;          // at the timeout, switch anyway instead of cancelling
-    uint64_t bandwidth;             // bytes a second; 0 = no cap
-    unsigned streams;               // 1 to MIGRATE_STREAMS_LIMIT
+    enum migrate_disks disks;
+    bool force_on_timeout;       // at the timeout, switch anyway instead of cancelling
+    uint64_t bandwidth;          // bytes a second; 0 = no cap
+    unsigned streams;            // 1 to MIGRATE_STREAMS_LIMIT
     unsigned throttle_limit;     // thousandths of a vCPU's time that throttling may take; 0 = none
     struct tls_credentials *tls; // for a tls:// target
-    // Sockets from the caller: one for the control connection, one for questions, then one for each
-    // stream. If the count is 0, the source makes its own.
-    int sockets[MIGRATE_STREAMS_LIMIT + MIGRATE_SOCKETS_BESIDE_DATA];
-    unsigned socket_count;
+    int connector;      // opens the connections (base/connector.h); -1: the source does it itself
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated
@@ -59,11 +60,11 @@ struct migration_listener {
     void *opaque;
 };
 
-// Closes the remaining sockets and frees params->tls.
+// Closes the connector and frees params->tls.
 void migration_params_free(struct migration_params *params);
 
 // Starts a migration of a machine that is running or paused. Takes over params->tls and
-// params->sockets, also on failure.
+// params->connector, also on failure.
 int migration_source_start(struct migration_source **source, struct machine *machine,
                            uv_loop_t *loop, const struct migration_params *params,
                            const struct migration_listener *listener, struct error *err);

@@ -87,19 +87,19 @@ static int enter_phase(struct migration_source *s, enum phase phase, struct erro
     return interrupted ? source_interruption(s, err) : 0;
 }
 
-static void ask_on_main(void *opaque)
+static void source_commit_ask_on_main(void *opaque)
 {
     struct migration_source *s = opaque;
     s->listener.ask(s->listener.opaque, s->arbiter.question);
 }
 
 // Repeats a question and waits a little longer for the answer than the last time.
-static enum arbiter_decision ask(struct migration_source *s, enum arbiter_question question,
-                                 uint64_t *wait_ns)
+static enum arbiter_decision source_commit_ask(struct migration_source *s,
+                                               enum arbiter_question question, uint64_t *wait_ns)
 {
     *wait_ns = arbiter_backoff(*wait_ns);
     arbiter_pose(&s->arbiter, question);
-    loop_call(s->main, ask_on_main, s);
+    loop_call(s->main, source_commit_ask_on_main, s);
     return arbiter_await(&s->arbiter, *wait_ns);
 }
 
@@ -115,7 +115,7 @@ static int ask_to_abort(struct migration_source *s, struct error *err)
 {
     uint64_t wait_ns = 0;
     while (may_go_on_asking(s)) {
-        enum arbiter_decision decision = ask(s, ARBITER_ABORT, &wait_ns);
+        enum arbiter_decision decision = source_commit_ask(s, ARBITER_ABORT, &wait_ns);
         if (decision == ARBITER_SOURCE)
             return -err->code;
         if (decision == ARBITER_TARGET)
@@ -133,17 +133,14 @@ static int ask_to_abort(struct migration_source *s, struct error *err)
 static int ask_to_commit(struct migration_source *s, struct error *err)
 {
     int rc = enter_phase(s, PHASE_ASKING, err);
-    if (rc == 0) {
-        source_pass_failure_point(s, "source-before-ask");
+    if (rc == 0)
         rc = check_target(s, err);
-    }
     if (rc < 0)
         return rc; // the arbiter was not asked yet
     log_info("migration: asking the arbiter");
     uint64_t wait_ns = 0;
     while (may_go_on_asking(s)) {
-        enum arbiter_decision decision = ask(s, ARBITER_COMMIT, &wait_ns);
-        source_pass_failure_point(s, "source-asked");
+        enum arbiter_decision decision = source_commit_ask(s, ARBITER_COMMIT, &wait_ns);
         if (decision == ARBITER_TARGET)
             return 0;
         if (decision == ARBITER_SOURCE)
@@ -186,7 +183,6 @@ int source_commit(struct migration_source *s, struct error *err)
     if (rc < 0)
         return rc;
     *err = (struct error){0};
-    source_pass_failure_point(s, "source-before-commit");
     rc = s->arbiter.present ? 0 : check_target(s, err);
     if (rc < 0)
         return rc;
@@ -195,7 +191,6 @@ int source_commit(struct migration_source *s, struct error *err)
     channel_set_deadline(&s->control,
                          STARTED_LIMIT); // also against an answer that arrives byte by byte
     rc = channel_send_frame(&s->control, MIGRATE_COMMIT, NULL);
-    source_pass_failure_point(s, "source-after-commit");
     if (rc == 0)
         rc = read_outcome(&s->control, reason, sizeof(reason));
     if (rc < 0)
@@ -212,6 +207,5 @@ int source_commit(struct migration_source *s, struct error *err)
                   s->params.target.text);
         return stay_in_doubt(s);
     }
-    source_pass_failure_point(s, "source-started");
     return 0;
 }

@@ -58,8 +58,8 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
                      migrate_frame_name(wanted));
 }
 
-static int secure(struct migration_source *s, struct channel *channel, uint64_t limit_ns,
-                  struct error *err)
+static int source_connect_secure(struct migration_source *s, struct channel *channel,
+                                 uint64_t limit_ns, struct error *err)
 {
     const char *name = s->params.tls_name[0] ? s->params.tls_name : NULL;
     channel_set_deadline(channel, limit_ns);
@@ -71,36 +71,15 @@ static int secure(struct migration_source *s, struct channel *channel, uint64_t 
     return rc < 0 ? error_prefix(err, "connecting to '%s'", s->params.target.text) : 0;
 }
 
-// Returns the socket for a connection, which is taken over; -1 if the source makes its own; or
-// -errno. All questions share one socket, because each begins only after the last one has failed.
-static int socket_for(struct migration_source *s, enum migrate_role role, unsigned index)
-{
-    int *given = &s->params.sockets[role == MIGRATE_ROLE_DATA ? MIGRATE_SOCKETS_BESIDE_DATA + index
-                                                              : MIGRATE_SOCKET_CONTROL];
-    if (s->params.socket_count == 0)
-        return -1;
-    if (role == MIGRATE_ROLE_QUERY) {
-        int fd = s->params.sockets[MIGRATE_SOCKET_QUESTION];
-        int rc = channel_renew_socket(fd);
-        fd = rc < 0 ? rc : fcntl(fd, F_DUPFD_CLOEXEC, 0);
-        return fd < 0 && rc == 0 ? -errno : fd;
-    }
-    int fd = *given;
-    *given = -1;
-    return fd;
-}
-
 int source_open(struct migration_source *s, struct channel *channel,
                 const struct channel_address *address, enum migrate_role role, unsigned index,
                 struct error *err)
 {
     struct channel fresh;
     bool query = role == MIGRATE_ROLE_QUERY;
-    int fd = socket_for(s, role, index);
-    if (fd < -1)
-        return error_set_errno(err, -fd, "preparing a socket for '%s'", address->text);
-    int rc = channel_connect(&fresh, fd, address, query ? QUESTION_LIMIT : SILENCE_LIMIT,
-                             query ? NULL : &s->cancelled, err);
+    int rc =
+        channel_connect(&fresh, s->params.connector, address,
+                        query ? QUESTION_LIMIT : SILENCE_LIMIT, query ? NULL : &s->cancelled, err);
     if (rc == -ECANCELED)
         return source_interruption(s, err);
     if (rc < 0)
@@ -109,7 +88,7 @@ int source_open(struct migration_source *s, struct channel *channel,
     *channel = fresh;
     pthread_mutex_unlock(&s->lock);
     if (s->params.tls)
-        rc = secure(s, channel, query ? QUESTION_LIMIT : SILENCE_LIMIT, err);
+        rc = source_connect_secure(s, channel, query ? QUESTION_LIMIT : SILENCE_LIMIT, err);
     int interrupted = query ? 0 : source_interruption(s, err);
     if (rc < 0 || interrupted < 0)
         return interrupted < 0 ? interrupted : rc;
@@ -152,6 +131,12 @@ static void describe_on_main(void *opaque)
     // An address that is derived from the machine's name must not change with the name.
     for (unsigned i = 0; i < d->config.net_count; i++)
         machine_net_mac(machine_config(m), i, d->config.nets[i].mac);
+    machine_disks_mark(m, call->source->marks);
+    for (unsigned i = 0; i < d->config.disk_count; i++) {
+        d->config.disks[i].no_links = false; // the target decides, and older ones don't know it
+        d->disks[i] = source_offer_disk(call->source, i);
+        call->source->offered_disks |= d->disks[i].size ? 1u << i : 0;
+    }
     d->cpuid = *machine_cpuid(m);
     d->streams = call->source->params.streams;
     for (unsigned i = 0; i < 2; i++) {
@@ -234,7 +219,6 @@ int source_prepare(struct migration_source *s, struct error *err)
     struct byte_writer frame;
     byte_writer_init(&frame);
     source_set_phase(s, PHASE_CONNECTING);
-    source_pass_failure_point(s, "source-connecting");
     int rc = source_open(s, &s->control, &s->params.target, MIGRATE_ROLE_CONTROL, 0, err);
     if (rc == -ECONNREFUSED)
         rc = error_set(err, ECONNREFUSED,
@@ -256,7 +240,6 @@ int source_prepare(struct migration_source *s, struct error *err)
         byte_reader_u16(&r); // the major version: the target has refused any other
         s->target_minor = byte_reader_u16(&r);
         source_set_phase(s, PHASE_PREPARING);
-        source_pass_failure_point(s, "source-preparing");
         rc = source_check_disk_version(s, err);
     }
     if (rc == 0) {
@@ -265,11 +248,11 @@ int source_prepare(struct migration_source *s, struct error *err)
         // broken pipe.
         if (rc == 0 || rc == -EPIPE || rc == -ECONNRESET)
             rc = source_expect(s, MIGRATE_READY, &frame, err);
+        if (rc == -ECONNREFUSED && s->offered_disks && s->target_minor < MIGRATE_MINOR_COPIES)
+            error_prefix(err, "ferry there is too old to receive disks: update it");
     }
-    if (rc == 0) {
-        source_pass_failure_point(s, "source-ready");
+    if (rc == 0)
         rc = source_check_disks(s, err);
-    }
     if (rc == 0)
         rc = connect_data(s, &frame, err);
     byte_writer_free(&frame);

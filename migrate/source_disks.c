@@ -1,5 +1,5 @@
-// Checks that the target has the same disks. Name and size do not prove it. If a guest continued
-// with another file under the same path, its writes would be lost.
+// Finds out which disks the target has too, and of which it needs a copy. Name and size do not
+// prove it. If a guest continued with another file under the same path, its writes would be lost.
 //
 // A disk that is a file gets a mark, which the target sees if it has opened the same file. Block
 // devices and NBD disks cannot carry a mark that another host sees. They are compared while the
@@ -16,7 +16,6 @@ enum { WHOLE_RANGES = 4 }; // ranges in one frame, when a whole disk is compared
 
 struct disk_call {
     struct migration_source *source;
-    uint64_t marks[MACHINE_DISKS_LIMIT];
     unsigned index, count;
     struct disk_range ranges[DISK_SAMPLE_RANGES];
     uint32_t sums[DISK_SAMPLE_RANGES];
@@ -24,18 +23,6 @@ struct disk_call {
     struct error *err;
     int result;
 };
-
-static void mark_on_main(void *opaque)
-{
-    struct disk_call *call = opaque;
-    machine_disks_mark(call->source->machine, call->marks);
-}
-
-static void unmark_on_main(void *opaque)
-{
-    struct disk_call *call = opaque;
-    machine_disks_unmark(call->source->machine);
-}
 
 static void ask_regular_on_main(void *opaque)
 {
@@ -56,6 +43,22 @@ static void sum_on_main(void *opaque)
                                           call->count, call->sums, call->err);
 }
 
+const char *const migrate_disks_names[] = {"auto", "shared", "copy", NULL};
+
+// Another host may reach a block device too, so only a user can say that it needs a copy.
+struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned index)
+{
+    enum migrate_disks wanted = s->params.disks;
+    bool copy = wanted == MIGRATE_DISKS_COPY ||
+                (wanted == MIGRATE_DISKS_AUTO && machine_disk_is_regular(s->machine, index));
+    copy = copy && machine_disk_can_be_copied(s->machine, index);
+    return (struct migrate_disk){
+        .size = copy ? machine_disk_size(s->machine, index) : 0,
+        .data = copy ? machine_disk_data(s->machine, index) : 0,
+        .mark = wanted == MIGRATE_DISKS_COPY ? 0 : s->marks[index],
+    };
+}
+
 int source_check_disk_version(struct migration_source *s, struct error *err)
 {
     if (machine_config(s->machine)->disk_count == 0 || s->target_minor >= MIGRATE_MINOR_DISKS)
@@ -67,15 +70,14 @@ int source_check_disk_version(struct migration_source *s, struct error *err)
                      MIGRATE_MINOR_DISKS);
 }
 
-// Sends the marks. s->same_disk records which of them the target has seen.
-static int compare_marks(struct migration_source *s, const uint64_t *marks, unsigned count,
-                         struct error *err)
+// Sends the marks. Records which of them the target has seen, and which disks are new there.
+static int compare_marks(struct migration_source *s, unsigned count, struct error *err)
 {
     struct byte_writer frame;
     byte_writer_init(&frame);
     byte_writer_u32(&frame, count);
     for (unsigned i = 0; i < count; i++)
-        byte_writer_u64(&frame, marks[i]);
+        byte_writer_u64(&frame, s->marks[i]);
     int rc = source_send(s, MIGRATE_DISK_MARKS, &frame, err);
     if (rc == 0)
         rc = source_expect(s, MIGRATE_DISK_MARKS_SEEN, &frame, err);
@@ -83,8 +85,14 @@ static int compare_marks(struct migration_source *s, const uint64_t *marks, unsi
         struct byte_reader r;
         byte_reader_init(&r, frame.data, frame.length);
         bool fits = byte_reader_u32(&r) == count;
-        for (unsigned i = 0; i < count; i++)
-            s->same_disk[i] = byte_reader_u8(&r) != 0;
+        for (unsigned i = 0; i < count; i++) {
+            uint8_t state = byte_reader_u8(&r);
+            s->same_disk[i] = state == MIGRATE_DISK_SAME;
+            if (state == MIGRATE_DISK_NEW || state == MIGRATE_DISK_SIMILAR)
+                s->new_disks |= 1u << i & s->offered_disks;
+            if (state == MIGRATE_DISK_SIMILAR)
+                s->similar_disks |= 1u << i & s->offered_disks;
+        }
         if (!fits || r.failed)
             rc = error_set(err, EPROTO, "the target answered for other disks than the machine's");
     }
@@ -119,8 +127,9 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
             rc = error_set(
                 err, EXDEV,
                 "disk '%s' is another one at the target: its contents differ at byte "
-                "%" PRIu64 ". A migration copies no disks: both hosts must have the same one "
-                "under this name",
+                "%" PRIu64
+                ". Both hosts must have the same one under this name, or the target gets "
+                "a copy (ferry migrate --disks copy)",
                 machine_config(s->machine)->disks[call->index].path, call->ranges[i].offset);
     byte_writer_free(&frame);
     return rc;
@@ -157,11 +166,12 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
         return 0; // compared when the guest is frozen
     return error_set(
         err, EXDEV,
-        "disk '%s' is another file at the target. A migration copies no disks: both hosts "
-        "must have the same file under this path, on shared storage. If it is the "
-        "same, its file system keeps locks to one host (NFS: mounted with nolock or "
-        "local_lock), so nothing would keep two machines from writing to it",
-        disk->path);
+        "disk '%s' is another file at the target. Let it get a copy%s, or use the same file on "
+        "shared storage. If it is the same, its file system keeps locks to one host (NFS: "
+        "mounted with nolock or local_lock), so nothing would keep two machines from writing to it",
+        disk->path,
+        s->target_minor < MIGRATE_MINOR_COPIES ? " (ferry there is too old for that: update it)"
+                                               : " (ferry receive --new-disks)");
 }
 
 int source_check_disks(struct migration_source *s, struct error *err)
@@ -170,11 +180,9 @@ int source_check_disks(struct migration_source *s, struct error *err)
     struct disk_call call = {.source = s, .err = err};
     if (count == 0)
         return 0;
-    loop_call(s->main, mark_on_main, &call);
-    int rc = compare_marks(s, call.marks, count, err);
-    loop_call(s->main, unmark_on_main, &call);
+    int rc = compare_marks(s, count, err);
     for (call.index = 0; call.index < count && rc == 0; call.index++)
-        if (!s->same_disk[call.index])
+        if (!s->same_disk[call.index] && !(s->new_disks & 1u << call.index))
             rc = check_unmarked(s, &call, err);
     return rc;
 }
@@ -185,7 +193,7 @@ int source_check_frozen_disks(struct migration_source *s, struct error *err)
     struct disk_call call = {.source = s, .err = err};
     int rc = 0;
     for (call.index = 0; call.index < count && rc == 0; call.index++) {
-        if (s->same_disk[call.index])
+        if (s->same_disk[call.index] || s->new_disks & 1u << call.index)
             continue;
         loop_call(s->main, sample_on_main, &call);
         rc = compare_ranges(s, &call, err);

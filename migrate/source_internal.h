@@ -10,6 +10,7 @@
 #include "base/loop_call.h"
 #include "migrate/arbiter.h"
 #include "migrate/convergence.h"
+#include "migrate/description.h"
 #include "migrate/ram_sender.h"
 #include "migrate/source.h"
 #include "vmm/machine.h"
@@ -61,7 +62,12 @@ struct migration_source {
     struct page_bitmap pages; // for the next round
     uint32_t round;
     struct convergence convergence;
+    uint64_t marks[MACHINE_DISKS_LIMIT]; // on the disks, for the target to find
     bool same_disk[MACHINE_DISKS_LIMIT]; // the target has proved that it has this disk
+    unsigned offered_disks;              // one bit for each disk that may be copied
+    unsigned new_disks;                  // one bit for each disk of which the target wants a copy
+    unsigned similar_disks;              // those of them that it may have in part
+    struct disk_sender *disk_sender;     // NULL without such disks
     bool was_running, frozen, disks_released, held;
     struct arbiter arbiter;
     atomic_bool abandoned;
@@ -81,7 +87,6 @@ struct migration_source {
 void source_set_phase(struct migration_source *s, enum phase phase);
 // -errno and the reason if the migration was cancelled or a time limit has passed; 0 otherwise.
 int source_interruption(struct migration_source *s, struct error *err);
-void source_pass_failure_point(struct migration_source *s, const char *name);
 
 // Describes a failed exchange with the target, with the target's own reason if it sent one.
 int source_exchange_error(struct migration_source *s, int code, const char *what,
@@ -101,9 +106,13 @@ int source_open(struct migration_source *s, struct channel *channel,
 // while the guest runs.
 int source_prepare(struct migration_source *s, struct error *err);
 
-// source_disks.c: checks that the target has the machine's disks. An error names the disk.
+// source_disks.c: what the target may use or get of a disk, which is marked. Main thread.
+struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned index);
+// Checks that the target has the machine's disks, or wants copies. An error names the disk.
 int source_check_disk_version(struct migration_source *s, struct error *err);
 int source_check_disks(struct migration_source *s, struct error *err);
+// source_difference.c: removes the marks of what the target has of the similar disks already.
+int source_find_difference(struct migration_source *s, struct error *err);
 // Checks the remaining disks when the guest is frozen.
 int source_check_frozen_disks(struct migration_source *s, struct error *err);
 

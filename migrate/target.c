@@ -11,7 +11,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/failure_point.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/loop_call.h"
@@ -68,21 +67,6 @@ int target_source_error(int code, struct error *err)
     return channel_exchange_error(code, "communicating with the source", err);
 }
 
-void target_pass_failure_point(struct migration_target *t, const char *name)
-{
-    enum failure_action action = failure_point(name);
-    if (action == FAILURE_GARBAGE) {
-        pthread_mutex_lock(&t->send_lock);
-        channel_send_garbage(&t->control);
-        pthread_mutex_unlock(&t->send_lock);
-    }
-    if (action != FAILURE_CUT)
-        return;
-    channel_shutdown(&t->control);
-    for (unsigned i = 0; i < MIGRATE_STREAMS_LIMIT; i++)
-        channel_shutdown(&t->data[i]);
-}
-
 struct machine_config *migration_target_config(struct migration_target *t)
 {
     return &t->description.config;
@@ -91,6 +75,11 @@ struct machine_config *migration_target_config(struct migration_target *t)
 const struct cpuid_table *migration_target_cpuid(const struct migration_target *t)
 {
     return &t->description.cpuid;
+}
+
+int migration_target_image(const struct migration_target *t, unsigned which)
+{
+    return t->image_fds[which];
 }
 
 void migration_target_give_images(struct migration_target *t, struct machine_files *files)
@@ -221,7 +210,7 @@ static bool all_connected(const struct migration_target *t)
 
 static bool is_of_disks(uint32_t type)
 {
-    return type == MIGRATE_DISK_MARKS || type == MIGRATE_DISK_CHECK;
+    return type == MIGRATE_DISK_MARKS || type == MIGRATE_DISK_CHECK || type == MIGRATE_DISK_COMPARE;
 }
 
 // Control has input before the data connections exist: a question about the disks, or the end of
@@ -261,24 +250,29 @@ static int accept_data(struct migration_target *t, struct error *err)
 
 // ---- receiving ----
 
-static void on_round_done(void *opaque, uint32_t round)
-{
-    struct migration_target *t = opaque;
-    uint8_t number[4];
-    struct byte_writer w;
-    bytes_put_u32(number, round);
-    byte_writer_init_fixed(&w, number, sizeof(number));
-    w.length = sizeof(number);
-    target_pass_failure_point(t, "target-round");
-    target_send(t, MIGRATE_ROUND_DONE, &w); // a failure shows on the control connection
-}
-
 static void on_ram_failed(void *opaque, const struct error *err)
 {
     struct migration_target *t = opaque;
     pthread_mutex_lock(&t->err_lock);
     t->ram_err = *err;
     pthread_mutex_unlock(&t->err_lock);
+}
+
+static void on_round_done(void *opaque, uint32_t round)
+{
+    struct migration_target *t = opaque;
+    uint8_t number[4];
+    struct byte_writer w;
+    struct error err = {0};
+    bytes_put_u32(number, round);
+    byte_writer_init_fixed(&w, number, sizeof(number));
+    w.length = sizeof(number);
+    // The guest relies on what it has flushed, also on this host.
+    if (disk_receiver_sync(&t->disks, &err) < 0) {
+        on_ram_failed(t, &err);
+        return;
+    }
+    target_send(t, MIGRATE_ROUND_DONE, &w); // a failure shows on the control connection
 }
 
 static int ram_failure(struct migration_target *t, struct error *err)
@@ -390,9 +384,15 @@ struct main_call {
 static void load_on_main(void *opaque)
 {
     struct main_call *call = opaque;
+    struct migration_target *t = call->target;
     struct byte_reader r;
     byte_reader_init(&r, call->state->data + 5, call->state->length - 5);
-    call->result = machine_state_load(call->target->machine, &r, &call->target->gap, call->err);
+    call->result = machine_state_load(t->machine, &r, &t->gap, call->err);
+    // After LOADED the arbiter can give the machine to this side, whatever happens here.
+    if (call->result == 0 && t->arbiter.present)
+        call->result = machine_disks_complete(t->machine, target_new_disks(t), call->err);
+    if (call->result == 0 && t->arbiter.present && t->listener.starting)
+        call->result = t->listener.starting(t->listener.opaque, call->err);
 }
 
 static void acquire_on_main(void *opaque)
@@ -409,8 +409,12 @@ static void start_on_main(void *opaque)
     if (!t->arbiter.present && clock_boottime_ns() > t->start_by_ns)
         call->result = error_set(call->err, ETIMEDOUT,
                                  "the machine could not be started in time after COMMIT");
-    else
-        call->result = machine_start_loaded(t->machine, call->running, call->err);
+    else {
+        if (t->listener.starting && !t->arbiter.present)
+            call->result = t->listener.starting(t->listener.opaque, call->err);
+        if (call->result == 0)
+            call->result = machine_start_loaded(t->machine, call->running, call->err);
+    }
     if (call->result == 0)
         machine_announce(t->machine);
     // Unlocks the disks before the source learns of the failure, because the source locks them
@@ -421,7 +425,7 @@ static void start_on_main(void *opaque)
 }
 
 // Starts the machine after COMMIT: locks the disks, then runs the first instruction.
-static int start_machine(struct migration_target *t, bool running, struct error *err)
+static int target_start_machine(struct migration_target *t, bool running, struct error *err)
 {
     struct main_call call = {.target = t, .running = running, .err = err};
     uint64_t give_up = clock_monotonic_ns() + DISK_LIMIT;
@@ -437,12 +441,11 @@ static int start_machine(struct migration_target *t, bool running, struct error 
         struct timespec pause = {.tv_nsec = 20 * (long)NSEC_PER_MSEC};
         nanosleep(&pause, NULL);
     }
-    target_pass_failure_point(t, "target-locked");
     loop_call(t->main, start_on_main, &call);
     return call.result;
 }
 
-static void ask_on_main(void *opaque)
+static void target_ask_on_main(void *opaque)
 {
     struct migration_target *t = opaque;
     t->listener.ask(t->listener.opaque, t->arbiter.question);
@@ -508,7 +511,7 @@ static int await_decision(struct migration_target *t, struct error *err)
         asked_ns = now;
         asked = true;
         arbiter_pose(&t->arbiter, ARBITER_OUTCOME);
-        loop_call(t->main, ask_on_main, t);
+        loop_call(t->main, target_ask_on_main, t);
     }
 }
 
@@ -530,7 +533,7 @@ static int await_commit(struct migration_target *t, struct error *err)
 }
 
 // Handles everything up to LOADED. `running` returns whether the machine ran on the source.
-static int receive(struct migration_target *t, bool *running, struct error *err)
+static int target_receive(struct migration_target *t, bool *running, struct error *err)
 {
     struct byte_writer frame;
     struct main_call call = {.target = t, .state = &frame, .err = err};
@@ -538,7 +541,8 @@ static int receive(struct migration_target *t, bool *running, struct error *err)
     byte_writer_init(&frame);
     int rc = accept_data(t, err);
     if (rc == 0)
-        rc = ram_receiver_start(&t->receiver, machine_memory(t->machine), t->data,
+        rc = ram_receiver_start(&t->receiver, machine_memory(t->machine),
+                                t->receives_disks ? &t->disks : NULL, t->data,
                                 t->description.streams, &events, err);
     if (rc == 0)
         rc = expect(t, MIGRATE_STATE, MIGRATE_STATE_LIMIT, &frame, err);
@@ -548,7 +552,6 @@ static int receive(struct migration_target *t, bool *running, struct error *err)
     if (rc == 0 && ram_receiver_round(t->receiver) != bytes_get_u32(frame.data))
         rc = error_set(err, EPROTO, "the machine's state came before the end of its RAM");
     if (rc == 0) {
-        target_pass_failure_point(t, "target-state");
         *running = frame.data[4] != 0;
         loop_call(t->main, load_on_main, &call);
         rc = call.result;
@@ -557,44 +560,38 @@ static int receive(struct migration_target *t, bool *running, struct error *err)
     return rc;
 }
 
-static int run(struct migration_target *t, struct error *err)
+static int target_run(struct migration_target *t, struct error *err)
 {
     struct byte_writer frame;
     bool running = false;
     byte_writer_init(&frame);
     byte_writer_u16(&frame, channel_address_port(&t->params.listen));
-    target_pass_failure_point(t, "target-building");
     int rc = target_send(t, MIGRATE_READY, &frame);
     if (rc < 0)
         rc = target_source_error(rc, err);
     else
-        rc = receive(t, &running, err);
+        rc = target_receive(t, &running, err);
     if (rc == 0) {
-        target_pass_failure_point(t, "target-before-loaded");
         t->loaded = true;
         t->start_by_ns = clock_boottime_ns() + START_LIMIT;
         rc = target_send(t, MIGRATE_LOADED, NULL);
         if (rc < 0)
             rc = target_source_error(rc, err);
-        target_pass_failure_point(t, "target-loaded");
         if (rc == 0 || t->arbiter.present) // the source may still have received LOADED
             rc = await_commit(t, err);
     }
     byte_writer_free(&frame);
     if (rc < 0)
         return rc;
-    target_pass_failure_point(t, "target-before-start");
     // From its first instruction on the guest may attack this process. Signatures are still needed
     // to answer questions, and end with them.
     if (t->params.tls)
         tls_credentials_end_signing_soon(t->params.tls, 2 * ANSWER_LIMIT / NSEC_PER_SEC);
-    rc = start_machine(t, running, err);
+    rc = target_start_machine(t, running, err);
     if (rc < 0)
         return rc;
     t->outcome = OUTCOME_STARTED;
-    target_pass_failure_point(t, "target-after-start");
     target_send(t, MIGRATE_STARTED, NULL); // if it gets lost, the source asks
-    target_pass_failure_point(t, "target-started");
     return 0;
 }
 
@@ -654,7 +651,7 @@ static void *target_main(void *opaque)
     struct migration_target *t = opaque;
     pthread_setname_np(pthread_self(), "migrate");
     thread_filter_enter(THREAD_FILTER_MIGRATION);
-    int rc = run(t, &t->err);
+    int rc = target_run(t, &t->err);
     // Sent before the receiver's threads end, so that their failures do not replace the reason.
     if (rc < 0) {
         if (t->outcome == OUTCOME_OPEN)
@@ -670,6 +667,8 @@ static void *target_main(void *opaque)
     }
     ram_receiver_stop(t->receiver);
     t->receiver = NULL;
+    // The machine, whose guest may attack this process later, uses its own descriptors.
+    disk_receiver_close(&t->disks);
     for (unsigned i = 0; i < MIGRATE_STREAMS_LIMIT; i++)
         channel_close(&t->data[i]);
     if (rc == 0)
@@ -733,6 +732,7 @@ void migration_target_free(struct migration_target *t)
         close(t->accepted_fd);
     if (t->acceptor_stop_fd >= 0)
         close(t->acceptor_stop_fd);
+    disk_receiver_destroy(&t->disks);
     for (unsigned i = 0; i < 2; i++)
         if (t->image_fds[i] >= 0)
             close(t->image_fds[i]);

@@ -33,9 +33,14 @@ struct migration_target_params {
     struct tls_credentials *tls;    // NULL: plain TCP. Must outlive the target
     const char *tls_peer; // the certificate that the source must have (tls_subject_is()); NULL: any
     uint64_t until_ns;    // CLOCK_BOOTTIME: later sources are refused; 0 = never
+    int stop_fd;          // a descriptor that becomes readable when no source will come; 0 = none
 };
 
 struct migration_target_listener {
+    // From now on the copies of disks here may be the current ones: the machine is about to run its
+    // first instruction, or the arbiter can decide that it runs here. Returns -errno with a message
+    // if it must not. On the main thread. May be NULL.
+    int (*starting)(void *opaque, struct error *err);
     // The machine runs, or is paused if it was paused on the source. On the main thread.
     void (*started)(void *opaque);
     // The attempt has failed. The machine never ran and must be destroyed. On the main thread.
@@ -61,8 +66,21 @@ void migration_answer_unauthenticated(struct channel *channel);
 // The machine to build. It belongs to the target. Its name may be changed before the start.
 struct machine_config *migration_target_config(struct migration_target *target);
 const struct cpuid_table *migration_target_cpuid(const struct migration_target *target);
+// Returns the machine's kernel (0) or initrd (1), or -1 if none came with it.
+int migration_target_image(const struct migration_target *target, unsigned which);
 // Sets the images in `files`, which then belong to the machine. The other files are left alone.
 void migration_target_give_images(struct migration_target *target, struct machine_files *files);
+// What the source offers of a disk of the machine.
+const struct migrate_disk *migration_target_disk(const struct migration_target *target,
+                                                 unsigned index);
+// Makes the source send a copy of that disk into `fd`: a new file of the disk's size. `map_fd` is
+// the map of an overlay, else -1. Both belong to the target then. `is_filled`: the disk has the
+// contents of an image, so the source only sends what differs. 0 or -errno with a message.
+int migration_target_receive_disk(struct migration_target *target, unsigned index, int fd,
+                                  int map_fd, bool is_filled, struct error *err);
+// Takes what hasn't changed from an older copy of that disk. The files belong to the target then.
+void migration_target_use_old_disk(struct migration_target *target, unsigned index,
+                                   const struct block_files *files);
 // Tells the source that the machine cannot be built.
 void migration_target_refuse(struct migration_target *target, const struct error *why);
 

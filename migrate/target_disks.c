@@ -1,7 +1,9 @@
 // Answers the source's questions about the disks, which show whether both sides have the same ones
 // (source_disks.c).
 #include <errno.h>
+#include <unistd.h>
 
+#include "base/log.h"
 #include "migrate/target_internal.h"
 #include "vmm/machine_migration.h"
 
@@ -14,6 +16,15 @@ struct disk_call {
     struct error *err;
     int result;
 };
+
+static uint8_t find_state(struct migration_target *t, unsigned index, uint64_t mark)
+{
+    const struct arriving_disk *disk = &t->disks.disks[index];
+    bool is_similar = disk->is_filled || disk->old.files.fds[BLOCK_IN_IMAGE] >= 0;
+    return disk->fd >= 0 ? (is_similar ? MIGRATE_DISK_SIMILAR : MIGRATE_DISK_NEW)
+           : machine_disk_has_mark(t->machine, index, mark) ? MIGRATE_DISK_SAME
+                                                            : MIGRATE_DISK_UNMARKED;
+}
 
 static void check_marks(void *opaque)
 {
@@ -28,7 +39,7 @@ static void check_marks(void *opaque)
     byte_writer_u32(&call->answer, count);
     for (unsigned i = 0; i < count; i++)
         byte_writer_u8(&call->answer,
-                       machine_disk_has_mark(m, i, byte_reader_u64(&call->question)));
+                       find_state(call->target, i, byte_reader_u64(&call->question)));
 }
 
 static void sum_ranges(void *opaque)
@@ -66,6 +77,42 @@ static void sum_ranges(void *opaque)
         byte_writer_u32(&call->answer, sums[i]);
 }
 
+const struct migrate_disk *migration_target_disk(const struct migration_target *t, unsigned index)
+{
+    return &t->description.disks[index];
+}
+
+int migration_target_receive_disk(struct migration_target *t, unsigned index, int fd, int map_fd,
+                                  bool is_filled, struct error *err)
+{
+    struct arriving_disk *disk = &t->disks.disks[index];
+    disk->fd = fd;
+    disk->map_fd = map_fd;
+    disk->is_filled = is_filled;
+    disk->size = t->description.disks[index].size;
+    t->receives_disks = true;
+    return map_fd < 0 ? 0
+                      : block_map_load(&disk->map, map_fd, t->description.config.disks[index].path,
+                                       disk->size, err);
+}
+
+unsigned target_new_disks(const struct migration_target *t)
+{
+    unsigned disks = 0;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        disks |= t->disks.disks[i].fd >= 0 ? 1u << i : 0;
+    return disks;
+}
+
+void migration_target_use_old_disk(struct migration_target *t, unsigned index,
+                                   const struct block_files *files)
+{
+    struct error err = {0};
+    const char *path = t->description.config.disks[index].path;
+    if (block_reader_open(&t->disks.disks[index].old, files, path, &err) < 0)
+        log_warning("all of disk '%s' will be sent: %s", path, err.message);
+}
+
 int target_check_disk_version(struct migration_target *t, struct error *err)
 {
     if (t->description.config.disk_count == 0 || t->hello.minor >= MIGRATE_MINOR_DISKS)
@@ -80,13 +127,19 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err)
 {
     struct disk_call call = {.target = t, .err = err};
-    bool marks = type == MIGRATE_DISK_MARKS;
+    uint32_t answer = type == MIGRATE_DISK_MARKS   ? MIGRATE_DISK_MARKS_SEEN
+                      : type == MIGRATE_DISK_CHECK ? MIGRATE_DISK_SUMS
+                                                   : MIGRATE_DISK_MISSING;
     byte_reader_init(&call.question, frame->data, frame->length);
     byte_writer_init(&call.answer);
-    loop_call(t->main, marks ? check_marks : sum_ranges, &call);
+    if (type == MIGRATE_DISK_COMPARE)
+        call.result =
+            disk_receiver_compare(&t->disks, t->machine, &call.question, &call.answer, err);
+    else
+        loop_call(t->main, type == MIGRATE_DISK_MARKS ? check_marks : sum_ranges, &call);
     int rc = call.result;
     if (rc == 0) {
-        rc = target_send(t, marks ? MIGRATE_DISK_MARKS_SEEN : MIGRATE_DISK_SUMS, &call.answer);
+        rc = target_send(t, answer, &call.answer);
         if (rc < 0)
             rc = target_source_error(rc, err);
     }

@@ -94,6 +94,7 @@ static struct migration_target *new_target(const struct migration_target_params 
     t->control.fd = t->image_fds[0] = t->image_fds[1] = -1;
     for (unsigned i = 0; i < MIGRATE_STREAMS_LIMIT; i++)
         t->data[i].fd = -1;
+    disk_receiver_init(&t->disks);
     t->accepted_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     t->acceptor_stop_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     pthread_mutex_init(&t->accepted_lock, NULL);
@@ -112,7 +113,7 @@ void migration_answer_unauthenticated(struct channel *channel)
 }
 
 // The control connection is open, and its HELLO was read.
-static int take_control(struct migration_target *t, struct error *err)
+static int target_handshake_take_control(struct migration_target *t, struct error *err)
 {
     struct byte_writer w;
     byte_writer_init(&w);
@@ -120,7 +121,6 @@ static int take_control(struct migration_target *t, struct error *err)
     byte_writer_u16(&w, MIGRATE_VERSION_MINOR);
     channel_set_limit(&t->control, SILENCE_LIMIT);
     int rc = target_send(t, MIGRATE_WELCOME, &w);
-    target_pass_failure_point(t, "target-accepting");
     byte_writer_free(&w);
     rc = rc < 0 ? target_source_error(rc, err) : receive_description(t, err);
     return rc < 0 ? rc : target_check_disk_version(t, err);
@@ -150,7 +150,7 @@ int migration_target_take(struct migration_target **target, const struct channel
     }
     t->control = *control;
     t->hello = *hello;
-    int rc = take_control(t, err);
+    int rc = target_handshake_take_control(t, err);
     if (rc == 0) {
         // Another port, as the first one is for further machines.
         channel_address_set_port(&t->params.listen, t->params.listen.first_port);
@@ -175,9 +175,10 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
         return error_set_errno(err, ENOMEM, "taking a machine in");
     }
     t->listen_fd = listen_fd;
-    while (acceptor_next(t->acceptor, params->until_ns, -1, &t->control, &t->hello)) {
+    int stop_fd = params->stop_fd ? params->stop_fd : -1;
+    while (acceptor_next(t->acceptor, params->until_ns, stop_fd, &t->control, &t->hello)) {
         if (t->hello.role == MIGRATE_ROLE_CONTROL) {
-            int rc = take_control(t, err);
+            int rc = target_handshake_take_control(t, err);
             t->owns_listen_fd = rc == 0;
             return end_taking(target, t, rc, err);
         }
@@ -186,5 +187,5 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
         channel_close(&t->control);
     }
     migration_target_free(t);
-    return error_set(err, ETIMEDOUT, "no source came before the lease's deadline");
+    return error_set(err, ETIMEDOUT, "no source has come in time");
 }

@@ -41,6 +41,8 @@ struct migration_target {
     struct migrate_hello hello;
     struct migrate_description description;
     int image_fds[2];
+    struct disk_receiver disks;
+    bool receives_disks;
 
     struct machine *machine;
     struct migration_target_listener listener;
@@ -79,4 +81,5 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err);
 // Refuses a machine with disks from a source that cannot compare them.
 int target_check_disk_version(struct migration_target *t, struct error *err);
-void target_pass_failure_point(struct migration_target *t, const char *name);
+// The disks that are copied here, one bit for each.
+unsigned target_new_disks(const struct migration_target *t);

@@ -22,34 +22,15 @@ UNIT_MIGRATE_FAKES := $(B)/obj/tests/unit/migrate/fake_sides.o
 $(filter $(B)/tests/unit/test_migrate%,$(UNIT_BINS)): $(UNIT_MIGRATE_FAKES)
 
 # Parts of the command line, which isn't in the library.
-$(B)/tests/unit/test_login: $(addprefix $(B)/obj/cli/,login.o login_keys.o machine_options.o whole_file.o)
-$(B)/tests/unit/test_start_phases: $(addprefix $(B)/obj/cli/,start_phases.o guest_text.o style.o)
-$(B)/tests/unit/test_event_text: $(addprefix $(B)/obj/cli/,event_text.o output.o)
-$(B)/tests/unit/test_guest_text: $(addprefix $(B)/obj/cli/,guest_text.o style.o)
-$(B)/tests/unit/test_disk_guard: $(addprefix $(B)/obj/cli/,disk_guard.o disk_guard_nbd.o disk_guard_sanlock.o disk_guard_test.o)
-$(B)/tests/unit/test_kernel_console: $(B)/obj/cli/machine_options.o
+$(B)/tests/unit/test_start_phases: $(addprefix $(B)/obj/cli/text/,start_phases.o guest_text.o style.o)
+$(B)/tests/unit/test_event_text: $(addprefix $(B)/obj/cli/text/,event_text.o output.o)
+$(B)/tests/unit/test_guest_text: $(addprefix $(B)/obj/cli/text/,guest_text.o style.o)
 
 $(UNIT_BINS): $(B)/%: $(B)/obj/%.o $(B)/libunit.a $(B)/libferry.a
 	@mkdir -p $(@D)
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^) $(CHECK_LIBS) $(LDLIBS)
 
-# The tests of the log and the store, with faults that can be switched on: store_mutants.sh.
-STORE_MUTANT_SRCS := cluster/wal/wal_log.c cluster/wal/wal_recover.c cluster/store/state_machine.c \
-    cluster/store/state_machine_snapshot.c cluster/store/mvcc.c
-STORE_MUTANT_OBJS := $(STORE_MUTANT_SRCS:%.c=$(B)/obj/store_mutants/%.o)
-STORE_MUTANT_BINS := $(B)/tests/store_mutants/test_wal $(B)/tests/store_mutants/test_store
-
-$(STORE_MUTANT_OBJS): $(B)/obj/store_mutants/%.o: %.c
-	@mkdir -p $(@D)
-	@echo "CC   $< (mutants)"
-	$(Q)$(CC) $(CPPFLAGS) -DSTORE_MUTANTS $(CFLAGS) -MMD -MP -c -o $@ $<
-
-$(STORE_MUTANT_BINS): $(B)/tests/store_mutants/%: $(B)/obj/tests/unit/%.o $(STORE_MUTANT_OBJS) \
-    $(B)/libunit.a $(B)/libferry.a
-	@mkdir -p $(@D)
-	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^) $(CHECK_LIBS) $(LDLIBS)
-
-unit: $(UNIT_BINS) $(STORE_MUTANT_BINS)
+unit: $(UNIT_BINS) $(addprefix $(B)/defects/tests/unit/,test_wal test_store)
 
 ifeq ($(FLAVOUR),fuzz)
 FUZZ_LINKED := $(FUZZ_SRCS:%.c=$(B)/%)
@@ -62,7 +43,7 @@ fuzz:
 	@$(MAKE) $(PARALLEL) FLAVOUR=fuzz fuzz
 endif
 
--include $(STORE_MUTANT_OBJS:.o=.d) $(UNIT_HELPER_OBJS:.o=.d) $(UNIT_MIGRATE_FAKES:.o=.d)
+-include $(UNIT_HELPER_OBJS:.o=.d) $(UNIT_MIGRATE_FAKES:.o=.d)
 -include $(UNIT_SRCS:%.c=$(B)/obj/%.d) $(FUZZ_SRCS:%.c=$(B)/obj/%.d)
 # What scripts of tests/cli preload or run.
 CLI_TEST_PROGRAMS := $(B)/tests/cli/stop_before_run.so $(B)/tests/cli/fail_call.so $(B)/tests/cli/escape.so
@@ -75,18 +56,18 @@ $(B)/tests/migrate/find_in_memory: tests/migrate/find_in_memory.c
 	@mkdir -p $(@D)
 	@echo "CC   $<"
 	$(Q)$(CC) $(STD) $(WARN) -O2 -g -o $@ $<
-# Programs that speak to KVM themselves.
-KVM_TEST_PROGRAMS := $(B)/tests/migrate/registers
-$(KVM_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/libferry.a
+# Programs that use ferry's library.
+LIBRARY_TEST_PROGRAMS := $(B)/tests/migrate/registers $(B)/tests/devices/user_wire
+$(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
--include $(KVM_TEST_PROGRAMS:$(B)/%=$(B)/obj/%.d)
+-include $(LIBRARY_TEST_PROGRAMS:$(B)/%=$(B)/obj/%.d)
 
-cli-tests: $(CLI_TEST_PROGRAMS) $(KVM_TEST_PROGRAMS)
+cli-tests: $(CLI_TEST_PROGRAMS) $(LIBRARY_TEST_PROGRAMS)
 
 # Everything that `make test` needs, in both flavours.
-test-programs: all linux unit lab-tests fuzz cluster-tests sim cli-tests page-if-possible
+test-programs: all linux unit lab-tests fuzz cluster-tests sim defects cli-tests page-if-possible
 	@$(MAKE) $(PARALLEL) FLAVOUR=asan unit all
 
 test: setup-test
@@ -94,7 +75,7 @@ test: setup-test
 	@tests/run
 
 soak: setup-soak
-	@$(MAKE) $(PARALLEL) test-programs cluster-mutants
+	@$(MAKE) $(PARALLEL) test-programs
 	@tests/run --soak
 
 # What cases need besides ferry, by the beginning of their names. CASE is a name or a pattern, as store-*.

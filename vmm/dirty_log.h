@@ -1,5 +1,5 @@
 // Tracks which pages of RAM were written. Combines KVM's log of writes by vCPUs with the log of
-// ferry's own writes (base/guest_memory.h).
+// ferry's own writes (devices/guest_memory.h).
 //
 // Invariant: dirty_log_take() clears both logs before it returns. If a page is read afterwards and
 // then written again, the next call reports it. If the caller fails to send pages, nothing is lost:
@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "vmm/kvm.h"
+#include "vmm/cpu/kvm.h"
 #include "vmm/ram.h"
 
 // One bit for each page, and one array for each RAM region, in whole 64-bit words.

@@ -13,8 +13,9 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
 #include "base/log.h"
-#include "base/sync_directory.h"
 #include "base/wait_ready.h"
 
 enum {
@@ -27,6 +28,7 @@ enum {
     RECORD_SIZE = 36
 };
 static const char magic[MAGIC_SIZE + 1] = "ferryEP1";
+#define DISOWNED UINT64_MAX // an epoch that no owner ever reaches
 
 int disk_epoch_open(int image_fd, const char *path, bool create, struct error *err)
 {
@@ -42,19 +44,19 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
     if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
         return error_set(err, ENAMETOOLONG, "disk image '%s': no space for '.epoch' behind it",
                          path);
-    int fd = open(name, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY);
+    int fd = path_open(name, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd >= 0)
         return fd;
-    if (errno != ENOENT)
-        return error_set_errno(err, errno, "'%s', which says whose disk it is", name);
+    if (fd != -ENOENT)
+        return error_set_errno(err, -fd, "'%s', which says whose disk it is", name);
     if (!create)
         return error_set(err, ENOENT,
                          "disk image '%s' has no '.epoch' file beside it: it is not this machine's "
                          "(is its file system mounted?), unless this is the machine's first start",
                          path);
-    fd = open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
+    fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
-        return error_set_errno(err, errno, "making '%s'", name);
+        return error_set_errno(err, -fd, "making '%s'", name);
     int r = sync_directory_of(name);
     if (r < 0) {
         close(fd);
@@ -67,7 +69,7 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
 static int open_existing(const char *name, int flags)
 {
     bool is_device = strncmp(name, "/dev/", 5) == 0;
-    return open(name, flags | O_CLOEXEC | O_NOCTTY | (is_device ? 0 : O_NOFOLLOW));
+    return path_open(name, flags | O_CLOEXEC | O_NOCTTY | (is_device ? 0 : O_NOFOLLOW), 0);
 }
 
 bool disk_epoch_exists(const char *path)
@@ -108,7 +110,7 @@ static bool has_only_zeros(int fd)
 
 // Reads the newest valid record and its slot. Returns 1 if there is one, 0 if the file is empty, or
 // -EBADMSG if it is damaged.
-static int read_record(int fd, struct record *newest, unsigned *slot)
+static int disk_epoch_read_record(int fd, struct record *newest, unsigned *slot)
 {
     bool found = false;
     for (unsigned i = 0; i < SLOTS; i++) {
@@ -124,22 +126,37 @@ static int read_record(int fd, struct record *newest, unsigned *slot)
     return has_only_zeros(fd) ? 0 : -EBADMSG;
 }
 
-bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid)
+// Reads the record beside an image. Returns as above, or -ENOENT if there is no epoch file.
+static int read_beside(const char *path, struct record *record)
 {
     char name[PATH_MAX];
-    struct record record = {0};
     unsigned slot;
     if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
-        return true;
+        return -ENAMETOOLONG;
     int fd = open_existing(name, O_RDONLY);
     if (fd < 0)
-        return errno != ENOENT;
-    int r = read_record(fd, &record, &slot);
+        return fd;
+    int r = disk_epoch_read_record(fd, record, &slot);
     close(fd);
-    return r < 0 || (r > 0 && !uuid_equal(&record.uuid, uuid));
+    return r;
 }
 
-static int write_record(int fd, unsigned slot, const struct uuid *uuid, uint64_t epoch)
+bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid)
+{
+    struct record record = {0};
+    int r = read_beside(path, &record);
+    return (r < 0 && r != -ENOENT) || (r > 0 && !uuid_equal(&record.uuid, uuid));
+}
+
+bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t epoch)
+{
+    struct record record = {0};
+    return read_beside(path, &record) > 0 && uuid_equal(&record.uuid, uuid) &&
+           (record.epoch == DISOWNED ||
+            (record.epoch < epoch && record.epoch >> 32 == epoch >> 32));
+}
+
+static int disk_epoch_write_record(int fd, unsigned slot, const struct uuid *uuid, uint64_t epoch)
 {
     uint8_t bytes[RECORD_SIZE];
     memcpy(bytes, magic, MAGIC_SIZE);
@@ -152,13 +169,36 @@ static int write_record(int fd, unsigned slot, const struct uuid *uuid, uint64_t
     return fsync(fd) < 0 ? -errno : 0;
 }
 
+int disk_epoch_disown(int fd, const struct uuid *uuid)
+{
+    struct record record;
+    unsigned slot = 1;
+    int r = disk_epoch_read_record(fd, &record, &slot);
+    return r < 0 ? r : disk_epoch_write_record(fd, 1 - slot, uuid, DISOWNED);
+}
+
+int disk_epoch_complete(int fd, const struct uuid *uuid, uint64_t epoch)
+{
+    static const uint8_t none[RECORD_SIZE];
+    struct record record;
+    unsigned slot = 1;
+    int r = disk_epoch_read_record(fd, &record, &slot);
+    if (r >= 0)
+        r = disk_epoch_write_record(fd, 1 - slot, uuid, epoch);
+    if (r < 0)
+        return r;
+    // Until this is durable, the larger epoch counts, and the copy can't be used.
+    ssize_t n = pwrite(fd, none, sizeof(none), (off_t)slot * SLOT_SIZE);
+    return n < 0 || fsync(fd) < 0 ? -errno : 0;
+}
+
 static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
                       uint64_t most, bool create, struct error *err)
 {
     struct record record = {0};
     unsigned slot = 1; // so that an empty file begins with slot 0
     char text[UUID_TEXT_SIZE];
-    int r = read_record(fd, &record, &slot);
+    int r = disk_epoch_read_record(fd, &record, &slot);
     if (r == -EBADMSG)
         return error_set(err, EPERM,
                          "'%s.epoch' is damaged, so it isn't known whose disk it is: put the "
@@ -171,6 +211,11 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (r > 0 && !uuid_equal(&record.uuid, uuid))
         return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
                          uuid_format(&record.uuid, text));
+    if (r > 0 && record.epoch == DISOWNED)
+        return error_set(err, ESTALE,
+                         "disk image '%s' is an old or incomplete copy: the machine's disk is on "
+                         "another host",
+                         path);
     if (r > 0 && record.epoch > most)
         return error_set(err, ESTALE,
                          "disk image '%s' was used by a later owner (epoch %" PRIu64
@@ -178,7 +223,7 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
                          path, record.epoch, epoch);
     if (r > 0 && record.epoch == epoch)
         return 0;
-    r = write_record(fd, 1 - slot, uuid, epoch);
+    r = disk_epoch_write_record(fd, 1 - slot, uuid, epoch);
     return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
 }
 
@@ -213,7 +258,7 @@ static int receive_answer(int fd, const char *path, uint64_t id, struct error *e
     return answer.error.code ? error_set(err, answer.error.code, "%s", answer.error.message) : 0;
 }
 
-static int send_request(int fd, const struct disk_guard_request *request)
+static int disk_epoch_send_request(int fd, const struct disk_guard_request *request)
 {
     ssize_t n = send(fd, request, sizeof(*request), MSG_DONTWAIT | MSG_NOSIGNAL);
     return n < 0 ? -errno : 0;
@@ -230,7 +275,7 @@ int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t
                                                .uuid = *uuid,
                                                .epoch = epoch,
                                                .most = most};
-    int r = send_request(fd, &request);
+    int r = disk_epoch_send_request(fd, &request);
     if (r == -EPIPE)
         return error_set(err, EPIPE, "disk '%s': the process that guards it has ended", path);
     return r < 0 ? error_set_errno(err, -r, "disk '%s': asking its guard", path)
@@ -241,7 +286,7 @@ void disk_epoch_release(int fd, const char *path)
 {
     const struct disk_guard_request request = {.id = clock_monotonic_ns(),
                                                .action = DISK_GUARD_RELEASE};
-    int r = has_guard(fd) ? send_request(fd, &request) : 0;
+    int r = has_guard(fd) ? disk_epoch_send_request(fd, &request) : 0;
     if (r < 0 && r != -EPIPE)
         log_warning("disk '%s' stays claimed until the machine ends: asking its guard: %s", path,
                     strerror(-r));

@@ -6,11 +6,12 @@
 // The file has two slots of 4096 bytes. They are written alternately and synced, so a power failure
 // during a write leaves the other slot intact. A slot has magic "ferryEP1", 16 bytes uuid, u64
 // epoch and u32 CRC-32C of these, little-endian. Of the valid slots, the one with the larger epoch
-// counts.
+// counts. The largest possible epoch marks an image as an old or incomplete copy of the machine's
+// disk (docs/internals/leases.md).
 //
 // Block devices and the disks of servers have no such file. A disk guard keeps their epoch: a
-// process beside the machine (cli/disk_guard.h). disk_epoch_claim() and disk_epoch_release() take
-// the descriptor of a file as well as the socket of a guard.
+// process beside the machine (host/life/disk_guard.h). disk_epoch_claim() and disk_epoch_release()
+// take the descriptor of a file as well as the socket of a guard.
 #pragma once
 
 #include <stdbool.h>
@@ -31,6 +32,14 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
 bool disk_epoch_exists(const char *path);
 // Whether the image has been used by another machine than this one, or that can't be known.
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
+// Whether the image is an old copy of the machine's disk, or an incomplete one: no owner from
+// `epoch` on has used it.
+bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t epoch);
+// Marks the image as such a copy, so that no epoch can claim it. Its machine runs elsewhere, or its
+// contents are still to come. Returns 0 or -errno.
+int disk_epoch_disown(int fd, const struct uuid *uuid);
+// The copy is complete now. `epoch` is older than that of the owner who takes it over.
+int disk_epoch_complete(int fd, const struct uuid *uuid, uint64_t epoch);
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.
 // `create` as above. Returns 0, -ESTALE if a later owner has used the disk, -EPERM if it belongs to

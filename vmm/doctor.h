@@ -4,7 +4,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
-#include "base/runtime_dir.h"
+#include "vmm/runtime_dir.h"
 
 enum doctor_verdict {
     DOCTOR_GOOD,    // as it should be

@@ -10,7 +10,7 @@
 
 #include "base/bytes.h"
 #include "base/clock.h"
-#include "vmm/cpuid.h"
+#include "vmm/cpu/cpuid.h"
 #include "vmm/doctor.h"
 
 enum {
@@ -135,7 +135,7 @@ static int set_registers(const struct probe *probe)
     return 0;
 }
 
-static int run_once(const struct probe *probe, uint64_t *ns, struct error *err)
+static int doctor_ring0_run_once(const struct probe *probe, uint64_t *ns, struct error *err)
 {
     int r = set_registers(probe);
     if (r)
@@ -161,7 +161,7 @@ int doctor_ring0_measure(int kvm_fd, double *mips, struct error *err)
         write_code(probe.memory);
     for (int i = 0; i < ATTEMPTS && !r; i++) {
         uint64_t ns = 0;
-        r = run_once(&probe, &ns, err);
+        r = doctor_ring0_run_once(&probe, &ns, err);
         if (!r && ns < best)
             best = ns;
     }

@@ -3,16 +3,19 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/boot_disk.h"
+#include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
+#include "vmm/boot/boot_disk.h"
+#include "vmm/boot/uefi_variables.h"
 
 // ---- choosing by the disks ----
 
-static struct disk_config *find_disk(struct machine_config *config, unsigned number)
+static struct disk_config *firmware_files_find_disk(struct machine_config *config, unsigned number)
 {
     for (unsigned i = 0; i < config->disk_count; i++)
         if (config->disks[i].number == number)
@@ -20,15 +23,21 @@ static struct disk_config *find_disk(struct machine_config *config, unsigned num
     return NULL;
 }
 
-// Whether a machine can boot from the disk, and by what. If the disk can't be read, the code that
-// opens it for the machine reports that.
-static enum firmware probe(const struct disk_config *disk)
+// Opens a disk to see what is on it, or returns -1. If it can't be read, the code that opens it for
+// the machine reports that.
+static int firmware_files_open_disk(const struct disk_config *disk)
 {
     // An image that begins as another one has only changes, or doesn't exist yet.
     const char *path = disk && disk->base ? disk->base : disk ? disk->path : "";
-    enum firmware firmware = FIRMWARE_NONE;
     // Non-blocking, so that opening a FIFO cannot block.
-    int fd = block_nbd_is_address(path) ? -1 : open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    return block_nbd_is_address(path) ? -1 : path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+}
+
+// Whether a machine can boot from the disk, and by what.
+static enum firmware probe(const struct disk_config *disk)
+{
+    enum firmware firmware = FIRMWARE_NONE;
+    int fd = firmware_files_open_disk(disk);
     if (fd >= 0) {
         firmware = boot_disk_choose_firmware(fd, FIRMWARE_NONE);
         close(fd);
@@ -41,7 +50,7 @@ void firmware_choose(struct machine_config *config)
     if (config->kernel || config->firmware)
         return;
     for (unsigned i = 0; i < config->boot_count && !config->firmware; i++)
-        config->firmware = probe(find_disk(config, config->boot[i]));
+        config->firmware = probe(firmware_files_find_disk(config, config->boot[i]));
     for (unsigned i = 0; i < config->disk_count && !config->firmware; i++)
         config->firmware = probe(&config->disks[i]);
     if (!config->firmware)
@@ -101,7 +110,7 @@ int firmware_check_installed(enum firmware firmware, struct error *err)
     return fd < 0 ? fd : 0;
 }
 
-static int copy_file(int from, int to)
+static int firmware_files_copy_file(int from, int to)
 {
     char buffer[64 << 10];
     ssize_t n;
@@ -116,9 +125,9 @@ int firmware_vars_open(const struct machine_config *config, int *vars_fd, struct
     *vars_fd = -1;
     if (!config->firmware_vars)
         return 0;
-    *vars_fd = open(config->firmware_vars, O_RDWR | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0600);
+    *vars_fd = path_open(config->firmware_vars, O_RDWR | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0600);
     return *vars_fd < 0
-               ? error_set_errno(err, errno, "the UEFI variables '%s'", config->firmware_vars)
+               ? error_set_errno(err, -*vars_fd, "the UEFI variables '%s'", config->firmware_vars)
                : 0;
 }
 
@@ -134,8 +143,58 @@ int firmware_vars_lock(const struct machine_config *config, int vars_fd, struct 
     return r;
 }
 
-// Chooses the code that belongs to the machine's own file. An empty file becomes a copy of the
-// package's.
+struct loaders {
+    struct uefi_loader list[MACHINE_DISKS_LIMIT];
+    unsigned count;
+};
+
+// Finds systems that only start with an entry in the firmware's variables.
+static void find_loaders(const struct machine_config *config, struct loaders *loaders)
+{
+    loaders->count = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        int fd = firmware_files_open_disk(&config->disks[i]);
+        off_t size = fd < 0 ? -1 : lseek(fd, 0, SEEK_END);
+        if (size > 0 && uefi_loader_find(&loaders->list[loaders->count], (uint64_t)size,
+                                         boot_disk_read_fd, &fd))
+            loaders->count++;
+        if (fd >= 0)
+            close(fd);
+    }
+}
+
+// Makes the variables of a new machine: the package's, and entries for the loaders.
+static int create_vars(const struct uefi_files *files, const struct loaders *loaders, int vars_fd,
+                       struct error *err)
+{
+    int template = open_firmware(files->vars, "ovmf", err);
+    if (template <0)
+        return template;
+    int r = firmware_files_copy_file(template, vars_fd);
+    if (!r && loaders->count)
+        r = uefi_variables_add_loaders(vars_fd, loaders->list, loaders->count);
+    close(template);
+    return r ? error_set_errno(err, -r, "creating the UEFI variables") : 0;
+}
+
+// Opens the variables of a machine that doesn't keep them.
+static int open_packaged_vars(const struct machine_config *config, const struct uefi_files *files,
+                              struct error *err)
+{
+    struct loaders loaders;
+    find_loaders(config, &loaders);
+    if (!loaders.count)
+        return open_firmware(files->vars, "ovmf", err);
+    int fd = memfd_create("uefi-variables", MFD_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "creating the UEFI variables");
+    int r = create_vars(files, &loaders, fd, err);
+    if (r)
+        close(fd);
+    return r ? r : fd;
+}
+
+// Chooses the code that belongs to the machine's own file. An empty file gets its first variables.
 static int prepare_own_vars(const struct machine_config *config, int vars_fd,
                             const struct uefi_files **files, struct error *err)
 {
@@ -143,13 +202,10 @@ static int prepare_own_vars(const struct machine_config *config, int vars_fd,
     if (fstat(vars_fd, &own) < 0)
         return error_set_errno(err, errno, "the UEFI variables '%s'", config->firmware_vars);
     if (S_ISREG(own.st_mode) && own.st_size == 0) {
-        int template = open_firmware((*files)->vars, "ovmf", err);
-        int r = template <0 ? template : copy_file(template, vars_fd);
-        if (template >= 0)
-            close(template);
-        if (r < 0 && template >= 0)
-            error_set_errno(err, -r, "creating the UEFI variables '%s'", config->firmware_vars);
-        return r;
+        struct loaders loaders;
+        find_loaders(config, &loaders);
+        int r = create_vars(*files, &loaders, vars_fd, err);
+        return r ? error_prefix(err, "'%s'", config->firmware_vars) : 0;
     }
     for (int i = 0; i < UEFI_FILES; i++) {
         if (stat(uefi_files[i].vars, &packaged) == 0 && packaged.st_size == own.st_size) {
@@ -175,7 +231,7 @@ static int open_uefi(const struct machine_config *config, bool lock, int *code_f
         return r;
     *code_fd = open_firmware(files->code, "ovmf", err);
     if (*code_fd >= 0 && *vars_fd < 0)
-        *vars_fd = open_firmware(files->vars, "ovmf", err);
+        *vars_fd = open_packaged_vars(config, files, err);
     return *code_fd < 0 ? *code_fd : *vars_fd < 0 ? *vars_fd : 0;
 }
 

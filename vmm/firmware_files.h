@@ -3,7 +3,7 @@
 #pragma once
 
 #include "base/error.h"
-#include "vmm/machine_config.h"
+#include "vmm/config/machine_config.h"
 
 // Chooses the firmware for a machine that has neither a kernel nor a chosen firmware: that of the
 // first disk, in boot order, from which one can boot. A disk that can boot in both ways, and a

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_nbd.h"
+#include "vmm/net_reach.h"
 
 // ---- options ----
 
@@ -32,8 +33,9 @@ static const char *take_id(const char *text, const char *kind, unsigned *number,
     return end + 1;
 }
 
-int grants_add_disk(struct grants *grants, const char *text, struct error *err)
+int grants_add_disk(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     struct machine_config *devices = &grants->devices;
     unsigned number;
     const char *rest = take_id(text, "disk", &number, err);
@@ -48,8 +50,9 @@ int grants_add_disk(struct grants *grants, const char *text, struct error *err)
     return r;
 }
 
-int grants_add_net(struct grants *grants, const char *text, struct error *err)
+int grants_add_net(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     struct machine_config *devices = &grants->devices;
     unsigned number;
     const char *rest = take_id(text, "net", &number, err);
@@ -74,24 +77,28 @@ static int set_path(char **member, const char *path, struct error *err)
     return 0;
 }
 
-int grants_set_vsock(struct grants *grants, const char *text, struct error *err)
+int grants_set_vsock(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     return machine_config_set_vsock(&grants->devices, text, err);
 }
 
-int grants_set_firmware_vars(struct grants *grants, const char *text, struct error *err)
+int grants_set_firmware_vars(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     return set_path(&grants->devices.firmware_vars, text, err);
 }
 
-int grants_read_config(struct grants *grants, const char *text, struct error *err)
+int grants_read_config(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     grants->config = text;
     return machine_config_from_file(&grants->devices, text, err);
 }
 
-int grants_add_directory(struct grants *grants, const char *text, struct error *err)
+int grants_add_directory(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     struct stat st;
     if (grants->directory_count == GRANTS_ALLOWED_LIMIT)
         return error_set(err, EINVAL, "more than %d directories", GRANTS_ALLOWED_LIMIT);
@@ -103,8 +110,9 @@ int grants_add_directory(struct grants *grants, const char *text, struct error *
     return 0;
 }
 
-int grants_add_net_pattern(struct grants *grants, const char *text, struct error *err)
+int grants_add_net_pattern(void *to, const char *text, struct error *err)
 {
+    struct grants *grants = to;
     bool tap = strncmp(text, "tap=", 4) == 0 && text[4];
     if (!tap &&
         (!*text || strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-*?[]") != strlen(text)))
@@ -242,6 +250,17 @@ static void write_path(const char *path, char *out, size_t size)
     out[used] = 0;
 }
 
+static void write_user_net(const struct net_config *net, char *out, size_t size)
+{
+    int n = snprintf(out, size, "user%s%s", net->forwards ? "," : "",
+                     net->forwards ? net->forwards : "");
+    for (const char *at = net->allow; at && *at && n > 0 && (size_t)n < size;) {
+        int length = (int)strcspn(at, ",");
+        n += snprintf(out + n, size - (size_t)n, ",allow=%.*s", length, at);
+        at += length + (at[length] == ',');
+    }
+}
+
 static void write_net(const struct net_config *net, char *out, size_t size)
 {
     if (net->kind == NET_TAP)
@@ -251,8 +270,7 @@ static void write_net(const struct net_config *net, char *out, size_t size)
     else if (net->kind == NET_SOCKET)
         snprintf(out, size, "socket=%s%s", net->interface, net->listens ? ",listen" : "");
     else
-        snprintf(out, size, "user%s%s", net->forwards ? "," : "",
-                 net->forwards ? net->forwards : "");
+        write_user_net(net, out, size);
 }
 
 // ---- devices ----
@@ -304,11 +322,19 @@ static int apply_disk(const struct grants *grants, struct disk_config *disk,
     }
     if (granted && !block_nbd_is_address(granted->path))
         disk->reconnect_delay = (struct reconnect_delay){0};
-    disk->no_links = allowed;
+    disk->no_links = granted ? granted->no_links : allowed;
     int r = set_path(&disk->path, granted ? granted->path : path, err);
     if (r == 0 && disk->base)
         r = set_path(&disk->base, granted && granted->base ? granted->base : base, err);
     return r;
+}
+
+// Whoever sends the machine must not choose that its guest reaches this host.
+static bool reaches_the_usual(const struct net_config *net)
+{
+    struct net_reach reach;
+    struct error err;
+    return net_reach_parse(&reach, net->allow, &err) == 0 && net_reach_is_usual(&reach);
 }
 
 static bool net_is_allowed(const struct grants *grants, const struct net_config *net)
@@ -316,7 +342,7 @@ static bool net_is_allowed(const struct grants *grants, const struct net_config 
     for (unsigned i = 0; i < grants->net_count; i++) {
         const char *pattern = grants->nets[i];
         bool user = strcmp(pattern, "user") == 0, tap = strncmp(pattern, "tap=", 4) == 0;
-        if (user ? net->kind == NET_USER
+        if (user ? net->kind == NET_USER && reaches_the_usual(net)
                  : net->kind == (tap ? NET_TAP : NET_NAMED) &&
                        fnmatch(pattern + (tap ? 4 : 0), net->interface, 0) == 0)
             return true;
@@ -324,7 +350,7 @@ static bool net_is_allowed(const struct grants *grants, const struct net_config 
     return false;
 }
 
-static int copy_text(char **to, const char *from, struct error *err)
+static int grants_copy_text(char **to, const char *from, struct error *err)
 {
     if (from)
         return set_path(to, from, err);
@@ -349,8 +375,10 @@ static int apply_net(const struct grants *grants, struct net_config *net, struct
             net->limits = granted->limits;
         net->kind = granted->kind;
         net->listens = granted->listens;
-        int r = copy_text(&net->interface, granted->interface, err);
-        return r ? r : copy_text(&net->forwards, granted->forwards, err);
+        int r = grants_copy_text(&net->interface, granted->interface, err);
+        if (r == 0)
+            r = grants_copy_text(&net->forwards, granted->forwards, err);
+        return r ? r : grants_copy_text(&net->allow, granted->allow, err);
     }
     if (net->kind == NET_SOCKET && is_allowed(grants, net->interface, true, path))
         return set_path(&net->interface, path, err);
@@ -388,15 +416,15 @@ static int apply_firmware_vars(const struct grants *grants, struct machine_confi
     if (!config->firmware_vars)
         return 0;
     if (granted || grants->config)
-        return copy_text(&config->firmware_vars, granted, err);
+        return grants_copy_text(&config->firmware_vars, granted, err);
     add_missing(missing, "firmware-vars", "", config->firmware_vars, "FILE");
     return 0;
 }
 
 // Applies the parts of --config that are not devices: the images and the share of this host's CPUs.
 // Also checks the sizes, which the sender must not change.
-static int apply_machine(const struct machine_config *granted, struct machine_config *config,
-                         struct error *err)
+static int grants_apply_machine(const struct machine_config *granted, struct machine_config *config,
+                                struct error *err)
 {
     if (config->memory != granted->memory || config->cpus != granted->cpus)
         return error_set(
@@ -408,15 +436,15 @@ static int apply_machine(const struct machine_config *granted, struct machine_co
     config->cpu_time = granted->cpu_time;
     if (!granted->kernel && !config->firmware)
         return error_set(err, EINVAL, "the machine's description here names no kernel");
-    int r = copy_text(&config->kernel, granted->kernel, err);
-    return r ? r : copy_text(&config->initrd, granted->initrd, err);
+    int r = grants_copy_text(&config->kernel, granted->kernel, err);
+    return r ? r : grants_copy_text(&config->initrd, granted->initrd, err);
 }
 
 int grants_apply(const struct grants *grants, struct machine_config *config, const char *origin,
                  const char *command, struct error *err)
 {
     struct missing missing = {0};
-    int r = grants->config ? apply_machine(&grants->devices, config, err) : 0;
+    int r = grants->config ? grants_apply_machine(&grants->devices, config, err) : 0;
     if (r == 0)
         r = apply_firmware_vars(grants, config, &missing, err);
     for (unsigned i = 0; i < config->disk_count && r == 0; i++)

@@ -13,7 +13,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
-#include "vmm/machine_config.h"
+#include "vmm/config/machine_config.h"
 
 enum { GRANTS_ALLOWED_LIMIT = 16 };
 
@@ -33,14 +33,14 @@ struct grants {
 // ("receive") lacks.
 int grants_apply(const struct grants *grants, struct machine_config *config, const char *origin,
                  const char *command, struct error *err);
-// These parse the options. They return 0, or -errno with a message.
-int grants_add_disk(struct grants *grants, const char *text, struct error *err);
-int grants_add_net(struct grants *grants, const char *text, struct error *err);
-int grants_set_vsock(struct grants *grants, const char *text, struct error *err);
-int grants_set_firmware_vars(struct grants *grants, const char *text, struct error *err);
-int grants_read_config(struct grants *grants, const char *text, struct error *err);
-int grants_add_directory(struct grants *grants, const char *text, struct error *err);
-int grants_add_net_pattern(struct grants *grants, const char *text, struct error *err);
+// These parse the options, into a struct grants. They return 0, or -errno with a message.
+int grants_add_disk(void *to, const char *text, struct error *err);
+int grants_add_net(void *to, const char *text, struct error *err);
+int grants_set_vsock(void *to, const char *text, struct error *err);
+int grants_set_firmware_vars(void *to, const char *text, struct error *err);
+int grants_read_config(void *to, const char *text, struct error *err);
+int grants_add_directory(void *to, const char *text, struct error *err);
+int grants_add_net_pattern(void *to, const char *text, struct error *err);
 
 // Starts with no grants. Returns 0 or -ENOMEM.
 int grants_init(struct grants *grants);

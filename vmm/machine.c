@@ -12,11 +12,12 @@
 #include "base/log.h"
 #include "devices/generation_id.h"
 #include "devices/pvpanic.h"
-#include "vmm/cpu_model.h"
-#include "vmm/cpuid.h"
+#include "vmm/cpu/cpu_model.h"
+#include "vmm/cpu/cpuid.h"
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_space.h"
 
 void machine_emit(struct machine *m, enum machine_event event)
 {
@@ -61,6 +62,7 @@ void machine_end(struct machine *m, enum machine_stop_reason reason)
         return;
     if (m->state == MACHINE_RUNNING)
         machine_halt(m);
+    machine_space_forget(m);
     m->state = MACHINE_STOPPED;
     m->stop_reason = reason;
     log_info("machine stopped: %s", machine_stop_reason_name(reason));
@@ -116,7 +118,7 @@ static int reset_halted(struct machine *m, struct error *err)
 }
 
 // Resets the machine for the guest or for a user.
-static int reset(struct machine *m, const char *why, struct error *err)
+static int vmm_machine_reset(struct machine *m, const char *why, struct error *err)
 {
     bool was_running = m->state == MACHINE_RUNNING, last;
     if (was_running)
@@ -153,7 +155,7 @@ static void serve_failure(struct machine *m, struct vcpu *v)
             return;
         }
         snprintf(why, sizeof(why), " after a triple fault on vCPU %u", v->index);
-        reset(m, why, &err);
+        vmm_machine_reset(m, why, &err);
         return;
     }
     crash(m, v);
@@ -191,7 +193,7 @@ static void serve_panic(struct machine *m, unsigned events)
         v->failure = VCPU_PANICKED;
         crash(m, v);
     } else if (panicked && m->config.on_panic == ON_PANIC_RESET) {
-        reset(m, " after a panic", &err);
+        vmm_machine_reset(m, " after a panic", &err);
     } else if (panicked && m->config.on_panic == ON_PANIC_PAUSE) {
         machine_halt(m);
         m->state = MACHINE_PAUSED;
@@ -201,7 +203,7 @@ static void serve_panic(struct machine *m, unsigned events)
     }
 }
 
-static void serve_request(struct machine *m, enum machine_request request, int value)
+static void machine_serve_request(struct machine *m, enum machine_request request, int value)
 {
     struct error err = {0};
     switch (request) {
@@ -212,7 +214,7 @@ static void serve_request(struct machine *m, enum machine_request request, int v
         if (m->config.on_reboot == ON_REBOOT_EXIT)
             machine_end(m, MACHINE_STOP_REBOOT);
         else
-            reset(m, " by the guest", &err);
+            vmm_machine_reset(m, " by the guest", &err);
         break;
     case MACHINE_REQUEST_EXIT:
         m->exit_code = value;
@@ -238,20 +240,21 @@ static void serve_requests(struct machine *m)
     if (request) {
         // The vCPU that made the request has closed the gate, but may not have reached it yet.
         vcpus_park(&m->vcpus);
-        serve_request(m, (enum machine_request)((request & 0xff) - 1), (int)(request >> 8));
+        machine_serve_request(m, (enum machine_request)((request & 0xff) - 1), (int)(request >> 8));
     } else if (failed) {
         vcpus_park(&m->vcpus);
         serve_failure(m, failed);
     }
 }
 
-static void on_wake_up(uv_async_t *wake_up)
+static void machine_on_wake_up(uv_async_t *wake_up)
 {
     struct machine *m = wake_up->data;
     if (!m)
         return;
     machine_lease_check(m);
     serve_requests(m);
+    machine_space_serve(m);
     machine_hotplug_serve(m);
     if (atomic_exchange(&m->balloon_changed, false))
         machine_emit(m, MACHINE_EVENT_BALLOON);
@@ -302,7 +305,7 @@ static int copy_config(struct machine *m, const struct machine_config *config, s
 static int create_wake_up(struct machine *m, struct error *err)
 {
     m->wake_up = calloc(1, sizeof(*m->wake_up));
-    int rc = m->wake_up ? uv_async_init(m->loop, m->wake_up, on_wake_up) : -ENOMEM;
+    int rc = m->wake_up ? uv_async_init(m->loop, m->wake_up, machine_on_wake_up) : -ENOMEM;
     if (rc < 0) {
         free(m->wake_up);
         m->wake_up = NULL;
@@ -380,7 +383,7 @@ static int open_statistics(struct machine *m)
 // Creates the parts in this order: VM and RAM, interrupts, devices, vCPUs, images. Devices allocate
 // interrupt vectors, so interrupts come first. The in-kernel interrupt controllers must exist
 // before the first vCPU, because otherwise it gets no local APIC.
-static int build(struct machine *m, const struct cpuid_table *cpuid, struct error *err)
+static int machine_build(struct machine *m, const struct cpuid_table *cpuid, struct error *err)
 {
     int rc = kvm_check(&m->kvm, m->files.kvm_fd, err);
     if (rc < 0)
@@ -420,10 +423,10 @@ close_vm:
     return rc;
 }
 
-static int create(struct machine **machine, const struct machine_config *config,
-                  struct machine_files *files, uv_loop_t *loop, struct console_hub *hub,
-                  const struct machine_listener *listener, bool incoming,
-                  const struct cpuid_table *cpuid, struct error *err)
+static int vmm_machine_create(struct machine **machine, const struct machine_config *config,
+                              struct machine_files *files, uv_loop_t *loop, struct console_hub *hub,
+                              const struct machine_listener *listener, bool incoming,
+                              const struct cpuid_table *cpuid, struct error *err)
 {
     struct machine *m = calloc(1, sizeof(*m));
     if (!m)
@@ -445,7 +448,7 @@ static int create(struct machine **machine, const struct machine_config *config,
     rc = create_wake_up(m, err);
     if (rc < 0)
         goto free_machine;
-    rc = build(m, cpuid, err);
+    rc = machine_build(m, cpuid, err);
     if (rc < 0)
         goto close_wake_up;
     memset(files, 0xff, sizeof(*files)); // the machine owns them now
@@ -468,7 +471,7 @@ int machine_create(struct machine **machine, const struct machine_config *config
                    struct machine_files *files, uv_loop_t *loop, struct console_hub *hub,
                    const struct machine_listener *listener, struct error *err)
 {
-    return create(machine, config, files, loop, hub, listener, false, NULL, err);
+    return vmm_machine_create(machine, config, files, loop, hub, listener, false, NULL, err);
 }
 
 int machine_create_incoming(struct machine **machine, const struct machine_config *config,
@@ -476,7 +479,7 @@ int machine_create_incoming(struct machine **machine, const struct machine_confi
                             uv_loop_t *loop, struct console_hub *hub,
                             const struct machine_listener *listener, struct error *err)
 {
-    return create(machine, config, files, loop, hub, listener, true, cpuid, err);
+    return vmm_machine_create(machine, config, files, loop, hub, listener, true, cpuid, err);
 }
 
 void machine_destroy(struct machine *m)
@@ -484,6 +487,7 @@ void machine_destroy(struct machine *m)
     if (!m)
         return;
     machine_announce_stop(m);
+    machine_space_forget(m);
     destroy_vcpus(m);
     machine_devices_destroy(m);
     interrupts_destroy(&m->interrupts);
@@ -509,8 +513,10 @@ void machine_destroy(struct machine *m)
 
 // ---- errors ----
 
-static int refuse(const struct machine *m, const char *what, struct error *err)
+static int machine_refuse(const struct machine *m, const char *what, struct error *err)
 {
+    if (m->space)
+        return error_set(err, EBUSY, "can't %s: %s", what, machine_space_reason(m));
     return error_set(err, EBUSY, "can't %s: the machine is %s", what, machine_state_name(m->state));
 }
 
@@ -538,14 +544,16 @@ bool machine_is_held(const struct machine *m)
 int machine_freeze(struct machine *m, bool *was_running, struct error *err)
 {
     serve_requests(m);
+    if (m->space && machine_resume(m, false, err) < 0)
+        return -err->code;
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
-        return refuse(m, "freeze", err);
+        return machine_refuse(m, "freeze", err);
     *was_running = m->state == MACHINE_RUNNING;
     if (*was_running) {
         machine_halt(m);
         machine_lease_check(m); // the lease may have been lost during the halt
         if (m->state == MACHINE_LEASE_LOST)
-            return refuse(m, "freeze", err);
+            return machine_refuse(m, "freeze", err);
         if (atomic_load(&m->request) || atomic_load(&m->failed_vcpu)) {
             // A vCPU may have requested the machine's end just before it parked. Handle that
             // request first.
@@ -590,7 +598,7 @@ static int start_vcpus(struct machine *m, struct error *err)
 int machine_start_loaded(struct machine *m, bool running, struct error *err)
 {
     if (m->state != MACHINE_CREATED)
-        return refuse(m, "start", err);
+        return machine_refuse(m, "start", err);
     if (!lease_holds(&m->lease))
         return refuse_without_lease(err);
     int rc = start_vcpus(m, err);
@@ -601,6 +609,8 @@ int machine_start_loaded(struct machine *m, bool running, struct error *err)
     machine_hotplug_serve(m); // removes devices that the guest ejected during the migration
     if (running)
         resume_halted(m);
+    else
+        machine_halt(m); // writes the UEFI variables to this host's file
     return 0;
 }
 
@@ -655,7 +665,7 @@ int machine_set_cpu_time(struct machine *m, const struct cpu_settings *settings,
 int machine_start(struct machine *m, struct error *err)
 {
     if (m->state != MACHINE_CREATED)
-        return refuse(m, "start", err);
+        return machine_refuse(m, "start", err);
     if (!lease_holds(&m->lease))
         return refuse_without_lease(err);
     int rc = start_vcpus(m, err);
@@ -674,14 +684,15 @@ int machine_pause(struct machine *m, struct error *err)
         return error_set(
             err, EBUSY,
             "can't pause: a migration or snapshot has stopped the machine for a moment");
+    machine_space_forget(m); // a user's pause lasts until the user ends it
     if (m->state == MACHINE_PAUSED)
         return 0;
     if (m->state != MACHINE_RUNNING)
-        return refuse(m, "pause", err);
+        return machine_refuse(m, "pause", err);
     machine_halt(m);
     machine_lease_check(m);
     if (m->state == MACHINE_LEASE_LOST)
-        return refuse(m, "pause", err);
+        return machine_refuse(m, "pause", err);
     m->state = MACHINE_PAUSED;
     machine_emit(m, MACHINE_EVENT_PAUSED);
     return 0;
@@ -723,7 +734,11 @@ int machine_resume(struct machine *m, bool force, struct error *err)
     if (m->state == MACHINE_RUNNING)
         return 0;
     if (m->state != MACHINE_PAUSED)
-        return refuse(m, "resume", err);
+        return machine_refuse(m, "resume", err);
+    int rc = machine_space_settle(m, err);
+    if (rc < 0)
+        return rc;
+    machine_space_forget(m);
     m->state = MACHINE_RUNNING;
     machine_emit(m, MACHINE_EVENT_RESUMED);
     machine_resume_paused(m);
@@ -734,7 +749,7 @@ int machine_reset(struct machine *m, struct error *err)
 {
     serve_requests(m);
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
-        return refuse(m, "reset", err);
+        return machine_refuse(m, "reset", err);
     if (m->holds)
         return error_set(err, EBUSY, "can't reset: a migration or snapshot is under way");
     if (m->state == MACHINE_RUNNING) {
@@ -743,16 +758,16 @@ int machine_reset(struct machine *m, struct error *err)
         // first.
         serve_requests(m);
         if (m->state == MACHINE_STOPPED)
-            return refuse(m, "reset", err);
+            return machine_refuse(m, "reset", err);
     }
-    return reset(m, "", err);
+    return vmm_machine_reset(m, "", err);
 }
 
 int machine_power_button(struct machine *m, struct error *err)
 {
     serve_requests(m);
     if (m->state != MACHINE_RUNNING)
-        return refuse(m, "press the power button", err);
+        return machine_refuse(m, "press the power button", err);
     acpi_pm_power_button(m->acpi_pm);
     machine_emit(m, MACHINE_EVENT_POWER_BUTTON);
     return 0;

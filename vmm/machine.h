@@ -15,9 +15,9 @@
 #include <uv.h>
 
 #include "base/error.h"
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 #include "devices/virtio/fs_server.h"
-#include "vmm/machine_config.h"
+#include "vmm/config/machine_config.h"
 
 struct machine;
 struct console_hub;
@@ -94,8 +94,12 @@ struct machine_files {
 int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err);
 // Removes the disks that it has created, after a start that failed.
 void machine_files_undo_disks(const struct machine_config *config, unsigned created);
-// Checks what machine_files_open() will need of this host: KVM, firmware, passt and virtiofsd. For
-// callers that have a long download before it. Returns 0 or -errno with a message.
+// Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named
+// network. Not for a machine that comes from another host, which may still run there.
+int machine_files_check_macs(const struct machine_config *config, struct error *err);
+// Checks what machine_files_open() will need of this host: KVM, firmware, disks, networks, folders,
+// passt and virtiofsd. For callers that have a long download before it. Returns 0 or -errno with a
+// message.
 int machine_files_check_host(const struct machine_config *config, struct error *err);
 // Opens /dev/kvm and all files of the configuration, starts the servers of shared folders, and
 // locks the disks. On failure, the message names the reason, and no file stays open.
@@ -151,7 +155,7 @@ void machine_fail(struct machine *machine);
 
 struct cpu_prepared;
 // Changes how the vCPUs share CPU time, also before the start. Takes ownership of `prepared`, also
-// on failure (vmm/cpu_control.h).
+// on failure (vmm/cpu/cpu_control.h).
 int machine_set_cpu_time(struct machine *machine, const struct cpu_settings *settings,
                          struct cpu_prepared *prepared, struct error *err);
 

@@ -14,7 +14,7 @@ enum { NOTE_THAW = 1, NOTE_SET_TIME = 2 };
 // A shorter pause is no reason to step the guest's clock.
 #define LONG_PAUSE_NS (10 * NSEC_PER_SEC)
 
-static void on_changed(void *opaque)
+static void machine_agent_on_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->agent_changed, true);
@@ -24,7 +24,7 @@ static void on_changed(void *opaque)
 int machine_agent_create(struct machine *m, const struct virtio_environment *env, struct error *err)
 {
     const struct virtio_serial_options options = {
-        .port = "org.qemu.guest_agent.0", .changed = on_changed, .opaque = m};
+        .port = "org.qemu.guest_agent.0", .changed = machine_agent_on_changed, .opaque = m};
     return virtio_serial_create(&m->agent, env, &options, err);
 }
 
@@ -72,7 +72,7 @@ static bool request(struct machine *m, const char *command)
     return virtio_serial_send(m->agent, text, (size_t)length);
 }
 
-static bool set_time(struct machine *m)
+static bool machine_agent_set_time(struct machine *m)
 {
     char command[100];
     snprintf(command, sizeof(command), "\"guest-set-time\", \"arguments\": {\"time\": %" PRIu64 "}",
@@ -88,7 +88,7 @@ void machine_agent_serve(struct machine *m)
     // The agent refuses to set the time while file systems are frozen.
     if ((left & NOTE_THAW) && request(m, "\"guest-fsfreeze-thaw\""))
         left &= ~(uint32_t)NOTE_THAW;
-    if (left == NOTE_SET_TIME && set_time(m))
+    if (left == NOTE_SET_TIME && machine_agent_set_time(m))
         left = 0;
     if (left != note)
         virtio_serial_set_note(m->agent, left);

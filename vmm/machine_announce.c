@@ -28,14 +28,15 @@ static void announce_cards(struct machine *m)
             virtio_net_announce_for_guest(d);
 }
 
-static void on_timer(uv_timer_t *timer)
+static void machine_announce_on_timer(uv_timer_t *timer)
 {
     struct machine_announcer *announcer = timer->data;
     announce_cards(announcer->machine);
     if (++announcer->repetition == REPETITIONS)
         machine_announce_stop(announcer->machine);
     else
-        uv_timer_start(timer, on_timer, FIRST_MS + STEP_MS * announcer->repetition, 0);
+        uv_timer_start(timer, machine_announce_on_timer, FIRST_MS + STEP_MS * announcer->repetition,
+                       0);
 }
 
 void machine_announce(struct machine *m)
@@ -59,7 +60,7 @@ void machine_announce(struct machine *m)
     announcer->machine = m;
     announcer->timer.data = announcer;
     m->announcer = announcer;
-    uv_timer_start(&announcer->timer, on_timer, FIRST_MS, 0);
+    uv_timer_start(&announcer->timer, machine_announce_on_timer, FIRST_MS, 0);
 }
 
 static void free_announcer(uv_handle_t *handle)

@@ -6,7 +6,7 @@
 #include "devices/virtio/virtio_balloon.h"
 #include "vmm/machine_internal.h"
 
-static void on_changed(void *opaque)
+static void machine_balloon_on_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->balloon_changed, true);
@@ -16,7 +16,8 @@ static void on_changed(void *opaque)
 int machine_balloon_create(struct machine *m, const struct virtio_environment *env,
                            struct error *err)
 {
-    const struct virtio_balloon_options config = {.changed = on_changed, .opaque = m};
+    const struct virtio_balloon_options config = {.changed = machine_balloon_on_changed,
+                                                  .opaque = m};
     return virtio_balloon_create(&m->balloon, env, &config, err);
 }
 

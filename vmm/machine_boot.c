@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/files/file_range.h"
 #include "devices/generation_id.h"
 #include "vmm/boot/acpi_tables.h"
 #include "vmm/boot/bios_area.h"
@@ -52,18 +53,11 @@ static int image_read(struct image *image, int fd, uint64_t offset, const char *
         image->bytes = NULL;
         return error_set_errno(err, errno, "%s '%s': no memory to read it", what, path);
     }
-    for (size_t done = 0; done < image->size;) {
-        ssize_t n = pread(fd, image->bytes + done, image->size - done, (off_t)(offset + done));
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n <= 0) {
-            int code = n < 0 ? errno : EIO;
-            image_free(image);
-            return error_set_errno(err, code, "reading %s '%s'", what, path);
-        }
-        done += (size_t)n;
-    }
-    return 0;
+    int r = file_range_read_all(fd, image->bytes, image->size, offset);
+    if (r == 0)
+        return 0;
+    image_free(image);
+    return error_set_errno(err, -r, "reading %s '%s'", what, path);
 }
 
 static struct kvm_segment flat_segment(uint16_t selector, uint8_t type, bool code, bool long_mode)
@@ -114,7 +108,7 @@ static int set_entry(const struct vcpu *v, const struct boot_entry *entry, struc
 }
 
 // Loads images, tables and the area that a BIOS would fill.
-static int load(struct machine *m, const struct boot_images *images, struct error *err)
+static int machine_boot_load(struct machine *m, const struct boot_images *images, struct error *err)
 {
     uint32_t apic_ids[MACHINE_CPUS_LIMIT];
     for (unsigned i = 0; i < m->config.cpus; i++)
@@ -164,7 +158,7 @@ static int boot_kernel(struct machine *m, struct error *err)
         .command_line = m->config.append,
     };
     if (r == 0)
-        r = load(m, &images, err);
+        r = machine_boot_load(m, &images, err);
     image_free(&initrd);
     image_free(&kernel);
     return r;
@@ -216,7 +210,7 @@ static int boot_from_files(struct machine *m, int fd, struct error *err)
     if (r == 0)
         r = smbios_tables_write(&m->ram.memory, &smbios, err);
     if (r == 0)
-        r = load(m, &images, err);
+        r = machine_boot_load(m, &images, err);
     image_free(&initrd);
     image_free(&kernel);
     return r;

@@ -71,7 +71,7 @@ void machine_request(struct machine *m, enum machine_request request, int value)
     uv_async_send(m->wake_up);
 }
 
-static void op_request(void *machine, enum machine_request request, int value)
+static void machine_bus_op_request(void *machine, enum machine_request request, int value)
 {
     machine_request(machine, request, value);
 }
@@ -85,5 +85,5 @@ const struct machine_ops machine_bus_ops = {
     .doorbell_remove = op_doorbell_remove,
     .memory_map = op_memory_map,
     .memory_unmap = op_memory_unmap,
-    .request = op_request,
+    .request = machine_bus_op_request,
 };

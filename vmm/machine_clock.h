@@ -13,8 +13,8 @@
 
 #include "base/bytes.h"
 #include "base/error.h"
-#include "vmm/machine_config.h"
-#include "vmm/vcpu.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/cpu/vcpu.h"
 
 // How far the guest's clock advances for the time during which the guest was stopped.
 struct machine_gap {

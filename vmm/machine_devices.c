@@ -6,12 +6,12 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/net_mac.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/block_rings.h"
 #include "devices/firmware/reset_ports.h"
+#include "devices/net/net_mac.h"
 #include "devices/net/net_stream.h"
 #include "devices/net/net_tap.h"
 #include "devices/pvpanic.h"
@@ -27,6 +27,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_space.h"
 
 void machine_devices_append(struct machine *m, struct device *device)
 {
@@ -234,6 +235,8 @@ static int create_disk_device(struct machine *m, unsigned index, struct block_ba
     if (rc < 0)
         return rc;
     config.backend->lease = &m->lease;
+    config.backend->no_space = machine_space_is_missing;
+    config.backend->no_space_opaque = m;
     struct virtio_environment env = environment(m, thread, id);
     env.slot = (uint8_t)disk->slot;
     struct device *device;

@@ -6,43 +6,44 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/cluster_mutant.h"
 #include "base/log.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/disk_epoch.h"
 #include "vmm/firmware_files.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_space.h"
 
 // Whether the disk is a file or device on this host. An NBD disk needs no lock here, because its
 // server decides who may use it. It also needs no flush, because the next user sees every completed
 // write.
-static bool is_file(const struct disk_config *disk)
+static bool machine_disks_is_file(const struct disk_config *disk)
 {
     return !block_nbd_is_address(disk->path);
 }
 
 static bool is_to_be_flushed(const struct disk_config *disk)
 {
-    return !disk->read_only && is_file(disk);
+    return !disk->read_only && machine_disks_is_file(disk);
 }
 
-static void unlock(struct machine *m, unsigned index)
+static void vmm_machine_disks_unlock(struct machine *m, unsigned index)
 {
-    if (!is_file(&m->config.disks[index]))
+    if (!machine_disks_is_file(&m->config.disks[index]))
         return;
     block_image_unlock(m->lock_fds[index]);
     if (m->map_fds[index] >= 0)
         block_image_unlock(m->map_fds[index]);
 }
 
-static int lock(struct machine *m, unsigned index, struct error *err)
+static int machine_disks_lock(struct machine *m, unsigned index, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
-    if (!is_file(disk))
+    if (!machine_disks_is_file(disk))
         return 0;
     int r = block_image_lock(m->lock_fds[index], disk->path, disk->read_only, err);
     if (r < 0 || m->map_fds[index] < 0)
@@ -50,21 +51,19 @@ static int lock(struct machine *m, unsigned index, struct error *err)
     // On NFS, the map's own lock makes sure that its present contents are read.
     r = block_image_lock(m->map_fds[index], disk->path, disk->read_only, err);
     if (r < 0)
-        unlock(m, index);
+        vmm_machine_disks_unlock(m, index);
     return r;
 }
 
 // Locks all images, or none on failure.
 static int lock_all(struct machine *m, struct error *err)
 {
-    if (CLUSTER_IS_MUTANT(NO_DISK_LOCK))
-        return 0;
     for (unsigned i = 0; i < m->config.disk_count; i++) {
-        int r = lock(m, i, err);
+        int r = machine_disks_lock(m, i, err);
         if (r == 0)
             continue;
         while (i-- > 0)
-            unlock(m, i);
+            vmm_machine_disks_unlock(m, i);
         return r;
     }
     int rc = m->config.firmware_vars ? firmware_vars_lock(&m->config, m->files.vars_fd, err) : 0;
@@ -76,7 +75,7 @@ static int lock_all(struct machine *m, struct error *err)
 void machine_disks_unlock(struct machine *m)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++) {
-        unlock(m, i);
+        vmm_machine_disks_unlock(m, i);
         if (m->files.epoch_fds[i] >= 0)
             disk_epoch_release(m->files.epoch_fds[i], m->config.disks[i].path);
     }
@@ -98,15 +97,22 @@ void machine_disk_close(struct machine *m, unsigned index)
     }
 }
 
+void machine_disk_retry(struct machine *m, unsigned index)
+{
+    struct device *device = machine_devices_find_disk(m, m->config.disks[index].number);
+    device->ops->resume(device);
+    device->ops->quiesce(device);
+}
+
 int machine_disks_settle(struct machine *m, struct error *err)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++) {
         if (!m->disks[i]->holding)
             continue;
-        // The server may be back since the machine was stopped.
-        struct device *device = machine_devices_find_disk(m, m->config.disks[i].number);
-        device->ops->resume(device);
-        device->ops->quiesce(device);
+        // The server may be back since the machine was stopped, or there may be space again.
+        machine_disk_retry(m, i);
+        if (m->disks[i]->lacking)
+            return machine_space_check(m, err);
         if (m->disks[i]->holding)
             return error_set(err, ENOTCONN,
                              "disk '%s' has no connection to its server, and requests of the guest "
@@ -117,7 +123,7 @@ int machine_disks_settle(struct machine *m, struct error *err)
 }
 
 // Makes everything durable that the guest has written. Its I/O has ended.
-static int flush(struct machine *m, unsigned index, struct error *err)
+static int machine_disks_flush(struct machine *m, unsigned index, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
     if (!is_to_be_flushed(disk))
@@ -134,7 +140,7 @@ static int flush(struct machine *m, unsigned index, struct error *err)
 int machine_disks_release(struct machine *m, struct error *err)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++) {
-        int r = flush(m, i, err);
+        int r = m->disks[i]->changes ? 0 : machine_disks_flush(m, i, err);
         if (r < 0)
             return r;
     }
@@ -173,7 +179,7 @@ static int forget_old_contents(struct machine *m, struct error *err)
     struct stat st;
     for (unsigned i = 0; i < m->config.disk_count; i++) {
         int fd = m->lock_fds[i];
-        if (!is_file(&m->config.disks[i]))
+        if (!machine_disks_is_file(&m->config.disks[i]))
             continue;
         // Drops pages that a process on this host (udev, for example) has read from a block device.
         // File systems check for changes themselves when a lock is taken.
@@ -212,6 +218,52 @@ int machine_disks_acquire(struct machine *m, struct error *err)
     return machine_disks_take(m, epoch, epoch, err);
 }
 
+int machine_find_file(const struct machine *m, const char *path, int *disk, int *map_fd)
+{
+    char map[PATH_MAX];
+    *disk = *map_fd = -1;
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        const struct disk_config *config = &m->config.disks[i];
+        if (config->read_only || !machine_disks_is_file(config))
+            continue;
+        if (strcmp(config->path, path) == 0) {
+            *disk = (int)i;
+            *map_fd = m->map_fds[i];
+            return m->lock_fds[i];
+        }
+        if (m->map_fds[i] >= 0 && block_overlay_map_path(config->path, map) == 0 &&
+            strcmp(map, path) == 0)
+            return m->map_fds[i];
+    }
+    bool is_vars = m->config.firmware_vars && strcmp(m->config.firmware_vars, path) == 0;
+    return is_vars ? m->files.vars_fd : -1;
+}
+
+int machine_disks_complete(struct machine *m, unsigned disks, struct error *err)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        if (!(disks & 1u << i) || m->files.epoch_fds[i] < 0)
+            continue;
+        // The source has the epoch before this one. If it keeps the machine, this is an older copy.
+        int r =
+            disk_epoch_complete(m->files.epoch_fds[i], &m->config.uuid, machine_lease_epoch(m) - 2);
+        if (r < 0)
+            return error_set_errno(err, -r, "writing '%s.epoch'", m->config.disks[i].path);
+    }
+    return 0;
+}
+
+void machine_disks_disown(struct machine *m, unsigned disks)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        int fd = disks & 1u << i ? m->files.epoch_fds[i] : -1;
+        int r = fd < 0 ? 0 : disk_epoch_disown(fd, &m->config.uuid);
+        if (r < 0)
+            log_warning("the old copy '%s' isn't marked as such: %s", m->config.disks[i].path,
+                        strerror(-r));
+    }
+}
+
 int machine_file_fingerprint(int fd, uint64_t *size, uint64_t *changed_ns)
 {
     struct stat st;
@@ -228,11 +280,11 @@ int machine_disk_fingerprint(struct machine *m, unsigned index, uint64_t *size,
                              uint64_t *changed_ns, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
-    if (!is_file(disk)) { // there is no file to compare
+    if (!machine_disks_is_file(disk)) { // there is no file to compare
         *size = *changed_ns = 0;
         return 0;
     }
-    int rc = flush(m, index, err);
+    int rc = machine_disks_flush(m, index, err);
     if (rc < 0)
         return rc;
     rc = machine_file_fingerprint(m->lock_fds[index], size, changed_ns);

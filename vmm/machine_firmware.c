@@ -9,10 +9,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/boot_disk.h"
 #include "devices/firmware/chipset.h"
 #include "devices/firmware/flash.h"
 #include "devices/generation_id.h"
+#include "vmm/boot/boot_disk.h"
 #include "vmm/boot/smbios_tables.h"
 #include "vmm/boot/table_loader.h"
 #include "vmm/layout.h"
@@ -105,7 +105,7 @@ void machine_firmware_destroy(struct machine *m)
 
 // ---- settings ----
 
-static bool is_listed(const struct machine_config *config, unsigned number)
+static bool machine_firmware_is_listed(const struct machine_config *config, unsigned number)
 {
     for (unsigned i = 0; i < config->boot_count; i++)
         if (config->boot[i] == number)
@@ -126,7 +126,7 @@ static void add_boot_disk(struct machine *m, unsigned number, struct byte_writer
 
 // Whether a disk certainly has nothing that a BIOS starts. Unchanged parts of an overlay, and disks
 // of an NBD server, can't be read here.
-static bool is_empty(const struct machine *m, unsigned index)
+static bool machine_firmware_is_empty(const struct machine *m, unsigned index)
 {
     // A disk that isn't cached is read in whole blocks.
     static _Alignas(GUEST_PAGE_SIZE) uint8_t block[GUEST_PAGE_SIZE];
@@ -143,7 +143,7 @@ static void add_bios_disk(struct machine *m, struct byte_writer *w)
 {
     const struct machine_config *config = &m->config;
     unsigned i = 0;
-    while (i < config->disk_count && is_empty(m, i))
+    while (i < config->disk_count && machine_firmware_is_empty(m, i))
         i++;
     if (i < config->disk_count)
         add_boot_disk(m, config->disks[i].number, w);
@@ -160,7 +160,7 @@ static int add_boot_order(struct machine *m)
     for (unsigned i = 0; i < config->boot_count; i++)
         add_boot_disk(m, config->boot[i], &w);
     for (unsigned i = 0; i < config->disk_count; i++)
-        if (!is_listed(config, config->disks[i].number))
+        if (!machine_firmware_is_listed(config, config->disks[i].number))
             add_boot_disk(m, config->disks[i].number, &w);
     byte_writer_u8(&w, 0);
     int r =

@@ -14,13 +14,13 @@
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
+#include "vmm/config/machine_limits.h"
 #include "vmm/disk_epoch.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
-#include "vmm/machine_limits.h"
 #include "vmm/machine_migration.h"
 
-static void tell(struct machine *m, const char *event, const char *id)
+static void hotplug_tell(struct machine *m, const char *event, const char *id)
 {
     log_info("%s: %s", event, id);
     if (m->listener.device_event)
@@ -43,7 +43,7 @@ int machine_devices_may_change(const struct machine *m, struct error *err)
 }
 
 // Returns the index of the disk or network with this ID, or -1 if there is none.
-static int find_disk(const struct machine *m, const char *id)
+static int hotplug_find_disk(const struct machine *m, const char *id)
 {
     char name[MACHINE_ID_SIZE];
     for (unsigned i = 0; i < m->config.disk_count; i++) {
@@ -72,7 +72,7 @@ static struct device *find_removable(struct machine *m, const char *id, struct e
     struct device *d = machine_devices_find(m, id);
     if (!d)
         error_set(err, ENODEV, "there is no device '%s' (`ferry device list` has them)", id);
-    else if (find_disk(m, id) < 0 && find_net(m, id) < 0)
+    else if (hotplug_find_disk(m, id) < 0 && find_net(m, id) < 0)
         error_set(err, ENOTSUP, "'%s' is no disk or network: only these come and go", id);
     else
         return d;
@@ -109,7 +109,7 @@ static int finish_add(struct machine *m, const char *id, struct error *err)
     }
     pin_slots(m);
     pci_hotplug_insert(m->hotplug, virtio_device_slot(d));
-    tell(m, "device-added", id);
+    hotplug_tell(m, "device-added", id);
     return 0;
 }
 
@@ -255,7 +255,7 @@ static void remove_device(struct machine *m, struct device *d)
 {
     char id[MACHINE_ID_SIZE];
     snprintf(id, sizeof(id), "%s", d->id);
-    int disk = find_disk(m, id), net = find_net(m, id);
+    int disk = hotplug_find_disk(m, id), net = find_net(m, id);
     pin_slots(m);
     pci_hotplug_forget(m->hotplug, virtio_device_slot(d));
     machine_devices_remove(m, d);
@@ -276,7 +276,7 @@ static void remove_device(struct machine *m, struct device *d)
     } else if (net >= 0) {
         machine_config_remove_net(&m->config, (unsigned)net);
     }
-    tell(m, "device-removed", id);
+    hotplug_tell(m, "device-removed", id);
 }
 
 void machine_hotplug_serve(struct machine *m)
@@ -332,7 +332,7 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     int rc = machine_devices_may_change(m, err);
     if (rc < 0)
         return rc;
-    int index = find_disk(m, id);
+    int index = hotplug_find_disk(m, id);
     if (index < 0)
         return error_set(err, ENODEV, "there is no disk '%s'", id);
     const struct disk_config *disk = &m->config.disks[index];
@@ -357,18 +357,32 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     if (rc < 0)
         return rc;
     *size = virtio_blk_size(machine_devices_find(m, id));
-    tell(m, "device-resized", id);
+    hotplug_tell(m, "device-resized", id);
     return 0;
+}
+
+json_t *machine_disk_sizes(const struct machine *m)
+{
+    uint64_t sizes[MACHINE_DISKS_LIMIT] = {0};
+    json_t *list = json_array();
+    for (const struct device *d = m->devices; d; d = d->next) {
+        int disk = virtio_device_is(d) ? hotplug_find_disk(m, d->id) : -1;
+        if (disk >= 0 && !m->config.disks[disk].read_only)
+            sizes[disk] = virtio_blk_size(d);
+    }
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        json_array_append_new(list, json_integer((json_int_t)sizes[i]));
+    return list;
 }
 
 uint64_t machine_disk_bytes(const struct machine *m)
 {
+    json_t *sizes = machine_disk_sizes(m);
+    const json_t *size;
+    size_t i;
     uint64_t bytes = 0;
-    for (const struct device *d = m->devices; d; d = d->next) {
-        int disk = virtio_device_is(d) ? find_disk(m, d->id) : -1;
-        if (disk >= 0 && !m->config.disks[disk].read_only)
-            bytes += virtio_blk_size(d);
-    }
+    json_array_foreach(sizes, i, size) bytes += (uint64_t)json_integer_value(size);
+    json_decref(sizes);
     return bytes;
 }
 
@@ -380,7 +394,7 @@ int machine_set_limits(struct machine *m, const char *id, const json_t *limits, 
     int rc = machine_devices_may_change(m, err);
     if (rc < 0)
         return rc;
-    int disk = find_disk(m, id), net = find_net(m, id);
+    int disk = hotplug_find_disk(m, id), net = find_net(m, id);
     if (disk < 0 && net < 0)
         return error_set(err, ENODEV, "there is no disk or network '%s'", id);
     struct rate_limits *have =
@@ -395,7 +409,7 @@ int machine_set_limits(struct machine *m, const char *id, const json_t *limits, 
         return error_set_errno(err, -rc, "setting the limits of '%s'", id);
     *have = wanted;
     *now = machine_limits_to_json(have);
-    tell(m, "device-changed", id);
+    hotplug_tell(m, "device-changed", id);
     return 0;
 }
 
@@ -410,7 +424,7 @@ int machine_set_link(struct machine *m, const char *id, bool up, struct error *e
     if (virtio_net_link_is_up(d) == up)
         return 0;
     virtio_net_set_link(d, up);
-    tell(m, "device-changed", id);
+    hotplug_tell(m, "device-changed", id);
     return 0;
 }
 
@@ -425,7 +439,7 @@ static struct connection_state *find_connection(struct machine *m, struct device
 {
     if (is_share(d))
         return virtio_fs_connection(d);
-    int disk = find_disk(m, d->id);
+    int disk = hotplug_find_disk(m, d->id);
     if (disk >= 0)
         return m->disks[disk]->connection;
     return find_net(m, d->id) >= 0 ? virtio_net_connection(d) : NULL;
@@ -473,7 +487,7 @@ json_t *machine_list_devices(struct machine *m)
     for (struct device *d = m->devices; d; d = d->next) {
         if (!virtio_device_is(d))
             continue;
-        int disk = find_disk(m, d->id), net = find_net(m, d->id);
+        int disk = hotplug_find_disk(m, d->id), net = find_net(m, d->id);
         json_t *object = json_object();
         json_object_set_new(object, "id", json_string(d->id));
         json_object_set_new(object, "kind", json_string(d->ops->kind));

@@ -41,6 +41,9 @@ int machine_remove_device(struct machine *machine, const char *id, bool force, b
 int machine_resize_disk(struct machine *machine, const char *id, uint64_t *size, struct error *err);
 // The sum of the sizes of all disks that the machine can write to.
 uint64_t machine_disk_bytes(const struct machine *machine);
+// Returns a list with the size of each disk, in the order of the configuration. Read-only disks
+// have 0. The caller releases it.
+json_t *machine_disk_sizes(const struct machine *machine);
 // Changes the limits of a disk or network that the object contains, also in the description. *now
 // returns all limits that apply afterwards.
 int machine_set_limits(struct machine *machine, const char *id, const json_t *limits, json_t **now,

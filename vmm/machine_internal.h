@@ -5,26 +5,26 @@
 #include <stdatomic.h>
 
 #include "base/io_thread.h"
-#include "base/lease.h"
 #include "base/log.h"
 #include "devices/acpi_pm.h"
 #include "devices/block/block_backend.h"
 #include "devices/bus.h"
 #include "devices/device.h"
+#include "devices/lease.h"
 #include "devices/machine_ops.h"
 #include "devices/pci.h"
 #include "devices/pci_hotplug.h"
 #include "devices/serial.h"
 #include "devices/virtio/virtio.h"
-#include "vmm/console_hub.h"
-#include "vmm/cpu_control.h"
-#include "vmm/cpu_time.h"
-#include "vmm/cpuid.h"
-#include "vmm/interrupts.h"
-#include "vmm/irqchip.h"
+#include "vmm/control/console_hub.h"
+#include "vmm/cpu/cpu_control.h"
+#include "vmm/cpu/cpu_time.h"
+#include "vmm/cpu/cpuid.h"
+#include "vmm/cpu/interrupts.h"
+#include "vmm/cpu/irqchip.h"
+#include "vmm/cpu/vcpu.h"
 #include "vmm/machine.h"
 #include "vmm/ram.h"
-#include "vmm/vcpu.h"
 
 // One thread for the slow devices, one for vsock, and one for each disk, network and shared folder.
 enum { MACHINE_IO_THREADS = 2 + MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT + MACHINE_SHARES_LIMIT };
@@ -37,6 +37,7 @@ struct mapped_slot {
 enum console_port { CONSOLE_SERIAL, CONSOLE_VIRTIO };
 
 struct machine_lease;
+struct machine_space;
 struct fw_cfg;
 
 // All zero for a machine without firmware.
@@ -95,6 +96,7 @@ struct machine {
     atomic_bool balloon_changed;     // set by its I/O thread, taken by the main thread
     atomic_bool connections_changed; // the same for networks and disks
     atomic_bool agent_changed;       // the same for the port of the guest agent
+    atomic_bool space_missing;       // set by a disk's thread (vmm/machine_space.h)
     struct log_limit panic_log_limit, reset_log_limit; // on the main thread
 
     pthread_mutex_t slots_lock; // guards slots
@@ -107,13 +109,14 @@ struct machine {
     int map_fds[MACHINE_DISKS_LIMIT]; // the same for the maps of overlays; else -1
     // The epochs for which this process has claimed the disks last; 0 for never.
     uint64_t claimed_epochs[MACHINE_DISKS_LIMIT];
-    struct block_rings *rings; // for the disks' I/O
-    unsigned holds;            // migrations and snapshots in progress: no reset
-    bool incoming;             // RAM and state come from another host or a file
-    bool frozen;               // halted by a migration or snapshot, which alone may resume it
-    bool frozen_running;       // it was running before the freeze
-    uint64_t halted_since;     // CLOCK_BOOTTIME of the last halt; 0 for none
-    bool clock_is_wrong;       // restored from a snapshot: the guest's clock was set by dates
+    struct block_rings *rings;   // for the disks' I/O
+    unsigned holds;              // migrations and snapshots in progress: no reset
+    bool incoming;               // RAM and state come from another host or a file
+    bool frozen;                 // halted by a migration or snapshot, which alone may resume it
+    bool frozen_running;         // it was running before the freeze
+    uint64_t halted_since;       // CLOCK_BOOTTIME of the last halt; 0 for none
+    bool clock_is_wrong;         // restored from a snapshot: the guest's clock was set by dates
+    struct machine_space *space; // while the machine waits for space on its host; else NULL
     bool in_doubt; // after a migration whose outcome is unknown: it may run on the target
 
     struct lease lease;            // without a deadline unless a cluster manages the machine
@@ -153,6 +156,8 @@ void machine_lease_close(struct machine *machine);
 // if an epoch above `most` has used them (vmm/disk_epoch.h). On failure it has none of them.
 int machine_disks_take(struct machine *machine, uint64_t epoch, uint64_t most, struct error *err);
 void machine_disks_unlock(struct machine *machine);
+// While the machine is halted: tries the requests again that a disk holds.
+void machine_disk_retry(struct machine *machine, unsigned index);
 // While the machine is halted: 0 if no disk holds requests any longer. Otherwise the machine's
 // state can't be saved.
 int machine_disks_settle(struct machine *machine, struct error *err);

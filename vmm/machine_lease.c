@@ -8,11 +8,10 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
-#include "base/cluster_mutant.h"
-#include "base/failure_point.h"
 #include "base/log.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_space.h"
 
 struct machine_lease {
     struct machine *machine;
@@ -48,7 +47,7 @@ static void on_keep_over(uv_timer_t *keep)
     machine_end(l->machine, MACHINE_STOP_LEASE_LOST);
 }
 
-static void lose(struct machine *m)
+static void machine_lease_lose(struct machine *m)
 {
     struct machine_lease *l = m->managed;
     log_error("the lease with epoch %" PRIu64 " has expired: the machine is stopped",
@@ -57,9 +56,9 @@ static void lose(struct machine *m)
         machine_end(m, MACHINE_STOP_LEASE_LOST);
         return;
     }
-    l->was_running = m->state == MACHINE_RUNNING || (m->frozen && m->frozen_running);
-    if (CLUSTER_IS_MUTANT(LOCK_BEFORE_LAST_WRITE))
-        machine_disks_unlock(m);
+    l->was_running =
+        m->state == MACHINE_RUNNING || (m->frozen && m->frozen_running) || m->space != NULL;
+    machine_space_forget(m);
     if (m->state == MACHINE_RUNNING)
         machine_halt(m); // returns when nothing is in flight
     m->state = MACHINE_LEASE_LOST;
@@ -75,10 +74,10 @@ void machine_lease_check(struct machine *m)
     if (!m->managed || m->state == MACHINE_STOPPED || m->state == MACHINE_LEASE_LOST)
         return;
     if (!lease_holds(&m->lease))
-        lose(m);
+        machine_lease_lose(m);
 }
 
-static void on_timer(uv_poll_t *timer, int status, int events)
+static void machine_lease_on_timer(uv_poll_t *timer, int status, int events)
 {
     struct machine_lease *l = timer->data;
     uint64_t expirations;
@@ -89,7 +88,7 @@ static void on_timer(uv_poll_t *timer, int status, int events)
     machine_lease_check(l->machine);
 }
 
-static void arm(struct machine_lease *l, uint64_t deadline_ns)
+static void machine_lease_arm(struct machine_lease *l, uint64_t deadline_ns)
 {
     struct itimerspec when = {
         .it_value = {.tv_sec = (time_t)(deadline_ns / NSEC_PER_SEC),
@@ -116,7 +115,7 @@ static void begin_tenure(struct machine *m)
 
 // ---- creation ----
 
-static void on_closed(uv_handle_t *handle)
+static void machine_lease_on_closed(uv_handle_t *handle)
 {
     struct machine_lease *l = handle->data;
     if (--l->open_handles > 0)
@@ -131,8 +130,8 @@ void machine_lease_close(struct machine *m)
     if (!l)
         return;
     m->managed = NULL;
-    uv_close((uv_handle_t *)&l->timer, on_closed);
-    uv_close((uv_handle_t *)&l->keep, on_closed);
+    uv_close((uv_handle_t *)&l->timer, machine_lease_on_closed);
+    uv_close((uv_handle_t *)&l->keep, machine_lease_on_closed);
 }
 
 int machine_manage(struct machine *m, const struct machine_lease_params *params,
@@ -161,8 +160,8 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
     uv_timer_init(m->loop, &l->keep);
     l->timer.data = l->keep.data = l;
     l->open_handles = 2;
-    uv_poll_start(&l->timer, UV_READABLE, on_timer);
-    arm(l, params->deadline_ns);
+    uv_poll_start(&l->timer, UV_READABLE, machine_lease_on_timer);
+    machine_lease_arm(l, params->deadline_ns);
     m->managed = l;
     l->trace = trace;
     begin_tenure(m);
@@ -219,8 +218,8 @@ int machine_lease_check_epoch(const struct machine *m, bool given, uint64_t epoc
                      m->managed->params.epoch, epoch);
 }
 
-static int check_name(const struct machine *m, const struct machine_lease_name *name,
-                      struct error *err)
+static int machine_lease_check_name(const struct machine *m, const struct machine_lease_name *name,
+                                    struct error *err)
 {
     if (!m->managed)
         return error_set(err, ENOTSUP, "this machine has no lease: no cluster manages it");
@@ -231,39 +230,17 @@ static int check_name(const struct machine *m, const struct machine_lease_name *
     return 0;
 }
 
-#ifdef CLUSTER_MUTANTS
-static int take_late_deadline(struct machine *m, uint64_t deadline_ns)
-{
-    bool run = m->state == MACHINE_LEASE_LOST && m->managed->was_running;
-    vcpus_set_deadline(&m->vcpus, deadline_ns);
-    lease_reinstate(&m->lease, deadline_ns, clock_boottime_ns());
-    arm(m->managed, deadline_ns);
-    uv_timer_stop(&m->managed->keep);
-    vcpus_finish_exits(&m->vcpus);
-    m->state = MACHINE_PAUSED;
-    if (run)
-        machine_resume_paused(m);
-    return 0;
-}
-#endif
-
 int machine_lease_renew(struct machine *m, const struct machine_lease_name *name,
                         uint64_t deadline_ns, struct error *err)
 {
-    int r = check_name(m, name, err);
+    int r = machine_lease_check_name(m, name, err);
     if (r < 0)
         return r;
     struct machine_lease *l = m->managed;
     if (name->epoch != l->params.epoch)
         return error_set(err, ESTALE, "the machine has the epoch %" PRIu64 ", not %" PRIu64,
                          l->params.epoch, name->epoch);
-    if (CLUSTER_IS_MUTANT(DEADLINE_RELATIVE))
-        deadline_ns += clock_boottime_ns();
     machine_lease_check(m);
-#ifdef CLUSTER_MUTANTS
-    if (CLUSTER_IS_MUTANT(RENEWED_AFTER_EXPIRY) && m->state == MACHINE_LEASE_LOST)
-        return take_late_deadline(m, deadline_ns);
-#endif
     uint64_t before = lease_deadline(&m->lease);
     if (before != LEASE_LOST && deadline_ns <= before)
         return 0;
@@ -275,7 +252,7 @@ int machine_lease_renew(struct machine *m, const struct machine_lease_name *name
         return error_set(err, ETIMEDOUT,
                          "the lease had run out already; only a larger epoch reinstates it");
     }
-    arm(l, deadline_ns);
+    machine_lease_arm(l, deadline_ns);
     return 0;
 }
 
@@ -298,7 +275,7 @@ static int check_reinstatement(const struct machine *m, const struct machine_lea
 int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *name,
                             uint64_t deadline_ns, uint64_t not_started, struct error *err)
 {
-    int r = check_name(m, name, err);
+    int r = machine_lease_check_name(m, name, err);
     if (r < 0)
         return r;
     struct machine_lease *l = m->managed;
@@ -313,7 +290,6 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     // The disks have this epoch now. A later attempt must find that it is this process's own, even
     // if this one comes too late.
     l->params.epoch = name->epoch;
-    failure_point("lease-disks-taken");
     bool run = m->state == MACHINE_LEASE_LOST ? l->was_running : m->frozen_running;
     vcpus_set_deadline(&m->vcpus, deadline_ns);
     uint64_t now = clock_boottime_ns();
@@ -324,7 +300,7 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
         machine_lease_check(m);
         return error_set(err, ETIMEDOUT, "the new deadline has passed as well");
     }
-    arm(l, deadline_ns);
+    machine_lease_arm(l, deadline_ns);
     uv_timer_stop(&l->keep);
     m->state = MACHINE_PAUSED;
     m->in_doubt = false;

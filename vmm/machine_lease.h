@@ -1,7 +1,7 @@
 // The lease of a machine that a cluster manages. The machine runs only while its host's agent
-// renews the lease (base/lease.h; docs/internals/leases.md explains why). The identity, the epoch
-// of this start and the first deadline are passed at the start; without them a managed machine does
-// not run.
+// renews the lease (devices/lease.h; docs/internals/leases.md explains why). The identity, the
+// epoch of this start and the first deadline are passed at the start; without them a managed
+// machine does not run.
 //
 // After the deadline the machine is in the state lease-lost. Its vCPUs are stopped, no new I/O is
 // submitted, I/O in flight is awaited and written data is flushed. Only then the disks are
@@ -13,9 +13,9 @@
 #pragma once
 
 #include "base/error.h"
-#include "base/execution_trace.h"
 #include "base/ids.h"
-#include "base/lease.h"
+#include "devices/execution_trace.h"
+#include "devices/lease.h"
 #include "vmm/machine.h"
 
 enum { LEASE_BOOT_ID_SIZE = 64, LEASE_TRACE_SIZE = 256 };
@@ -23,14 +23,18 @@ enum { LEASE_BOOT_ID_SIZE = 64, LEASE_TRACE_SIZE = 256 };
 struct machine_lease_params {
     struct uuid uuid;
     char name[NAME_LIMIT + 1];        // in the cluster; "" if it isn't known
+    char host[UUID_TEXT_SIZE];        // identity of the host, for the machine's lock, or ""
     uint64_t epoch;                   // epoch of this start; larger than all epochs before
     char boot_id[LEASE_BOOT_ID_SIZE]; // the boot in which the deadlines are valid
     uint64_t deadline_ns;             // CLOCK_BOOTTIME; LEASE_UNBOUNDED for none
+    // Until when (CLOCK_BOOTTIME) a machine without a deadline must have begun to start, and a
+    // receiver accepts its source. 0: until the deadline.
+    uint64_t begin_until_ns;
     uint64_t keep_ns;
     // One bit for each disk, in the order of the description, that the machine hasn't used before:
     // its image and its epoch file may be missing, and are created.
     unsigned new_disks;
-    // The directory for base/execution_trace.h, or "" for none. The caller opens the trace.
+    // The directory for devices/execution_trace.h, or "" for none. The caller opens the trace.
     char trace[LEASE_TRACE_SIZE];
 };
 

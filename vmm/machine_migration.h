@@ -3,7 +3,8 @@
 #pragma once
 
 #include "base/error.h"
-#include "vmm/cpuid.h"
+#include "devices/block/block_changes.h"
+#include "vmm/cpu/cpuid.h"
 #include "vmm/dirty_log.h"
 #include "vmm/machine.h"
 
@@ -66,6 +67,38 @@ unsigned machine_disk_sample(struct machine *machine, unsigned index,
 // machine runs.
 void machine_disk_take_sample(struct machine *machine, unsigned index,
                               const struct disk_range *ranges, unsigned count);
+
+// ---- copying disks to the other side of a migration (migrate/disk_sender.h) ----
+
+// Whether the disk is in files that can be read while the guest writes.
+bool machine_disk_can_be_copied(struct machine *machine, unsigned index);
+// Marks everything in `changes` that the guest writes from now on; NULL ends that. The guest can
+// add only so many marked bytes per second; 0: no limit. Such a disk stays on this host, so
+// machine_disks_release() doesn't flush it.
+void machine_disk_track(struct machine *machine, unsigned index, struct block_changes *changes,
+                        uint64_t bytes_per_second);
+// Marks what the disk has. Holes don't count. Any thread, while the machine is held.
+void machine_disk_mark_data(struct machine *machine, unsigned index, struct block_changes *changes);
+// How many bytes of the disk are no holes.
+uint64_t machine_disk_data(struct machine *machine, unsigned index);
+// Reads a part of the disk that begins at a page. `buffer` begins at a page too, and has whole
+// pages. Any thread, while the machine is held. 0 or -errno with a message.
+int machine_disk_read(struct machine *machine, unsigned index, uint8_t *buffer, size_t length,
+                      uint64_t offset, struct error *err);
+
+// Reads a part of a disk's file that begins at a page, into whole pages: the file may be open for
+// direct I/O. It can end within the last page. Returns 0 or -errno.
+int machine_file_read(int fd, uint8_t *buffer, size_t length, uint64_t offset);
+// Finds a file that the machine writes to, by its path in the description. Returns the machine's
+// descriptor, or -1. *disk returns the disk whose image it is, else -1, and *map_fd the map of an
+// overlay, else -1. Main thread.
+int machine_find_file(const struct machine *machine, const char *path, int *disk, int *map_fd);
+
+// In a cluster, the epoch files say that the copies of these disks (one bit for each) are complete.
+// The target calls it before the source can give the machine up. 0 or -errno with a message.
+int machine_disks_complete(struct machine *machine, unsigned disks, struct error *err);
+// They say that the disks of this host are old copies, because the machine runs on the target.
+void machine_disks_disown(struct machine *machine, unsigned disks);
 
 // Returns the size of a disk and the time of its last change, after a flush. The machine is halted.
 int machine_disk_fingerprint(struct machine *machine, unsigned index, uint64_t *size,

@@ -209,7 +209,7 @@ static int check_complete(const struct progress *p, struct error *err)
 // by the current TSC. Interrupt controllers come after vCPUs: KVM immediately forwards interrupts
 // that are pending in the IOAPIC to the local APICs, and loading the vCPUs' state would overwrite
 // them.
-static int put(struct progress *p, const struct machine_gap *gap, struct error *err)
+static int machine_state_put(struct progress *p, const struct machine_gap *gap, struct error *err)
 {
     struct machine *m = p->machine;
     int r = machine_clock_put(&p->clock, &m->vcpus, gap, err);
@@ -244,7 +244,7 @@ int machine_state_load(struct machine *m, struct byte_reader *reader, const stru
     if (r == 0)
         r = check_complete(p, err);
     if (r == 0)
-        r = put(p, gap, err);
+        r = machine_state_put(p, gap, err);
     m->clock_is_wrong = gap->kind == MACHINE_GAP_BY_DATE;
     for (unsigned i = 0; i < m->vcpus.count; i++)
         vcpu_state_free(&p->vcpus[i]);

@@ -6,12 +6,13 @@
 #include "devices/virtio/virtio.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_net.h"
-#include "vmm/kvm_statistics.h"
+#include "vmm/cpu/kvm_statistics.h"
 #include "vmm/machine_balloon.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
+#include "vmm/machine_space.h"
 
-static void set_integer(json_t *object, const char *key, uint64_t value)
+static void machine_stats_set_integer(json_t *object, const char *key, uint64_t value)
 {
     json_object_set_new(object, key, json_integer((json_int_t)value));
 }
@@ -30,12 +31,15 @@ static uint64_t resident_bytes(int statm_fd)
 static json_t *memory_stats(struct machine *m)
 {
     json_t *memory = json_object();
-    set_integer(memory, "size_bytes", m->config.memory);
-    set_integer(memory, "process_resident_bytes", resident_bytes(m->statm_fd));
+    machine_stats_set_integer(memory, "size_bytes", m->config.memory);
+    machine_stats_set_integer(memory, "process_resident_bytes", resident_bytes(m->statm_fd));
     if (m->stats_fd >= 0) {
-        set_integer(memory, "mapped_4k_pages", kvm_statistic(m->stats_fd, "pages_4k"));
-        set_integer(memory, "mapped_2m_pages", kvm_statistic(m->stats_fd, "pages_2m"));
-        set_integer(memory, "mapped_1g_pages", kvm_statistic(m->stats_fd, "pages_1g"));
+        machine_stats_set_integer(memory, "mapped_4k_pages",
+                                  kvm_statistic(m->stats_fd, "pages_4k"));
+        machine_stats_set_integer(memory, "mapped_2m_pages",
+                                  kvm_statistic(m->stats_fd, "pages_2m"));
+        machine_stats_set_integer(memory, "mapped_1g_pages",
+                                  kvm_statistic(m->stats_fd, "pages_1g"));
     }
     return memory;
 }
@@ -48,10 +52,10 @@ static json_t *vcpu_stats(struct machine *m, struct vcpu *v)
         uint64_t count = atomic_load_explicit(&v->exits[reason], memory_order_relaxed);
         total += count;
         if (count)
-            set_integer(exits, vcpu_exit_name(reason), count);
+            machine_stats_set_integer(exits, vcpu_exit_name(reason), count);
     }
-    set_integer(object, "index", v->index);
-    set_integer(object, "exits_total", total);
+    machine_stats_set_integer(object, "index", v->index);
+    machine_stats_set_integer(object, "exits_total", total);
     json_object_set_new(object, "exits", exits);
     cpu_control_vcpu_stats(&m->cpu, v->index, object);
     return object;
@@ -68,8 +72,8 @@ static json_t *latency_stats(const struct device *device, enum virtio_blk_latenc
         used--;
     for (unsigned i = 0; i < used; i++)
         json_array_append_new(buckets, json_integer((json_int_t)s.buckets[i]));
-    set_integer(object, "count", s.count);
-    set_integer(object, "total_ns", s.total_ns);
+    machine_stats_set_integer(object, "count", s.count);
+    machine_stats_set_integer(object, "total_ns", s.total_ns);
     json_object_set_new(object, "log2_us", buckets);
     return object;
 }
@@ -81,8 +85,8 @@ static void add_disk_stats(json_t *object, const struct device *device)
     json_object_set_new(latency, "writes", latency_stats(device, VIRTIO_BLK_WRITES));
     json_object_set_new(latency, "flushes", latency_stats(device, VIRTIO_BLK_FLUSHES));
     json_object_set_new(object, "latency", latency);
-    set_integer(object, "errors", virtio_blk_errors(device));
-    set_integer(object, "throttled", virtio_blk_throttled(device));
+    machine_stats_set_integer(object, "errors", virtio_blk_errors(device));
+    machine_stats_set_integer(object, "throttled", virtio_blk_throttled(device));
 }
 
 static void add_net_stats(json_t *object, const struct device *device)
@@ -92,7 +96,7 @@ static void add_net_stats(json_t *object, const struct device *device)
     json_object_set_new(object, "drops",
                         json_pack("{s:I, s:I}", "received", (json_int_t)drops.received, "sent",
                                   (json_int_t)drops.sent));
-    set_integer(object, "throttled", virtio_net_throttled(device));
+    machine_stats_set_integer(object, "throttled", virtio_net_throttled(device));
 }
 
 static json_t *device_stats(struct machine *m, struct device *device)
@@ -108,11 +112,11 @@ static json_t *device_stats(struct machine *m, struct device *device)
         if (!virtio_device_counters(device, i, &c))
             continue;
         json_t *queue = json_object();
-        set_integer(queue, "requests", c.requests);
-        set_integer(queue, "bytes", c.bytes);
-        set_integer(queue, "notifications", c.notifications);
-        set_integer(queue, "interrupts", c.interrupts);
-        set_integer(queue, "suppressed", c.suppressed);
+        machine_stats_set_integer(queue, "requests", c.requests);
+        machine_stats_set_integer(queue, "bytes", c.bytes);
+        machine_stats_set_integer(queue, "notifications", c.notifications);
+        machine_stats_set_integer(queue, "interrupts", c.interrupts);
+        machine_stats_set_integer(queue, "suppressed", c.suppressed);
         json_array_append_new(queues, queue);
     }
     json_object_set_new(object, "queues", queues);
@@ -132,6 +136,8 @@ json_t *machine_stats(struct machine *m)
     for (struct device *d = m->devices; d; d = d->next)
         json_array_append_new(devices, device_stats(m, d));
     json_object_set_new(stats, "state", json_string(machine_state_name(m->state)));
+    if (m->space)
+        json_object_set_new(stats, "waits_for", json_string(machine_space_reason(m)));
     json_object_set_new(stats, "memory", memory_stats(m));
     if (m->balloon)
         json_object_set_new(stats, "balloon", machine_balloon_status(m));

@@ -17,7 +17,7 @@ static void advise(void *start, uint64_t size)
     madvise(start, size, MADV_DONTDUMP);
 }
 
-static void *map_region(uint64_t size, struct error *err)
+static void *ram_map_region(uint64_t size, struct error *err)
 {
     uint64_t padded = size + HUGE_PAGE;
     uint8_t *mapping =
@@ -48,7 +48,7 @@ static int add_region(struct ram *ram, const struct kvm *kvm, uint64_t gpa, uint
                       struct error *err)
 {
     uint32_t slot = ram->memory.count;
-    void *hva = map_region(size, err);
+    void *hva = ram_map_region(size, err);
     if (!hva)
         return -err->code;
     int r = guest_memory_add(&ram->memory, gpa, hva, size);

@@ -1,4 +1,4 @@
-// Guest RAM: its host mappings, registered with the accessor (base/guest_memory.h), and its KVM
+// Guest RAM: its host mappings, registered with the accessor (devices/guest_memory.h), and its KVM
 // slots.
 //
 // RAM regions use the first slots. Memory that devices map uses the slots after these
@@ -8,8 +8,8 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "base/guest_memory.h"
-#include "vmm/kvm.h"
+#include "devices/guest_memory.h"
+#include "vmm/cpu/kvm.h"
 #include "vmm/layout.h"
 
 enum { RAM_SLOTS = 3, MAPPED_SLOTS = 16 };

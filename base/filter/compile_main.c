@@ -21,6 +21,8 @@
 #include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -121,22 +123,17 @@ static const struct call calls[] = {
     {LOOPS, "recvfrom"},
     {LOOPS, "recvmmsg"},
     {LOOPS, "recvmsg"},
-    {LOOPS, "sendmmsg"},
-    {LOOPS, "sendmsg"},
-    {LOOPS, "sendto"},
     {LOOPS, "setsockopt"},
     {LOOPS, "shutdown"},
     {LOOPS, "sync_file_range"},
     {LOOPS, "timerfd_create"},
     {LOOPS, "io_uring_enter"},
-    // Connections of clients (also of vsock) and to other hosts (for migrations), through sockets
-    // that the process received.
+    // Connections of clients, also of vsock. connect() is missing: it could disconnect a socket of
+    // the host's network, such as that of an NBD disk, and take it to another address.
     {LOOPS, "accept"},
     {LOOPS, "accept4"},
-    {MAIN | MIGRATION, "connect"},
     {MAIN, "unlink"}, // removes sockets; landlock limits the paths
     {MAIN, "unlinkat"},
-    {MAIN, "fchmod"},
     // Access to files by name. Landlock permits only the machine's directory and libraries.
     {MAIN | MIGRATION, "access"},
     {MAIN | MIGRATION, "faccessat"},
@@ -144,8 +141,6 @@ static const struct call calls[] = {
     {MAIN | MIGRATION, "getcwd"},
     {MAIN | MIGRATION, "getdents64"},
     {MAIN | MIGRATION, "lstat"},
-    {MAIN | MIGRATION, "open"},
-    {MAIN | MIGRATION, "openat"},
     {MAIN | MIGRATION, "readlink"},
     {MAIN | MIGRATION, "readlinkat"},
     {MAIN | MIGRATION, "stat"},
@@ -211,9 +206,16 @@ static const struct argument_rule argument_rules[] = {
     {ALL, "fcntl", 1, EXACT, F_GETFD},
     {ALL, "fcntl", 1, EXACT, F_SETFD},
     {ALL, "fcntl", 1, EXACT, F_GETFL},
-    {ALL, "fcntl", 1, EXACT, F_SETFL},
     {ALL, "fcntl", 1, EXACT, F_OFD_GETLK},
     {ALL, "fcntl", 1, EXACT, F_OFD_SETLK},
+    // New files get no set-user-ID bit: other users could run a program that the machine has
+    // written. fchmod() is missing for the same reason, because disks may belong to the user.
+    {MAIN | MIGRATION, "open", 2, S_ISUID | S_ISGID, 0},
+    {MAIN | MIGRATION, "openat", 3, S_ISUID | S_ISGID, 0},
+    // Without MSG_FASTOPEN, which connects a socket as connect() does.
+    {LOOPS, "sendto", 3, MSG_FASTOPEN, 0},
+    {LOOPS, "sendmsg", 2, MSG_FASTOPEN, 0},
+    {LOOPS, "sendmmsg", 3, MSG_FASTOPEN, 0},
     // ioctls of a tap that was already opened and named.
     {LOOPS, "ioctl", 1, EXACT, TUNGETIFF},
     {LOOPS, "ioctl", 1, EXACT, TUNGETFEATURES},
@@ -231,6 +233,8 @@ static const struct argument_rule argument_rules[] = {
     {LOOPS, "ioctl", 1, EXACT, BLKROGET},
     {LOOPS, "ioctl", 1, EXACT, BLKSSZGET},
     {LOOPS, "ioctl", 1, EXACT, BLKZEROOUT},
+    // A snapshot's copy of a disk shares its blocks. Both files are open already.
+    {MAIN | MIGRATION, "ioctl", 1, EXACT, FICLONE},
     // The terminal of a foreground run: its mode and size. TIOCSTI is not allowed, because it
     // simulates input of the user.
     {MAIN, "ioctl", 1, EXACT, TCGETS},
@@ -268,17 +272,17 @@ static const struct call missing[] = {
 
 static const char *const kind_names[THREAD_FILTER_KINDS] = {"main", "migration", "io", "vcpu"};
 
-static void fail(const char *what, const char *name, int rc)
+static void compile_main_fail(const char *what, const char *name, int rc)
 {
     fprintf(stderr, "compiling the system call filters: %s %s: %s\n", what, name, strerror(-rc));
     exit(1);
 }
 
-static int number_of(const char *name)
+static int compile_main_number_of(const char *name)
 {
     int number = seccomp_syscall_resolve_name_arch(SCMP_ARCH_X86_64, name);
     if (number < 0)
-        fail("no call", name, -ENOSYS);
+        compile_main_fail("no call", name, -ENOSYS);
     return number;
 }
 
@@ -286,31 +290,37 @@ static scmp_filter_ctx compile(int kind)
 {
     scmp_filter_ctx context = seccomp_init(SCMP_ACT_TRAP);
     if (!context)
-        fail("preparing", kind_names[kind], -ENOMEM);
+        compile_main_fail("preparing", kind_names[kind], -ENOMEM);
     // Calls of other ABIs (32-bit and x32) have other numbers. They end the process.
     int r = seccomp_attr_set(context, SCMP_FLTATR_ACT_BADARCH, SCMP_ACT_KILL_PROCESS);
     if (r == 0)
         r = seccomp_attr_set(context, SCMP_FLTATR_CTL_OPTIMIZE, 2); // a search tree
     for (size_t i = 0; i < sizeof(calls) / sizeof(calls[0]) && r == 0; i++)
         if (calls[i].kinds & 1 << kind)
-            r = seccomp_rule_add(context, SCMP_ACT_ALLOW, number_of(calls[i].name), 0);
+            r = seccomp_rule_add(context, SCMP_ACT_ALLOW, compile_main_number_of(calls[i].name), 0);
     for (size_t i = 0; i < sizeof(argument_rules) / sizeof(argument_rules[0]) && r == 0; i++) {
         const struct argument_rule *rule = &argument_rules[i];
         if (rule->kinds & 1 << kind)
             r = seccomp_rule_add(
-                context, SCMP_ACT_ALLOW, number_of(rule->name), 1,
+                context, SCMP_ACT_ALLOW, compile_main_number_of(rule->name), 1,
                 SCMP_CMP(rule->index, SCMP_CMP_MASKED_EQ, rule->mask, rule->value));
     }
     // The process may read its own limits, but not set them or access those of other processes.
     if (r == 0)
-        r = seccomp_rule_add(context, SCMP_ACT_ALLOW, number_of("prlimit64"), 2,
+        r = seccomp_rule_add(context, SCMP_ACT_ALLOW, compile_main_number_of("prlimit64"), 2,
                              SCMP_CMP(0, SCMP_CMP_MASKED_EQ, EXACT, 0),
                              SCMP_CMP(2, SCMP_CMP_EQ, 0));
+    // O_ASYNC would make a terminal send signals to the programs in its foreground.
+    if (r == 0)
+        r = seccomp_rule_add(context, SCMP_ACT_ALLOW, compile_main_number_of("fcntl"), 2,
+                             SCMP_CMP(1, SCMP_CMP_MASKED_EQ, EXACT, F_SETFL),
+                             SCMP_CMP(2, SCMP_CMP_MASKED_EQ, O_ASYNC, 0));
     for (size_t i = 0; i < sizeof(missing) / sizeof(missing[0]) && r == 0; i++)
         if (missing[i].kinds & 1 << kind)
-            r = seccomp_rule_add(context, SCMP_ACT_ERRNO(ENOSYS), number_of(missing[i].name), 0);
+            r = seccomp_rule_add(context, SCMP_ACT_ERRNO(ENOSYS),
+                                 compile_main_number_of(missing[i].name), 0);
     if (r < 0)
-        fail("filter", kind_names[kind], r);
+        compile_main_fail("filter", kind_names[kind], r);
     return context;
 }
 
@@ -334,13 +344,13 @@ static void print_statement(struct sock_filter s)
 }
 
 // Uses a temporary file, because libseccomp can export a program only to a file.
-static size_t print_code(int kind)
+static size_t compile_main_print_code(int kind)
 {
     scmp_filter_ctx context = compile(kind);
     FILE *file = tmpfile();
     int r = file ? seccomp_export_bpf(context, fileno(file)) : -errno;
     if (r < 0)
-        fail("exporting", kind_names[kind], r);
+        compile_main_fail("exporting", kind_names[kind], r);
     struct sock_filter instruction;
     size_t count = FAST_PATH;
     lseek(fileno(file), 0, SEEK_SET);
@@ -355,7 +365,7 @@ static size_t print_code(int kind)
     return count;
 }
 
-static void print_names(void)
+static void compile_main_print_names(void)
 {
     enum { CALLS = 470 };
     // An array of arrays. Pointers would need relocation at each start, which costs private memory.
@@ -374,7 +384,7 @@ int main(void)
     size_t lengths[THREAD_FILTER_KINDS], longest = 0;
     printf("// Made by base/filter/compile_main.c.\n");
     for (int kind = 0; kind < THREAD_FILTER_KINDS; kind++)
-        lengths[kind] = print_code(kind);
+        lengths[kind] = compile_main_print_code(kind);
     for (int kind = 0; kind < THREAD_FILTER_KINDS; kind++)
         longest = lengths[kind] > longest ? lengths[kind] : longest;
     printf("enum { FILTER_LENGTH_LIMIT = %zu };\n", longest);
@@ -383,6 +393,6 @@ int main(void)
     for (int kind = 0; kind < THREAD_FILTER_KINDS; kind++)
         printf("    {%zu, filter_%d},\n", lengths[kind], kind);
     printf("};\n");
-    print_names();
+    compile_main_print_names();
     return ferror(stdout) ? 1 : 0;
 }

@@ -18,6 +18,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/log.h"
 #include "base/sandbox/refused_calls.h"
 #include "base/sandbox/sandbox.h"
@@ -39,18 +40,18 @@ static const struct sandbox_readable readable[] = {
 
 // ---- the program's process ----
 
-static int limit(int resource, uint64_t value)
+static int confined_program_limit(int resource, uint64_t value)
 {
     struct rlimit limits = {.rlim_cur = value, .rlim_max = value};
     return setrlimit(resource, &limits) != 0 ? -errno : 0;
 }
 
-static int set_limits(const struct confined_program *p)
+static int confined_program_set_limits(const struct confined_program *p)
 {
-    int r = limit(RLIMIT_AS, p->memory);
+    int r = confined_program_limit(RLIMIT_AS, p->memory);
     if (!r)
-        r = limit(RLIMIT_FSIZE, p->file_size);
-    return r ? r : limit(RLIMIT_CPU, p->cpu_seconds);
+        r = confined_program_limit(RLIMIT_FSIZE, p->file_size);
+    return r ? r : confined_program_limit(RLIMIT_CPU, p->cpu_seconds);
 }
 
 struct pipes {
@@ -83,7 +84,7 @@ static void become_program(const struct confined_program *p, uid_t user, const s
         r = error_set_errno(&err, errno, "entering the directory");
     if (!r && (r = connect_files(p, pipes)) != 0)
         error_set_errno(&err, -r, "connecting its files");
-    if (!r && (r = set_limits(p)) != 0)
+    if (!r && (r = confined_program_set_limits(p)) != 0)
         error_set_errno(&err, -r, "limiting its resources");
     // Ends with the caller. Becoming another user would have reset this.
     prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -124,7 +125,8 @@ static int give_directory(int directory, uid_t user, gid_t group)
 }
 
 // Keeps the last line of what the program reports. It ends with a newline until the next begins.
-static void read_errors(struct confined_program *p, const char *bytes, size_t length)
+static void confined_program_read_errors(struct confined_program *p, const char *bytes,
+                                         size_t length)
 {
     size_t used = strlen(p->complaint);
     for (size_t i = 0; i < length; i++) {
@@ -141,12 +143,12 @@ static void read_errors(struct confined_program *p, const char *bytes, size_t le
 enum { TICK_MS = 200 };
 
 // Reads both pipes until the program has closed them.
-static int follow(struct confined_program *p, const struct pipes *pipes)
+static int confined_program_follow(struct confined_program *p, const struct pipes *pipes)
 {
     struct pollfd files[] = {{.fd = pipes->output[0], .events = POLLIN},
                              {.fd = pipes->errors[0], .events = POLLIN}};
     static const size_t size = 256 * 1024;
-    char *bytes = malloc(size);
+    auto_free char *bytes = malloc(size);
     int r = bytes ? 0 : -ENOMEM;
     while (!r && (files[0].fd >= 0 || files[1].fd >= 0)) {
         if (poll(files, 2, TICK_MS) < 0 && errno != EINTR)
@@ -160,12 +162,11 @@ static int follow(struct confined_program *p, const struct pipes *pipes)
             if (n == 0 || (n < 0 && errno != EINTR && errno != EAGAIN))
                 files[i].fd = -1; // poll() ignores it
             else if (n > 0 && i == 1)
-                read_errors(p, bytes, (size_t)n);
+                confined_program_read_errors(p, bytes, (size_t)n);
             else if (n > 0 && p->output)
                 r = p->output(bytes, (size_t)n, p->opaque);
         }
     }
-    free(bytes);
     return r;
 }
 
@@ -216,7 +217,7 @@ static int run_as(struct confined_program *p, uid_t user, struct error *err)
         close(pipes.errors[1]);
         close(pipes.failure[1]);
         pipes.output[1] = pipes.errors[1] = pipes.failure[1] = -1;
-        r = follow(p, &pipes);
+        r = confined_program_follow(p, &pipes);
         bool failed = read(pipes.failure[0], &failure, sizeof(failure)) == sizeof(failure);
         r = end_of(p, child, r, err);
         if (failed)

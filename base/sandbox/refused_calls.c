@@ -56,7 +56,7 @@ enum {
 
 #define X32_BIT 0x40000000
 
-static void refuse(struct sock_fprog *filter, const int *calls, unsigned count)
+static void refused_calls_refuse(struct sock_fprog *filter, const int *calls, unsigned count)
 {
     for (unsigned i = 0; i < count; i++) {
         filter->filter[filter->len++] =
@@ -86,9 +86,9 @@ int refused_calls_enter(bool keeps_network)
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
     struct sock_fprog filter = {.len = 13, .filter = code};
-    refuse(&filter, other_calls, OTHER_CALLS);
+    refused_calls_refuse(&filter, other_calls, OTHER_CALLS);
     if (!keeps_network)
-        refuse(&filter, network_calls, NETWORK_CALLS);
+        refused_calls_refuse(&filter, network_calls, NETWORK_CALLS);
     code[filter.len++] = (struct sock_filter)BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW);
     return syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, 0, &filter) != 0 ? -errno : 0;
 }

@@ -12,6 +12,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/sandbox/sandbox_namespaces.h"
@@ -72,12 +73,10 @@ static int allow(int ruleset, int fd, uint64_t access, const struct ruleset *han
 static int allow_name(int ruleset, int dir, const char *name, uint64_t access,
                       const struct ruleset *handled)
 {
-    int fd = openat(dir, name, O_PATH | O_CLOEXEC);
+    auto_close int fd = openat(dir, name, O_PATH | O_CLOEXEC);
     if (fd < 0)
         return 0; // a path that does not exist needs no rule
-    int r = allow(ruleset, fd, access, handled);
-    close(fd);
-    return r;
+    return allow(ruleset, fd, access, handled);
 }
 
 static int add_rules(int ruleset, const struct sandbox_places *places,
@@ -116,13 +115,12 @@ static int shut_paths(const struct sandbox_places *places, int version, struct e
         handled.scoped = SCOPE_ABSTRACT | SCOPE_SIGNAL;
         size = sizeof(handled);
     }
-    int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
+    auto_close int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
     if (ruleset < 0)
         return error_set_errno(err, errno, "sandbox: making landlock's rules");
     int r = add_rules(ruleset, places, &handled);
     if (r == 0 && syscall(SYS_landlock_restrict_self, ruleset, 0) < 0)
         r = -errno;
-    close(ruleset);
     return r < 0 ? error_set_errno(err, -r, "sandbox: applying landlock's rules") : 0;
 }
 

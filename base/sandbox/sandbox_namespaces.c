@@ -13,6 +13,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+
 // Declarations from <sys/mount.h>. Older C libraries cannot include it together with
 // <linux/mount.h>.
 int mount(const char *source, const char *target, const char *type, unsigned long flags,
@@ -45,12 +47,10 @@ struct site {
 
 static int write_map(const char *file, const char *text)
 {
-    int fd = open(file, O_WRONLY | O_CLOEXEC);
+    auto_close int fd = open(file, O_WRONLY | O_CLOEXEC);
     if (fd < 0)
         return -errno;
-    int r = write(fd, text, strlen(text)) < 0 ? -errno : 0;
-    close(fd);
-    return r;
+    return write(fd, text, strlen(text)) < 0 ? -errno : 0;
 }
 
 // Maps this user and group, which have the IDs `user` and `group` outside, to `inside`, or to
@@ -96,7 +96,7 @@ int sandbox_enter_user_namespace(uid_t inside, struct error *err)
     return r < 0 ? error_set_errno(err, -r, "making one") : 0;
 }
 
-static int enter(bool as_root, struct error *err)
+static int sandbox_namespaces_enter(bool as_root, struct error *err)
 {
     uid_t user = geteuid();
     gid_t group = getegid();
@@ -223,7 +223,7 @@ static int copy_links(const struct site *site)
 }
 
 // Fills the current directory, which becomes the new root.
-static int fill(struct site *site)
+static int sandbox_namespaces_fill(struct site *site)
 {
     int r = 0;
     for (unsigned i = 0; i < site->count && r == 0; i++)
@@ -234,12 +234,10 @@ static int fill(struct site *site)
 // Reopens the machine's directory below the new root. The old descriptor leads to the host's tree.
 static int reopen(const struct sandbox_places *places)
 {
-    int machine = open(MACHINE_DIR, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_close int machine = open(MACHINE_DIR, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (machine < 0)
         return -errno;
-    int r = dup3(machine, places->machine_dir, O_CLOEXEC) < 0 ? -errno : 0;
-    close(machine);
-    return r;
+    return dup3(machine, places->machine_dir, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
 static int mount_root(void)
@@ -273,7 +271,7 @@ static int change_root(struct site *site, const struct sandbox_places *places)
     int r = mount_root();
     if (r < 0)
         return r;
-    r = fill(site);
+    r = sandbox_namespaces_fill(site);
     if (r == 0)
         r = become_root();
     if (r < 0) {
@@ -290,11 +288,11 @@ static int change_root(struct site *site, const struct sandbox_places *places)
 
 int sandbox_enter_namespaces(const struct sandbox_places *places, struct error *err)
 {
-    struct site *site = calloc(1, sizeof(*site));
+    auto_free struct site *site = calloc(1, sizeof(*site));
     if (!site)
         return error_set_errno(err, ENOMEM, "preparing");
     site->readable = places->readable ? places->readable : sandbox_readable;
-    int r = enter(places->user != 0, err);
+    int r = sandbox_namespaces_enter(places->user != 0, err);
     if (r == 0) {
         r = clone_trees(site, places);
         if (r == 0)
@@ -304,7 +302,6 @@ int sandbox_enter_namespaces(const struct sandbox_places *places, struct error *
     }
     for (unsigned i = 0; i < site->count; i++)
         close(site->trees[i].fd);
-    free(site);
     return r;
 }
 
@@ -316,7 +313,7 @@ int sandbox_try_namespaces(struct error *err)
         return error_set_errno(err, errno, "trying");
     pid_t child = _Fork();
     if (child == 0) {
-        int r = enter(false, &why);
+        int r = sandbox_namespaces_enter(false, &why);
         if (r == 0)
             r = mount_root();
         if (r < 0 && !why.code)

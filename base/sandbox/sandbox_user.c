@@ -13,6 +13,8 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+
 // A range that neither distributions nor systemd nor subordinate IDs use
 // (https://systemd.io/UIDS-GIDS).
 enum { FIRST_USER = 0x70000000, USERS = 8192 };
@@ -33,7 +35,7 @@ static bool is_mapped(uid_t user)
     return found;
 }
 
-static unsigned number_of(const char *name)
+static unsigned sandbox_user_number_of(const char *name)
 {
     uint32_t hash = 2166136261u; // FNV-1a
     for (; *name; name++)
@@ -48,11 +50,11 @@ int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *er
         return error_set(err, EPERM, "this container has no IDs for machines");
     if (mkdir(LOCKS, 0700) < 0 && errno != EEXIST)
         return error_set_errno(err, errno, "making " LOCKS);
-    int dir = open(LOCKS, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int dir = open(LOCKS, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (dir < 0)
         return error_set_errno(err, errno, "opening " LOCKS);
     int r = -EAGAIN;
-    for (unsigned i = 0, first = number_of(name); i < USERS && r == -EAGAIN; i++) {
+    for (unsigned i = 0, first = sandbox_user_number_of(name); i < USERS && r == -EAGAIN; i++) {
         *user = FIRST_USER + (first + i) % USERS;
         snprintf(file, sizeof(file), "%u", (unsigned)*user);
         *lock = openat(dir, file, O_RDONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
@@ -60,8 +62,12 @@ int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *er
         if (r < 0 && *lock >= 0)
             close(*lock);
     }
-    close(dir);
     return r < 0 ? error_set_errno(err, -r, "finding a free ID in " LOCKS) : 0;
+}
+
+bool sandbox_user_is_machine(uid_t user)
+{
+    return user >= FIRST_USER && user < FIRST_USER + USERS;
 }
 
 // Makes the permitted capabilities effective again. Changing the user has cleared them.

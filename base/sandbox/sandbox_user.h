@@ -3,6 +3,7 @@
 // files.
 #pragma once
 
+#include <stdbool.h>
 #include <sys/types.h>
 
 #include "base/error.h"
@@ -12,6 +13,8 @@
 // that cannot be written to. Returns -errno with a message that ends with the reason if this
 // process may not use such IDs.
 int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *err);
+// Whether this is one of these IDs.
+bool sandbox_user_is_machine(uid_t user);
 // Changes to that user, and to the group with the same number as the only group. The process keeps
 // its capabilities until it drops them.
 int sandbox_user_become(uid_t user, struct error *err);

@@ -52,7 +52,7 @@ const json_t *why_find(const json_t *list, const json_t *like)
 }
 
 // A machine that doesn't run has no other problem. Returns whether that is so.
-static bool check_state(struct why *why)
+static bool why_check_state(struct why *why)
 {
     const char *state = why_text(why->stats, "state");
     char action[100] = "";
@@ -62,7 +62,9 @@ static bool check_state(struct why *why)
         snprintf(action, sizeof(action), "ferry resume %s", why->name);
     else if (strcmp(state, "lease-lost") == 0)
         snprintf(action, sizeof(action), "ferry cluster status");
-    if (strcmp(state, "lease-lost") == 0)
+    if (*why_text(why->stats, "waits_for"))
+        why_add(why, "space", 1, "df", "It is paused: %s.", why_text(why->stats, "waits_for"));
+    else if (strcmp(state, "lease-lost") == 0)
         why_add(why, "state", 1, action, "It is stopped, because its host has lost the cluster.");
     else
         why_add(why, "state", 1, action, "It doesn't run: it is %s.", *state ? state : "gone");
@@ -80,7 +82,7 @@ json_t *why_analyse(const char *name, const json_t *before, const json_t *after)
         .seconds = why_growth(before, after, "time_ns") / 1e9,
         .findings = json_array(),
     };
-    if (!why.findings || check_state(&why))
+    if (!why.findings || why_check_state(&why))
         return why.findings;
     if (!why.old_stats || why.seconds <= 0) {
         why_add(&why, "new", 0, "", "It has just started: there is nothing to compare yet.");

@@ -71,7 +71,7 @@ static void check_limit(struct why *why, const char *what, const json_t *before,
             "Its %s %s is held back by its own limit.", what, id);
 }
 
-static void check_disk(struct why *why, const json_t *before, const json_t *after)
+static void why_devices_check_disk(struct why *why, const json_t *before, const json_t *after)
 {
     struct answers answers = {0};
     const char *id = why_text(after, "id");
@@ -104,7 +104,7 @@ static void check_disk(struct why *why, const json_t *before, const json_t *afte
             id, mean, compared);
 }
 
-static void check_net(struct why *why, const json_t *before, const json_t *after)
+static void why_devices_check_net(struct why *why, const json_t *before, const json_t *after)
 {
     const json_t *old = json_object_get(before, "drops"), *drops = json_object_get(after, "drops");
     double dropped = why_growth(old, drops, "received") + why_growth(old, drops, "sent");
@@ -142,8 +142,8 @@ void why_check_devices(struct why *why)
         if (is_disk || strcmp(kind, "virtio-fs") == 0)
             check_server(why, device, is_disk);
         if (before && is_disk)
-            check_disk(why, before, device);
+            why_devices_check_disk(why, before, device);
         else if (before && strcmp(kind, "virtio-net") == 0)
-            check_net(why, before, device);
+            why_devices_check_net(why, before, device);
     }
 }

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/cluster_mutant.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
 
@@ -60,11 +59,14 @@ static bool is_target(const struct agent_self *self, const struct owner_record *
 }
 
 // The machine has no deadline, and belonged to an earlier incarnation of this host. No other host
-// has taken it since, because only this host can know whether its process still runs.
-static bool is_unbounded_from_before(const struct agent_self *self,
+// has taken it since, because only this host can know whether its process still runs. Another host
+// that had this name before may still run it.
+static bool is_unbounded_from_before(const struct agent_self *self, const struct record_view *view,
                                      const struct owner_record *owner)
 {
-    return !self->over && owner->stage == OWNER_STARTED && owner->unbounded &&
+    const struct host_entry *host = record_view_host(view, self->host);
+    return !self->over && host && owner->incarnation >= host->status.first &&
+           owner->stage == OWNER_STARTED && owner->unbounded &&
            strcmp(owner->host, self->host) == 0 && owner->incarnation < self->incarnation;
 }
 
@@ -80,10 +82,42 @@ bool agent_machine_is_renewed(const struct agent_self *self, const struct machin
     return is_mine(self, owner) && owner->stage == OWNER_STARTED && owner->epoch == local->epoch;
 }
 
+// In the kernel's first PID namespace all processes of the computer can be seen.
+#define FIRST_PID_NAMESPACE "4026531836"
+
+bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct machine_entry *entry,
+                                   const struct local_view *local)
+{
+    const struct owner_record *owner = &entry->owner;
+    size_t boot = strcspn(owner->place, "/");
+    // Receivers of several migrations can have the same epoch, and only the last one has run.
+    bool ended = local->epoch == owner->epoch && local->end != END_NOT_STARTED;
+    if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->place[0] ||
+        strcmp(owner->host, self->host) != 0 || ended)
+        return false;
+    // A boot has ended all processes of the one before.
+    return strncmp(owner->place, self->place, boot + 1) == 0 &&
+           strcmp(owner->place, self->place) != 0 &&
+           strcmp(self->place + boot + 1, FIRST_PID_NAMESPACE) != 0;
+}
+
+// Its deadlines came from this host, but not from this agent, which has never seen it. So the last
+// one was from a renewal before the first one of this agent's host, also if that one is a copy.
+static bool may_run_out_of_sight(const struct step *s)
+{
+    if (!agent_machine_is_out_of_sight(s->self, s->entry, s->local))
+        return false;
+    if (!s->machine->unseen_at || !s->self->deadline)
+        s->machine->unseen_at = s->now;
+    const struct settings_record *settings = &s->view->settings;
+    return s->owner->unbounded ||
+           s->now < s->machine->unseen_at + settings->deadline_ns + settings->stop_ns;
+}
+
 // ---- changes of the owner record ----
 
 // Begins a change. It is refused if the record has changed, or if this incarnation is over.
-static struct owner_record *change_owner(struct step *s)
+static struct owner_record *agent_change_owner(struct step *s)
 {
     change_clear(s->change);
     change_compare(s->change, RECORD_OWNER, s->entry->uuid, s->entry->owner.mod);
@@ -96,12 +130,11 @@ static struct owner_record *change_owner(struct step *s)
 // The other side of the migration may still have a copy of the machine.
 static void forget_migration(const struct step *s, struct owner_record *owner)
 {
-    if (!CLUSTER_IS_MUTANT(MIGRATED_COPY_FORGOTTEN))
-        cleanup_hosts_add_migration(s->view, &owner->pending_cleanup, &owner->migration);
+    cleanup_hosts_add_migration(s->view, &owner->pending_cleanup, &owner->migration);
     owner->migration = (struct migration_record){0};
 }
 
-static enum agent_action commit(struct step *s)
+static enum agent_action agent_commit(struct step *s)
 {
     s->machine->committing = true;
     return AGENT_COMMIT;
@@ -135,32 +168,35 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
         return s->now >= s->machine->not_before ? AGENT_PREPARE : AGENT_WAIT;
     if (!is_time_to_start(s))
         return AGENT_WAIT;
-    struct owner_record *owner = change_owner(s);
+    struct owner_record *owner = agent_change_owner(s);
     owner->stage = OWNER_STARTED;
     owner->epoch++;
-    if (CLUSTER_IS_MUTANT(RESTART_KEEPS_EPOCH) && s->owner->stage == OWNER_STARTED)
-        owner->epoch--;
     owner->kept_epoch = continues ? continues : owner->epoch;
     owner->unbounded = s->entry->machine.no_ha;
+    snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
+    owner->unseen = false;
     forget_migration(s, owner);
     if (!continues)
         change_machine(s, owner, false);
     s->machine->committing_epoch = owner->epoch;
     s->machine->committing_continue = continues;
-    return commit(s);
+    return agent_commit(s);
 }
 
 static enum agent_action commit_release(struct step *s, bool stop_desired)
 {
-    struct owner_record *owner = change_owner(s);
+    struct owner_record *owner = agent_change_owner(s);
     forget_migration(s, owner);
     // The process has ended, so nothing is left on this host.
     cleanup_hosts_remove(&owner->pending_cleanup, s->self->host, s->self->incarnation);
-    *owner = (struct owner_record){
-        .epoch = s->owner->epoch, .ran = s->owner->ran, .pending_cleanup = owner->pending_cleanup};
+    *owner = (struct owner_record){.epoch = s->owner->epoch,
+                                   .ran = s->owner->ran,
+                                   .copied = s->owner->copied,
+                                   .restored = s->owner->restored,
+                                   .pending_cleanup = owner->pending_cleanup};
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
     change_machine(s, owner, stop_desired);
-    return commit(s);
+    return agent_commit(s);
 }
 
 // The owner confirms that nothing is left here of a deleted machine.
@@ -172,7 +208,7 @@ static enum agent_action commit_removal(struct step *s)
     change_clear(s->change);
     change_compare(s->change, RECORD_HOST_STATUS, s->self->host, s->self->status_mod);
     change_delete_machine(s->change, s->entry, &pending_cleanup);
-    return commit(s);
+    return agent_commit(s);
 }
 
 // Another host confirms the same. The last one removes the tombstone.
@@ -186,46 +222,56 @@ static enum agent_action commit_cleanup(struct step *s)
     change_compare(s->change, RECORD_TOMBSTONE, s->entry->uuid, s->entry->tombstone.mod);
     if (!pending_cleanup.count) {
         change_remove(s->change, RECORD_TOMBSTONE, s->entry->uuid);
-        return commit(s);
+        return agent_commit(s);
     }
     struct tombstone_record *new =
         &change_put(s->change, RECORD_TOMBSTONE, s->entry->uuid)->tombstone;
     *new = *old;
     new->pending_cleanup = pending_cleanup;
-    return commit(s);
+    return agent_commit(s);
 }
 
 static enum agent_action commit_migration(struct step *s, enum migration_stage stage)
 {
-    struct owner_record *owner = change_owner(s);
+    struct owner_record *owner = agent_change_owner(s);
     if (stage == MIGRATION_NONE)
         forget_migration(s, owner);
     else
         owner->migration.stage = stage;
-    return commit(s);
+    return agent_commit(s);
 }
 
 // Takes a machine over from an earlier incarnation of this host. This is neither a start nor a
 // change of owner, so the epoch stays, and with it a process that still runs.
 static enum agent_action commit_adoption(struct step *s)
 {
-    change_owner(s)->incarnation = s->self->incarnation;
-    return commit(s);
+    agent_change_owner(s)->incarnation = s->self->incarnation;
+    return agent_commit(s);
+}
+
+static enum agent_action commit_unseen(struct step *s)
+{
+    agent_change_owner(s)->unseen = true;
+    return agent_commit(s);
 }
 
 static bool disks_have_another_size(const struct step *s)
 {
     const struct usage *usage = &s->owner->usage;
-    return usage->since_ms && usage->disk_mib != s->local->disk_mib;
+    return usage->since_ms && (usage->disk_mib != s->local->disk_mib ||
+                               (s->local->disks[0] && strcmp(usage->disks, s->local->disks) != 0));
 }
 
 // Records that the machine has run. From now on its disks must have epoch files.
 static enum agent_action commit_ran(struct step *s)
 {
-    struct owner_record *owner = change_owner(s);
+    struct owner_record *owner = agent_change_owner(s);
     const struct machine_record *old = &s->entry->machine;
     owner->ran = true;
+    owner->restored = false;
     owner->new_disks = 0;
+    snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
+    owner->unseen = false;
     if (old->mod && old->restore[0]) {
         change_compare(s->change, RECORD_MACHINE, s->entry->uuid, old->mod);
         struct machine_record *machine =
@@ -234,7 +280,7 @@ static enum agent_action commit_ran(struct step *s)
         machine->restore[0] = 0;
         machine->restore_force = false;
     }
-    return commit(s);
+    return agent_commit(s);
 }
 
 // ---- machines that this host owns ----
@@ -243,8 +289,6 @@ static bool memory_is_current(const struct step *s)
 {
     if (s->local->process != LOCAL_LOST && s->local->process != LOCAL_IN_DOUBT)
         return false;
-    if (CLUSTER_IS_MUTANT(STALE_MEMORY_RETURNS))
-        return true;
     return s->local->epoch == s->owner->kept_epoch ||
            (s->owner->stage == OWNER_STARTED && s->local->epoch == s->owner->epoch);
 }
@@ -270,18 +314,19 @@ static enum agent_action return_to_source(struct step *s)
     if (!source || !source->status.mod ||
         incarnation_is_over(&source->status, migration->source_incarnation))
         return commit_start(s, 0);
-    struct owner_record *owner = change_owner(s);
+    struct owner_record *owner = agent_change_owner(s);
     change_compare(s->change, RECORD_HOST_STATUS, migration->source, source->status.mod);
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", migration->source);
+    snprintf(owner->home, sizeof(owner->home), "%s", migration->source); // it has the disks
     owner->incarnation = migration->source_incarnation;
     owner->epoch++;
     owner->unbounded = false; // no process of this epoch exists
     forget_migration(s, owner);
-    return commit(s);
+    return agent_commit(s);
 }
 
-static void count_failure(struct step *s)
+static void agent_count_failure(struct step *s)
 {
     struct agent_machine *machine = s->machine;
     if (!machine->started_at)
@@ -298,7 +343,8 @@ static enum agent_action step_ended(struct step *s)
     if (s->machine->to_start == s->owner->epoch && !s->machine->to_continue)
         return is_time_to_start(s) ? AGENT_SPAWN : AGENT_WAIT;
     if (s->owner->migration.stage == MIGRATION_DONE && s->local->end == END_NOT_STARTED &&
-        s->local->epoch == s->owner->epoch)
+        s->local->epoch == s->owner->epoch &&
+        !agent_machine_is_out_of_sight(s->self, s->entry, s->local))
         return return_to_source(s);
     if (!should_run(s->entry) || host_is_stopping(s))
         return commit_release(s, false);
@@ -307,11 +353,11 @@ static enum agent_action step_ended(struct step *s)
     // The snapshot couldn't be restored. A start from the disks isn't what the user has asked for.
     if (s->entry->machine.restore[0])
         return commit_release(s, true);
-    enum restart_policy policy = s->entry->machine.restart;
+    enum cluster_restart policy = s->entry->machine.restart;
     bool clean = s->local->end == END_CLEAN;
-    if (policy == RESTART_NEVER || (clean && policy == RESTART_ON_FAILURE))
+    if (policy == CLUSTER_RESTART_NEVER || (clean && policy == CLUSTER_RESTART_ON_FAILURE))
         return commit_release(s, true);
-    count_failure(s);
+    agent_count_failure(s);
     // A machine that needs more than before may not fit here any more, so the manager places it.
     return s->entry->machine.next ? commit_release(s, false) : commit_start(s, 0);
 }
@@ -335,8 +381,9 @@ static enum agent_action step_source(struct step *s)
     case MIGRATION_INCOMING:
         if (target_is_over(s) || !should_run(s->entry) || cancelled)
             return commit_migration(s, MIGRATION_ABORTED);
-        return migration->stage == MIGRATION_INCOMING ? commit_migration(s, MIGRATION_SWITCHING)
-                                                      : AGENT_WAIT;
+        return migration->stage == MIGRATION_INCOMING && s->owner->ran
+                   ? commit_migration(s, MIGRATION_SWITCHING)
+                   : AGENT_WAIT;
     case MIGRATION_SWITCHING:
         if (s->local->migrating && started)
             return cancelled ? AGENT_CANCEL_MIGRATION
@@ -370,11 +417,14 @@ static enum agent_action step_started(struct step *s)
             return AGENT_DESTROY;
         if (s->owner->migration.stage == MIGRATION_DONE)
             return commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
+        // Also before a migration: without it, another start would make new disks.
+        if (s->local->ran && (!s->owner->ran || s->owner->restored || s->owner->new_disks))
+            return commit_ran(s);
         if (s->owner->migration.stage != MIGRATION_NONE &&
             s->owner->migration.stage != MIGRATION_ABORTED)
             return step_source(s);
-        if (s->local->ran && (!s->owner->ran || s->owner->new_disks ||
-                              s->entry->machine.restore[0] || disks_have_another_size(s)))
+        if (s->local->ran && (s->entry->machine.restore[0] || disks_have_another_size(s) ||
+                              s->owner->unseen || strcmp(s->owner->place, s->self->place) != 0))
             return commit_ran(s);
         return should_run(s->entry) && !host_is_stopping(s) ? AGENT_WAIT : AGENT_SHUT_DOWN;
     case LOCAL_LOST:
@@ -396,6 +446,9 @@ static enum agent_action step_target(struct step *s)
     bool ours = strcmp(local->migration_id, migration->id) == 0;
     if (local->process == LOCAL_STARTING)
         return AGENT_WAIT;
+    // It only runs after the switch, so the view is older than that.
+    if (local->process == LOCAL_LIVE && local->ran && local->epoch == s->owner->epoch + 1)
+        return AGENT_WAIT;
     if (local->process == LOCAL_NONE && migration->stage != MIGRATION_RESERVED)
         return AGENT_WAIT;
     // The machine still runs at its source, which only waits.
@@ -405,11 +458,14 @@ static enum agent_action step_target(struct step *s)
         return AGENT_DESTROY;
     if (migration->stage != MIGRATION_RESERVED || !local->address[0])
         return AGENT_WAIT;
-    struct owner_record *owner = change_owner(s);
+    struct owner_record *owner = agent_change_owner(s);
     owner->migration.stage = MIGRATION_INCOMING;
     snprintf(owner->migration.address, sizeof(owner->migration.address), "%s", local->address);
     snprintf(owner->migration.token, sizeof(owner->migration.token), "%s", local->token);
-    return commit(s);
+    snprintf(owner->migration.place, sizeof(owner->migration.place), "%s", s->self->place);
+    owner->migration.copies = local->copies;
+    owner->copied |= local->copies; // they stay here if the source keeps the machine
+    return agent_commit(s);
 }
 
 // The source keeps its copy until the target runs the machine.
@@ -461,7 +517,7 @@ static enum agent_action step_tombstone(struct step *s, bool mine)
 static enum agent_action step_deleted(struct step *s)
 {
     const struct tombstone_record *tombstone = &s->entry->tombstone;
-    if (s->local->process != LOCAL_NONE && !CLUSTER_IS_MUTANT(END_CONFIRMED_UNSEEN))
+    if (s->local->process != LOCAL_NONE)
         return end_local(s, tombstone->epoch);
     if (s->self->over ||
         !cleanup_hosts_has(&tombstone->pending_cleanup, s->self->host, s->self->incarnation))
@@ -469,7 +525,7 @@ static enum agent_action step_deleted(struct step *s)
     return s->local->has_files ? AGENT_REMOVE_FILES : commit_cleanup(s);
 }
 
-static enum agent_action step_machine(struct step *s)
+static enum agent_action agent_step_machine(struct step *s)
 {
     const struct machine_entry *entry = s->entry;
     if (s->machine->committing)
@@ -479,12 +535,11 @@ static enum agent_action step_machine(struct step *s)
     if (!entry || !entry->owner.mod)
         return s->local->process == LOCAL_NONE ? AGENT_WAIT : AGENT_ORPHAN;
     s->owner = &entry->owner;
-    if (is_unbounded_from_before(s->self, s->owner))
+    if (is_unbounded_from_before(s->self, s->view, s->owner))
         return commit_adoption(s);
     bool mine = is_mine(s->self, s->owner);
-    if (CLUSTER_IS_MUTANT(GIVE_UP_WHILE_RUNNING) && mine && s->local->process != LOCAL_NONE &&
-        !should_run(entry) && !entry->tombstone.mod)
-        return commit_release(s, false);
+    if (mine && may_run_out_of_sight(s))
+        return s->owner->unbounded && !s->owner->unseen ? commit_unseen(s) : AGENT_WAIT;
     if (entry->tombstone.mod)
         return step_tombstone(s, mine);
     if (!mine)
@@ -501,9 +556,11 @@ static void follow_usage(const struct step *s)
         return;
     }
     struct usage_report report = {
-        .ended = local->process == LOCAL_NONE || local->process == LOCAL_LOST,
+        .ended = (local->process == LOCAL_NONE || local->process == LOCAL_LOST) &&
+                 !agent_machine_is_out_of_sight(s->self, s->entry, local),
         .knows_disks = local->ran,
         .disk_mib = local->disk_mib,
+        .disks = local->disks,
     };
     uint64_t stopped = local->stopped_at && s->owner && local->epoch == s->owner->epoch
                            ? local->stopped_at
@@ -530,11 +587,13 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
     };
     if (local->process != LOCAL_NONE)
         machine->not_started = 0;
+    if (local->process != LOCAL_NONE || self->over)
+        machine->unseen_at = 0;
     if (local->process != LOCAL_NONE && local->process != LOCAL_LOST)
         machine->ended_at = 0;
     else if (!machine->ended_at)
         machine->ended_at = now;
-    enum agent_action action = step_machine(&s);
+    enum agent_action action = agent_step_machine(&s);
     if (action == AGENT_COMMIT)
         follow_usage(&s);
     return action;
@@ -548,8 +607,7 @@ void agent_machine_outcome(struct agent_machine *machine, enum change_outcome ou
         machine->not_started = 0;
     else if (outcome == CHANGE_UNKNOWN && !machine->committing_continue && !machine->not_started)
         machine->not_started = machine->committing_epoch;
-    if (outcome == CHANGE_COMMITTED ||
-        (CLUSTER_IS_MUTANT(START_UNKNOWN_SPAWNS) && outcome == CHANGE_UNKNOWN)) {
+    if (outcome == CHANGE_COMMITTED) {
         machine->to_start = machine->committing_epoch;
         machine->to_continue = machine->committing_continue;
     }
@@ -597,8 +655,6 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     if (role == ARBITER_TARGET || ask == ASK_OUTCOME || migration->stage != MIGRATION_SWITCHING ||
         !source || incarnation_is_over(&source->status, owner->incarnation))
         return SWITCH_UNKNOWN;
-    if (CLUSTER_IS_MUTANT(RESUME_WITHOUT_ABORT) && ask == ASK_ABORT)
-        return SWITCH_TO_SOURCE;
     change_clear(change);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_HOST_STATUS, owner->host, source->status.mod);
@@ -619,17 +675,15 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     snprintf(new->host, sizeof(new->host), "%s", migration->target);
     new->incarnation = migration->target_incarnation;
     new->epoch = owner->epoch + 1;
+    memcpy(new->place, migration->place, sizeof(new->place));
     new->kept_epoch = owner->epoch; // the source's copy is current until the target has run
+    new->copied = migration->copies;
     usage_follow(view, change, NULL);
     return SWITCH_NEEDS_COMMIT;
 }
 
 enum switch_decision arbiter_outcome(enum arbiter_ask ask, enum change_outcome outcome)
 {
-    if (outcome == CHANGE_UNKNOWN && ask == ASK_ABORT && CLUSTER_IS_MUTANT(RESUME_ON_UNKNOWN))
-        return SWITCH_TO_SOURCE;
-    if (outcome == CHANGE_UNKNOWN && ask == ASK_COMMIT && CLUSTER_IS_MUTANT(COMMIT_ON_UNKNOWN))
-        return SWITCH_TO_TARGET;
     if (outcome != CHANGE_COMMITTED)
         return SWITCH_UNKNOWN;
     return ask == ASK_ABORT ? SWITCH_TO_SOURCE : SWITCH_TO_TARGET;

@@ -11,6 +11,8 @@
 //     over under the new incarnation and in the same epoch, whether its process still runs or not.
 //   - The agent ends a process only if a committed record says that it doesn't run the machine any
 //     more: by a larger epoch, or by a tombstone. A missing record says nothing.
+//   - That an agent sees no process is a proof only where it would see one. Otherwise a machine
+//     starts again after its last deadline, and one without a deadline doesn't start.
 //   - Only an agent that has checked, and has found no process, confirms the end of a deleted
 //   machine.
 #pragma once
@@ -23,6 +25,7 @@ struct agent_self {
     uint64_t incarnation, status_mod;
     uint64_t deadline; // of the latest committed renewal
     bool over;         // a renewal was refused, so the host must register again
+    const char *place; // whose processes it sees, as in struct owner_record
 };
 
 // The process of a machine on this host. It is found by its lock, so that an agent that was
@@ -51,6 +54,7 @@ struct local_view {
     char migration_id[UUID_TEXT_SIZE];
     char address[RECORD_ADDRESS_SIZE]; // where LOCAL_INCOMING listens; "" if not yet
     char token[80];
+    bool copies;        // with an address: it gets copies of disks
     bool ran;           // it has entered its guest
     bool migrating;     // its migration has started, and hasn't failed
     bool unprepared;    // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
@@ -59,7 +63,8 @@ struct local_view {
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not
     // known.
     uint64_t stopped_at;
-    uint64_t disk_mib; // with `ran`: size of its writable disks
+    uint64_t disk_mib;           // with `ran`: size of its writable disks
+    char disks[DISK_SIZES_SIZE]; // of each; "": its process has an older version
 };
 
 // What the agent remembers about a machine between two steps.
@@ -72,6 +77,7 @@ struct agent_machine {
     uint64_t started_at;
     uint64_t ended_at;   // when this agent first saw that the process had ended; 0: it hasn't
     uint64_t not_before; // the next start waits until then
+    uint64_t unseen_at;  // when it first was out of sight (below), or 0
     uint32_t failures;   // in a row
     // The change that is being committed.
     bool committing;
@@ -110,6 +116,11 @@ void agent_machine_failed(struct agent_machine *machine, uint64_t now);
 // Whether the process here gets this host's deadlines.
 bool agent_machine_is_renewed(const struct agent_self *self, const struct machine_entry *entry,
                               const struct local_view *local);
+
+// Whether the machine may still have a process, although this agent sees none: it was started in
+// another PID namespace, and nothing says that it has ended.
+bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct machine_entry *entry,
+                                   const struct local_view *local);
 
 // ---- the arbiter of a migration ----
 

@@ -1,23 +1,24 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/arbiter_listener.h"
 #include "cluster/agent/host_networks.h"
+#include "cluster/agent/host_report.h"
+#include "cluster/agent/local_links.h"
 #include "cluster/agent/preparation.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "base/clock.h"
-#include "base/cluster_mutant.h"
-#include "base/failure_point.h"
 #include "base/log.h"
+#include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/quota.h"
 
-enum { STEPS_IN_A_ROW = 4 }; // for one machine, before the next machine's turn
-#define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC)
+enum { STEPS_IN_A_ROW = 4 };                   // for one machine, before the next machine's turn
+#define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
+#define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // else, because events can get lost
 #define PRESS_AGAIN_NS   (5 * NSEC_PER_SEC)
-#define FACTS_NS         (2 * NSEC_PER_SEC)
 
 struct agent_slot {
     struct agent_slot *next;
@@ -25,6 +26,7 @@ struct agent_slot {
     struct agent_machine machine;
     struct local_report report;
     struct preparation preparation, removal; // of its files
+    uint64_t records;                        // sum of the revisions of its records in the last step
     bool seen;  // in this poll: a record names this host, or a process is alive here
     bool known; // it had a record
     char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
@@ -33,6 +35,7 @@ struct agent_slot {
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
     bool orphan_logged;
+    bool out_of_sight; // agent_machine_is_out_of_sight()
 };
 
 static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
@@ -63,6 +66,8 @@ static const char *state_text(const struct agent_slot *slot, const struct owner_
     case LOCAL_STARTING:
         return "starting";
     default:
+        if (slot->out_of_sight && owner->unbounded)
+            return "lost";
         return slot->machine.failures && !slot->preparation.pid &&
                        (owner->stage == OWNER_STARTED || slot->report.view.unprepared)
                    ? "failed"
@@ -80,8 +85,8 @@ static void fill_state(struct state_record *state, const struct agent_slot *slot
     snprintf(state->reason, sizeof(state->reason), "%s", slot->report.reason);
 }
 
-static void report_state(struct agent_driver *driver, const struct machine_entry *entry,
-                         const struct agent_slot *slot)
+static void agent_report_state(struct agent_driver *driver, const struct machine_entry *entry,
+                               const struct agent_slot *slot)
 {
     const struct state_record *old = &entry->state;
     const char *text = state_text(slot, &entry->owner);
@@ -91,11 +96,29 @@ static void report_state(struct agent_driver *driver, const struct machine_entry
     struct change change;
     struct error err;
     uint64_t revision;
+    driver->busy = true; // until that has succeeded
     change_clear(&change);
     change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     fill_state(&change_put(&change, RECORD_STATE, entry->uuid)->state, slot, text, driver->host);
     if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
         record_view_apply(&driver->view, &change, revision);
+}
+
+// Says in words who has ended a machine that didn't fail.
+static void agent_describe_end(struct state_record *state, const struct agent_slot *slot)
+{
+    static const char *const texts[][2] = {{"power-off", "the guest switched itself off"},
+                                           {"reboot", "the guest ended it by a reset"},
+                                           {"exit", "the guest ended it"}};
+    bool clean = slot->report.view.end == END_CLEAN;
+    const char *text = !slot->asked_to_end ? NULL
+                       : clean             ? "it was shut down on request"
+                                           : "it was switched off on request";
+    for (int i = 0; i < 3 && !text; i++)
+        if (strcmp(state->reason, texts[i][0]) == 0)
+            text = texts[i][1];
+    if (text)
+        snprintf(state->reason, sizeof(state->reason), "%s", text);
 }
 
 // Adds the machine's last state to the transaction that gives it up.
@@ -109,6 +132,8 @@ static void add_end(struct change *change, const struct agent_slot *slot)
         slot->report.view.end == END_FAILED && !slot->asked_to_end ? "failed" : "stopped";
     struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
     fill_state(state, slot, text, "");
+    if (strcmp(text, "stopped") == 0)
+        agent_describe_end(state, slot);
     if (slot->report.view.unprepared)
         state->reason[0] = 0; // the progress of a download that has been stopped
 }
@@ -148,7 +173,7 @@ static void take_refusal(const struct agent_driver *driver, struct agent_slot *s
 
 // ---- actions ----
 
-static void shut_down(struct agent_driver *driver, struct agent_slot *slot)
+static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot)
 {
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
@@ -165,8 +190,8 @@ static void shut_down(struct agent_driver *driver, struct agent_slot *slot)
         log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
 }
 
-static void prepare(struct agent_driver *driver, struct agent_slot *slot,
-                    const struct machine_entry *entry)
+static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
+                          const struct machine_entry *entry)
 {
     struct error err = {0};
     if (slot->preparation.pid)
@@ -176,14 +201,14 @@ static void prepare(struct agent_driver *driver, struct agent_slot *slot,
         agent_machine_failed(&slot->machine, clock_boottime_ns());
 }
 
-static void remove_files(struct agent_driver *driver, struct agent_slot *slot,
-                         const struct machine_entry *entry)
+static void agent_remove_files(struct agent_driver *driver, struct agent_slot *slot,
+                               const struct machine_entry *entry)
 {
     struct error err = {0};
     if (slot->removal.pid)
         return;
-    log_info("machine %s (%s): removing its files in '%s'", entry->tombstone.name, slot->uuid,
-             entry->tombstone.files);
+    log_info("machine %s (%s): removing its files, and giving up its disks", entry->tombstone.name,
+             slot->uuid);
     if (preparation_undo(&slot->removal, &driver->local, entry, &err)) {
         log_warning("machine %s: its files stay: %s", slot->uuid, err.message);
         slot->removal.done = true;
@@ -195,10 +220,13 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
 {
     struct error err = {0};
     const struct machine_record *machine = &entry->machine;
+    char *networks = quota_networks(&driver->view, machine->tenant);
     struct local_start start = {
         .uuid = slot->uuid,
         .name = machine->name,
         .description = machine->description ? machine->description : "{}",
+        .origins = machine->origins,
+        .networks = networks,
         .epoch = slot->machine.to_start,
         .deadline_ns = self->deadline,
         .unbounded = entry->owner.unbounded,
@@ -209,8 +237,10 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
     slot->migration_failure[0] = 0;
     slot->report.reason[0] = 0; // why the process before has ended
+    slot->report.searched = false;
     if (local_spawn(&driver->local, &start, &err))
         log_warning("machine %s: %s", slot->uuid, err.message);
+    free(networks);
     atomic_fetch_add(&driver->counters.starts, 1);
     slot->asked_to_end = 0;
     agent_machine_started(&slot->machine, clock_boottime_ns());
@@ -235,8 +265,7 @@ static void start_listener(struct agent_driver *driver, struct agent_slot *slot)
     struct arbiter_listener *listener = &slot->listener;
     struct error err;
     atomic_store(&listener->seen, driver->view.revision);
-    if (listener->running ||
-        runtime_dir_path(&driver->local.dir, slot->uuid, "control.sock", listener->path))
+    if (listener->running || local_control_path(&driver->local, slot->uuid, listener->path))
         return;
     snprintf(listener->uuid, sizeof(listener->uuid), "%s", slot->uuid);
     listener->records = driver->records;
@@ -254,25 +283,30 @@ static const char *certificate_of(const struct agent_driver *driver, const char 
     return host && host->host.mod ? host->host.certificate : "";
 }
 
-static void receive(struct agent_driver *driver, struct agent_slot *slot,
-                    const struct machine_entry *entry, const struct agent_self *self)
+static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
+                          const struct machine_entry *entry, const struct agent_self *self)
 {
     const struct owner_record *owner = &entry->owner;
     const char *description = entry->machine.description;
     struct error err = {0};
     log_info("machine %s: waits for its migration from '%s', epoch %lu", slot->uuid, owner->host,
              owner->epoch + 1);
-    const struct local_start start = {.uuid = slot->uuid,
-                                      .name = entry->machine.name,
-                                      .description = description ? description : "{}",
-                                      .epoch = owner->epoch + 1,
-                                      .deadline_ns = self->deadline,
-                                      .unbounded = owner->unbounded};
-    failure_point("agent-receives");
+    char *networks = quota_networks(&driver->view, entry->machine.tenant);
+    const struct local_start start = {
+        .uuid = slot->uuid,
+        .networks = networks,
+        .name = entry->machine.name,
+        .description = description ? description : "{}",
+        .origins = entry->machine.origins,
+        .epoch = owner->epoch + 1,
+        .deadline_ns = self->deadline,
+        .unbounded = owner->unbounded,
+        .new_disks = facts_list_local(driver->local.facts, entry->machine.description)};
+    slot->report.searched = false;
     if (local_receive(&driver->local, &start, owner->migration.id,
                       certificate_of(driver, owner->host), &err))
         log_warning("machine %s: %s", slot->uuid, err.message);
-    failure_point("agent-received");
+    free(networks);
 }
 
 static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot,
@@ -280,7 +314,6 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
 {
     struct error err = {0};
     log_info("machine %s: migrates to '%s'", slot->uuid, owner->migration.target);
-    failure_point("agent-before-migrate");
     start_listener(driver, slot);
     // This is noted before the answer. If the machine refuses, it isn't migrating, and the next
     // step aborts the migration.
@@ -289,7 +322,6 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     if (local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration,
                       certificate_of(driver, owner->migration.target), &err))
         note_migration_failure(slot, owner, err.message);
-    failure_point("agent-after-migrate");
 }
 
 static void cancel_migration(struct agent_driver *driver, struct agent_slot *slot)
@@ -299,7 +331,7 @@ static void cancel_migration(struct agent_driver *driver, struct agent_slot *slo
         log_debug("machine %s: its migration can't be cancelled: %s", slot->uuid, err.message);
 }
 
-static void destroy(struct agent_driver *driver, struct agent_slot *slot)
+static void agent_destroy(struct agent_driver *driver, struct agent_slot *slot)
 {
     struct error err = {0};
     log_info("machine %s: ending its process (epoch %lu), which doesn't own it any more",
@@ -318,10 +350,10 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         preparation_stop(&slot->preparation);
     switch (action) {
     case AGENT_PREPARE:
-        prepare(driver, slot, entry);
+        agent_prepare(driver, slot, entry);
         break;
     case AGENT_REMOVE_FILES:
-        remove_files(driver, slot, entry);
+        agent_remove_files(driver, slot, entry);
         break;
     case AGENT_SPAWN:
         spawn(driver, slot, entry, self);
@@ -330,10 +362,10 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         reinstate(driver, slot, self);
         break;
     case AGENT_SHUT_DOWN:
-        shut_down(driver, slot);
+        agent_shut_down(driver, slot);
         break;
     case AGENT_SPAWN_INCOMING:
-        receive(driver, slot, entry, self);
+        agent_receive(driver, slot, entry, self);
         break;
     case AGENT_MIGRATE:
         migrate_machine(driver, slot, &entry->owner);
@@ -342,7 +374,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         cancel_migration(driver, slot);
         break;
     case AGENT_DESTROY:
-        destroy(driver, slot);
+        agent_destroy(driver, slot);
         break;
     case AGENT_ORPHAN:
         if (!slot->orphan_logged)
@@ -356,46 +388,19 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
     }
 }
 
-// Lets tests stop or kill this agent before and after each start, and each change of a migration's
-// stage.
-static void pass_failure_point(const struct agent_driver *driver, const struct agent_slot *slot,
-                               const struct change *change, bool committed)
-{
-    static const char *const names[][2] = {
-        [MIGRATION_NONE] = {"agent-before-end", "agent-after-end"},
-        [MIGRATION_INCOMING] = {"agent-before-incoming", "agent-after-incoming"},
-        [MIGRATION_SWITCHING] = {"agent-before-switching", "agent-after-switching"},
-        [MIGRATION_ABORTED] = {"agent-before-aborted", "agent-after-aborted"},
-    };
-    const struct change_put *put = &change->puts[0];
-    if (slot->machine.committing_epoch)
-        failure_point(committed ? "agent-after-start" : "agent-before-start");
-    if (put->key.kind != RECORD_OWNER || put->remove)
-        return;
-    const struct machine_entry *entry = record_view_machine(&driver->view, put->key.name);
-    enum migration_stage stage = put->value.owner.migration.stage;
-    if (entry && entry->owner.migration.stage != stage &&
-        stage < sizeof(names) / sizeof(names[0]) && names[stage][committed])
-        failure_point(names[stage][committed]);
-}
-
 // Returns true if the change was committed, so that the next step can follow at once.
-static bool commit(struct agent_driver *driver, struct agent_slot *slot, struct change *change)
+static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *slot,
+                                struct change *change)
 {
     struct error err;
     uint64_t revision = 0;
     // Such a change confirms that nothing of the machine is left here.
     bool removes = change->puts[0].remove || change->puts[0].key.kind == RECORD_TOMBSTONE;
+    driver->busy = true;
     add_end(change, slot);
     add_refusal(driver, slot, change);
-    pass_failure_point(driver, slot, change, false);
     enum change_outcome outcome = record_client_commit(&driver->records, change, &revision, &err);
-    pass_failure_point(driver, slot, change, true);
     agent_machine_outcome(&slot->machine, outcome);
-    if (CLUSTER_IS_MUTANT(START_UNKNOWN_SPAWNS) && outcome == CHANGE_UNKNOWN) {
-        outcome = CHANGE_COMMITTED; // what such an agent would assume
-        revision = driver->view.revision;
-    }
     if (outcome != CHANGE_COMMITTED || record_view_apply(&driver->view, change, revision))
         return false;
     if (change->puts[0].key.kind == RECORD_OWNER && !removes &&
@@ -411,8 +416,8 @@ static bool commit(struct agent_driver *driver, struct agent_slot *slot, struct 
 }
 
 // Completes the report of a machine that migrates.
-static void check_migration(struct agent_driver *driver, struct agent_slot *slot,
-                            const struct machine_entry *entry)
+static void agent_check_migration(struct agent_driver *driver, struct agent_slot *slot,
+                                  const struct machine_entry *entry)
 {
     struct local_view *view = &slot->report.view;
     char phase[24], reason[RECORD_TEXT_SIZE];
@@ -431,6 +436,8 @@ static void check_migration(struct agent_driver *driver, struct agent_slot *slot
         view->migrating = true;
     else if (reason[0] && entry)
         note_migration_failure(slot, &entry->owner, reason);
+    if (view->migrating)
+        memcpy(slot->report.reason, reason, sizeof(reason));
 }
 
 // Completes the report of a machine that has never run.
@@ -466,19 +473,51 @@ static void check_removal(struct agent_driver *driver, struct agent_slot *slot)
     slot->report.view.has_files = !slot->removal.done;
 }
 
-static void step_machine(struct agent_driver *driver, struct agent_slot *slot)
+// Completes the report of a machine that was started where this agent can't see processes.
+static void check_sight(struct agent_slot *slot, const struct machine_entry *entry,
+                        const struct agent_self *self)
+{
+    slot->out_of_sight = entry && agent_machine_is_out_of_sight(self, entry, &slot->report.view);
+    if (slot->out_of_sight)
+        snprintf(slot->report.reason, sizeof(slot->report.reason),
+                 "ferryd can't see its process, which was started in another PID namespace: %s",
+                 entry->owner.unbounded
+                     ? "end it there, then `ferry vm declare-dead`, or reboot the host"
+                     : "it starts again after its last deadline");
+}
+
+// Whether the machine stays as it is until something happens that wakes this thread.
+static bool is_settled(const struct agent_driver *driver, const struct agent_slot *slot,
+                       const struct machine_entry *entry, enum agent_action action)
+{
+    if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || slot->preparation.pid ||
+        slot->removal.pid || slot->migrating_id[0] || slot->listener.running)
+        return false;
+    if (slot->report.view.process != LOCAL_NONE)
+        return slot->report.settled;
+    bool awaits_start =
+        entry && entry->owner.stage != OWNER_NONE && strcmp(entry->owner.host, driver->host) == 0;
+    return !awaits_start;
+}
+
+static void agent_driver_step_machine(struct agent_driver *driver, struct agent_slot *slot)
 {
     struct agent_self self;
     char trouble[RECORD_TEXT_SIZE];
     struct change change;
     enum agent_action action = AGENT_COMMIT;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+    uint64_t records = entry ? entry->machine.mod + entry->owner.mod + entry->tombstone.mod : 0;
+    // What is to be done now needs a process that still answers.
+    slot->report.settled = slot->report.settled && records == slot->records;
+    slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
-    check_migration(driver, slot, entry);
+    agent_check_migration(driver, slot, entry);
     check_preparation(driver, slot);
     check_removal(driver, slot);
     take_refusal(driver, slot, entry);
-    if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran)
+    if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran &&
+        slot->migration_failure[0])
         snprintf(slot->report.reason, sizeof(slot->report.reason), "%s", slot->migration_failure);
     for (int i = 0; i < STEPS_IN_A_ROW && action == AGENT_COMMIT; i++) {
         // The commit before may have taken long, and a start needs the latest deadline.
@@ -487,10 +526,11 @@ static void step_machine(struct agent_driver *driver, struct agent_slot *slot)
         driver->view.time_ms = record_client_time_ms(&driver->records);
         action = agent_machine_step(&self, &driver->view, entry, &slot->report.view, &slot->machine,
                                     clock_boottime_ns(), &change);
-        if (action == AGENT_COMMIT && !commit(driver, slot, &change))
+        if (action == AGENT_COMMIT && !agent_driver_commit(driver, slot, &change))
             return;
     }
     act(driver, slot, entry, &self, action);
+    check_sight(slot, entry, &self);
     // Forget a migration when the record shows that it is over, and the machine has said why.
     if (entry && slot->migrating_id[0] &&
         (strcmp(entry->owner.migration.id, slot->migrating_id) != 0 ||
@@ -500,7 +540,8 @@ static void step_machine(struct agent_driver *driver, struct agent_slot *slot)
     if (entry && entry->owner.mod && !entry->tombstone.mod && entry->owner.stage != OWNER_NONE &&
         strcmp(entry->owner.host, driver->host) == 0 &&
         entry->owner.incarnation == self.incarnation && !self.over)
-        report_state(driver, entry, slot);
+        agent_report_state(driver, entry, slot);
+    driver->busy = driver->busy || !is_settled(driver, slot, entry, action);
 }
 
 // ---- polling ----
@@ -541,6 +582,7 @@ static void forget_unseen(struct agent_driver *driver)
             !atomic_load(&driver->stop))
             local_forget(&driver->local, slot->uuid);
         *at = slot->next;
+        local_link_close(&driver->local, slot->uuid);
         arbiter_listener_stop(&slot->listener);
         free(slot);
     }
@@ -551,9 +593,11 @@ static void publish_targets(struct agent_driver *driver, const struct agent_self
     size_t count = 0, capacity = 0;
     struct lease_target *targets = NULL;
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
+        char path[PATH_MAX];
         const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
         if (!agent_machine_is_renewed(self, entry, &slot->report.view) ||
-            slot->report.view.process == LOCAL_NONE)
+            slot->report.view.process == LOCAL_NONE ||
+            local_control_path(&driver->local, slot->uuid, path))
             continue;
         if (count == capacity) {
             capacity = capacity ? 2 * capacity : 16;
@@ -563,62 +607,12 @@ static void publish_targets(struct agent_driver *driver, const struct agent_self
             targets = grown;
         }
         snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);
+        snprintf(targets[count].path, sizeof(targets[count].path), "%.*s",
+                 LOCAL_SOCKET_PATH_LIMIT - 1, path);
         targets[count++].epoch = slot->report.view.epoch;
     }
     host_lease_set_targets(driver->lease, targets, count);
     free(targets);
-}
-
-static bool same_about(const struct host_record *a, const struct host_record *b)
-{
-    return strcmp(a->address, b->address) == 0 && strcmp(a->version, b->version) == 0 &&
-           a->cpus == b->cpus && a->memory == b->memory && a->client == b->client &&
-           a->format == b->format && strcmp(a->certificate, b->certificate) == 0 &&
-           strcmp(a->facts ? a->facts : "", b->facts ? b->facts : "") == 0;
-}
-
-// Publishes this host's resources for placement. Only operators change whether it is drained.
-static void report_host(struct agent_driver *driver, const struct agent_self *self)
-{
-    const struct host_entry *entry = record_view_host(&driver->view, driver->host);
-    struct change change;
-    struct error err;
-    uint64_t revision;
-    bool known = entry && entry->host.mod;
-    bool has_booted =
-        known && entry->host.drain_incarnation && entry->host.drain_incarnation < self->incarnation;
-    if (known && !has_booted && same_about(&entry->host, &driver->options->about))
-        return;
-    change_clear(&change);
-    change_compare(&change, RECORD_HOST, driver->host, entry ? entry->host.mod : 0);
-    struct host_record *host = &change_put(&change, RECORD_HOST, driver->host)->host;
-    *host = driver->options->about;
-    if (known && !has_booted) {
-        host->draining = entry->host.draining;
-        host->drain_incarnation = entry->host.drain_incarnation;
-        host->stop_incarnation = entry->host.stop_incarnation;
-    }
-    if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
-        record_view_apply(&driver->view, &change, revision);
-}
-
-// Operators make and remove networks while ferryd runs, and the pools' free space changes.
-static void check_facts(struct agent_driver *driver)
-{
-    uint64_t now = clock_boottime_ns();
-    driver->pools.host = driver->host;
-    host_pools_poll(&driver->pools, &driver->local, driver->options->facts);
-    if (driver->facts_at && now - driver->facts_at < FACTS_NS)
-        return;
-    driver->facts_at = now;
-    json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
-    char *facts = host_networks_add(with_pools);
-    json_decref(with_pools);
-    if (facts) {
-        free(driver->options->about.facts);
-        driver->options->about.facts = facts;
-    }
-    driver->networks_named = host_networks_name_machines(&driver->view, driver->networks_named);
 }
 
 static void learn(struct agent_driver *driver)
@@ -631,7 +625,7 @@ static void learn(struct agent_driver *driver)
     pthread_mutex_unlock(&driver->lease->lock);
 }
 
-static void free_options(struct agent_options *options)
+static void agent_free_options(struct agent_options *options)
 {
     if (!options)
         return;
@@ -642,7 +636,9 @@ static void free_options(struct agent_options *options)
 
 void agent_driver_set_options(struct agent_driver *driver, struct agent_options *options)
 {
-    free_options(atomic_exchange(&driver->next_options, options));
+    agent_free_options(atomic_exchange(&driver->next_options, options));
+    if (driver->running)
+        sleeper_wake(&driver->sleeper);
 }
 
 static void take_options(struct agent_driver *driver)
@@ -650,31 +646,46 @@ static void take_options(struct agent_driver *driver)
     struct agent_options *next = atomic_exchange(&driver->next_options, NULL);
     if (!next)
         return;
-    free_options(driver->options);
+    agent_free_options(driver->options);
     driver->options = next;
     driver->facts_at = 0;
     driver->local.facts = next->facts;
 }
 
-static void check_clock(struct agent_driver *driver)
+// Copies what this host needs from the view of all: its own machines, and those that have a process
+// here. The others don't have to wait while the agent waits for a machine or for the store.
+static int refresh_view(struct agent_driver *driver, struct error *err)
 {
-    common_clock_learn(&driver->clock, &driver->view, driver->host, clock_boottime_ns(),
-                       clock_realtime_ns() / NSEC_PER_MSEC);
-    long error = driver->clock.error_ms;
-    if (error && !atomic_load(&driver->clock_error))
-        log_warning("this host's clock is %ld s %s that of most hosts: set it (timedatectl)",
-                    labs(error) / 1000, error > 0 ? "ahead of" : "behind");
-    atomic_store(&driver->clock_error, error);
-    atomic_store(&driver->clock_offset, driver->clock.offset_ms);
+    struct record_view all = driver->view;
+    int r = shared_view_begin(driver->shared, &driver->records, &all, err);
+    if (r)
+        return r;
+    record_view_clear(&driver->view);
+    r = record_view_copy_hosts(&driver->view, &all, driver->host);
+    for (size_t i = 0; i < all.machine_count; i++) {
+        struct agent_slot *slot =
+            concerns_us(driver, &all.machines[i]) ? slot_of(driver, all.machines[i].uuid) : NULL;
+        if (slot)
+            slot->seen = slot->known = true;
+    }
+    for (struct agent_slot *slot = driver->slots; slot && !r; slot = slot->next) {
+        const struct machine_entry *entry = record_view_machine(&all, slot->uuid);
+        r = entry ? record_view_copy_machine(&driver->view, entry) : 0;
+    }
+    driver->networks_named = host_networks_name_machines(&all, driver->networks_named);
+    shared_view_end(driver->shared);
+    return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 
-static void poll(struct agent_driver *driver)
+static void agent_poll(struct agent_driver *driver)
 {
     struct agent_self self;
     struct error err;
     char trouble[RECORD_TEXT_SIZE];
+    driver->busy = true;
     local_reap(&driver->local);
-    if (watch_cache_refresh(&driver->cache, &driver->records, &driver->view, &err)) {
+    local_list(&driver->local, mark_local, driver, &err);
+    if (refresh_view(driver, &err)) {
         if (strncmp(driver->trouble, err.message, sizeof(driver->trouble) - 1) != 0)
             log_warning("the agent can't read the store: %s", err.message);
         snprintf(driver->trouble, sizeof(driver->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
@@ -691,27 +702,32 @@ static void poll(struct agent_driver *driver)
         return;
     }
     driver->trouble[0] = 0;
-    check_clock(driver);
     host_lease_self(driver->lease, &self, trouble);
     if (!self.incarnation)
         return;
     learn(driver);
-    check_facts(driver);
-    report_host(driver, &self);
-    for (size_t i = 0; i < driver->view.machine_count; i++) {
-        struct agent_slot *slot = concerns_us(driver, &driver->view.machines[i])
-                                      ? slot_of(driver, driver->view.machines[i].uuid)
-                                      : NULL;
-        if (slot)
-            slot->seen = slot->known = true;
-    }
-    local_list(&driver->local, mark_local, driver, &err);
+    host_report_prepare(driver);
+    driver->busy = driver->pools.pid;
+    host_report_commit(driver, &self);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
         if (slot->seen && !atomic_load(&driver->stop))
-            step_machine(driver, slot);
+            agent_driver_step_machine(driver, slot);
     host_lease_self(driver->lease, &self, trouble);
     publish_targets(driver, &self);
     forget_unseen(driver);
+}
+
+// Sleeps until there may be something to do. Nobody reports new networks.
+static void await_work(struct agent_driver *driver)
+{
+    uint64_t now = clock_boottime_ns();
+    uint64_t end = now + (driver->busy ? POLL_INTERVAL_NS : IDLE_INTERVAL_NS);
+    bool woken = false;
+    while (!woken && now < end && (driver->busy || !host_report_is_old(driver))) {
+        uint64_t next = now + HOST_REPORT_NS < end ? now + HOST_REPORT_NS : end;
+        woken = sleeper_await_changes(&driver->sleeper, next);
+        now = clock_boottime_ns();
+    }
 }
 
 static void *agent_main(void *opaque)
@@ -719,8 +735,8 @@ static void *agent_main(void *opaque)
     struct agent_driver *driver = opaque;
     while (!atomic_load(&driver->stop)) {
         take_options(driver);
-        poll(driver);
-        nanosleep(&(struct timespec){.tv_nsec = (long)POLL_INTERVAL_NS}, NULL);
+        agent_poll(driver);
+        await_work(driver);
     }
     return NULL;
 }
@@ -729,23 +745,34 @@ int agent_driver_start(struct agent_driver *driver, struct error *err)
 {
     record_view_init(&driver->view);
     atomic_store(&driver->stop, false);
-    int r = pthread_create(&driver->thread, NULL, agent_main, driver);
+    int r = sleeper_open(&driver->sleeper, err);
     if (r)
+        return r;
+    driver->local.sleeper = &driver->sleeper;
+    r = pthread_create(&driver->thread, NULL, agent_main, driver);
+    if (r) {
+        sleeper_close(&driver->sleeper);
         return error_set_errno(err, r, "starting the agent's thread");
+    }
     driver->running = true;
+    host_lease_set_agent(driver->lease, &driver->sleeper);
+    shared_view_set_follower(driver->shared, FOLLOWS_HOST, &driver->sleeper);
     return 0;
 }
 
 static void end_thread(struct agent_driver *driver)
 {
     atomic_store(&driver->stop, true);
+    sleeper_wake(&driver->sleeper);
     pthread_join(driver->thread, NULL);
     driver->running = false;
+    host_lease_set_agent(driver->lease, NULL);
+    shared_view_set_follower(driver->shared, FOLLOWS_HOST, NULL);
+    sleeper_close(&driver->sleeper);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
         slot->seen = false;
     forget_unseen(driver);
     host_pools_close(&driver->pools);
-    watch_cache_close(&driver->cache);
     record_view_free(&driver->view);
     record_client_close(&driver->records);
 }
@@ -754,7 +781,7 @@ void agent_driver_stop(struct agent_driver *driver)
 {
     if (driver->running)
         end_thread(driver);
-    free_options(driver->options);
+    agent_free_options(driver->options);
     driver->options = NULL;
     agent_driver_set_options(driver, NULL);
 }

@@ -1,12 +1,15 @@
 // The agent's thread. It keeps a view of the store, checks this host's processes, and carries out
 // what agent_machine_step() returns for each machine.
+//
+// It sleeps until a record has changed, a machine reports an event, or this host's lease changes.
+// During something that doesn't wake it, such as a start, it polls.
 #pragma once
 
-#include "cluster/agent/common_clock.h"
+#include "base/sleeper.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/agent/host_pools.h"
 #include "cluster/agent/local_machines.h"
-#include "cluster/records/watch_cache.h"
+#include "cluster/records/shared_view.h"
 
 struct agent_slot; // of one machine
 
@@ -26,24 +29,24 @@ struct agent_driver {
     // Set before the start.
     const char *host;
     struct host_lease *lease;
+    struct shared_view *shared;
     struct record_client records;
     struct settings_record settings;
     struct local_machines local;
     struct agent_counters counters;
-    atomic_long clock_error, clock_offset; // of `clock`, for other threads
 
     pthread_t thread;
     bool running;
     atomic_bool stop;
     _Atomic(struct agent_options *) next_options; // the thread takes them before its next poll
+    struct sleeper sleeper;
     // Only for the thread.
+    bool busy; // something is under way, so it polls
     struct agent_options *options;
-    struct record_view view;
-    struct watch_cache cache;
+    struct record_view view; // the part of the shared one that concerns this host
     struct agent_slot *slots;
     uint64_t facts_at; // when this host's facts were last completed
     struct host_pools pools;
-    struct common_clock clock;
     uint64_t networks_named;        // for host_networks_name_machines()
     char trouble[RECORD_TEXT_SIZE]; // the last error that was logged
 };

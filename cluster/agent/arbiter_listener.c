@@ -2,14 +2,12 @@
 
 #include <stdio.h>
 #include <string.h>
-#include <time.h>
 
 #include "base/clock.h"
-#include "base/control_client.h"
-#include "base/failure_point.h"
+#include "base/control/control_client.h"
 #include "base/log.h"
 
-enum { CALL_TIMEOUT_MS = 1000, POLL_MS = 200, TRIES = 3 };
+enum { CALL_TIMEOUT_MS = 1000, CONNECT_MS = 20, TRIES = 3 };
 
 struct question {
     const char *id, *ask_name;
@@ -38,8 +36,8 @@ static bool parse_question(const json_t *data, struct question *question)
     return ask >= 0;
 }
 
-static enum switch_decision decide(struct arbiter_listener *listener,
-                                   const struct question *question)
+static enum switch_decision arbiter_listener_decide(struct arbiter_listener *listener,
+                                                    const struct question *question)
 {
     struct record_view view;
     struct change change;
@@ -58,10 +56,8 @@ static enum switch_decision decide(struct arbiter_listener *listener,
         if (decision != SWITCH_NEEDS_COMMIT)
             continue;
         bool commits = question->ask == ASK_COMMIT;
-        failure_point(commits ? "arbiter-before-done" : "arbiter-before-aborted");
         enum change_outcome outcome =
             record_client_commit(&listener->records, &change, &revision, &err);
-        failure_point(commits ? "arbiter-after-done" : "arbiter-after-aborted");
         decision = arbiter_outcome(question->ask, outcome);
         if (outcome == CHANGE_COMMITTED)
             atomic_fetch_add(commits ? listener->migrations_done : listener->migrations_aborted, 1);
@@ -70,8 +66,8 @@ static enum switch_decision decide(struct arbiter_listener *listener,
     return decision;
 }
 
-static void answer(struct arbiter_listener *listener, struct control_client *client,
-                   const json_t *data)
+static void arbiter_listener_answer(struct arbiter_listener *listener,
+                                    struct control_client *client, const json_t *data)
 {
     static const char *const names[] = {
         [SWITCH_UNKNOWN] = "unknown", [SWITCH_TO_SOURCE] = "source", [SWITCH_TO_TARGET] = "target"};
@@ -79,8 +75,7 @@ static void answer(struct arbiter_listener *listener, struct control_client *cli
     struct error err;
     if (!parse_question(data, &question))
         return;
-    failure_point("arbiter-asked");
-    enum switch_decision decision = decide(listener, &question);
+    enum switch_decision decision = arbiter_listener_decide(listener, &question);
     log_info("machine %s: the %s of its migration asks: %s? %s", listener->uuid,
              question.role == ARBITER_SOURCE ? "source" : "target", question.ask_name,
              names[decision]);
@@ -88,7 +83,6 @@ static void answer(struct arbiter_listener *listener, struct control_client *cli
                         json_pack("{s:s, s:s, s:s}", "migration_id", question.id, "ask",
                                   question.ask_name, "decision", names[decision]),
                         NULL, 0, CALL_TIMEOUT_MS, NULL, &err);
-    failure_point("arbiter-answered");
 }
 
 static void listen_to(struct arbiter_listener *listener, struct control_client *client)
@@ -96,15 +90,18 @@ static void listen_to(struct arbiter_listener *listener, struct control_client *
     struct error err;
     if (control_client_call(client, "events.subscribe", NULL, NULL, 0, CALL_TIMEOUT_MS, NULL, &err))
         return;
+    sleeper_add(&listener->sleeper, control_client_descriptor(client));
     while (!atomic_load(&listener->stop)) {
         json_t *event = NULL;
-        int r = control_client_next_event(client, POLL_MS, &event, &err);
+        int r = control_client_next_event(client, 0, &event, &err);
         const char *name = json_string_value(json_object_get(event, "event"));
         if (name && strcmp(name, "migration.ask") == 0)
-            answer(listener, client, json_object_get(event, "data"));
+            arbiter_listener_answer(listener, client, json_object_get(event, "data"));
         json_decref(event);
         if (r && r != -ETIMEDOUT)
             return;
+        if (r)
+            sleeper_sleep(&listener->sleeper, UINT64_MAX);
     }
 }
 
@@ -117,7 +114,7 @@ static void *listener_main(void *opaque)
         if (control_client_connect(&client, listener->path, CALL_TIMEOUT_MS, &err) == 0)
             listen_to(listener, client);
         control_client_close(client);
-        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)NSEC_PER_MSEC}, NULL);
+        sleeper_sleep(&listener->sleeper, clock_boottime_ns() + CONNECT_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }
@@ -127,9 +124,14 @@ int arbiter_listener_start(struct arbiter_listener *listener, struct error *err)
     if (listener->running)
         return 0;
     atomic_store(&listener->stop, false);
-    int r = pthread_create(&listener->thread, NULL, listener_main, listener);
+    int r = sleeper_open(&listener->sleeper, err);
     if (r)
+        return r;
+    r = pthread_create(&listener->thread, NULL, listener_main, listener);
+    if (r) {
+        sleeper_close(&listener->sleeper);
         return error_set_errno(err, r, "starting a thread");
+    }
     listener->running = true;
     return 0;
 }
@@ -139,7 +141,9 @@ void arbiter_listener_stop(struct arbiter_listener *listener)
     if (!listener->running)
         return;
     atomic_store(&listener->stop, true);
+    sleeper_wake(&listener->sleeper);
     pthread_join(listener->thread, NULL);
+    sleeper_close(&listener->sleeper);
     listener->running = false;
     record_client_close(&listener->records);
 }

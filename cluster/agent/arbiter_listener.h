@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "base/sleeper.h"
 #include "cluster/agent/agent.h"
 #include "cluster/records/record_client.h"
 
@@ -21,6 +22,7 @@ struct arbiter_listener {
     // time.
     atomic_ulong seen;
 
+    struct sleeper sleeper; // until the machine asks, or the thread has to stop
     pthread_t thread;
     bool running;
     atomic_bool stop;

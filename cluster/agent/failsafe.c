@@ -5,8 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/cluster_mutant.h"
-
 void failsafe_free(struct failsafe *failsafe)
 {
     free(failsafe->peers);
@@ -69,12 +67,9 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
     return 0;
 }
 
-void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at,
-                        uint64_t now)
+void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at)
 {
     struct failsafe_peer *peer = find_peer(failsafe, host);
-    if (CLUSTER_IS_MUTANT(CONFIRMED_FROM_REPLY))
-        asked_at = now;
     if (peer && asked_at > peer->confirmed)
         peer->confirmed = asked_at;
 }
@@ -90,15 +85,12 @@ static size_t count_since(const struct failsafe *failsafe, uint64_t since)
 
 uint64_t failsafe_since(const struct failsafe *failsafe, uint64_t now)
 {
-    size_t needed = failsafe->count;
     uint64_t since = failsafe->count ? 0 : now;
     if (!failsafe->on)
         return 0;
-    if (CLUSTER_IS_MUTANT(CONFIRMED_BY_MAJORITY)) // with this host
-        needed = (failsafe->count + 1) / 2;
     for (size_t i = 0; i < failsafe->count; i++) {
         uint64_t confirmed = failsafe->peers[i].confirmed;
-        if (confirmed > since && count_since(failsafe, confirmed) >= needed)
+        if (confirmed > since && count_since(failsafe, confirmed) == failsafe->count)
             since = confirmed;
     }
     return since;

@@ -35,10 +35,8 @@ void failsafe_free(struct failsafe *failsafe);
 // 0, or -ENOMEM, after which the mode is off until the next call.
 int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, const char *host,
                    uint64_t incarnation);
-// A peer has confirmed the question that was sent after `asked_at`. `now` is the time of its
-// answer.
-void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at,
-                        uint64_t now);
+// A peer has confirmed the question that was sent after `asked_at`.
+void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at);
 // Returns the time since which all peers have confirmed this host, or 0. That is `now` if there are
 // no peers.
 uint64_t failsafe_since(const struct failsafe *failsafe, uint64_t now);

@@ -8,10 +8,10 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/cluster_mutant.h"
-#include "base/failure_point.h"
-#include "base/local_socket.h"
+#include "base/control/local_socket.h"
 #include "base/log.h"
+#include "cluster/records/host_directory.h"
+#include "store/client/store_admin.h"
 
 // A connection to one machine. If a machine doesn't read, so that a line can't be sent as a whole,
 // the connection is closed. The next deadline then goes over a new one.
@@ -22,26 +22,18 @@ struct lease_link {
     bool wanted;
 };
 
+static void take_confirmations(struct host_lease *lease);
+
 static void pause_until(struct host_lease *lease, uint64_t when)
 {
-    while (!atomic_load(&lease->stop)) {
-        uint64_t now = clock_boottime_ns();
-        if (now >= when)
-            return;
-        uint64_t left = when - now;
-        const uint64_t slice = 20 * NSEC_PER_MSEC; // a stop waits no longer than this
-        nanosleep(&(struct timespec){.tv_nsec = (long)(left < slice ? left : slice)}, NULL);
+    take_confirmations(lease);
+    while (!atomic_load(&lease->stop) && clock_boottime_ns() < when) {
+        sleeper_sleep(&lease->sleeper, when);
+        take_confirmations(lease);
     }
 }
 
 // ---- machines ----
-
-static int connect_link(const struct host_lease *lease, const char *uuid)
-{
-    char path[LOCAL_SOCKET_PATH_LIMIT];
-    int n = snprintf(path, sizeof(path), "%s/%s/control.sock", lease->runtime_dir, uuid);
-    return n < 0 || (size_t)n >= sizeof(path) ? -1 : local_socket_connect_now(path);
-}
 
 static void drop_answers(struct lease_link *link)
 {
@@ -59,12 +51,10 @@ static void send_deadline(const struct host_lease *lease, struct lease_link *lin
 {
     char line[512];
     uint64_t deadline = lease->renewal.deadline;
-    if (CLUSTER_IS_MUTANT(DEADLINE_RELATIVE)) // relative: the machine would add its own time
-        deadline = lease->renewal.deadline_ns;
     if (link->fd >= 0)
         drop_answers(link);
     if (link->fd < 0)
-        link->fd = connect_link(lease, link->target.uuid);
+        link->fd = local_socket_connect_now(link->target.path);
     if (link->fd < 0)
         return; // it doesn't listen yet, or has ended, which the agent notices
     int length = snprintf(line, sizeof(line),
@@ -78,7 +68,7 @@ static void send_deadline(const struct host_lease *lease, struct lease_link *lin
     }
 }
 
-static struct lease_link *find_link(struct host_lease *lease, const char *uuid)
+static struct lease_link *host_lease_find_link(struct host_lease *lease, const char *uuid)
 {
     struct lease_link *link = lease->links;
     while (link && strcmp(link->target.uuid, uuid) != 0)
@@ -115,7 +105,7 @@ static void forward(struct host_lease *lease)
 {
     pthread_mutex_lock(&lease->lock);
     for (size_t i = 0; i < lease->target_count; i++) {
-        struct lease_link *link = find_link(lease, lease->targets[i].uuid);
+        struct lease_link *link = host_lease_find_link(lease, lease->targets[i].uuid);
         if (!link)
             continue;
         link->target = lease->targets[i];
@@ -130,12 +120,17 @@ static void forward(struct host_lease *lease)
 
 // ---- the store ----
 
-static void publish(struct host_lease *lease, const char *trouble)
+// `trouble` is NULL if it is the same as before.
+static void host_lease_publish(struct host_lease *lease, const char *trouble)
 {
     const struct renewal *renewal = &lease->renewal;
     uint64_t now = clock_boottime_ns();
     pthread_mutex_lock(&lease->lock);
-    lease->asks = renewal_needs_confirmation(renewal, now, lease->settings.renew_ns);
+    if (lease->agent &&
+        (lease->self.incarnation != renewal->incarnation ||
+         lease->self.status_mod != renewal->status_mod || lease->self.over != renewal->over))
+        sleeper_wake(lease->agent);
+    lease->published = *renewal;
     lease->confirmed =
         now < renewal->deadline && renewal->deadline > renewal->renewed + renewal->deadline_ns;
     lease->self = (struct agent_self){
@@ -144,8 +139,11 @@ static void publish(struct host_lease *lease, const char *trouble)
         .status_mod = lease->renewal.status_mod,
         .deadline = lease->renewal.deadline,
         .over = lease->renewal.over,
+        .place = lease->place,
     };
-    snprintf(lease->trouble, sizeof(lease->trouble), "%.*s", RECORD_TEXT_SIZE - 1, trouble);
+    if (trouble)
+        snprintf(lease->trouble, sizeof(lease->trouble), "%.*s", RECORD_TEXT_SIZE - 1, trouble);
+    pthread_cond_signal(&lease->published_self);
     pthread_mutex_unlock(&lease->lock);
 }
 
@@ -161,11 +159,46 @@ static int check_generation(struct host_lease *lease, struct error *err)
                      "empty data directory");
 }
 
+// Another computer runs with the data of this host. This one stays out of the cluster, until a
+// person decides which of them is the host.
+static int end_as_copy(struct host_lease *lease, struct error *err)
+{
+    const struct error found = *err;
+    lease->is_copy = true;
+    if (record_client_report_copy(&lease->records, lease->host, lease->address, err))
+        log_warning("the cluster doesn't know yet that this host is a copy: %s", err->message);
+    host_copy_found(lease->data, found.message, err);
+    return -ENOTUNIQ;
+}
+
+// This host has taken the place of a dead one. The member of that one still counts for majorities.
+static void remove_replaced_members(struct host_lease *lease)
+{
+    struct store_members members;
+    struct error err = {0};
+    uint64_t ids[STORE_MEMBERS_MAX];
+    unsigned count = 0;
+    enum store_status status = store_admin_members(lease->records.client, &members, &err);
+    for (unsigned i = 0; status == STORE_OK && i < members.count; i++)
+        if (strcmp(members.members[i].name, lease->host) == 0 &&
+            members.members[i].id != lease->member)
+            ids[count++] = members.members[i].id;
+    if (count)
+        status = store_admin_remove(lease->records.client, ids, count, &err);
+    if (status != STORE_OK)
+        log_warning("this host has replaced another one, whose member of the store is still there "
+                    "(%s): `ferry store members remove`",
+                    store_status_text(status));
+}
+
 static int do_register(struct host_lease *lease, struct error *err)
 {
+    struct registration *registration = &lease->registration;
     struct record record, last;
     struct change change;
     uint64_t revision;
+    if (lease->is_copy)
+        return -ENOTUNIQ;
     int r = check_generation(lease, err);
     if (!r)
         r = record_client_get(&lease->records, RECORD_HOST_STATUS, lease->host, &record, err);
@@ -174,10 +207,15 @@ static int do_register(struct host_lease *lease, struct error *err)
     if (r)
         return r;
     struct host_status_record *status = &record.value.host_status;
-    r = renewal_register(status, &last.value.renewal, &lease->settings, lease->host,
-                         lease->identity, lease->boot_id, &change, err);
+    r = renewal_register(registration, status, &last.value.renewal, &lease->settings,
+                         clock_boottime_ns(), &change, err);
     if (r < 0)
-        return r;
+        return r == -ENOTUNIQ ? end_as_copy(lease, err) : r;
+    if (!registration->start) {
+        registration->start =
+            host_starts_begin(&lease->starts, lease->data, last.value.renewal.start);
+        registration->start_is_old = registration->start == last.value.renewal.start;
+    }
     if (r > 0) {
         if (record_client_commit(&lease->records, &change, &revision, err) != CHANGE_COMMITTED)
             return error_set(err, EAGAIN, "registering this host: the store hasn't confirmed it");
@@ -186,15 +224,17 @@ static int do_register(struct host_lease *lease, struct error *err)
     }
     log_info("this host is '%s', %s incarnation %lu", lease->host, r ? "new" : "still",
              status->incarnation);
-    renewal_init(&lease->renewal, lease->host, status, &lease->settings);
-    if (CLUSTER_IS_MUTANT(DRIFT_ABOVE_RHO)) // as if the clock ran at half the speed
-        lease->renewal.deadline_ns *= 2;
+    if (r > 0 && status->first == status->incarnation && lease->member)
+        remove_replaced_members(lease);
+    renewal_init(&lease->renewal, registration, status, &lease->settings);
     return 0;
 }
 
 // The store doesn't answer. Perhaps the other hosts have confirmed this one.
 static void take_confirmations(struct host_lease *lease)
 {
+    if (!renewal_needs_confirmation(&lease->renewal, clock_boottime_ns(), lease->settings.renew_ns))
+        return;
     pthread_mutex_lock(&lease->lock);
     uint64_t since = failsafe_since(&lease->failsafe, clock_boottime_ns());
     pthread_mutex_unlock(&lease->lock);
@@ -208,13 +248,14 @@ static void take_confirmations(struct host_lease *lease)
         log_warning("the store doesn't answer, but all hosts that could take over this host's "
                     "machines confirm it, so they continue");
     forward(lease);
+    host_lease_publish(lease, NULL);
 }
 
-static void renew(struct host_lease *lease)
+static void host_lease_renew(struct host_lease *lease)
 {
     struct change change;
     struct error err;
-    uint64_t revision;
+    uint64_t revision = 0;
     // The clock is read before the first attempt to send, because the deadline counts from then.
     uint64_t now = clock_boottime_ns();
     pthread_mutex_lock(&lease->lock);
@@ -222,17 +263,17 @@ static void renew(struct host_lease *lease)
     pthread_mutex_unlock(&lease->lock);
     renewal_attempt(&lease->renewal, now, clock_realtime_ns() / NSEC_PER_MSEC,
                     record_client_time_ms(&lease->records), seen, &change);
-    failure_point("lease-before-renewal");
+    lease->registration.sent = lease->renewal.count;
     enum change_outcome outcome = record_client_commit(&lease->records, &change, &revision, &err);
-    failure_point("lease-after-renewal");
-    renewal_outcome(&lease->renewal, outcome, clock_boottime_ns());
-    if (outcome == CHANGE_COMMITTED || CLUSTER_IS_MUTANT(UNKNOWN_RENEWS))
+    renewal_outcome(&lease->renewal, outcome, revision);
+    if (outcome == CHANGE_COMMITTED)
         forward(lease);
     else if (outcome == CHANGE_REFUSED)
-        log_warning("this host was fenced: its machines have stopped, and it registers again");
+        log_warning("this host was fenced, or another process has renewed its lease: it registers "
+                    "again");
     else
         take_confirmations(lease);
-    publish(lease, outcome == CHANGE_UNKNOWN ? err.message : "");
+    host_lease_publish(lease, outcome == CHANGE_UNKNOWN ? err.message : "");
 }
 
 static void learn_addresses(struct host_lease *lease)
@@ -246,7 +287,28 @@ static void learn_addresses(struct host_lease *lease)
     pthread_mutex_unlock(&lease->lock);
 }
 
-static void *lease_main(void *opaque)
+static void agent_host_lease_leave(struct host_lease *lease)
+{
+    struct error err = {0};
+    lease->renewal = (struct renewal){0};
+    host_lease_publish(lease, "this host leaves its cluster");
+    if (atomic_load(&lease->leaves) != HOST_HAS_LEFT)
+        return;
+    // An attempt that fails is repeated. The first call connects, because learn_addresses() may
+    // have closed the client: this host isn't in the list of hosts any more.
+    uint64_t revision;
+    if (record_client_revision(&lease->records, &revision, &err)) {
+        log_warning("removing this host's member of the store: %s", err.message);
+        return;
+    }
+    enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
+    if (status != STORE_OK && status != STORE_MEMBER_NOT_FOUND)
+        log_warning("removing this host's member of the store: %s", store_status_text(status));
+    else if (host_file_write(lease->data, HOST_LEFT_FILE, "", &err))
+        log_error("%s", err.message);
+}
+
+static void *host_lease_main(void *opaque)
 {
     struct host_lease *lease = opaque;
     char logged[RECORD_TEXT_SIZE] = "";
@@ -254,17 +316,22 @@ static void *lease_main(void *opaque)
         uint64_t began = clock_boottime_ns();
         struct error err = {0};
         learn_addresses(lease);
+        if (atomic_load(&lease->leaves) != HOST_STAYS) {
+            agent_host_lease_leave(lease);
+            pause_until(lease, began + lease->settings.renew_ns);
+            continue;
+        }
         if (!lease->renewal.incarnation || lease->renewal.over) {
             int r = do_register(lease, &err);
-            if (r && strncmp(logged, err.message, sizeof(logged) - 1) != 0) {
+            if (r && err.message[0] && strncmp(logged, err.message, sizeof(logged) - 1) != 0) {
                 log_warning("this host isn't registered: %s", err.message);
                 snprintf(logged, sizeof(logged), "%.*s", RECORD_TEXT_SIZE - 1, err.message);
             }
             if (r)
-                publish(lease, logged);
+                host_lease_publish(lease, logged);
         }
         if (lease->renewal.incarnation && !lease->renewal.over)
-            renew(lease);
+            host_lease_renew(lease);
         pause_until(lease, began + lease->settings.renew_ns);
     }
     return NULL;
@@ -273,11 +340,24 @@ static void *lease_main(void *opaque)
 int host_lease_start(struct host_lease *lease, struct error *err)
 {
     pthread_mutex_init(&lease->lock, NULL);
+    pthread_cond_init(&lease->published_self, NULL);
     atomic_store(&lease->stop, false);
     lease->records.timeout_ns = lease->settings.renew_ns;
-    int r = pthread_create(&lease->thread, NULL, lease_main, lease);
+    host_starts_read(&lease->starts, lease->data);
+    lease->registration = (struct registration){.host = lease->host,
+                                                .identity = lease->identity,
+                                                .boot_id = lease->boot_id,
+                                                .starts = lease->starts.numbers,
+                                                .start_count = HOST_STARTS,
+                                                .alone = lease->alone};
+    int r = sleeper_open(&lease->sleeper, err);
     if (r)
+        return r;
+    r = pthread_create(&lease->thread, NULL, host_lease_main, lease);
+    if (r) {
+        sleeper_close(&lease->sleeper);
         return error_set_errno(err, r, "starting the lease's thread");
+    }
     lease->running = true;
     return 0;
 }
@@ -286,8 +366,13 @@ void host_lease_stop(struct host_lease *lease)
 {
     if (!lease->running)
         return;
+    pthread_mutex_lock(&lease->lock);
     atomic_store(&lease->stop, true);
+    pthread_cond_signal(&lease->published_self);
+    pthread_mutex_unlock(&lease->lock);
+    sleeper_wake(&lease->sleeper);
     pthread_join(lease->thread, NULL);
+    sleeper_close(&lease->sleeper);
     lease->running = false;
     drop_unwanted_links(lease);
     record_client_close(&lease->records);
@@ -295,6 +380,22 @@ void host_lease_stop(struct host_lease *lease)
     lease->targets = NULL;
     failsafe_free(&lease->failsafe);
     pthread_mutex_destroy(&lease->lock);
+}
+
+void host_lease_leave(struct host_lease *lease, enum host_leaves leaves)
+{
+    atomic_store(&lease->leaves, leaves);
+    pthread_mutex_lock(&lease->lock);
+    while (leaves == HOST_LEAVES && lease->self.incarnation && !atomic_load(&lease->stop))
+        pthread_cond_wait(&lease->published_self, &lease->lock);
+    pthread_mutex_unlock(&lease->lock);
+}
+
+void host_lease_set_agent(struct host_lease *lease, const struct sleeper *agent)
+{
+    pthread_mutex_lock(&lease->lock);
+    lease->agent = agent;
+    pthread_mutex_unlock(&lease->lock);
 }
 
 void host_lease_self(struct host_lease *lease, struct agent_self *self,
@@ -345,7 +446,9 @@ struct failsafe_peer *host_lease_peers(struct host_lease *lease, size_t *count)
     *count = 0;
     pthread_mutex_lock(&lease->lock);
     const struct failsafe *failsafe = &lease->failsafe;
-    if (lease->asks && failsafe->on && failsafe->count)
+    bool asks = renewal_needs_confirmation(&lease->published, clock_boottime_ns(),
+                                           lease->settings.renew_ns);
+    if (asks && failsafe->on && failsafe->count)
         peers = calloc(failsafe->count, sizeof(*peers));
     if (peers) {
         *count = failsafe->count;
@@ -365,8 +468,9 @@ void host_lease_store(struct host_lease *lease, char store[STORE_ID_SIZE])
 void host_lease_confirmed(struct host_lease *lease, const char *host, uint64_t asked_at)
 {
     pthread_mutex_lock(&lease->lock);
-    failsafe_confirmed(&lease->failsafe, host, asked_at, clock_boottime_ns());
+    failsafe_confirmed(&lease->failsafe, host, asked_at);
     pthread_mutex_unlock(&lease->lock);
+    sleeper_wake(&lease->sleeper);
 }
 
 bool host_lease_is_confirmed(struct host_lease *lease)

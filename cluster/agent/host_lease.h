@@ -8,14 +8,18 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "base/control/local_socket.h"
+#include "base/sleeper.h"
 #include "cluster/agent/agent.h"
 #include "cluster/agent/failsafe.h"
 #include "cluster/agent/renewal.h"
+#include "cluster/records/host_copy.h"
 #include "cluster/records/record_client.h"
 
 struct lease_target {
     char uuid[UUID_TEXT_SIZE];
     uint64_t epoch;
+    char path[LOCAL_SOCKET_PATH_LIMIT]; // of its control socket
 };
 
 struct lease_link; // the connection to one machine
@@ -23,31 +27,51 @@ struct lease_link; // the connection to one machine
 struct host_lease {
     // Set before the start.
     const char *host, *identity, *boot_id;
-    const char *runtime_dir; // has the machines' control sockets
+    const char *data;              // ferryd's data directory
+    const char *address;           // of this host, for others
+    bool alone;                    // see struct registration
+    char place[RECORD_PLACE_SIZE]; // whose processes this host sees
+    uint64_t member;               // ID of this host's member of the store; 0: it has none
     struct record_client records;
     struct settings_record settings;
 
     pthread_t thread;
     bool running;
     atomic_bool stop;
+    atomic_int leaves; // enum host_leaves
+    struct sleeper sleeper;
     pthread_mutex_t lock;
     // Guarded by the lock.
+    const struct sleeper *agent;    // sleeps until this host registers, or its lease ends; or NULL
     struct agent_self self;         // incarnation 0: not registered
+    pthread_cond_t published_self;  // for host_lease_leave()
     char trouble[RECORD_TEXT_SIZE]; // why it isn't registered or renewed
     struct lease_target *targets;
     size_t target_count, target_capacity;
     char learned[2048]; // addresses of the other members, from the agent
     struct failsafe failsafe;
-    bool asks;      // the other hosts should confirm this one
-    bool confirmed; // the deadline is from their confirmations
+    bool confirmed;           // the deadline is from the confirmations of other hosts
+    struct renewal published; // a copy of `renewal`
 
     // Only for the thread.
+    struct registration registration;
+    struct host_starts starts;
+    bool is_copy; // another computer has the same data: this one never registers
     struct renewal renewal;
     struct lease_link *links;
 };
 
 int host_lease_start(struct host_lease *lease, struct error *err);
 void host_lease_stop(struct host_lease *lease);
+enum host_leaves {
+    HOST_STAYS,
+    HOST_LEAVES,   // it neither registers nor renews its lease
+    HOST_HAS_LEFT, // no record names it: the thread removes its member, which ends ferryd
+};
+// With HOST_LEAVES, it returns when the agent knows that the lease is over.
+void host_lease_leave(struct host_lease *lease, enum host_leaves leaves);
+// Wakes the agent when this host registers, and when its lease ends. NULL: not any more.
+void host_lease_set_agent(struct host_lease *lease, const struct sleeper *agent);
 // Copies the present state.
 void host_lease_self(struct host_lease *lease, struct agent_self *self,
                      char trouble[RECORD_TEXT_SIZE]);

@@ -1,5 +1,6 @@
 #include "cluster/agent/host_networks.h"
 
+#include <ctype.h>
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -10,9 +11,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/data_dir.h"
+#include "base/clock.h"
+#include "base/files/data_dir.h"
 #include "base/log.h"
-#include "base/net_mac.h"
+#include "devices/net/net_mac.h"
 
 enum { LINES_SIZE = 1024 };
 
@@ -66,10 +68,21 @@ char *host_networks_add(const json_t *facts)
     return text;
 }
 
+uint64_t host_networks_unchanged_ns(void)
+{
+    char path[PATH_MAX];
+    struct stat all;
+    if (data_dir_path("networks", path, NULL) || stat(path, &all) != 0)
+        return UINT64_MAX;
+    uint64_t changed = (uint64_t)all.st_mtim.tv_sec * NSEC_PER_SEC + (uint64_t)all.st_mtim.tv_nsec;
+    uint64_t now = clock_realtime_ns();
+    return now > changed ? now - changed : 0;
+}
+
 // ---- names ----
 
 // Host names have letters, digits and hyphens.
-static void write_host_name(const char *machine, char out[NAME_LIMIT + 1])
+static void host_networks_write_host_name(const char *machine, char out[NAME_LIMIT + 1])
 {
     for (; *machine; machine++)
         *out++ = *machine == '.' || *machine == '_' ? '-' : *machine;
@@ -77,13 +90,23 @@ static void write_host_name(const char *machine, char out[NAME_LIMIT + 1])
 }
 
 // Writes the lines of a machine's cards in this network. Returns their length.
+static bool is_mac(const char *text)
+{
+    for (int i = 0; i < NET_MAC_TEXT_SIZE - 1; i++)
+        if (i % 3 == 2 ? text[i] != ':' : !isxdigit((unsigned char)text[i]))
+            return false;
+    return text[NET_MAC_TEXT_SIZE - 1] == 0;
+}
+
+// Clients choose what a description says, and dnsmasq reads these lines.
 static size_t describe_cards(const struct machine_entry *entry, const char *network,
                              char lines[LINES_SIZE])
 {
     json_t *description = json_loads(entry->machine.description, 0, NULL), *card;
     char name[NAME_LIMIT + 1];
     size_t i, length = 0;
-    write_host_name(entry->machine.name, name);
+    host_networks_write_host_name(name_is_valid(entry->machine.name) ? entry->machine.name : "",
+                                  name);
     json_array_foreach(json_object_get(description, "nets"), i, card)
     {
         const char *of = json_string_value(json_object_get(card, "network"));
@@ -91,14 +114,15 @@ static size_t describe_cards(const struct machine_entry *entry, const char *netw
         const char *given = json_string_value(json_object_get(card, "mac"));
         char text[NET_MAC_TEXT_SIZE];
         uint8_t mac[6];
-        if (!of || strcmp(of, network) != 0 || length + 100 > LINES_SIZE)
+        bool valid = *name && (!given || is_mac(given));
+        if (!of || strcmp(of, network) != 0 || !valid || length + 100 > LINES_SIZE)
             continue;
         // A machine's process has its UUID as name.
         net_mac_derive(
             entry->uuid,
             id ? (unsigned)strtoul(id + strcspn(id, "0123456789"), NULL, 10) : (unsigned)i, mac);
         net_mac_format(mac, text);
-        length += (size_t)snprintf(lines + length, LINES_SIZE - length, "%.17s,%s\n",
+        length += (size_t)snprintf(lines + length, LINES_SIZE - length, "%s,%s\n",
                                    given ? given : text, name);
     }
     json_decref(description);
@@ -130,7 +154,7 @@ static bool write_lines(int directory, const char *uuid, const char *lines, size
     return written;
 }
 
-static void remove_old(int directory, const struct record_view *view)
+static void host_networks_remove_old(int directory, const struct record_view *view)
 {
     struct uuid uuid;
     struct dirent *entry;
@@ -168,7 +192,7 @@ static void name_machines(int network, const char *name, void *opaque)
         if (length && !write_lines(directory, entry->uuid, lines, length))
             naming->complete = false;
     }
-    remove_old(directory, view);
+    host_networks_remove_old(directory, view);
     close(directory);
 }
 

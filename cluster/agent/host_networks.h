@@ -12,6 +12,8 @@
 // Returns the host's facts as text, with the names of its networks in "nets", or NULL without
 // memory. `facts` may be NULL.
 char *host_networks_add(const json_t *facts);
+// Returns for how long no network has been made or removed, in nanoseconds.
+uint64_t host_networks_unchanged_ns(void);
 // Writes the machines' names into all networks of this host, and removes those of machines that are
 // gone. Does nothing if neither the machines nor the networks have changed since the call that
 // returned `seen` (0 at first).

@@ -8,10 +8,12 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/files/bounded_read.h"
 #include "base/log.h"
 
+enum { OUTPUT_LIMIT = 1 << 20 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
-// LVM's programs have a minute (cluster/pools/pools.c). Then the pool has an error of its own.
+// LVM's programs have a minute (host/pools/pools.c). Then the pool has an error of its own.
 #define PATIENCE_NS (90 * NSEC_PER_SEC)
 
 // Hosts write their facts to the store when these change, so small changes are left out.
@@ -21,7 +23,7 @@ static json_int_t rounded(json_int_t free, json_int_t size)
     return step ? free / step * step : free;
 }
 
-static void take_line(json_t *space, const char *text)
+static void host_pools_take_line(json_t *space, const char *text)
 {
     json_t *line = json_loads(text, 0, NULL);
     const char *name = json_string_value(json_object_get(line, "name"));
@@ -36,17 +38,14 @@ static void take_line(json_t *space, const char *text)
 }
 
 // Reads all lines that the process has written so far.
-static void take_output(struct host_pools *pools, const json_t *facts)
+static void host_pools_take_output(struct host_pools *pools, const json_t *facts)
 {
     json_t *space = json_object(), *pool;
     char *text = NULL, *rest, *line;
-    off_t length = lseek(pools->output, 0, SEEK_END);
     size_t i;
-    if (length >= 0)
-        text = calloc(1, (size_t)length + 1);
-    if (text && pread(pools->output, text, (size_t)length, 0) == length)
+    if (bounded_read(pools->output, OUTPUT_LIMIT, &text, NULL) == 0)
         for (rest = text; (line = strsep(&rest, "\n"));)
-            take_line(space, line);
+            host_pools_take_line(space, line);
     free(text);
     json_array_foreach(json_object_get(facts, "pools"), i, pool)
     {
@@ -72,7 +71,7 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
     if (pools->pid) {
         bool ended = waitpid(pools->pid, NULL, WNOHANG) == pools->pid;
         if (ended || now - pools->started_at > PATIENCE_NS)
-            take_output(pools, facts);
+            host_pools_take_output(pools, facts);
         if (ended)
             close_process(pools);
         return;
@@ -80,15 +79,13 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
     if (!json_array_size(json_object_get(facts, "pools")) ||
         (pools->started_at && now - pools->started_at < INTERVAL_NS))
         return;
-    char *const argv[] = {machines->program,         (char *)"vm",
-                          (char *)"prepare",         (char *)"--space",
-                          (char *)"/proc/self/fd/3", NULL};
     json_t *named =
         json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
     char *text = json_dumps(named, JSON_COMPACT);
     json_decref(named);
     pools->started_at = now;
-    if (text && local_start_helper(machines, "", text, argv, &pools->pid, &pools->output,
+    const struct local_start start = {.uuid = "", .description = text};
+    if (text && local_start_helper(machines, &start, "space", &pools->pid, &pools->output,
                                    &pools->errors, &err))
         log_warning("the free space of the pools isn't known: %s", err.message);
     free(text);

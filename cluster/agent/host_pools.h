@@ -1,5 +1,5 @@
 // The free space of this host's storage pools. Storage can hang, so a process of its own finds it
-// out once a minute (`ferry vm prepare --space`). There is never a second one: if one hangs, its
+// out once a minute by a worker. There is never a second one: if one hangs, its
 // pool is reported as not answering.
 #pragma once
 

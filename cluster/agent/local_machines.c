@@ -12,18 +12,17 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/control_client.h"
 #include "base/log.h"
-#include "base/migration_sockets.h"
-#include "cluster/records/facts.h"
+#include "cluster/agent/local_links.h"
+#include "cluster/agent/lost_machines.h"
+#include "cluster/records/origins.h"
+#include "host/make/worker_program.h"
+#include "host/process/machine_program.h"
+#include "vmm/migration_sockets.h"
 
 enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
 
-// What errors begin with of the commands that the agent runs.
-static const char *const prefixes[] = {
-    "ferry: run: ", "ferry: receive: ", "ferry: restore: ", "ferry: vm prepare: "};
-
-// A `ferry run` or `ferry receive` that this agent has started.
+// A `ferry __machine` that this agent has started.
 struct local_spawn {
     struct local_spawn *next;
     char uuid[UUID_TEXT_SIZE];
@@ -35,6 +34,7 @@ struct local_spawn {
     // "".
     char migration_id[UUID_TEXT_SIZE];
     char address[RECORD_ADDRESS_SIZE], token[80];
+    bool copies; // it gets copies of disks
     char reason[RECORD_TEXT_SIZE];
 };
 
@@ -74,6 +74,8 @@ void local_close(struct local_machines *machines)
         close_outputs(spawn);
         free(spawn);
     }
+    local_links_free(machines);
+    lost_machines_free(machines);
     runtime_dir_close(&machines->dir);
 }
 
@@ -100,14 +102,11 @@ void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE])
     text[n > 0 ? n : 0] = 0;
     const char *line = strrchr(text, '\n');
     line = line ? line + 1 : text;
-    for (size_t i = 0; i < sizeof(prefixes) / sizeof(prefixes[0]); i++)
-        if (strncmp(line, prefixes[i], strlen(prefixes[i])) == 0)
-            line += strlen(prefixes[i]);
     snprintf(out, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1, line);
 }
 
 // Returns true also if the lock can't be checked.
-static bool start_is_under_way(const struct local_machines *machines, const char *uuid)
+static bool start_lock_is_held(const struct local_machines *machines, const char *uuid)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     char name[64];
@@ -120,33 +119,47 @@ static bool start_is_under_way(const struct local_machines *machines, const char
     return held;
 }
 
-// `ferry receive` prints "listening at ADDRESS" and "token TEXT", a line each.
-static void read_address(struct local_spawn *spawn)
+static bool start_is_under_way(const struct local_machines *machines, const char *uuid)
 {
-    char text[1024];
-    ssize_t n = pread(spawn->output, text, sizeof(text) - 1, 0);
-    text[n > 0 ? n : 0] = 0;
-    if (sscanf(text, "listening at %279s\ntoken %79s", spawn->address, spawn->token) != 2)
-        spawn->address[0] = 0;
+    const struct local_spawn *spawn = find_spawn(machines, uuid);
+    return (spawn && spawn->pid) || start_lock_is_held(machines, uuid);
+}
+
+// Reads the answer of a start that has ended (host/process/machine_program.h).
+static void local_machines_read_answer(struct local_spawn *spawn, int status)
+{
+    json_t *answer =
+        lseek(spawn->output, 0, SEEK_SET) == 0 ? json_loadfd(spawn->output, 0, NULL) : NULL;
+    const char *text = json_string_value(json_object_get(answer, "text"));
+    const char *address = json_string_value(json_object_get(answer, "address"));
+    const char *token = json_string_value(json_object_get(answer, "token"));
+    if (address && token) {
+        snprintf(spawn->address, sizeof(spawn->address), "%s", address);
+        snprintf(spawn->token, sizeof(spawn->token), "%s", token);
+    }
+    bool failed = !answer || json_integer_value(json_object_get(answer, "code")) != 0;
+    if (failed && text)
+        snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, text);
+    else if (failed)
+        local_read_last_line(spawn->errors, spawn->reason);
+    if (failed && !spawn->reason[0]) // killed, perhaps since memory was short
+        snprintf(spawn->reason, sizeof(spawn->reason), "its process ended by %s %d",
+                 WIFSIGNALED(status) ? "signal" : "status",
+                 WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status));
+    if (failed)
+        log_warning("machine %s: its start failed: %s", spawn->uuid, spawn->reason);
+    json_decref(answer);
 }
 
 void local_reap(struct local_machines *machines)
 {
+    machines->search.fresh = false;
     for (struct local_spawn *spawn = machines->spawns; spawn; spawn = spawn->next) {
         int status;
         if (!spawn->pid || waitpid(spawn->pid, &status, WNOHANG) != spawn->pid)
             continue;
         spawn->pid = 0;
-        if (!WIFEXITED(status) || WEXITSTATUS(status) != 0) {
-            local_read_last_line(spawn->errors, spawn->reason);
-            if (!spawn->reason[0]) // killed, perhaps since memory was short
-                snprintf(spawn->reason, sizeof(spawn->reason), "its process ended by %s %d",
-                         WIFSIGNALED(status) ? "signal" : "status",
-                         WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status));
-            log_warning("machine %s: its start failed: %s", spawn->uuid, spawn->reason);
-        }
-        if (spawn->migration_id[0])
-            read_address(spawn);
+        local_machines_read_answer(spawn, status);
         close_outputs(spawn);
         // A receiver runs on in the background, and holds the lock until it ends.
         if (start_is_under_way(machines, spawn->uuid))
@@ -179,20 +192,18 @@ int local_list(struct local_machines *machines,
 
 // ---- control sockets ----
 
-static int call(struct local_machines *machines, const char *uuid, const char *method,
-                json_t *params, int timeout_ms, json_t **result, struct error *err)
+// Takes ownership of `params`.
+static int local_call(struct local_machines *machines, const char *uuid, const char *method,
+                      json_t *params, int timeout_ms, json_t **result, struct error *err)
 {
-    char path[PATH_MAX];
-    struct control_client *client = NULL;
-    int r = runtime_dir_path(&machines->dir, uuid, "control.sock", path);
-    if (!r)
-        r = control_client_connect(&client, path, timeout_ms, err);
-    if (r) {
+    struct control_client *client = local_link_open(machines, uuid, timeout_ms, err);
+    if (!client) {
         json_decref(params);
-        return r;
+        return -err->code;
     }
-    r = control_client_call(client, method, params, NULL, 0, timeout_ms, result, err);
-    control_client_close(client);
+    int r = control_client_call(client, method, params, NULL, 0, timeout_ms, result, err);
+    if (r && r != -EREMOTEIO)
+        local_link_close(machines, uuid); // requests without an answer would pile up
     return r;
 }
 
@@ -226,6 +237,22 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
     json_decref(end);
 }
 
+static void list_disks(const json_t *sizes, char disks[DISK_SIZES_SIZE])
+{
+    const json_t *size;
+    size_t i, used = 0;
+    disks[0] = 0;
+    json_array_foreach(sizes, i, size)
+    {
+        uint64_t mib = ((uint64_t)json_integer_value(size) + (1 << 20) - 1) >> 20;
+        if (used < DISK_SIZES_SIZE)
+            used +=
+                (size_t)snprintf(disks + used, DISK_SIZES_SIZE - used, "%s%lu", i ? " " : "", mib);
+    }
+    if (used >= DISK_SIZES_SIZE)
+        disks[0] = 0;
+}
+
 static void take_query(const json_t *query, struct local_report *report)
 {
     const char *state = json_string_value(json_object_get(query, "state"));
@@ -240,6 +267,7 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
     uint64_t disks = (uint64_t)json_integer_value(json_object_get(query, "disk_bytes"));
     report->view.disk_mib = (disks + (1 << 20) - 1) >> 20;
+    list_disks(json_object_get(query, "disk_sizes"), report->view.disks);
     if (strcmp(state, "lease-lost") == 0)
         report->view.process = LOCAL_LOST;
     else if (strcmp(state, "stopped") != 0)
@@ -255,73 +283,115 @@ static void set_incoming(const struct local_spawn *spawn, struct local_report *r
              spawn->migration_id);
     snprintf(report->view.address, sizeof(report->view.address), "%s", spawn->address);
     snprintf(report->view.token, sizeof(report->view.token), "%s", spawn->token);
+    report->view.copies = spawn->copies;
+}
+
+// No process is the machine, but one may be about to become it.
+static void report_none(struct local_machines *machines, const char *uuid, bool starting,
+                        struct local_report *report)
+{
+    const struct local_spawn *spawn = find_spawn(machines, uuid);
+    bool receiver = spawn && spawn->migration_id[0];
+    if (starting) {
+        report->view.process = LOCAL_STARTING;
+        if (receiver && spawn->address[0])
+            set_incoming(spawn, report);
+        return;
+    }
+    read_end(machines, uuid, runtime_dir_is_alive(&machines->dir, uuid) == 0, report);
+    report->searched = true;
+    if (receiver && !spawn->pid && !spawn->address[0])
+        memcpy(report->view.migration_id, spawn->migration_id, sizeof(spawn->migration_id));
+}
+
+// Tells how a machine without its directory is reached.
+static void explain_lost(const struct local_machines *machines, const struct local_lost *lost,
+                         struct local_report *report)
+{
+    if (report->view.process == LOCAL_STARTING)
+        snprintf(report->reason, sizeof(report->reason),
+                 "process %d runs it, but has lost its directory and can't be reached: it isn't "
+                 "started again before that has ended (`kill` presses its power button)",
+                 (int)lost->pid);
+    else if (report->view.ran)
+        snprintf(report->reason, sizeof(report->reason),
+                 "it has no directory in '%.80s', or no sockets there, until its next start: its "
+                 "console can't be reached",
+                 machines->dir.path);
 }
 
 void local_query(struct local_machines *machines, const char *uuid, struct local_report *report)
 {
     struct error err;
     json_t *query = NULL;
-    const struct local_spawn *spawn = find_spawn(machines, uuid);
-    *report = (struct local_report){0};
-    bool starting = start_is_under_way(machines, uuid);
-    bool receiver = spawn && spawn->migration_id[0];
-    int alive = runtime_dir_is_alive(&machines->dir, uuid);
-    if (alive == 0 || alive == -ENOENT) {
-        if (starting && receiver && spawn->address[0])
-            set_incoming(spawn, report);
-        else if (starting)
-            report->view.process = LOCAL_STARTING;
-        else
-            read_end(machines, uuid, alive == 0, report);
-        if (!starting && receiver && !spawn->pid && !spawn->address[0])
-            memcpy(report->view.migration_id, spawn->migration_id, sizeof(spawn->migration_id));
+    if (report->settled && local_link_recall(machines, uuid, report))
         return;
+    const struct local_spawn *spawn = find_spawn(machines, uuid);
+    const struct local_lost *lost = NULL;
+    bool searched = report->searched;
+    int runs = 1;
+    *report = (struct local_report){0};
+    if (lost_machine_has_directory(machines, uuid)) {
+        lost = lost_machine_check_socket(machines, uuid);
+    } else if (!(lost = lost_machine_confirm(machines, uuid))) {
+        bool starting = start_is_under_way(machines, uuid);
+        runs = searched && !starting ? 0 : lost_machine_search(machines, uuid, starting);
+        lost = lost_machine_find(machines, uuid);
+        if (runs == 0) {
+            report_none(machines, uuid, starting, report);
+            return;
+        }
     }
     // It is alive, or that can't be checked. Until it answers it counts as starting, and not as
     // gone.
     report->view.process = LOCAL_STARTING;
-    if (call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err) == 0)
+    if (runs < 0)
+        snprintf(report->reason, sizeof(report->reason),
+                 "it can't be found out whether its process has ended: reading /proc: %s",
+                 strerror(-runs));
+    else if (local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err) == 0)
         take_query(query, report);
-    if (receiver && report->view.process == LOCAL_LIVE && !report->view.ran &&
-        report->view.epoch == spawn->epoch)
+    if (lost)
+        explain_lost(machines, lost, report);
+    if (spawn && spawn->migration_id[0] && report->view.process == LOCAL_LIVE &&
+        !report->view.ran && report->view.epoch == spawn->epoch)
         set_incoming(spawn, report);
+    if (report->view.process == LOCAL_LIVE && report->view.ran)
+        report->settled = local_link_remember(machines, uuid, report);
     json_decref(query);
 }
 
 // ---- starting ----
 
-// The description, with the UUID as its name, as processes of the cluster are named here.
-static json_t *own_description(const struct local_start *start)
+// Returns the description with this host's files, and with the UUID as its name, as processes of
+// the cluster are named here. NULL with a message if that is impossible.
+static json_t *own_description(const struct local_machines *machines,
+                               const struct local_start *start, struct error *err)
 {
     json_t *object = json_loads(start->description, 0, NULL);
-    if (object && (json_object_set_new(object, "name", json_string(start->uuid)) != 0 ||
-                   json_object_set_new(object, "uuid", json_string(start->uuid)) != 0)) {
-        json_decref(object);
-        return NULL;
+    if (!object || json_object_set_new(object, "name", json_string(start->uuid)) != 0 ||
+        json_object_set_new(object, "uuid", json_string(start->uuid)) != 0)
+        error_set(err, EINVAL, "the machine's description can't be read");
+    else if (origins_resolve_description(machines->facts, start->origins, object, err) == 0) {
+        origins_limit_networks(object, start->networks);
+        return object;
     }
-    return object;
+    json_decref(object);
+    return NULL;
 }
 
-// Only `ferry vm prepare` knows the description's "image".
-static int write_config(const struct local_machines *machines, const struct local_start *start,
-                        bool with_image, struct error *err)
+// Returns a descriptor with the document, for a program's standard input. Takes ownership of
+// `document`.
+static int write_document(json_t *document, struct error *err)
 {
-    json_t *object = own_description(start);
-    if (!with_image)
-        json_object_del(object, "image");
-    int unresolved = facts_resolve_description(machines->facts, object, err);
-    if (unresolved) {
-        json_decref(object);
-        return unresolved;
-    }
-    int fd = memfd_create("config", MFD_CLOEXEC);
-    int r = object && fd >= 0 ? json_dumpfd(object, fd, JSON_COMPACT) : -1;
-    json_decref(object);
+    int fd = memfd_create("request", MFD_CLOEXEC);
+    int r = document && fd >= 0 ? json_dumpfd(document, fd, JSON_COMPACT) : -1;
+    json_decref(document);
     if (r == 0 && lseek(fd, 0, SEEK_SET) == 0)
         return fd;
     if (fd >= 0)
         close(fd);
-    return error_set(err, EINVAL, "the machine's description can't be passed to ferry");
+    return error_set(err, ENOMEM, "the machine's description can't be passed to ferry");
 }
 
 static int take_start_lock(const struct local_machines *machines, const char *uuid,
@@ -342,9 +412,9 @@ static int take_start_lock(const struct local_machines *machines, const char *uu
 
 // Runs in the child. It calls only functions that are safe after a fork of a program with threads.
 // If `parent` isn't 0, the process ends with the thread that has started it.
-static void become_ferry(char *const *argv, const int fds[5], pid_t parent)
+static void become_ferry(char *const *argv, const int fds[4], pid_t parent)
 {
-    int mine[5];
+    int mine[4];
     sigset_t none;
     if (parent && (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent))
         _exit(127);
@@ -352,12 +422,12 @@ static void become_ferry(char *const *argv, const int fds[5], pid_t parent)
     sigprocmask(SIG_SETMASK, &none, NULL);
     signal(SIGPIPE, SIG_DFL);
     setsid();
-    // First move the descriptors out of the way of 0 to 4.
-    for (int i = 0; i < 5; i++)
+    // First move the descriptors out of the way of 0 to 3.
+    for (int i = 0; i < 4; i++)
         mine[i] = fcntl(fds[i], F_DUPFD, 10);
-    for (int i = 0; i < 5; i++)
+    for (int i = 0; i < 4; i++)
         dup2(mine[i], i);
-    close_range(5, ~0U, 0);
+    close_range(4, ~0U, 0);
     execv(argv[0], argv);
     const char *why = strerrordesc_np(errno);
     const struct iovec message[] = {{(char *)"ferry: '", 8},
@@ -392,84 +462,85 @@ static struct local_spawn *new_spawn(struct local_machines *machines, const char
     return spawn;
 }
 
-// Starts ferry with `config` and `lock` as descriptors 3 and 4, unless they are -1. Its output and
-// its errors go to new files in memory.
-static int start_ferry(char *const *argv, int config, int lock, pid_t parent, pid_t *pid,
+// Starts ferry with `input` as its standard input, and `lock` as descriptor 3 unless it is -1. Its
+// output and its errors go to new files in memory. Closes `input` and `lock`.
+static int start_ferry(char *const *argv, int input, int lock, pid_t parent, pid_t *pid,
                        int *output, int *errors, struct error *err)
 {
-    int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     *errors = memfd_create("errors", MFD_CLOEXEC);
     *output = memfd_create("output", MFD_CLOEXEC);
-    const int fds[5] = {null, *output, *errors, config >= 0 ? config : null,
-                        lock >= 0 ? lock : null};
+    const int fds[4] = {input, *output, *errors, lock >= 0 ? lock : *errors};
     pid_t child = fork();
     if (child == 0)
         become_ferry(argv, fds, parent);
     int r = child < 0 ? error_set_errno(err, errno, "starting a process") : 0;
     *pid = r ? 0 : child;
-    if (null >= 0)
-        close(null);
+    close(input);
+    if (lock >= 0)
+        close(lock);
     return r;
 }
 
-// Starts ferry with the lock of this start.
-static int run_ferry(struct local_machines *machines, struct local_spawn *spawn, char *const *argv,
-                     int config, struct error *err)
+static json_t *lease_of(const struct local_machines *machines, const struct local_start *start)
 {
-    int lock = take_start_lock(machines, spawn->uuid, err);
-    if (lock < 0)
-        return lock;
-    int r = start_ferry(argv, config, lock, 0, &spawn->pid, &spawn->output, &spawn->errors, err);
-    close(lock);
-    return r;
+    return json_pack("{s:s, s:s, s:s*, s:s, s:I, s:I, s:b, s:I, s:s*}", "uuid", start->uuid, "name",
+                     start->name, "host", machines->host, "boot_id", machines->boot_id, "epoch",
+                     (json_int_t)start->epoch, "deadline_ns", (json_int_t)start->deadline_ns,
+                     "unbounded", start->unbounded, "new_disks", (json_int_t)start->new_disks,
+                     "trace", machines->trace);
 }
 
-static int lease_text(const struct local_machines *machines, const struct local_start *start,
-                      char *out, size_t size, struct error *err)
+// Sends the start request. `origin` has the members that say where the machine comes from. It is
+// empty for a new start, and is freed.
+static int request_start(struct local_machines *machines, struct local_spawn *spawn,
+                         const struct local_start *start, json_t *origin, struct error *err)
 {
-    char new_disks[32] = "";
-    if (start->new_disks)
-        snprintf(new_disks, sizeof(new_disks), ",new-disks=%u", start->new_disks);
-    int n = snprintf(out, size, "uuid=%s,name=%s,epoch=%lu,%s=%lu%s,boot=%s%s%s%s", start->uuid,
-                     start->name, start->epoch, start->unbounded ? "accept" : "deadline",
-                     start->deadline_ns, start->unbounded ? ",deadline=none" : "",
-                     machines->boot_id, new_disks, machines->trace ? ",trace=" : "",
-                     machines->trace ? machines->trace : "");
-    return n < 0 || (size_t)n >= size
-               ? error_set(err, ENAMETOOLONG, "the --lease option is too long")
-               : 0;
+    // The arguments only name the machine, for `ps` and for process_search.h.
+    char label[160];
+    snprintf(label, sizeof(label), "uuid=%s,%s=%s", start->uuid, machines->host ? "host" : "boot",
+             machines->host ? machines->host : machines->boot_id);
+    char *const argv[] = {machines->program,
+                          (char *)MACHINE_PROGRAM,
+                          spawn->uuid,
+                          machines->dir.path,
+                          (char *)"--lease",
+                          label,
+                          NULL};
+    json_t *description = own_description(machines, start, err);
+    json_object_del(description, "image"); // only for cluster_disk_make()
+    json_t *document =
+        description ? json_pack("{s:s, s:o, s:o}", "runtime_dir", machines->dir.path, "description",
+                                description, "lease", lease_of(machines, start))
+                    : NULL;
+    // Without its origin, the machine would start anew, perhaps while it runs on another host.
+    if (json_object_update(document, origin) != 0) {
+        json_decref(document);
+        document = NULL;
+    }
+    json_decref(origin);
+    int input = description ? write_document(document, err) : -err->code;
+    int lock = input < 0 ? input : take_start_lock(machines, spawn->uuid, err);
+    if (lock >= 0)
+        return start_ferry(argv, input, lock, 0, &spawn->pid, &spawn->output, &spawn->errors, err);
+    if (input >= 0)
+        close(input);
+    return lock;
 }
 
 int local_spawn(struct local_machines *machines, const struct local_start *start, struct error *err)
 {
-    char lease[PATH_MAX + 300];
     struct local_spawn *spawn = new_spawn(machines, start->uuid, "", start->epoch, err);
     if (!spawn)
         return -err->code;
-    int config = write_config(machines, start, false, err);
-    int r = config < 0 ? config : lease_text(machines, start, lease, sizeof(lease), err);
-    char snapshot[PATH_MAX] = "";
-    bool restores = start->restore && start->restore[0];
-    if (!r && restores)
-        r = facts_resolve(machines->facts, start->restore, snapshot, err);
-    char *argv[16] = {machines->program};
-    int count = 1;
-    argv[count++] = (char *)(restores ? "restore" : "run");
-    argv[count++] = restores ? snapshot : (char *)"--name";
-    argv[count++] = (char *)start->uuid;
-    argv[count++] = (char *)"--config";
-    argv[count++] = (char *)"/proc/self/fd/3";
-    argv[count++] = (char *)"--detach";
-    argv[count++] = (char *)"--runtime-dir";
-    argv[count++] = machines->dir.path;
-    argv[count++] = (char *)"--lease";
-    argv[count++] = lease;
-    if (restores && start->force)
-        argv[count++] = (char *)"--force";
+    char snapshot[PATH_MAX];
+    json_t *origin = NULL;
+    int r = 0;
+    if (!start->restore || !start->restore[0])
+        origin = json_object();
+    else if (!(r = origins_resolve(machines->facts, start->origins, start->restore, snapshot, err)))
+        origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
     if (!r)
-        r = run_ferry(machines, spawn, argv, config, err);
-    if (config >= 0)
-        close(config);
+        r = request_start(machines, spawn, start, origin, err);
     if (r)
         snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, err->message);
     return r;
@@ -478,50 +549,33 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
                   const char *peer, struct error *err)
 {
-    const char *uuid = start->uuid;
-    char lease[PATH_MAX + 300];
-    struct local_spawn *spawn = new_spawn(machines, uuid, id, start->epoch, err);
+    struct local_spawn *spawn = new_spawn(machines, start->uuid, id, start->epoch, err);
     if (!spawn)
         return -err->code;
-    int config = write_config(machines, start, false, err);
-    int r = config < 0 ? config : lease_text(machines, start, lease, sizeof(lease), err);
-    // The machine's record determines the files and networks that it may use, not the host that it
-    // comes from.
-    char *argv[24] = {machines->program,  (char *)"receive",        (char *)uuid,
-                      (char *)"--detach", (char *)"--listen",       (char *)machines->listen,
-                      (char *)"--token",  (char *)"auto",           (char *)"--runtime-dir",
-                      machines->dir.path, (char *)"--lease",        lease,
-                      (char *)"--config", (char *)"/proc/self/fd/3"};
-    char *const tls[] = {(char *)"--tls-cert", (char *)machines->certificate,
-                         (char *)"--tls-key",  (char *)machines->key,
-                         (char *)"--tls-ca",   (char *)machines->ca};
-    for (int i = 0; machines->ca && i < 6; i++)
-        argv[14 + i] = tls[i];
-    if (machines->ca && peer[0]) {
-        argv[20] = (char *)"--tls-peer";
-        argv[21] = (char *)peer;
-    }
-    if (!r)
-        r = run_ferry(machines, spawn, argv, config, err);
-    if (config >= 0)
-        close(config);
+    json_t *place = json_pack("{s:s}", "listen", machines->listen);
+    if (machines->ca)
+        json_object_update_new(place, json_pack("{s:s, s:s, s:s, s:s*}", "certificate",
+                                                machines->certificate, "key", machines->key, "ca",
+                                                machines->ca, "peer", peer[0] ? peer : NULL));
+    spawn->copies = start->new_disks;
+    int r = request_start(machines, spawn, start, json_pack("{s:o}", "receive", place), err);
     if (r)
         snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, err->message);
     return r;
 }
 
-int local_start_helper(struct local_machines *machines, const char *uuid, const char *description,
-                       char *const *argv, pid_t *pid, int *output, int *errors, struct error *err)
+int local_start_helper(struct local_machines *machines, const struct local_start *start,
+                       const char *task, pid_t *pid, int *output, int *errors, struct error *err)
 {
-    const struct local_start start = {.uuid = uuid, .description = description};
-    int config = write_config(machines, &start, true, err);
-    if (config < 0)
-        return config;
-    int r = start_ferry(argv, config, -1, getpid(), pid, output, errors, err);
-    close(config);
-    if (r && *output >= 0)
+    char *const argv[] = {(char *)WORKER_PATH, (char *)WORKER_PROGRAM, (char *)task, NULL};
+    json_t *description = own_description(machines, start, err);
+    int input = description ? write_document(description, err) : -err->code;
+    int r = input < 0 ? input : start_ferry(argv, input, -1, getpid(), pid, output, errors, err);
+    if (input < 0 || !r)
+        return r;
+    if (*output >= 0)
         close(*output);
-    if (r && *errors >= 0)
+    if (*errors >= 0)
         close(*errors);
     return r;
 }
@@ -531,22 +585,19 @@ int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t 
 {
     json_t *params = json_pack("{s:s, s:s, s:I, s:I}", "uuid", uuid, "boot_id", machines->boot_id,
                                "epoch", (json_int_t)epoch, "deadline_ns", (json_int_t)deadline_ns);
-    return call(machines, uuid, "lease.reinstate", params, KILL_TIMEOUT_MS, NULL, err);
+    return local_call(machines, uuid, "lease.reinstate", params, KILL_TIMEOUT_MS, NULL, err);
 }
 
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                   const struct migration_record *migration, const char *peer, struct error *err)
 {
-    char path[PATH_MAX];
     int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
     unsigned fd_count = 0;
-    struct control_client *client = NULL;
     json_t *params =
         json_pack("{s:I, s:s, s:s, s:s}", "epoch", (json_int_t)epoch, "to", migration->address,
                   "token", migration->token, "migration_id", migration->id);
-    int r = runtime_dir_path(&machines->dir, uuid, "control.sock", path);
-    if (!r)
-        r = control_client_connect(&client, path, KILL_TIMEOUT_MS, err);
+    struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
+    int r = client ? 0 : -err->code;
     if (!r && machines->ca) {
         const struct tls_files files = {tls_source(machines->certificate),
                                         tls_source(machines->key), tls_source(machines->ca)};
@@ -555,11 +606,13 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     if (!r && machines->ca && peer[0])
         json_object_set_new(json_object_get(params, "tls"), "peer", json_string(peer));
     if (!r)
-        r = migration_sockets_add(client, params, migration->address, 1, fds, &fd_count, err);
+        r = migration_sockets_add(client, params, migration->address, 1, connector_start_thread,
+                                  fds, &fd_count, err);
     if (!r)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 KILL_TIMEOUT_MS, NULL, err);
-    control_client_close(client);
+    if (r && r != -EREMOTEIO)
+        local_link_close(machines, uuid);
     json_decref(params);
     for (unsigned i = 0; i < fd_count; i++)
         close(fds[i]);
@@ -568,7 +621,17 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
 
 int local_cancel(struct local_machines *machines, const char *uuid, struct error *err)
 {
-    return call(machines, uuid, "migrate.cancel", NULL, CALL_TIMEOUT_MS, NULL, err);
+    return local_call(machines, uuid, "migrate.cancel", NULL, CALL_TIMEOUT_MS, NULL, err);
+}
+
+// Each new text is a change in the store, so this one has only minutes.
+static void describe_progress(const json_t *status, char text[RECORD_TEXT_SIZE])
+{
+    json_int_t left = json_integer_value(json_object_get(status, "remaining_bytes"));
+    json_int_t rate = json_integer_value(json_object_get(status, "bytes_per_second"));
+    if (rate > 0 && left / rate >= 60)
+        snprintf(text, RECORD_TEXT_SIZE, "it migrates, for about %d more minutes",
+                 (int)(left / rate / 60) + 1);
 }
 
 void local_migration(struct local_machines *machines, const char *uuid, char phase[24],
@@ -578,7 +641,7 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
     json_t *status = NULL;
     const char *text;
     phase[0] = reason[0] = 0;
-    int r = call(machines, uuid, "migrate.status", NULL, CALL_TIMEOUT_MS, &status, &err);
+    int r = local_call(machines, uuid, "migrate.status", NULL, CALL_TIMEOUT_MS, &status, &err);
     if (r == -EREMOTEIO)
         snprintf(phase, 24, "none");
     if (r == 0) {
@@ -586,18 +649,20 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
         snprintf(phase, 24, "%s", text ? text : "");
         text = json_string_value(json_object_get(status, "error"));
         snprintf(reason, RECORD_TEXT_SIZE, "%s", text ? text : "");
+        if (!text)
+            describe_progress(status, reason);
     }
     json_decref(status);
 }
 
 int local_press_power(struct local_machines *machines, const char *uuid, struct error *err)
 {
-    return call(machines, uuid, "power-button", NULL, CALL_TIMEOUT_MS, NULL, err);
+    return local_call(machines, uuid, "power-button", NULL, CALL_TIMEOUT_MS, NULL, err);
 }
 
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err)
 {
-    return call(machines, uuid, "kill", NULL, KILL_TIMEOUT_MS, NULL, err);
+    return local_call(machines, uuid, "kill", NULL, KILL_TIMEOUT_MS, NULL, err);
 }
 
 void local_forget(struct local_machines *machines, const char *uuid)

@@ -2,6 +2,9 @@
 // their control sockets. In the runtime directory a machine of the cluster has its UUID as its
 // name.
 //
+// A process whose directory was removed, or is in another runtime directory, is found in /proc
+// (process_search.h). It runs on, and is reached by another way.
+//
 // A start is visible from its fork on, because the new process inherits a lock on DIR/.start-UUID.
 // So an agent that was restarted neither overlooks a start nor repeats it.
 //
@@ -10,20 +13,29 @@
 
 #include <jansson.h>
 
-#include "base/runtime_dir.h"
 #include "cluster/agent/agent.h"
+#include "cluster/agent/process_search.h"
+#include "vmm/runtime_dir.h"
 
+struct local_link;
 struct local_spawn;
+struct local_lost;
+struct sleeper;
 
 struct local_machines {
     struct runtime_dir dir;
     char program[PATH_MAX]; // ferry
     char boot_id[UUID_TEXT_SIZE];
+    const char *host;                   // its identity
     const char *trace;                  // for tests: directory for execution traces, or NULL
     const json_t *facts;                // of this host, which has its pools; may be NULL
     const char *listen;                 // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
     const char *certificate, *key, *ca; // with tls://
+    const struct sleeper *sleeper;      // machines that report something end its sleep; or NULL
+    struct local_link *links;
     struct local_spawn *spawns;
+    struct process_search search;
+    struct local_lost *lost; // machines without their directory
 };
 
 // If `program` is NULL, machines are started with the ferry beside this program.
@@ -39,20 +51,29 @@ int local_list(struct local_machines *machines,
 
 struct local_report {
     struct local_view view;
+    bool searched;                 // no process of it is anywhere on this host
+    bool settled;                  // it runs, and reports when something changes
     char state[24];                // as the machine reports it, or ""
     char reason[RECORD_TEXT_SIZE]; // how it ended, why its start failed, or what it waits for
 };
+// *report must be that of the last call, or empty: a machine without a process isn't searched
+// again. With `settled` in it, a machine that has reported nothing since isn't asked again.
 void local_query(struct local_machines *machines, const char *uuid, struct local_report *report);
 
 struct local_start {
     const char *uuid, *name;
     const char *description; // JSON
+    const char *origins;     // who has named files of hosts in it (cluster/records/origins.h)
+    const char *networks; // what the guest may reach by --net user; NULL: as the description says
     uint64_t epoch, deadline_ns;
     bool unbounded; // it runs without a deadline; then a receiver waits for its source until it
     const char *restore; // a snapshot as hosts find it; NULL or "": it boots
     bool force;          // restore it also if a disk has changed since
-    uint32_t new_disks;  // one bit for each disk that it hasn't used before
+    // One bit for each disk that it hasn't used before. A receiver gets copies of these.
+    uint32_t new_disks;
 };
+// Writes the path of the machine's control socket to `out`. Returns 0 or -ENAMETOOLONG.
+int local_control_path(const struct local_machines *machines, const char *uuid, char out[PATH_MAX]);
 // Begins to start a machine.
 int local_spawn(struct local_machines *machines, const struct local_start *start,
                 struct error *err);
@@ -61,19 +82,19 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 // any.
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
                   const char *peer, struct error *err);
-// Starts a ferry that ends with this thread. It gets the machine's description as descriptor 3. The
-// caller closes *output and *errors.
-int local_start_helper(struct local_machines *machines, const char *uuid, const char *description,
-                       char *const *argv, pid_t *pid, int *output, int *errors, struct error *err);
-// Reads the last line that a ferry has written to its output or its errors, without "ferry: run: ".
+// Starts a worker (host/make/worker_program.h), which ends with this thread, for the description in
+// `start`. The caller closes *output and *errors.
+int local_start_helper(struct local_machines *machines, const struct local_start *start,
+                       const char *task, pid_t *pid, int *output, int *errors, struct error *err);
+// Reads the last line that such a process has written to its output or its errors.
 void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE]);
 // Tells a machine to migrate. `peer` is as above.
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                   const struct migration_record *migration, const char *peer, struct error *err);
 // Tells a machine to cancel its migration. It refuses if it can't any more.
 int local_cancel(struct local_machines *machines, const char *uuid, struct error *err);
-// Reads the phase of a machine's last migration, and why it failed. The phase is "none" if there
-// was no migration, and "" if the machine doesn't answer.
+// Reads the phase of a machine's last migration, and why it failed or how long it still takes. The
+// phase is "none" if there was no migration, and "" if the machine doesn't answer.
 void local_migration(struct local_machines *machines, const char *uuid, char phase[24],
                      char reason[RECORD_TEXT_SIZE]);
 // Lets a machine whose deadline has passed continue under a new epoch.

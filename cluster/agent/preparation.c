@@ -8,15 +8,18 @@
 #include <unistd.h>
 
 #include "cluster/records/facts.h"
+#include "host/pools/pools.h"
 
 // Returns the description of the next start, with "volumes" if some must be made.
-static json_t *describe(const struct local_machines *machines, const struct machine_entry *entry)
+static json_t *preparation_describe(const struct local_machines *machines,
+                                    const struct machine_entry *entry)
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     json_t *description = json_loads(machine->next ? machine->next : machine->description, 0, NULL);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
     json_t *volumes = facts_list_volumes(machines->facts, description, disks);
+    json_object_del(description, "volumes"); // whoever made the description can't choose places
     if (json_array_size(volumes))
         json_object_set(description, "volumes", volumes);
     json_decref(volumes);
@@ -32,7 +35,7 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
         return false;
     if (preparation->mod == entry->machine.mod && preparation->done)
         return false;
-    json_t *description = describe(machines, entry);
+    json_t *description = preparation_describe(machines, entry);
     bool needed = json_object_get(description, "image") || json_object_get(description, "volumes");
     json_decref(description);
     return needed;
@@ -41,13 +44,13 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err)
 {
-    char *const argv[] = {machines->program, (char *)"vm", (char *)"prepare",
-                          (char *)"/proc/self/fd/3", NULL};
     if (preparation->pid)
         return 0;
-    json_t *description = describe(machines, entry);
+    json_t *description = preparation_describe(machines, entry);
     char *text = json_dumps(description, JSON_COMPACT);
-    int r = text ? local_start_helper(machines, entry->uuid, text, argv, &preparation->pid,
+    const struct local_start start = {
+        .uuid = entry->uuid, .description = text, .origins = entry->machine.origins};
+    int r = text ? local_start_helper(machines, &start, "make", &preparation->pid,
                                       &preparation->output, &preparation->errors, err)
                  : error_set(err, ENOMEM, "out of memory");
     free(text);
@@ -61,38 +64,41 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
 
 // Describes what is to be removed: the "directory" of a machine from an image, and "pools" that
 // have volumes of the machine. The tombstone has a line for each, as POOL:DIRECTORY and POOL:.
+// "disks" are those that another machine may have from then on.
 static json_t *describe_removal(const struct local_machines *machines, const char *files)
 {
-    json_t *pools = json_array(), *removal = json_pack("{s:O}", "pools", pools);
+    json_t *pools = json_array(), *disks = json_array();
+    json_t *removal = json_pack("{s:O, s:O}", "pools", pools, "disks", disks);
     char line[RECORD_FILES_SIZE], directory[PATH_MAX];
     struct error ignored = {0};
     while (*files) {
         size_t length = strcspn(files, "\n");
         snprintf(line, sizeof(line), "%.*s", (int)length, files);
         files += length + (files[length] == '\n');
-        size_t pool = facts_pool_of(line);
-        if (pool && !line[pool + 1])
+        size_t pool = pool_name_length(line);
+        const char *disk = line + strlen(TOMBSTONE_DISK);
+        // A pool may have the same name, but what is in it has a relative path.
+        if (strncmp(line, TOMBSTONE_DISK, strlen(TOMBSTONE_DISK)) == 0 &&
+            (*disk == '/' || pool_name_length(disk))) {
+            if (facts_resolve(machines->facts, disk, directory, &ignored) == 0)
+                json_array_append_new(disks, json_string(directory));
+        } else if (pool && !line[pool + 1])
             json_array_append(pools, (json_t *)(uintptr_t)facts_find_pool(machines->facts, line));
         else if (facts_resolve(machines->facts, line, directory, &ignored) == 0)
             json_object_set_new(removal, "directory", json_string(directory));
     }
     json_decref(pools);
+    json_decref(disks);
     return removal;
 }
 
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
                      const struct machine_entry *entry, struct error *err)
 {
-    char *const argv[] = {machines->program,
-                          (char *)"vm",
-                          (char *)"prepare",
-                          (char *)"--undo",
-                          (char *)entry->uuid,
-                          (char *)"/proc/self/fd/3",
-                          NULL};
     json_t *removal = describe_removal(machines, entry->tombstone.files);
     char *text = json_dumps(removal, JSON_COMPACT);
-    int r = text ? local_start_helper(machines, entry->uuid, text, argv, &preparation->pid,
+    const struct local_start start = {.uuid = entry->uuid, .description = text};
+    int r = text ? local_start_helper(machines, &start, "remove", &preparation->pid,
                                       &preparation->output, &preparation->errors, err)
                  : error_set(err, ENOMEM, "out of memory");
     free(text);
@@ -101,7 +107,7 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
 }
 
 // It has ended.
-static int finish(struct preparation *preparation, int status)
+static int preparation_finish(struct preparation *preparation, int status)
 {
     preparation->pid = 0;
     preparation->done = WIFEXITED(status) && WEXITSTATUS(status) == 0;
@@ -123,7 +129,7 @@ int preparation_poll(struct preparation *preparation)
     if (!preparation->pid)
         return 0;
     if (waitpid(preparation->pid, &status, WNOHANG) == preparation->pid)
-        return finish(preparation, status);
+        return preparation_finish(preparation, status);
     local_read_last_line(preparation->output, text);
     if (text[0])
         memcpy(preparation->text, text, sizeof(text));

@@ -1,5 +1,5 @@
 // Before its first start, a machine from an image needs a disk that has this image, and new volumes
-// of storage pools must be made. `ferry vm prepare` does so. That can be a long download, and
+// of storage pools must be made. A worker does so. That can be a long download, and
 // storage can hang. So it runs beside the agent, and the machine has no process and no epoch of its
 // start until then.
 //

@@ -3,18 +3,21 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/cluster_mutant.h"
+enum { RENEWALS_OF_COPY = 3 };
 
-void renewal_init(struct renewal *renewal, const char *host,
+void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings)
 {
+    registration->incarnation = status->incarnation;
     *renewal = (struct renewal){
         .incarnation = status->incarnation,
         .status_mod = status->mod,
         .deadline_ns = settings->deadline_ns,
+        .count = registration->sent,
+        .start = registration->start,
         .over = status->fenced,
     };
-    snprintf(renewal->host, sizeof(renewal->host), "%s", host);
+    snprintf(renewal->host, sizeof(renewal->host), "%s", registration->host);
 }
 
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
@@ -23,24 +26,24 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     renewal->began = now;
     change_clear(change);
     // A fence or another registration would have changed the status record.
-    if (!CLUSTER_IS_MUTANT(RENEWAL_WITHOUT_COMPARE))
-        change_compare(change, RECORD_HOST_STATUS, renewal->host, renewal->status_mod);
+    change_compare(change, RECORD_HOST_STATUS, renewal->host, renewal->status_mod);
+    // A copy of this host, which runs in the same boot, doesn't change that record.
+    if (renewal->record_mod)
+        change_compare(change, RECORD_RENEWAL, renewal->host, renewal->record_mod);
     struct renewal_record *record = &change_put(change, RECORD_RENEWAL, renewal->host)->renewal;
     record->incarnation = renewal->incarnation;
     record->count = ++renewal->count;
     record->time_ms = time_ms;
     record->common_ms = common_ms;
     record->seen = seen;
+    record->start = renewal->start;
 }
 
-void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t now)
+void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision)
 {
+    renewal->record_mod = outcome == CHANGE_COMMITTED ? revision : 0;
     if (outcome == CHANGE_REFUSED)
         renewal->over = true;
-    if (CLUSTER_IS_MUTANT(UNKNOWN_RENEWS) && outcome == CHANGE_UNKNOWN)
-        outcome = CHANGE_COMMITTED;
-    if (CLUSTER_IS_MUTANT(DEADLINE_FROM_REPLY))
-        renewal->began = now;
     if (outcome != CHANGE_COMMITTED)
         return;
     renewal->renewed = renewal->began;
@@ -50,48 +53,110 @@ void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint6
 
 bool renewal_needs_confirmation(const struct renewal *renewal, uint64_t now, uint64_t renew_ns)
 {
-    return !renewal->over && (now < renewal->deadline || CLUSTER_IS_MUTANT(CONFIRMED_TOO_LATE)) &&
-           now - renewal->renewed > 2 * renew_ns;
+    return !renewal->over && now < renewal->deadline && now - renewal->renewed > 2 * renew_ns;
 }
 
 bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now)
 {
     if (renewal->over || !since || since + renewal->deadline_ns <= renewal->deadline)
         return false;
-    if (now >= renewal->deadline && !CLUSTER_IS_MUTANT(CONFIRMED_TOO_LATE))
+    if (now >= renewal->deadline)
         return false;
     renewal->deadline = since + renewal->deadline_ns;
     return true;
 }
 
-int renewal_register(const struct host_status_record *status, const struct renewal_record *last,
-                     const struct settings_record *settings, const char *host, const char *identity,
-                     const char *boot_id, struct change *change, struct error *err)
+// Whether this process, or an earlier one with the same disk, has sent the renewal. Older versions
+// send no number. A process that finds no numbers on the disk is the first one here, or a person
+// has decided that this computer is the host.
+static bool is_own_renewal(const struct registration *registration,
+                           const struct renewal_record *last)
 {
+    if (!last->start || (!registration->start && !registration->starts[0]))
+        return true;
+    // The memory of this process may have been copied, too.
+    if (last->start == registration->start)
+        return registration->start_is_old || last->count <= registration->sent;
+    for (unsigned i = 0; i < registration->start_count; i++)
+        if (registration->starts[i] == last->start)
+            return true;
+    return false;
+}
+
+static int refuse_copy(const struct registration *registration, const char *what, struct error *err)
+{
+    return error_set(err, ENOTUNIQ, "another computer %s as host '%s', with a copy of its disk",
+                     what, registration->host);
+}
+
+// After a boot: waits until the last incarnation has been silent for the length of its lease.
+static int await_lease(struct registration *registration, const struct renewal_record *last,
+                       const struct settings_record *settings, uint64_t now, struct error *err)
+{
+    if (registration->alone)
+        return 0;
+    bool is_first = !registration->began_at;
+    if (is_first)
+        registration->began_at = now;
+    if (is_first || last->mod > registration->renewal_mod) {
+        // This renewal was sent after the last read, or a little before.
+        if (registration->read_at >= registration->began_at + settings->lease_ns)
+            registration->late_renewals++;
+        registration->renewal_mod = last->mod;
+        registration->renewed_at = now;
+    }
+    registration->read_at = now;
+    // A few renewals of the last boot may have been under way for long.
+    if (registration->late_renewals >= RENEWALS_OF_COPY)
+        return refuse_copy(registration, "runs", err);
+    if (now >= registration->renewed_at + settings->lease_ns)
+        return 0;
+    return error_set(err, EAGAIN,
+                     "it has booted, and waits until the lease of its last boot is over (%lu s)",
+                     settings->lease_ns / 1000000000);
+}
+
+int renewal_register(struct registration *registration, const struct host_status_record *status,
+                     const struct renewal_record *last, const struct settings_record *settings,
+                     uint64_t now, struct change *change, struct error *err)
+{
+    const char *host = registration->host, *boot_id = registration->boot_id;
     // A host of the time before a restore is known by its name only. The host that joins under this
     // name reports for it.
     bool known = status->mod && !status->unreported;
-    if (known && strcmp(status->identity, identity) != 0)
-        return error_set(err, EEXIST,
-                         "the name '%s' belongs to another host (or this one has lost its data "
-                         "directory): choose another name, or `ferry cluster remove %s` first",
-                         host, host);
-    if (known && !status->fenced && strcmp(status->boot_id, boot_id) == 0)
+    bool same_boot = strcmp(status->boot_id, boot_id) == 0;
+    bool replaces = status->mod && strcmp(status->identity, registration->identity) != 0;
+    if (known && replaces && !status->fenced)
+        return error_set(
+            err, EEXIST,
+            "the name '%s' belongs to another host, which isn't known to be dead. When "
+            "it is, this one takes its place. Otherwise, join under another name",
+            host);
+    // This process would know of a later incarnation of its own.
+    bool replaced =
+        registration->incarnation && !same_boot && status->incarnation > registration->incarnation;
+    if (known && !replaces && (replaced || !is_own_renewal(registration, last)))
+        return refuse_copy(registration, "has run", err);
+    if (known && !status->fenced && same_boot)
         return 0;
+    int r = known && !status->fenced ? await_lease(registration, last, settings, now, err) : 0;
+    if (r)
+        return r;
     change_clear(change);
     change_compare(change, RECORD_HOST_STATUS, host, status->mod);
     struct host_status_record *new = &change_put(change, RECORD_HOST_STATUS, host)->host_status;
     new->incarnation = (status->mod ? status->incarnation : 0) + 1;
     new->stopped_ms = status->stopped_ms;
+    new->first = replaces ? new->incarnation : status->first;
     if (!status->fenced) { // a fence has compared the last renewal, too
         change_compare(change, RECORD_RENEWAL, host, last->mod);
         new->stopped_ms = renewal_end_ms(last, settings);
     }
     // Hosts that relied on this one during an outage go on to do so after its boot, but not after a
     // fence.
-    if (status->mod && (!status->fenced || CLUSTER_IS_MUTANT(RETURNS_AS_KNOWN)))
+    if (status->mod && !status->fenced)
         new->since = status->since ? status->since : status->mod;
-    snprintf(new->identity, sizeof(new->identity), "%s", identity);
+    snprintf(new->identity, sizeof(new->identity), "%s", registration->identity);
     snprintf(new->boot_id, sizeof(new->boot_id), "%s", boot_id);
     return 1;
 }

@@ -21,17 +21,21 @@ struct renewal {
     uint64_t began;       // s of the present attempt
     uint64_t renewed;     // s of the last attempt that was committed
     uint64_t count;
+    uint64_t record_mod; // revision of the last renewal; 0: its outcome isn't known
+    uint64_t start;      // see struct registration
     bool over;
 };
 
+struct registration;
 // Begins with the incarnation in `status`, the host's status record.
-void renewal_init(struct renewal *renewal, const char *host,
+void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings);
 // Fills in the transaction to send. The caller must have read `now`, and then the times of the
 // renewal_record, before. `seen` is that of its struct failsafe.
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
                      uint64_t seen, struct change *change);
-void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t now);
+// `revision` is that of a committed renewal.
+void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision);
 
 // Whether to ask the other hosts: renewals fail, and the deadline hasn't passed. A passed deadline
 // is final until the next renewal, because another host may have sent a fence by now. Further
@@ -41,9 +45,35 @@ bool renewal_needs_confirmation(const struct renewal *renewal, uint64_t now, uin
 // is later now.
 bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now);
 
-// Decides how this host registers. Returns 1 if *change must be committed first: at the first
-// registration, after a boot, or after a fence. Returns 0 if `status` is still valid, and -EEXIST
-// if the name belongs to another host. `last` is the host's last renewal.
-int renewal_register(const struct host_status_record *status, const struct renewal_record *last,
-                     const struct settings_record *settings, const char *host, const char *identity,
-                     const char *boot_id, struct change *change, struct error *err);
+// What a host knows when it registers. The caller sets the first fields, and keeps the struct for
+// as long as its process runs.
+struct registration {
+    const char *host, *identity, *boot_id;
+    // Numbers of this host's last starts, from its disk (cluster/records/host_copy.h).
+    const uint64_t *starts;
+    unsigned start_count;
+    uint64_t start;    // that of this process, once it has one
+    bool start_is_old; // the disk was full, so it is also that of an earlier process
+    uint64_t sent;     // number of renewals that this process has sent
+    // No other computer can reach the store, so that none could renew this host's lease.
+    bool alone;
+    // For renewal_register().
+    uint64_t incarnation; // the last one of this process; 0: none
+    uint64_t renewal_mod; // the host's last renewal
+    uint64_t renewed_at;  // when that was first seen
+    uint64_t began_at;    // when the first renewal was seen
+    uint64_t read_at;     // when the records were last read
+    unsigned late_renewals;
+};
+
+// Decides how this host registers. `last` is the host's last renewal, and `now` is read after it.
+// Returns 1 if *change must be committed first: at the first registration, after a boot, or after a
+// fence. Returns 0 if `status` is still valid. Errors:
+//   -EEXIST    The name belongs to another host, which isn't fenced. Its place is free after that.
+//   -EAGAIN    After a boot, the lease of the last incarnation isn't over yet. The disk may be a
+//              copy, and the other computer may still run. So only a fence, or the time of a lease
+//              without a renewal, is a proof that the incarnation is over.
+//   -ENOTUNIQ  Another computer runs, or has run, with the data of this host.
+int renewal_register(struct registration *registration, const struct host_status_record *status,
+                     const struct renewal_record *last, const struct settings_record *settings,
+                     uint64_t now, struct change *change, struct error *err);

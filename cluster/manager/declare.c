@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/cluster_mutant.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
 
@@ -12,7 +11,7 @@ static int check_machine(const struct record_view *view, const struct owner_reco
 {
     if (owner->stage == OWNER_NONE)
         return error_set(err, EBUSY, "'%s' is on no host: there is nothing to declare dead", name);
-    if (!record_view_owner_is_over(view, owner) && !CLUSTER_IS_MUTANT(DECLARE_ON_LIVE_HOST))
+    if (!record_view_owner_is_over(view, owner) && !owner->unseen)
         return error_set(err, EBUSY,
                          "host '%s' of '%s' is alive, or not yet silent for long enough to count "
                          "as dead (`ferry cluster hosts`)",
@@ -35,11 +34,10 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
     int r = check_machine(view, old, name, err);
     if (r)
         return r;
-    if ((strcmp(old->host, seen->host) != 0 || old->incarnation != seen->incarnation ||
-         old->epoch != seen->epoch) &&
-        !CLUSTER_IS_MUTANT(DECLARE_WITHOUT_COMPARE))
-        return error_set(
-            err, ESTALE,
+    if (strcmp(old->host, seen->host) != 0 || old->incarnation != seen->incarnation ||
+        old->epoch != seen->epoch)
+        return error_refuse(
+            err, "wrong-state", ESTALE,
             "'%s' was started or taken over since you have checked it (now: host '%s', "
             "epoch %lu): check it again",
             name, old->host, old->epoch);
@@ -50,6 +48,8 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
     new->epoch = old->epoch + 1;
     new->ran = old->ran;
     new->new_disks = old->new_disks;
+    new->copied = old->copied;
+    new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
     snprintf(new->home, sizeof(new->home), "%s", old->host);
     struct state_record *state = &change_put(change, RECORD_STATE, entry->uuid)->state;
@@ -79,18 +79,18 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
 {
     const struct host_entry *host = record_view_host(view, seen->host);
     if (!host || !host->status.mod)
-        return error_set(err, ENOENT, "there is no host '%s' (`ferry cluster hosts`)", seen->host);
+        return error_refuse(err, "not-found", ENOENT,
+                            "there is no host '%s' (`ferry cluster hosts`)", seen->host);
     const struct host_status_record *old = &host->status;
-    if (!old->fenced && !only_operator_can_fence(view, host) &&
-        !CLUSTER_IS_MUTANT(DECLARE_ON_LIVE_HOST))
+    if (!old->fenced && !only_operator_can_fence(view, host))
         return error_set(err, EBUSY,
                          "host '%s' is alive, or not yet silent for long enough to count as dead: "
                          "switch it off first",
                          seen->host);
-    if (old->incarnation != seen->incarnation && !CLUSTER_IS_MUTANT(DECLARE_WITHOUT_COMPARE))
-        return error_set(err, ESTALE,
-                         "host '%s' was back since you have checked it: check it again",
-                         seen->host);
+    if (old->incarnation != seen->incarnation)
+        return error_refuse(err, "wrong-state", ESTALE,
+                            "host '%s' was back since you have checked it: check it again",
+                            seen->host);
     if (old->declared_dead)
         return 1;
     change_clear(change);

@@ -4,7 +4,7 @@
 // These are pure functions from a view of the store to a change, like the manager's step. Two rules
 // always hold:
 //   - Only a fenced host, or a machine on one, can be declared dead. Otherwise the host's agent
-//     knows the truth.
+//     knows the truth, unless it has recorded that it doesn't (`unseen`).
 //   - A declaration is valid for exactly what the operator has seen (host, incarnation, epoch). It
 //     is refused if the host has come back since, or has started the machine again.
 #pragma once

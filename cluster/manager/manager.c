@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/cluster_mutant.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
 
@@ -45,14 +44,26 @@ static struct manager_watch *find_watch(struct manager *manager, const char *hos
     return watch;
 }
 
+// Whether the store was only slow, and not down, during a time in which this manager saw no change
+// of it. The manager itself changes its record in each renewal interval.
+static bool is_short(const struct settings_record *settings, uint64_t gap)
+{
+    return gap <= 2 * settings->renew_ns || gap <= settings->lease_ns / 4;
+}
+
 int manager_observe(struct manager *manager, const struct record_view *view, uint64_t now)
 {
-    uint64_t renew = view->settings.renew_ns;
-    // After a gap the manager can't know whether a host was silent. Without this rule it would
-    // fence all hosts after an outage of the store, although none of them could have renewed its
-    // lease.
-    bool blind = !manager->seen_at || now - manager->seen_at > renew;
+    uint64_t gap = now - manager->seen_at, unseen = 0;
+    if (manager->seen_at && view->revision == manager->revision)
+        return 0;
+    // During an outage no host can renew its lease. If the manager counted that as silence, it
+    // would fence all hosts afterwards. So it counts from the beginning after a long outage, and
+    // only a renewal interval of a shorter one.
+    bool first = !manager->seen_at || gap > view->settings.lease_ns;
+    if (!first && !is_short(&view->settings, gap))
+        unseen = gap - view->settings.renew_ns;
     manager->seen_at = now;
+    manager->revision = view->revision;
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
         struct manager_watch *watch = find_watch(manager, host->name);
@@ -60,32 +71,38 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
             manager->seen_at = 0; // so that the next view counts as the first one
             return -ENOMEM;
         }
-        if (!blind && watch->observed_at && watch->status_mod == host->status.mod &&
-            watch->renewal_mod == host->renewal.mod)
-            continue;
+        bool same = !first && watch->observed_at && watch->status_mod == host->status.mod &&
+                    watch->renewal_mod == host->renewal.mod;
+        uint64_t since = same ? watch->observed_at + unseen : now;
         watch->status_mod = host->status.mod;
         watch->renewal_mod = host->renewal.mod;
-        watch->observed_at = now;
+        // This time never moves back: manager_confirm() may have set a later one after the caller
+        // has read `now`, and the host relies on that.
+        if (since > now)
+            since = now;
+        if (since > watch->observed_at)
+            watch->observed_at = since;
     }
     return 0;
 }
 
 void manager_confirm(struct manager *manager, const char *host, uint64_t now)
 {
-    for (size_t i = 0; i < manager->count && !CLUSTER_IS_MUTANT(CONFIRMS_WITHOUT_PROMISE); i++) {
+    for (size_t i = 0; i < manager->count; i++) {
         struct manager_watch *watch = &manager->watches[i];
         if (strcmp(watch->host, host) == 0 && now > watch->observed_at && watch->observed_at)
             watch->observed_at = now;
     }
 }
 
-// Whether this manager has seen no sign of life for the length of a lease. It may have confirmed
-// the host after `now`.
+// Whether this manager has seen no sign of life for the length of a lease, while the store accepted
+// changes. It may have confirmed the host after `now`.
 static bool is_silent(struct manager *manager, const struct record_view *view,
                       const struct host_entry *host, uint64_t now)
 {
     const struct manager_watch *watch = find_watch(manager, host->name);
-    return host->status.mod && !host->status.fenced && watch && watch->observed_at &&
+    return is_short(&view->settings, now - manager->seen_at) && host->status.mod &&
+           !host->status.fenced && watch && watch->observed_at &&
            watch->status_mod == host->status.mod && watch->renewal_mod == host->renewal.mod &&
            now >= watch->observed_at + view->settings.lease_ns;
 }
@@ -130,6 +147,7 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
     snprintf(new->host, sizeof(new->host), "%s", host);
     snprintf(new->instance, sizeof(new->instance), "%s", instance);
     new->count = own ? old->count + 1 : 1;
+    new->time_ms = view->time_ms;
     return true;
 }
 
@@ -155,8 +173,7 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
         if (!change)
             return;
         change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
-        if (!CLUSTER_IS_MUTANT(FENCE_WITHOUT_COMPARE))
-            change_compare(change, RECORD_RENEWAL, host->name, host->renewal.mod);
+        change_compare(change, RECORD_RENEWAL, host->name, host->renewal.mod);
         change_compare(change, RECORD_SETTINGS, "", view->settings.mod);
         if (view->settings.failsafe != FAILSAFE_NEVER && self && self != host)
             change_compare(change, RECORD_HOST_STATUS, self->name, self->status.mod);
@@ -165,16 +182,14 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
         *status = host->status;
         status->fenced = true;
         status->stopped_ms = renewal_end_ms(&host->renewal, &view->settings);
-        if (CLUSTER_IS_MUTANT(USAGE_ENDS_EARLY))
-            status->stopped_ms = host->renewal.time_ms;
     }
 }
 
 // ---- machines ----
 
 // Begins a change of the owner record, with a new epoch.
-static struct owner_record *change_owner(struct record_view *view, struct machine_entry *entry,
-                                         struct change *change)
+static struct owner_record *manager_change_owner(struct record_view *view,
+                                                 struct machine_entry *entry, struct change *change)
 {
     const struct owner_record *old = &entry->owner;
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
@@ -182,6 +197,8 @@ static struct owner_record *change_owner(struct record_view *view, struct machin
     new->epoch = old->epoch + 1;
     new->ran = old->ran;
     new->new_disks = old->new_disks;
+    new->copied = old->copied;
+    new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
     snprintf(new->home, sizeof(new->home), "%s", owner_last_host(old));
     new->kept_epoch = old->stage == OWNER_STARTED ? old->epoch : old->kept_epoch;
@@ -212,7 +229,7 @@ static void complete_changes(const struct record_view *view, struct manager_chan
         usage_follow(view, &changes->changes[i], NULL);
 }
 
-static bool is_alive(const struct host_entry *host)
+static bool manager_is_alive(const struct host_entry *host)
 {
     return host && host->status.mod && !host->status.fenced;
 }
@@ -225,9 +242,9 @@ static void add_cleaner(const struct record_view *view, struct cleanup_hosts *ho
     const struct host_entry *cleaner = record_view_host(view, entry->owner.home);
     if (!entry->tombstone.files[0] || !entry->owner.home[0])
         return;
-    for (size_t i = 0; i < view->host_count && !is_alive(cleaner); i++)
+    for (size_t i = 0; i < view->host_count && !manager_is_alive(cleaner); i++)
         cleaner = &view->hosts[i];
-    if (is_alive(cleaner))
+    if (manager_is_alive(cleaner))
         cleanup_hosts_add(view, hosts, cleaner->name, cleaner->status.incarnation);
 }
 
@@ -243,8 +260,6 @@ static void remove_machine(struct record_view *view, struct machine_entry *entry
     cleanup_hosts_add_owner(view, &pending_cleanup, &entry->owner);
     cleanup_hosts_remove_excused(view, &pending_cleanup);
     add_cleaner(view, &pending_cleanup, entry);
-    if (CLUSTER_IS_MUTANT(TOMBSTONE_DROPPED_EARLY))
-        pending_cleanup.count = 0;
     change_delete_machine(change, entry, &pending_cleanup);
 }
 
@@ -278,8 +293,9 @@ static void update_tombstone(struct record_view *view, const struct machine_entr
 }
 
 // Writes why a machine waits, if that has changed.
-static void report_state(struct record_view *view, struct machine_entry *entry, const char *text,
-                         const char *reason, struct manager_changes *changes)
+static void manager_report_state(struct record_view *view, struct machine_entry *entry,
+                                 const char *text, const char *reason,
+                                 struct manager_changes *changes)
 {
     const struct state_record *old = &entry->state;
     if (entry->state.mod && strcmp(old->state, text) == 0 && strcmp(old->reason, reason) == 0)
@@ -301,12 +317,12 @@ static void place_machine(struct manager *manager, struct record_view *view,
     if (changes->count == MANAGER_CHANGES)
         return;
     if (!manager->place(manager->opaque, view, entry, host, reason)) {
-        report_state(view, entry, "pending", reason, changes);
+        manager_report_state(view, entry, "pending", reason, changes);
         return;
     }
     const struct host_entry *target = record_view_host(view, host);
     struct change *change = next_change(changes, view);
-    struct owner_record *owner = change_owner(view, entry, change);
+    struct owner_record *owner = manager_change_owner(view, entry, change);
     // The change is refused if the host is fenced meanwhile.
     change_compare(change, RECORD_HOST_STATUS, host, target->status.mod);
     owner->stage = OWNER_ASSIGNED;
@@ -333,7 +349,7 @@ static void release_machine(struct record_view *view, struct machine_entry *entr
     struct change *change = next_change(changes, view);
     if (!change)
         return;
-    struct owner_record *owner = change_owner(view, entry, change);
+    struct owner_record *owner = manager_change_owner(view, entry, change);
     owner->kept_epoch = 0;
     show_owner(changes, entry, owner);
 }
@@ -349,12 +365,12 @@ static void report_lost(struct record_view *view, struct machine_entry *entry,
         "host '%s' doesn't answer, and the machine has no deadline, so it may still run there: "
         "`ferry vm declare-dead` if it certainly doesn't",
         entry->owner.host);
-    report_state(view, entry, "lost", reason, changes);
+    manager_report_state(view, entry, "lost", reason, changes);
 }
 
 static bool can_receive(const struct record_view *view, const char *to)
 {
-    return is_alive(record_view_host(view, to));
+    return manager_is_alive(record_view_host(view, to));
 }
 
 // Writes a migration into the owner record. The agents of both hosts do the rest. The same change
@@ -545,11 +561,6 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
         if (!free && record_view_owner_is_over(view, owner)) {
             report_lost(view, entry, changes);
             continue;
-        }
-        if (CLUSTER_IS_MUTANT(TAKE_FROM_LIVE_HOST) && !free) {
-            const struct manager_watch *watch = find_watch(manager, owner->host);
-            uint64_t lease = view->settings.lease_ns;
-            free = watch && now - watch->observed_at > lease / 2;
         }
         if (free && entry->tombstone.mod)
             remove_machine(view, entry, changes);

@@ -13,7 +13,7 @@
 // Two rules always hold:
 //   - The manager fences a host only after its own clock has advanced by L since it saw the host's
 //     last renewal, or has confirmed the host. The change compares that renewal. What an earlier
-//     manager saw doesn't count, nor does a time during which this manager couldn't read the store.
+//     manager saw doesn't count, nor does an outage of the store that this manager has noticed.
 //   - While a host isn't fenced, only its own agent takes machines from it. The manager changes an
 //     owner record only if the machine has no owner, or if the owner's incarnation is over and its
 //     process had a deadline, or if an operator has declared the host dead.
@@ -31,14 +31,17 @@ enum {
 struct manager_watch {
     char host[NAME_LIMIT + 1];
     uint64_t status_mod, renewal_mod;
-    uint64_t observed_at; // when these last changed, on this manager's CLOCK_BOOTTIME; 0: never
+    // Since when the host is silent, on this manager's CLOCK_BOOTTIME: when it saw the last change
+    // of these, or later. It never moves back. 0: never seen.
+    uint64_t observed_at;
 };
 
 struct manager {
     struct manager_watch *watches;
     size_t count, capacity;
-    uint64_t seen_at; // time of the last view
-    uint64_t held_at; // time of the first view of a cluster that is held; 0: none
+    uint64_t seen_at;  // time of the first view with `revision`; 0: no view yet
+    uint64_t revision; // of the last view
+    uint64_t held_at;  // time of the first view of a cluster that is held; 0: none
     uint64_t manager_mod, manager_seen_at;
     uint64_t drain_tried_at; // when an aborted migration was last tried again
     // Chooses the host for a machine, or the target if it runs on a host already. The incarnation

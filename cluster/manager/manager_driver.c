@@ -3,10 +3,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "base/clock.h"
-#include "base/failure_point.h"
 #include "base/log.h"
 
 static void forget_placement(struct manager_driver *driver)
@@ -16,24 +14,25 @@ static void forget_placement(struct manager_driver *driver)
     driver->placement_used = false;
 }
 
-static bool have_placement(struct manager_driver *driver, const struct record_view *view)
+static bool manager_have_placement(struct manager_driver *driver, const struct record_view *view)
 {
-    if (driver->placement && driver->placement_changes != driver->cache.placement_changes)
+    if (driver->placement && driver->placement_changes != driver->shared->changes)
         forget_placement(driver);
     if (!driver->placement)
         driver->placement = placer_create(view);
-    driver->placement_changes = driver->cache.placement_changes;
+    driver->placement_changes = driver->shared->changes;
     return driver->placement != NULL;
 }
 
 // Each placement counts for the next ones of the same step.
-static bool place(void *opaque, const struct record_view *view, const struct machine_entry *machine,
-                  char host[NAME_LIMIT + 1], char reason[RECORD_TEXT_SIZE])
+static bool manager_place(void *opaque, const struct record_view *view,
+                          const struct machine_entry *machine, char host[NAME_LIMIT + 1],
+                          char reason[RECORD_TEXT_SIZE])
 {
     struct manager_driver *driver = opaque;
     const struct owner_record *owner = &machine->owner;
     struct placement_decision decision;
-    if (!have_placement(driver, view) ||
+    if (!manager_have_placement(driver, view) ||
         placement_decide(driver->placement, machine->uuid, &decision) != 0) {
         snprintf(reason, RECORD_TEXT_SIZE, "the manager is out of memory");
         return false;
@@ -51,12 +50,12 @@ static bool place(void *opaque, const struct record_view *view, const struct mac
 }
 
 // Checks the target again, because the request may be old.
-static bool fits(void *opaque, const struct record_view *view, const struct machine_entry *machine,
-                 const char *host)
+static bool manager_fits(void *opaque, const struct record_view *view,
+                         const struct machine_entry *machine, const char *host)
 {
     struct manager_driver *driver = opaque;
     struct placement_verdict verdict;
-    if (!have_placement(driver, view) ||
+    if (!manager_have_placement(driver, view) ||
         placement_explain_host(driver->placement, machine->uuid, host, &verdict) != 0 ||
         verdict.reason != PLACEMENT_FITS)
         return false;
@@ -86,126 +85,135 @@ static void log_change(const struct change *change)
     }
 }
 
-static bool begins_migration(const struct change *change)
+static void manager_free_texts(struct change *change)
 {
-    const struct change_put *put = &change->puts[0];
-    return put->key.kind == RECORD_OWNER && !put->remove &&
-           put->value.owner.migration.stage == MIGRATION_RESERVED;
-}
-
-static bool fences(const struct change *change)
-{
-    return change->puts[0].key.kind == RECORD_HOST_STATUS;
-}
-
-static void pass_failure_point(const struct change *change, bool committed)
-{
-    if (begins_migration(change))
-        failure_point(committed ? "manager-after-reserved" : "manager-before-reserved");
-    else if (fences(change))
-        failure_point(committed ? "manager-after-fence" : "manager-before-fence");
+    for (unsigned i = 0; i < change->put_count; i++)
+        record_free(change->puts[i].key.kind, &change->puts[i].value);
 }
 
 static void take_operation(void *opaque, const struct record *record)
 {
     struct manager_driver *driver = opaque;
     if (atomic_load(&driver->leads))
-        operation_keeper_take(&driver->operations, record);
+        open_operations_take(&driver->operations, record);
 }
 
-static void keep_operations(struct manager_driver *driver, uint64_t now, uint64_t limit)
+// Lets the changes have their own texts, because those of the view may be gone before they are
+// committed.
+static void keep_texts(struct manager_changes *changes)
 {
-    if (driver->operations_rereads != driver->cache.rereads)
-        operation_keeper_reset(&driver->operations);
-    driver->operations_rereads = driver->cache.rereads;
-    operation_keeper_step(&driver->operations, &driver->records, &driver->view, now, limit);
+    for (unsigned i = 0; i < changes->count; i++) {
+        struct change *change = &changes->changes[i];
+        for (unsigned k = 0; k < change->put_count; k++) {
+            if (record_copy_texts(change->puts[k].key.kind, &change->puts[k].value) == 0)
+                continue;
+            change->put_count = k; // only these can be released
+            manager_free_texts(change);
+            changes->count = i; // the next step decides about the others again
+            return;
+        }
+    }
 }
 
-static void manage(struct manager_driver *driver)
+// Decides what to change. The caller locks the view, and commits the changes later.
+static void manager_plan(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
-    struct error err;
-    struct change lead;
-    uint64_t revision;
-    if (watch_cache_refresh(&driver->cache, &driver->records, &driver->view, &err))
-        return;
-    uint64_t now = clock_boottime_ns(); // must be later than the view
-    record_client_learn(&driver->records, &driver->view, &err);
+    struct manager_changes *changes = driver->changes;
+    changes->count = 0;
+    view->time_ms = record_client_time_ms(&driver->records);
     pthread_mutex_lock(&driver->lock);
-    int r = manager_observe(&driver->core, &driver->view, now);
-    bool lead_now = !r && manager_lead(&driver->core, &driver->view, driver->host, driver->instance,
-                                       now, &lead);
+    int r = manager_observe(&driver->core, view, now);
+    bool lead_now = !r && manager_lead(&driver->core, view, driver->host, driver->instance, now,
+                                       &changes->changes[0]);
     pthread_mutex_unlock(&driver->lock);
     if (r)
         return;
-    bool own =
-        driver->view.manager.mod && strcmp(driver->view.manager.instance, driver->instance) == 0;
+    bool own = view->manager.mod && strcmp(view->manager.instance, driver->instance) == 0;
     if (own != atomic_load(&driver->leads))
         log_info("manager: this host %s", own ? "is the manager" : "isn't the manager any more");
     atomic_store(&driver->leads, own);
-    if (lead_now) {
-        // This changes the manager record, so changes that are based on this view would be refused.
-        record_client_commit(&driver->records, &lead, &revision, &err);
+    shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->sleeper : NULL);
+    if (!own || driver->operations_rereads != driver->shared->rereads)
+        open_operations_reset(&driver->operations);
+    driver->operations_rereads = driver->shared->rereads;
+    // This changes the manager record, so changes that are based on this view would be refused.
+    changes->count = lead_now;
+    if (lead_now || !own)
         return;
-    }
-    if (!own) {
-        operation_keeper_reset(&driver->operations);
-        return;
-    }
-    driver->view.time_ms = record_client_time_ms(&driver->records);
     pthread_mutex_lock(&driver->lock);
-    manager_step(&driver->core, &driver->view, now, new_id, driver, driver->changes);
+    manager_step(&driver->core, view, now, new_id, driver, changes);
     pthread_mutex_unlock(&driver->lock);
     if (driver->placement_used)
         forget_placement(driver);
-    // With a slow store the rest has to wait for the next step. A manager that reads no view for a
-    // renewal interval can't tell which hosts are silent, and would never fence one.
+    keep_texts(changes);
+    open_operations_check(&driver->operations, view, now);
+}
+
+static void manager_manage(struct manager_driver *driver)
+{
+    struct record_view view = {0};
+    struct error err;
+    uint64_t revision;
+    if (shared_view_begin_alone(driver->shared, &driver->records, &view, &err))
+        return;
+    uint64_t now = clock_boottime_ns(); // must be later than the view
+    record_client_learn(&driver->records, &view, &err);
+    manager_plan(driver, &view, now);
+    shared_view_end(driver->shared);
+    // With a slow store the rest has to wait for the next step. A manager that reads no view for
+    // too long can't tell which hosts are silent, and fences them late.
     uint64_t limit = now + driver->settings.renew_ns / 4;
-    for (unsigned i = 0;
-         i < driver->changes->count && !atomic_load(&driver->stop) && clock_boottime_ns() < limit;
-         i++) {
-        const struct change *change = &driver->changes->changes[i];
-        pass_failure_point(change, false);
-        if (record_client_commit(&driver->records, change, &revision, &err) == CHANGE_COMMITTED)
+    for (unsigned i = 0; i < driver->changes->count; i++) {
+        struct change *change = &driver->changes->changes[i];
+        bool late = atomic_load(&driver->stop) || (i && clock_boottime_ns() >= limit);
+        if (!late &&
+            record_client_commit(&driver->records, change, &revision, &err) == CHANGE_COMMITTED)
             log_change(change);
-        pass_failure_point(change, true);
+        manager_free_texts(change);
     }
-    keep_operations(driver, now, now + driver->settings.renew_ns / 2);
+    if (atomic_load(&driver->leads))
+        open_operations_step(&driver->operations, &driver->records, now,
+                             now + driver->settings.renew_ns / 2);
 }
 
 static void *manager_main(void *opaque)
 {
     struct manager_driver *driver = opaque;
-    // manager_observe() starts over after a gap of a renewal interval, so poll more often than
-    // that.
+    // manager_observe() doesn't count longer gaps than a renewal interval, so poll more often.
     uint64_t pause = driver->settings.renew_ns / 4;
     if (pause > 250 * NSEC_PER_MSEC)
         pause = 250 * NSEC_PER_MSEC;
     while (!atomic_load(&driver->stop)) {
-        manage(driver);
-        nanosleep(&(struct timespec){.tv_nsec = (long)pause}, NULL);
+        manager_manage(driver);
+        // The others only have to notice when the manager is lost.
+        sleeper_await_changes(&driver->sleeper,
+                              clock_boottime_ns() + (atomic_load(&driver->leads) ? 1 : 2) * pause);
     }
     return NULL;
 }
 
 int manager_driver_start(struct manager_driver *driver, struct error *err)
 {
-    record_view_init(&driver->view);
-    manager_init(&driver->core, place, driver);
-    driver->core.fits = fits;
-    driver->cache.operation = take_operation;
-    driver->cache.context = driver;
+    manager_init(&driver->core, manager_place, driver);
+    driver->core.fits = manager_fits;
     snprintf(driver->instance, sizeof(driver->instance), "%s", new_id(driver));
     driver->changes = malloc(sizeof(*driver->changes));
     atomic_store(&driver->stop, false);
     if (!driver->changes)
         return error_set(err, ENOMEM, "out of memory");
     pthread_mutex_init(&driver->lock, NULL);
-    int r = pthread_create(&driver->thread, NULL, manager_main, driver);
+    open_operations_init(&driver->operations);
+    int r = sleeper_open(&driver->sleeper, err);
+    if (r)
+        return r;
+    r = pthread_create(&driver->thread, NULL, manager_main, driver);
     if (r) {
+        sleeper_close(&driver->sleeper);
         free(driver->changes);
         return error_set_errno(err, r, "starting the manager's thread");
     }
     driver->running = true;
+    shared_view_report_operations(driver->shared, take_operation, driver);
     return 0;
 }
 
@@ -221,13 +229,15 @@ void manager_driver_stop(struct manager_driver *driver)
     if (!driver->running)
         return;
     atomic_store(&driver->stop, true);
+    sleeper_wake(&driver->sleeper);
     pthread_join(driver->thread, NULL);
     driver->running = false;
+    shared_view_set_follower(driver->shared, FOLLOWS_ALL, NULL);
+    shared_view_report_operations(driver->shared, NULL, NULL);
+    sleeper_close(&driver->sleeper);
     forget_placement(driver);
-    watch_cache_close(&driver->cache);
-    operation_keeper_reset(&driver->operations);
+    open_operations_reset(&driver->operations);
     manager_free(&driver->core);
-    record_view_free(&driver->view);
     record_client_close(&driver->records);
     free(driver->changes);
     pthread_mutex_destroy(&driver->lock);

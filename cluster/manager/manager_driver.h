@@ -8,28 +8,28 @@
 #include "cluster/manager/manager.h"
 #include "cluster/manager/operations.h"
 #include "cluster/manager/placer.h"
-#include "cluster/records/watch_cache.h"
+#include "cluster/records/shared_view.h"
 
 struct manager_driver {
     // Set before the start.
     const char *host;
     struct record_client records;
+    struct shared_view *shared;
     struct settings_record settings;
 
     pthread_t thread;
     bool running;
     atomic_bool stop;
     atomic_bool leads;
+    struct sleeper sleeper;
     pthread_mutex_t lock; // guards `core`, which the thread and manager_driver_confirm() use
     struct manager core;
     // Only for the thread.
     struct placement *placement; // created when it is first needed
-    uint64_t placement_changes;  // the cache's counter when it was created
+    uint64_t placement_changes;  // the view's counter when it was created
     bool placement_used;         // it includes placements of a step that may not be committed
-    struct record_view view;
-    struct watch_cache cache;
-    struct operation_keeper operations;
-    uint64_t operations_rereads; // the cache's counter when `operations` began
+    struct open_operations operations;
+    uint64_t operations_rereads; // the view's counter when `operations` began
     char instance[UUID_TEXT_SIZE];
     char id[UUID_TEXT_SIZE];
     struct manager_changes *changes;

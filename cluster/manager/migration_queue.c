@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-static unsigned *count_of(const struct migration_queue *queue, const struct record_view *view,
-                          const char *host)
+static unsigned *migration_queue_count_of(const struct migration_queue *queue,
+                                          const struct record_view *view, const char *host)
 {
     const struct host_entry *entry = record_view_host(view, host);
     return entry ? &queue->per_host[entry - view->hosts] : NULL;
@@ -14,7 +14,8 @@ static unsigned *count_of(const struct migration_queue *queue, const struct reco
 void migration_queue_begin(struct migration_queue *queue, const struct record_view *view,
                            const char *from, const char *to)
 {
-    unsigned *source = count_of(queue, view, from), *target = count_of(queue, view, to);
+    unsigned *source = migration_queue_count_of(queue, view, from),
+             *target = migration_queue_count_of(queue, view, to);
     queue->under_way++;
     if (source)
         ++*source;
@@ -113,7 +114,7 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
         return false;
     }
     for (int i = 0; i < 2; i++) {
-        const unsigned *count = hosts[i] ? count_of(queue, view, hosts[i]) : NULL;
+        const unsigned *count = hosts[i] ? migration_queue_count_of(queue, view, hosts[i]) : NULL;
         if (!count || *count < MIGRATIONS_PER_HOST)
             continue;
         snprintf(reason, RECORD_TEXT_SIZE,

@@ -15,9 +15,9 @@ enum {
 
 // ---- what has become of an operation ----
 
-static struct operation_status say(enum operation_state state, const char *format, ...)
+static struct operation_status operations_say(enum operation_state state, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
-static struct operation_status say(enum operation_state state, const char *format, ...)
+static struct operation_status operations_say(enum operation_state state, const char *format, ...)
 {
     struct operation_status status = {.state = state, .percent = -1};
     va_list args;
@@ -44,41 +44,46 @@ static bool runs(const struct record_view *view, const struct machine_entry *ent
 static struct operation_status say_state(const struct machine_entry *entry)
 {
     const struct state_record *state = &entry->state;
-    return say(OPERATION_RUNNING, "%s%s%.170s", state->mod ? state->state : "pending",
-               state->reason[0] ? ": " : "", state->reason);
+    return operations_say(OPERATION_RUNNING, "%s%s%.170s", state->mod ? state->state : "pending",
+                          state->reason[0] ? ": " : "", state->reason);
 }
 
-static struct operation_status check_start(const struct record_view *view,
-                                           const struct machine_entry *entry)
+static struct operation_status operations_check_start(const struct record_view *view,
+                                                      const struct machine_entry *entry)
 {
     if (entry->tombstone.mod)
-        return say(OPERATION_CANCELLED, "the machine was deleted");
+        return operations_say(OPERATION_CANCELLED, "the machine was deleted");
     return runs(view, entry) ? done() : say_state(entry);
 }
 
 static struct operation_status check_stop(const struct machine_entry *entry)
 {
-    return entry->owner.stage == OWNER_NONE ? done() : say(OPERATION_RUNNING, "stopping");
+    return entry->owner.stage == OWNER_NONE ? done()
+                                            : operations_say(OPERATION_RUNNING, "stopping");
 }
 
-static struct operation_status check_migration(const struct record_view *view,
-                                               const struct machine_entry *entry,
-                                               const struct operation_record *operation)
+static struct operation_status operations_check_migration(const struct record_view *view,
+                                                          const struct machine_entry *entry,
+                                                          const struct operation_record *operation)
 {
     const struct owner_record *owner = &entry->owner;
     const struct migration_record *migration = &owner->migration;
     const char *to = operation->host;
     if (migration->stage == MIGRATION_ABORTED && strcmp(migration->id, operation->before) != 0)
-        return say(OPERATION_FAILED, "%.150s",
-                   entry->state.reason[0] ? entry->state.reason : "the migration was aborted");
+        return operations_say(OPERATION_FAILED, "%.150s",
+                              entry->state.reason[0] ? entry->state.reason
+                                                     : "the migration was aborted");
     if (strcmp(owner->host, to) == 0)
-        return runs(view, entry) ? done() : say(OPERATION_RUNNING, "it continues on '%s'", to);
+        return runs(view, entry) ? done()
+                                 : operations_say(OPERATION_RUNNING, "it continues on '%s'", to);
     if (migration_is_under_way(owner) && strcmp(migration->target, to) == 0)
-        return say(OPERATION_RUNNING, "the migration is %s",
-                   migration_stage_name(migration->stage));
+        return operations_say(OPERATION_RUNNING, "the migration is %s%s%.150s",
+                              migration_stage_name(migration->stage),
+                              entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
-        return say(OPERATION_RUNNING, "it waits for its migration to '%s'", to);
-    return say(OPERATION_CANCELLED, "the request was withdrawn, or the machine has stopped");
+        return operations_say(OPERATION_RUNNING, "it waits for its migration to '%s'", to);
+    return operations_say(OPERATION_CANCELLED,
+                          "the request was withdrawn, or the machine has stopped");
 }
 
 static struct operation_status check_drain(const struct record_view *view,
@@ -92,9 +97,9 @@ static struct operation_status check_drain(const struct record_view *view,
     if (!left)
         return done();
     if (!host || !host->host.draining)
-        return say(OPERATION_CANCELLED, "the host isn't drained any more");
-    struct operation_status status =
-        say(OPERATION_RUNNING, "%u of %u machines are left", left, left > all ? left : all);
+        return operations_say(OPERATION_CANCELLED, "the host isn't drained any more");
+    struct operation_status status = operations_say(OPERATION_RUNNING, "%u of %u machines are left",
+                                                    left, left > all ? left : all);
     status.percent = left < all ? (int)(100 * (all - left) / all) : 0;
     return status;
 }
@@ -105,22 +110,23 @@ struct operation_status operation_check(const struct record_view *view,
     const char *method = operation->method;
     const struct machine_entry *entry = record_view_machine(view, operation->uuid);
     if (operation->state != OPERATION_RUNNING)
-        return say(operation->state, "%s", operation->reason);
+        return operations_say(operation->state, "%s", operation->reason);
     if (strcmp(method, "cluster.drain") == 0)
         return check_drain(view, operation);
     if (!operation->uuid[0] || !method[0])
         return done();
     bool deletes = strcmp(method, "vm.delete") == 0;
     if (!entry || !entry->machine.mod)
-        return deletes ? done() : say(OPERATION_CANCELLED, "the machine was deleted");
+        return deletes ? done() : operations_say(OPERATION_CANCELLED, "the machine was deleted");
     if (deletes)
-        return say(OPERATION_RUNNING, "deleting");
+        return operations_say(OPERATION_RUNNING, "deleting");
     if (strcmp(method, "vm.migrate") == 0)
-        return check_migration(view, entry, operation);
+        return operations_check_migration(view, entry, operation);
     if (entry->machine.desired_version != operation->desired_version)
-        return say(OPERATION_CANCELLED, "the machine should be %s now",
-                   desired_state_name(entry->machine.desired));
-    return entry->machine.desired == DESIRED_RUNNING ? check_start(view, entry) : check_stop(entry);
+        return operations_say(OPERATION_CANCELLED, "the machine should be %s now",
+                              desired_state_name(entry->machine.desired));
+    return entry->machine.desired == DESIRED_RUNNING ? operations_check_start(view, entry)
+                                                     : check_stop(entry);
 }
 
 enum change_outcome operation_end(struct record_client *records, const struct record *record,
@@ -144,97 +150,146 @@ enum change_outcome operation_end(struct record_client *records, const struct re
 struct open_operation {
     struct record record;
     uint64_t failed_at; // when it was first seen as failed, or 0
+    bool ended;
+    struct operation_status status; // with `ended`
 };
 
-static size_t find(const struct operation_keeper *keeper, const char *id)
+static size_t operations_find(const struct open_operations *operations, const char *id)
 {
     size_t i = 0;
-    while (i < keeper->count && strcmp(keeper->open[i].record.key.name, id) != 0)
+    while (i < operations->count && strcmp(operations->open[i].record.key.name, id) != 0)
         i++;
     return i;
 }
 
-static void forget(struct operation_keeper *keeper, size_t index)
+static void operations_forget(struct open_operations *operations, size_t index)
 {
-    record_free(RECORD_OPERATION, &keeper->open[index].record.value);
-    keeper->open[index] = keeper->open[--keeper->count];
+    record_free(RECORD_OPERATION, &operations->open[index].record.value);
+    operations->open[index] = operations->open[--operations->count];
 }
 
-void operation_keeper_take(struct operation_keeper *keeper, const struct record *record)
+static void operations_take(struct open_operations *operations, const struct record *record)
 {
-    size_t index = find(keeper, record->key.name);
-    if (index < keeper->count)
-        forget(keeper, index);
+    size_t index = operations_find(operations, record->key.name);
+    if (index < operations->count)
+        operations_forget(operations, index);
     if (!record->value.mod || record->value.operation.state != OPERATION_RUNNING)
         return;
-    if (keeper->count == keeper->capacity) {
-        size_t capacity = keeper->capacity ? 2 * keeper->capacity : 16;
-        struct open_operation *open = reallocarray(keeper->open, capacity, sizeof(*open));
+    if (operations->count == operations->capacity) {
+        size_t capacity = operations->capacity ? 2 * operations->capacity : 16;
+        struct open_operation *open = reallocarray(operations->open, capacity, sizeof(*open));
         if (!open)
             return; // it is found again when all are read
-        keeper->open = open;
-        keeper->capacity = capacity;
+        operations->open = open;
+        operations->capacity = capacity;
     }
-    struct open_operation *one = &keeper->open[keeper->count];
+    struct open_operation *one = &operations->open[operations->count];
     *one = (struct open_operation){.record = *record};
     if (record_copy(RECORD_OPERATION, &record->value, &one->record.value) == 0)
-        keeper->count++;
+        operations->count++;
 }
 
-void operation_keeper_reset(struct operation_keeper *keeper)
+void open_operations_init(struct open_operations *operations)
 {
-    while (keeper->count)
-        forget(keeper, keeper->count - 1);
-    free(keeper->open);
-    *keeper = (struct operation_keeper){0};
+    *operations = (struct open_operations){0};
+    pthread_mutex_init(&operations->lock, NULL);
 }
 
-static void check_all(struct operation_keeper *keeper, struct record_client *records,
-                      const struct record_view *view, uint64_t now, uint64_t limit)
+void open_operations_take(struct open_operations *operations, const struct record *record)
 {
-    struct error err;
-    for (size_t i = 0; i < keeper->count && clock_boottime_ns() < limit; i++) {
-        struct open_operation *one = &keeper->open[i];
+    pthread_mutex_lock(&operations->lock);
+    operations_take(operations, record);
+    pthread_mutex_unlock(&operations->lock);
+}
+
+void open_operations_reset(struct open_operations *operations)
+{
+    pthread_mutex_lock(&operations->lock);
+    while (operations->count)
+        operations_forget(operations, operations->count - 1);
+    free(operations->open);
+    operations->open = NULL;
+    operations->capacity = 0;
+    pthread_mutex_unlock(&operations->lock);
+    operations->loading = false;
+    operations->after[0] = 0;
+    operations->loaded_at = operations->read = operations->total = 0;
+}
+
+void open_operations_check(struct open_operations *operations, const struct record_view *view,
+                           uint64_t now)
+{
+    pthread_mutex_lock(&operations->lock);
+    for (size_t i = 0; i < operations->count; i++) {
+        struct open_operation *one = &operations->open[i];
         if (one->record.value.mod > view->revision)
             continue;
-        struct operation_status status = operation_check(view, &one->record.value.operation);
-        if (status.state == OPERATION_FAILED && !one->failed_at)
+        one->status = operation_check(view, &one->record.value.operation);
+        if (one->status.state == OPERATION_FAILED && !one->failed_at)
             one->failed_at = now;
+        one->ended = one->status.state != OPERATION_RUNNING &&
+                     (one->status.state != OPERATION_FAILED ||
+                      now - one->failed_at > REASON_SECONDS * NSEC_PER_SEC);
+    }
+    pthread_mutex_unlock(&operations->lock);
+}
+
+// Copies the next one that has ended.
+static bool next_ended(struct open_operations *operations, struct open_operation *out)
+{
+    size_t i = 0;
+    pthread_mutex_lock(&operations->lock);
+    while (i < operations->count && !operations->open[i].ended)
+        i++;
+    bool found = i < operations->count;
+    if (found) {
+        operations->open[i].ended = false;
+        *out = operations->open[i];
+        found = record_copy_texts(RECORD_OPERATION, &out->record.value) == 0;
+    }
+    pthread_mutex_unlock(&operations->lock);
+    return found;
+}
+
+static void end_all(struct open_operations *operations, struct record_client *records,
+                    uint64_t limit)
+{
+    struct open_operation one;
+    struct error err;
+    while (clock_boottime_ns() < limit && next_ended(operations, &one)) {
         // If this doesn't succeed, the next step tries it again.
-        if (status.state != OPERATION_RUNNING &&
-            (status.state != OPERATION_FAILED ||
-             now - one->failed_at > REASON_SECONDS * NSEC_PER_SEC))
-            operation_end(records, &one->record, &status, &err);
+        operation_end(records, &one.record, &one.status, &err);
+        record_free(RECORD_OPERATION, &one.record.value);
     }
 }
 
 struct loading {
-    struct operation_keeper *keeper;
+    struct open_operations *operations;
     struct record_client *records;
     char old[PAGE][RECORD_NAME_SIZE];
     uint64_t old_mods[PAGE];
     unsigned old_count;
 };
 
-static uint64_t kept_ms(const struct operation_keeper *keeper)
+static uint64_t kept_ms(const struct open_operations *operations)
 {
     const uint64_t most = OPERATIONS_KEPT_HOURS * UINT64_C(3600000);
-    return keeper->total > OPERATIONS_KEPT ? most * OPERATIONS_KEPT / keeper->total : most;
+    return operations->total > OPERATIONS_KEPT ? most * OPERATIONS_KEPT / operations->total : most;
 }
 
 static int take_loaded(void *context, struct record *record, uint64_t written_ms)
 {
     struct loading *loading = context;
     uint64_t age = clock_realtime_ns() / NSEC_PER_MSEC - written_ms;
-    struct operation_keeper *keeper = loading->keeper;
-    memcpy(keeper->after, record->key.name, sizeof(keeper->after));
-    keeper->read++;
+    struct open_operations *operations = loading->operations;
+    memcpy(operations->after, record->key.name, sizeof(operations->after));
+    operations->read++;
     // Older versions wrote only requests that were done.
     bool open =
         record->value.operation.state == OPERATION_RUNNING && record->value.operation.method[0];
     if (open) {
-        operation_keeper_take(keeper, record);
-    } else if (age > kept_ms(keeper) && (int64_t)age > 0) {
+        open_operations_take(operations, record);
+    } else if (age > kept_ms(operations) && (int64_t)age > 0) {
         memcpy(loading->old[loading->old_count], record->key.name, RECORD_NAME_SIZE);
         loading->old_mods[loading->old_count++] = record->value.mod;
     }
@@ -243,7 +298,7 @@ static int take_loaded(void *context, struct record *record, uint64_t written_ms
 }
 
 // What is left at the limit is removed after the next reading.
-static void remove_old(const struct loading *loading, uint64_t limit)
+static void operations_remove_old(const struct loading *loading, uint64_t limit)
 {
     struct change change;
     struct error err;
@@ -260,30 +315,30 @@ static void remove_old(const struct loading *loading, uint64_t limit)
 }
 
 // Reads the next page of all operations.
-static void load(struct operation_keeper *keeper, struct record_client *records, uint64_t now,
-                 uint64_t limit)
+static void operations_load(struct open_operations *operations, struct record_client *records,
+                            uint64_t now, uint64_t limit)
 {
-    struct loading loading = {.keeper = keeper, .records = records};
+    struct loading loading = {.operations = operations, .records = records};
     struct error err;
     bool more = false;
-    if (record_client_list(records, RECORD_OPERATION, keeper->after, PAGE, take_loaded, &loading,
-                           &more, &err))
+    if (record_client_list(records, RECORD_OPERATION, operations->after, PAGE, take_loaded,
+                           &loading, &more, &err))
         return;
-    remove_old(&loading, limit);
-    keeper->loading = more;
+    operations_remove_old(&loading, limit);
+    operations->loading = more;
     if (more)
         return;
-    keeper->after[0] = 0;
-    keeper->total = keeper->read;
-    keeper->read = 0;
-    keeper->loaded_at = now;
+    operations->after[0] = 0;
+    operations->total = operations->read;
+    operations->read = 0;
+    operations->loaded_at = now;
 }
 
-void operation_keeper_step(struct operation_keeper *keeper, struct record_client *records,
-                           const struct record_view *view, uint64_t now, uint64_t limit)
+void open_operations_step(struct open_operations *operations, struct record_client *records,
+                          uint64_t now, uint64_t limit)
 {
-    if (keeper->loading || !keeper->loaded_at ||
-        now - keeper->loaded_at > LOAD_SECONDS * NSEC_PER_SEC)
-        load(keeper, records, now, limit);
-    check_all(keeper, records, view, now, limit);
+    if (operations->loading || !operations->loaded_at ||
+        now - operations->loaded_at > LOAD_SECONDS * NSEC_PER_SEC)
+        operations_load(operations, records, now, limit);
+    end_all(operations, records, limit);
 }

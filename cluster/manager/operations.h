@@ -4,6 +4,8 @@
 // host before it tells a client. The manager also removes old ones.
 #pragma once
 
+#include <pthread.h>
+
 #include "cluster/records/record_client.h"
 
 // If there are more than OPERATIONS_KEPT, ended ones are kept for a shorter time, so that
@@ -27,20 +29,26 @@ enum change_outcome operation_end(struct record_client *records, const struct re
 
 struct open_operation;
 
-struct operation_keeper {
+struct open_operations {
+    pthread_mutex_t lock;        // guards these three
     struct open_operation *open; // in no order
     size_t count, capacity;
+    // Only for the manager's thread.
     bool loading;                 // it reads all operations, page by page
     char after[RECORD_NAME_SIZE]; // the last one that it has read
     uint64_t loaded_at;           // CLOCK_BOOTTIME; 0: never
     uint64_t read, total;         // how many it has read so far, and there were the last time
 };
 
-// An operation was written. Call it with each one that a watch reports.
-void operation_keeper_take(struct operation_keeper *keeper, const struct record *record);
+void open_operations_init(struct open_operations *operations);
+// An operation was written. Call it with each one that a watch reports, on any thread.
+void open_operations_take(struct open_operations *operations, const struct record *record);
 // Forgets all operations, because the manager has missed some, or is another host.
-void operation_keeper_reset(struct operation_keeper *keeper);
-// Writes which operations have ended, and removes old ones. Call it several times a second. It
-// begins no change after `limit` (CLOCK_BOOTTIME), because the manager has other things to do.
-void operation_keeper_step(struct operation_keeper *keeper, struct record_client *records,
-                           const struct record_view *view, uint64_t now, uint64_t limit);
+void open_operations_reset(struct open_operations *operations);
+// Finds out which operations have ended.
+void open_operations_check(struct open_operations *operations, const struct record_view *view,
+                           uint64_t now);
+// Then writes that, and removes old operations. It begins no change after `limit` (CLOCK_BOOTTIME),
+// because the manager has other things to do.
+void open_operations_step(struct open_operations *operations, struct record_client *records,
+                          uint64_t now, uint64_t limit);

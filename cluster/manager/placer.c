@@ -1,16 +1,41 @@
 #include "cluster/manager/placer.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "cluster/records/constraints.h"
 
-static uint32_t number_of(const json_t *facts, const char *key)
+enum { COPIES_LIMIT = 16 }; // pools with disks of one machine
+
+static uint32_t placer_number_of(const json_t *facts, const char *key)
 {
     json_int_t value = json_integer_value(json_object_get(facts, key));
     return value > 0 && value <= UINT32_MAX ? (uint32_t)value : 0;
 }
 
-static int add_host(struct placement *placement, const struct host_entry *entry)
+// Lists the pools that can take copies of disks. Returns their number. How much is free isn't known
+// just after the start of a host.
+static unsigned placer_list_space(const struct host_record *host, const json_t *facts,
+                                  struct placement_space space[FACTS_WORDS_LIMIT])
+{
+    const json_t *pool;
+    unsigned count = 0;
+    size_t i;
+    json_array_foreach(json_object_get(facts, "pools"), i, pool)
+    {
+        const json_t *free = json_object_get(pool, "free");
+        if (host->format < FORMAT_COPIES || !facts_pool_has_copies(pool) ||
+            json_object_get(pool, "error") || count == FACTS_WORDS_LIMIT)
+            continue;
+        space[count++] = (struct placement_space){
+            .pool = json_string_value(json_object_get(pool, "name")),
+            .bytes = free ? (uint64_t)json_integer_value(free) : UINT64_MAX,
+        };
+    }
+    return count;
+}
+
+static int placer_add_host(struct placement *placement, const struct host_entry *entry)
 {
     const struct host_record *about = &entry->host;
     if (!entry->host.mod)
@@ -22,20 +47,23 @@ static int add_host(struct placement *placement, const struct host_entry *entry)
     r |= word_list_take(&nets, json_object_get(facts, "nets"));
     r |= word_list_take(&features, json_object_get(facts, "cpu_features"));
     r |= word_list_take(&pools, pool_names);
+    struct placement_space space[FACTS_WORDS_LIMIT];
     const struct placement_host host = {
         .name = entry->name,
         .healthy = entry->status.mod && !entry->status.fenced,
         .draining = about->draining,
         .cpus = about->cpus,
         .memory = about->memory,
-        .cpu_ratio = number_of(facts, "cpu_ratio"),
-        .memory_ratio = number_of(facts, "memory_ratio"),
-        .cpu_level = number_of(facts, "cpu_level"),
+        .cpu_ratio = placer_number_of(facts, "cpu_ratio"),
+        .memory_ratio = placer_number_of(facts, "memory_ratio"),
+        .cpu_level = placer_number_of(facts, "cpu_level"),
         .cpu_id = json_string_value(json_object_get(facts, "cpu_id")),
         .cpu_features = features.list,
         .labels = labels.list,
         .pools = pools.list,
         .nets = nets.list,
+        .space = space,
+        .space_count = placer_list_space(about, facts, space),
     };
     r = r ? -ENOMEM : placement_set_host(placement, &host);
     word_list_free(&labels);
@@ -73,42 +101,88 @@ static void name_by_uuid(const struct record_view *view, const char *tenant,
     }
 }
 
-// Whether the machine has files in a local pool of `host`.
-static bool is_bound_to(const struct host_entry *host, const struct constraints *constraints)
+// Whether the machine has files in a pool that only the host with these facts has.
+static bool is_bound_by(const json_t *facts, const struct constraints *constraints)
 {
     bool bound = false;
-    if (!host || !host->host.facts || !constraints->pools.list)
-        return false;
-    json_t *facts = json_loads(host->host.facts, 0, NULL);
     json_t *local = facts_pool_names(facts, true);
     const json_t *name;
     size_t i;
     json_array_foreach(local, i, name)
     {
-        for (const char **pool = constraints->pools.list; *pool; pool++)
+        for (const char **pool = constraints->pools.list; pool && *pool; pool++)
             bound = bound || strcmp(json_string_value(name), *pool) == 0;
     }
     json_decref(local);
-    json_decref(facts);
     return bound;
 }
 
-// Returns the only host that may run the machine, or NULL. An operator can choose it, or the
-// machine's files are in a local pool there.
-static const char *only_host(const struct record_view *view, const struct machine_entry *entry,
-                             const struct constraints *constraints)
+static struct placement_space *add_copy(struct placement_machine *machine,
+                                        struct placement_space copies[COPIES_LIMIT],
+                                        const char *pool)
 {
-    const struct machine_record *wanted = &entry->machine;
-    const struct owner_record *owner = &entry->owner;
-    const char *home = owner_last_host(owner);
-    if (wanted->host[0])
-        return wanted->host;
-    return owner->ran && home[0] && is_bound_to(record_view_host(view, home), constraints) ? home
-                                                                                           : NULL;
+    for (unsigned i = 0; i < machine->copy_count; i++)
+        if (strcmp(copies[i].pool, pool) == 0)
+            return &copies[i];
+    if (machine->copy_count == COPIES_LIMIT)
+        return NULL;
+    copies[machine->copy_count] = (struct placement_space){.pool = pool};
+    return &copies[machine->copy_count++];
 }
 
-static int add_machine(struct placement *placement, const struct record_view *view,
-                       const struct machine_entry *entry)
+// Sums up the disks that a migration has to copy. The guest may fill them, so their whole size
+// counts. Leaves no copies if one of them can't be copied.
+static void placer_list_copies(struct placement_machine *machine,
+                               struct placement_space copies[COPIES_LIMIT], const json_t *facts,
+                               const json_t *description, const char *sizes)
+{
+    const json_t *disk;
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const json_t *pool =
+            facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
+        char *end;
+        uint64_t mib = strtoul(sizes, &end, 10);
+        sizes = end;
+        if (!json_is_false(json_object_get(pool, "shared")))
+            continue;
+        struct placement_space *copy =
+            facts_pool_has_copies(pool) && !json_object_get(disk, "base")
+                ? add_copy(machine, copies, json_string_value(json_object_get(pool, "name")))
+                : NULL;
+        if (!copy) {
+            machine->copy_count = 0;
+            return;
+        }
+        copy->bytes += mib << 20;
+    }
+    machine->copies = copies;
+}
+
+// Finds out whether the machine's disks are only on its last host, and whether they can be copied.
+// `facts` are those of that host, and must exist until placement has the machine.
+static void placer_find_disks(struct placement_machine *machine,
+                              struct placement_space copies[COPIES_LIMIT],
+                              const struct record_view *view, const struct machine_entry *entry,
+                              const struct constraints *constraints, const json_t *facts)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *home = owner_last_host(owner);
+    const struct host_entry *host = record_view_host(view, home);
+    bool runs = machine->host && owner->stage == OWNER_STARTED;
+    // If the host is gone for good, an operator can restore the disks from a backup, and say where.
+    bool gone = !host || !host->status.mod || host->status.declared_dead || owner->restored;
+    if (!owner->ran || !home[0] || (!owner->copied && !is_bound_by(facts, constraints)) ||
+        (gone && machine->only_on))
+        return;
+    machine->disks_on = home;
+    if (runs && host && host->host.format >= FORMAT_COPIES)
+        placer_list_copies(machine, copies, facts, constraints->description, owner->usage.disks);
+}
+
+static int placer_add_machine(struct placement *placement, const struct record_view *view,
+                              const struct machine_entry *entry)
 {
     struct machine_record wanted = entry->machine;
     const struct owner_record *owner = &entry->owner;
@@ -123,19 +197,21 @@ static int add_machine(struct placement *placement, const struct record_view *vi
         return -ENOMEM;
     name_by_uuid(view, wanted.tenant, &constraints);
     // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
-    const struct host_entry *host = placed ? record_view_host(view, owner->host) : NULL;
-    json_t *facts = constraints.host_cpu && host && host->host.facts
-                        ? json_loads(host->host.facts, 0, NULL)
+    bool same_cpu = constraints.host_cpu && placed && owner->stage == OWNER_STARTED;
+    const struct host_entry *last = record_view_host(view, owner_last_host(owner));
+    json_t *facts = (same_cpu || constraints.pools.list) && last && last->host.facts
+                        ? json_loads(last->host.facts, 0, NULL)
                         : NULL;
-    const struct placement_machine machine = {
+    struct placement_space copies[COPIES_LIMIT];
+    struct placement_machine machine = {
         .id = entry->uuid,
         .host = placed ? owner->host : NULL,
         .migrating_to = migrating ? owner->migration.target : NULL,
-        .only_on = only_host(view, entry, &constraints),
+        .only_on = wanted.host[0] ? wanted.host : NULL,
         .cpus = wanted.cpus,
         .memory = wanted.memory,
         .cpu_level = constraints.cpu_level,
-        .cpu_id = json_string_value(json_object_get(facts, "cpu_id")),
+        .cpu_id = same_cpu ? json_string_value(json_object_get(facts, "cpu_id")) : NULL,
         .cpu_features = constraints.features.list,
         .labels = constraints.labels.list,
         .host_labels = constraints.host_labels.list,
@@ -144,6 +220,7 @@ static int add_machine(struct placement *placement, const struct record_view *vi
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
     };
+    placer_find_disks(&machine, copies, view, entry, &constraints, facts);
     int r = placement_set_machine(placement, &machine);
     json_decref(facts);
     constraints_free(&constraints);
@@ -156,9 +233,9 @@ struct placement *placer_create(const struct record_view *view)
     struct placement *placement = placement_create(&policy);
     int r = placement ? 0 : -ENOMEM;
     for (size_t i = 0; i < view->host_count && !r; i++)
-        r = add_host(placement, &view->hosts[i]);
+        r = placer_add_host(placement, &view->hosts[i]);
     for (size_t i = 0; i < view->machine_count && r != -ENOMEM; i++)
-        r = add_machine(placement, view, &view->machines[i]);
+        r = placer_add_machine(placement, view, &view->machines[i]);
     if (r != -ENOMEM)
         return placement;
     placement_destroy(placement);

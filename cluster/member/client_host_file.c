@@ -35,7 +35,7 @@ static bool take_cluster(struct client_host_file *file, const char *digits)
            hex_parse(digits, file->cluster, sizeof(file->cluster));
 }
 
-static bool take_line(struct client_host_file *file, char *line, bool *cluster)
+static bool client_host_file_take_line(struct client_host_file *file, char *line, bool *cluster)
 {
     line[strcspn(line, "\n")] = 0;
     if (strncmp(line, "cluster ", 8) == 0)
@@ -62,7 +62,7 @@ int client_host_file_load(struct client_host_file *file, const char *directory, 
     good = fgets(line, sizeof(line), in) && strncmp(line, head, sizeof(head) - 1) == 0 &&
            line[sizeof(head) - 1] == '\n';
     while (good && fgets(line, sizeof(line), in))
-        good = take_line(file, line, &cluster);
+        good = client_host_file_take_line(file, line, &cluster);
     fclose(in);
     if (good && cluster && file->id && file->count)
         return 0;
@@ -82,5 +82,5 @@ int client_host_file_save(const struct client_host_file *file, const char *direc
                      hex_format(file->cluster, sizeof(file->cluster), cluster), file->id);
     for (unsigned i = 0; i < file->count; i++)
         n += snprintf(text + n, sizeof(text) - (size_t)n, "member %s\n", file->members[i]);
-    return member_write_file(directory, "client-host", text, err);
+    return host_file_write(directory, "client-host", text, err);
 }

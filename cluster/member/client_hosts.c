@@ -1,5 +1,6 @@
 #include "cluster/member/client_hosts.h"
 
+#include <jansson.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,8 +8,9 @@
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
 #include "cluster/member/subject.h"
-#include "cluster/net/certificates.h"
+#include "cluster/records/origins.h"
 #include "cluster/records/records.h"
+#include "store/net/certificates.h"
 
 bool member_find_client_host(struct member *member, uint64_t id, struct member_record *record)
 {
@@ -32,7 +34,7 @@ void member_each_client_host(struct member *member,
 
 // ---- rights ----
 
-static bool begins_with(struct store_bytes key, const char *prefix)
+static bool client_hosts_begins_with(struct store_bytes key, const char *prefix)
 {
     size_t length = strlen(prefix);
     return key.length >= length && memcmp(key.data, prefix, length) == 0;
@@ -43,14 +45,15 @@ static bool is_of_records(struct store_bytes key, enum store_span span, struct s
 {
     uint8_t last[sizeof(RECORD_PREFIX)];
     struct store_bytes limit = {last, store_prefix_end(store_string(RECORD_PREFIX), last)};
-    if (!begins_with(key, RECORD_PREFIX))
+    if (!client_hosts_begins_with(key, RECORD_PREFIX))
         return false;
     return span == STORE_ONE || (span == STORE_UNTIL && store_bytes_compare(end, limit) <= 0);
 }
 
 static bool may_write(const struct tls_subject *who, const struct store_op *op)
 {
-    static const enum record_kind own[] = {RECORD_HOST, RECORD_HOST_STATUS, RECORD_RENEWAL};
+    static const enum record_kind own[] = {RECORD_HOST, RECORD_HOST_STATUS, RECORD_RENEWAL,
+                                           RECORD_HOST_COPY};
     struct record_key key;
     if (op->kind == STORE_DELETE && op->span != STORE_ONE)
         return false;
@@ -80,10 +83,64 @@ static bool may_all(const struct tls_subject *who, const struct store_op *ops, s
 bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *txn)
 {
     for (size_t i = 0; i < txn->compare_count; i++)
-        if (!begins_with(txn->compares[i].key, RECORD_PREFIX))
+        if (!client_hosts_begins_with(txn->compares[i].key, RECORD_PREFIX))
             return false;
     return may_all(who, txn->then, txn->then_count) &&
            may_all(who, txn->otherwise, txn->otherwise_count);
+}
+
+static bool are_equal_limits(const char *a, const char *b)
+{
+    json_t *one = a ? json_loads(a, 0, NULL) : NULL, *other = b ? json_loads(b, 0, NULL) : NULL;
+    bool equal = one == other || json_equal(one, other);
+    json_decref(one);
+    json_decref(other);
+    return equal;
+}
+
+bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
+                             const union record_value *before, const union record_value *after)
+{
+    switch (kind) {
+    case RECORD_MACHINE:
+        return origins_are_kept(before ? &before->machine : NULL, &after->machine);
+    case RECORD_TENANT: // only the count of its changes
+        return before && are_equal_limits(before->tenant.limits, after->tenant.limits);
+    case RECORD_AUDIT:
+    case RECORD_REFUSAL:
+        return strcmp(after->audit.host, who->name) == 0 &&
+               (!before || strcmp(before->audit.host, who->name) == 0);
+    default:
+        return true;
+    }
+}
+
+static bool may_put(struct member *member, const struct tls_subject *who, const struct store_op *op)
+{
+    const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
+    union record_value before = {0}, after = {0};
+    struct record_key key;
+    if (op->kind != STORE_PUT || record_key_parse(op->key, &key) ||
+        (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
+         key.kind != RECORD_REFUSAL))
+        return true;
+    bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
+    bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&
+               client_host_may_replace(who, key.kind, known ? &before : NULL, &after);
+    record_free(key.kind, &before);
+    record_free(key.kind, &after);
+    return may;
+}
+
+bool client_host_may_put(struct member *member, const struct tls_subject *who,
+                         const struct store_txn *txn)
+{
+    bool may = true;
+    for (size_t i = 0; i < txn->then_count; i++)
+        may = may && may_put(member, who, &txn->then[i]);
+    for (size_t i = 0; i < txn->otherwise_count; i++)
+        may = may && may_put(member, who, &txn->otherwise[i]);
+    return may;
 }
 
 bool client_host_may_watch(struct store_bytes key, enum store_span span, struct store_bytes end)
@@ -97,6 +154,7 @@ bool client_host_may_ask(enum protocol_request kind)
     case REQUEST_TXN: // client_host_may_txn() checks its operations
     case REQUEST_WATCH:
     case REQUEST_WATCH_CANCEL:
+    case REQUEST_PROGRESS:
     case REQUEST_STATUS:
     case REQUEST_MEMBERS:
     case REQUEST_ACCESS:

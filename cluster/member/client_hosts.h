@@ -3,16 +3,18 @@
 // whose unit marks them as client hosts.
 //
 // They have only the rights that an agent needs. They may read and watch the records of machines
-// and hosts. They may write them too, but only those host records that have their own name. They
-// can't admit hosts or clients, change members or read the whole store.
+// and hosts. They may write them too, but only those host records that have their own name.
+// Machines that they describe get no more of other hosts than those of an operator. They can't
+// admit hosts or clients, change members or read the whole store.
 //
 // The certificate marks a client host, and not the store. Otherwise, a member that is behind could
 // take it for a host with all rights.
 #pragma once
 
-#include "base/tls.h"
-#include "cluster/client/protocol.h"
-#include "cluster/store/store.h"
+#include "base/tls/tls.h"
+#include "cluster/records/records.h"
+#include "store/client/protocol.h"
+#include "store/state/store.h"
 
 struct member;
 struct request;
@@ -20,6 +22,14 @@ struct request;
 // What a client host may request, and what it may read, write and watch in the store.
 bool client_host_may_ask(enum protocol_request kind);
 bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *txn);
+// Whether a client host may replace a record (NULL: there is none) by another one. It can't name
+// files of hosts as if a user of a member had named them (cluster/records/origins.h), nor change
+// what a tenant may do, nor the entries of other hosts in the audit.
+bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
+                             const union record_value *before, const union record_value *after);
+// Whether it may replace all records that the transaction writes.
+bool client_host_may_put(struct member *member, const struct tls_subject *who,
+                         const struct store_txn *txn);
 bool client_host_may_watch(struct store_bytes key, enum store_span span, struct store_bytes end);
 
 // Finds the record of a client host that hasn't been removed.

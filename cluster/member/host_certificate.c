@@ -5,7 +5,7 @@
 
 #include "cluster/member/host_files.h"
 #include "cluster/member/member.h"
-#include "cluster/net/certificates.h"
+#include "store/net/certificates.h"
 
 int member_make_tls(const struct member_options *options, const struct certificate_pair *ca,
                     uint64_t member_id, struct error *err)

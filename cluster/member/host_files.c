@@ -8,7 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/replace_file.h"
+#include "base/files/replace_file.h"
 #include "cluster/member/member.h"
 
 struct retired_credentials {
@@ -17,12 +17,6 @@ struct retired_credentials {
 };
 
 // ---- files ----
-
-int member_write_file(const char *directory, const char *name, const char *text, struct error *err)
-{
-    int r = replace_file_in(directory, name, text, 0600);
-    return r ? error_set_errno(err, -r, "'%s/%s' can't be written", directory, name) : 0;
-}
 
 int member_write_tls_file(const char *directory, const char *name, const char *text,
                           struct error *err)
@@ -33,7 +27,7 @@ int member_write_tls_file(const char *directory, const char *name, const char *t
         return error_set(err, ENAMETOOLONG, "'%s': the path is too long", directory);
     if (mkdir(path, 0700) != 0 && errno != EEXIST)
         return error_set_errno(err, errno, "'%s' can't be made", path);
-    return member_write_file(path, name, text, err);
+    return host_file_write(path, name, text, err);
 }
 
 int member_write_host_tls(const char *directory, const char *ca, const char *own, const char *key,

@@ -7,15 +7,13 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "base/tls.h"
+#include "base/tls/tls.h"
+#include "cluster/records/host_directory.h"
 
 struct certificate_pair;
 struct member_options;
 
-// Writes a temporary file, syncs it and renames it, so a crash leaves either the old or the new
-// file.
-int member_write_file(const char *directory, const char *name, const char *text, struct error *err);
-// Does the same in the folder "tls", which it creates if necessary.
+// Writes a file in the folder "tls", which it creates if necessary (host_file_write()).
 int member_write_tls_file(const char *directory, const char *name, const char *text,
                           struct error *err);
 // Writes the host's key, its certificate chain (`own`, followed by the CA's certificate) and the

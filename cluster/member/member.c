@@ -14,12 +14,11 @@
 #include "base/host_port.h"
 #include "base/ids.h"
 #include "base/log.h"
-#include "base/tls.h"
-#include "cluster/member/etcd_file.h"
+#include "base/tls/tls.h"
+#include "cluster/member/backend.h"
+#include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/member_certificates.h"
-#include "cluster/member/member_etcd.h"
 #include "cluster/member/member_peers.h"
-#include "cluster/member/member_snapshot.h"
 #include "cluster/member/membership.h"
 
 void member_end(struct member *member, int error, const char *format, ...)
@@ -61,7 +60,7 @@ const struct mvcc_version *member_stored(const struct member *member, const void
     return mvcc_newest(mvcc_find(&member->state_machine->mvcc, (struct store_bytes){key, length}));
 }
 
-static int check_address(const char *address, struct error *err)
+static int member_check_address(const char *address, struct error *err)
 {
     struct host_port place;
     if (!address || (strncmp(address, "unix:", 5) == 0 && address[5]) ||
@@ -88,16 +87,16 @@ int member_options_check(const struct member_options *o, struct error *err)
         strlen(o->advertise_client ? o->advertise_client : o->listen_client[0]) >=
             MEMBER_ADDRESS_SIZE)
         return error_set(err, EINVAL, "an address is too long");
-    int r = check_address(o->listen_peer, err);
+    int r = member_check_address(o->listen_peer, err);
     for (unsigned i = 0; !r && i < o->listen_client_count; i++)
-        r = check_address(o->listen_client[i], err);
+        r = member_check_address(o->listen_client[i], err);
     if (!r)
-        r = check_address(o->advertise_peer, err);
+        r = member_check_address(o->advertise_peer, err);
     for (unsigned i = 0; !r && i < o->try_peer_count; i++)
         r = strlen(o->try_peers[i]) < MEMBER_ADDRESS_SIZE
-                ? check_address(o->try_peers[i], err)
+                ? member_check_address(o->try_peers[i], err)
                 : error_set(err, EINVAL, "an address is too long");
-    return r ? r : check_address(o->advertise_client, err);
+    return r ? r : member_check_address(o->advertise_client, err);
 }
 
 void member_fill_record(const struct member_options *o, struct member_record *record)
@@ -109,6 +108,18 @@ void member_fill_record(const struct member_options *o, struct member_record *re
     snprintf(record->peer, sizeof(record->peer), "%s", peer ? peer : "");
     snprintf(record->client, sizeof(record->client), "%s",
              o->advertise_client ? o->advertise_client : o->listen_client[0]);
+}
+
+uint64_t member_id(const struct member *member)
+{
+    return member->id;
+}
+
+bool member_is_alone(const struct member *member)
+{
+    struct raft_status status;
+    member->backend->inspect(member, &status);
+    return status.configuration->count == 1;
 }
 
 static int open_files(struct member *member, struct error *err)
@@ -131,100 +142,40 @@ static int open_files(struct member *member, struct error *err)
     return 0;
 }
 
-static int open_log(struct member *member, struct error *err)
+// Creates or joins a cluster if the directory is empty.
+static int create_data(struct member *member, struct error *err)
 {
-    struct wal_options options;
-    if (etcd_file_exists(member->options.directory))
-        return 0;
-    int r = promises_check(member->options.directory, err);
-    if (r)
+    const struct member_options *o = &member->options;
+    int r = promises_check(o->directory, err);
+    if (r || etcd_file_exists(o->directory))
         return r;
-    wal_options_default(&options, &member->files);
-    options.segment_bytes = member->options.segment_bytes;
-    r = wal_options_measure(&options, err);
-    if (!r)
-        r = wal_open(&member->wal, &options, err);
+    r = wal_find(&member->files, err);
     if (r != -ENOENT)
         return r;
-    if (member->options.join)
-        r = member_join(member, &options, err);
-    else if (member->options.bootstrap)
-        r = member_bootstrap(member, &options, err);
-    else
-        return error_set(err, ENOENT,
-                         "directory '%s' holds no member yet: create a cluster or join one",
-                         member->options.directory);
-    if (r || member->is_client_host || member->uses_etcd)
-        return r;
-    return wal_open(&member->wal, &options, err);
+    if (o->join)
+        return member_join(member, err);
+    if (o->bootstrap)
+        return member_bootstrap(member, err);
+    return error_set(err, ENOENT,
+                     "directory '%s' holds no member yet: create a cluster or join one",
+                     o->directory);
 }
 
-static int load_state(struct member *member, struct error *err)
-{
-    const struct raft_storage *storage = wal_storage(member->wal);
-    struct raft_stored stored;
-    storage->load(storage->context, &stored);
-    member->identity = *wal_identity(member->wal);
-    member->id = member->identity.member;
-    member->self.id = member->id;
-    member->loaded = (struct promise){.term = stored.hard_state.term, .index = stored.last_index};
-    int r = random_bytes(&member->run, sizeof(member->run));
-    if (r)
-        return error_set_errno(err, -r, "no random numbers");
-    return member_snapshot_load(member->wal, stored.snapshot.last, member->options.newest_command,
-                                &member->state_machine, err);
-}
-
-static void timer_fired(uv_timer_t *timer)
+// While no client asks for anything, several ticks are counted together, because each wake-up costs
+// CPU time.
+static void member_timer_fired(uv_timer_t *timer)
 {
     struct member *member = timer->data;
-    if (member->ended || member->stopping)
-        return;
-    member->ticks++;
-    if (member->etcd) {
-        member_etcd_tick(member);
+    unsigned passed = member->ticks_at_once;
+    member->ticks_at_once = member_clients_are_idle(member) ? MEMBER_IDLE_TICKS : 1;
+    for (; passed && !member->ended && !member->stopping; passed--) {
+        member->ticks++;
+        member->backend->tick(member);
         member_clients_tick(member);
         member_renew_tick(member);
-        return;
     }
-    member_raft_tick(member);
-    member_peers_tick(member);
-    member_clients_tick(member);
-    member_snapshot_tick(member);
-    member_ca_tick(member);
-    member_renew_tick(member);
-    if (!member->ended)
-        membership_tick(member);
-}
-
-static void wal_event_arrived(uv_async_t *async)
-{
-    struct member *member = async->data;
-    if (!member->stopping)
-        member_wal_events(member);
-}
-
-static void wal_became_readable(uv_poll_t *poll, int status, int events)
-{
-    struct member *member = poll->data;
-    // After the end, nothing takes the outcome of the write, so the descriptor would stay readable
-    // and the loop would spin.
-    if (member->stopping || member->ended)
-        uv_poll_stop(poll);
-    else
-        member_wal_events(member);
-}
-
-// Runs on the log's threads.
-static void notify(void *context)
-{
-    struct member *member = context;
-    uv_async_send(&member->wal_event);
-}
-
-static void before_flush(void *context)
-{
-    member_pump(context);
+    uv_timer_start(timer, member_timer_fired,
+                   member->ticks_at_once * member->tick_ns / NSEC_PER_MSEC, 0);
 }
 
 static int start_loop(struct member *member, struct error *err)
@@ -233,44 +184,19 @@ static int start_loop(struct member *member, struct error *err)
     if (!code)
         code = uv_timer_init(member->loop, &member->timer);
     member->timer_open = code == 0;
-    if (!code)
-        code = uv_async_init(member->loop, &member->wal_event, wal_event_arrived);
-    member->async_open = code == 0;
     if (code)
         return error_set(err, -code, "event loop: %s", uv_strerror(code));
     member->timer.data = member;
-    member->wal_event.data = member;
-    member->connections.before_flush = before_flush;
-    member->connections.context = member;
     member->connections.peer_name = member->options.tls_name;
-    uint64_t tick_ms = member->tick_ns / NSEC_PER_MSEC;
-    if (member->etcd) {
-        uv_timer_start(&member->timer, timer_fired, tick_ms, tick_ms);
-        return member_etcd_start(member, err);
-    }
-    int r = wal_thread_start(&member->wal_thread, member->wal, notify, member);
-    if (r)
-        return error_set_errno(err, -r, "the log's threads can't be started");
-    int descriptor = wal_thread_descriptor(member->wal_thread);
-    if (descriptor >= 0) {
-        code = uv_poll_init(member->loop, &member->wal_poll, descriptor);
-        member->poll_open = code == 0;
-        member->wal_poll.data = member;
-        if (!code)
-            code = uv_poll_start(&member->wal_poll, UV_READABLE, wal_became_readable);
-        if (code)
-            return error_set(err, -code, "event loop: %s", uv_strerror(code));
-    }
-    uv_timer_start(&member->timer, timer_fired, tick_ms, tick_ms);
-    return 0;
+    member->ticks_at_once = 1;
+    uv_timer_start(&member->timer, member_timer_fired, member->tick_ns / NSEC_PER_MSEC, 0);
+    return member->backend->start(member, err);
 }
 
 static int start_listening(struct member *member, struct error *err)
 {
     const struct member_options *o = &member->options;
-    int r = member->etcd ? 0
-                         : connection_listen(member->loop, o->listen_peer, member_peer_accept,
-                                             member, &member->peer_listener, err);
+    int r = 0;
     for (unsigned i = 0; !r && i < o->listen_client_count; i++)
         r = connection_listen(member->loop, o->listen_client[i], member_client_accept, member,
                               &member->client_listeners[i], err);
@@ -283,6 +209,7 @@ static struct member *member_create(uv_loop_t *loop, const struct member_options
     if (!member)
         return NULL;
     member->options = *options;
+    member->backend = &raft_backend;
     member->loop = loop;
     member->tick_ns = options->heartbeat_ns / MEMBER_TICK_DIVIDER;
     // The loop's timer only counts whole milliseconds.
@@ -292,9 +219,9 @@ static struct member *member_create(uv_loop_t *loop, const struct member_options
     byte_writer_init(&member->answer);
     byte_writer_init(&member->frame);
     member->txn = malloc(sizeof(*member->txn));
-    if (!member->txn || !member_driver_create(member) || !member_peers_create(member) ||
-        !member_clients_create(member) || !member_renew_create(member) ||
-        !member_snapshots_create(member) || !membership_create(member)) {
+    if (!member->txn || !member_peers_create(member) || !member_clients_create(member) ||
+        !member_reads_create(member) || !member_renew_create(member) ||
+        !membership_create(member)) {
         member_free(member);
         return NULL;
     }
@@ -333,7 +260,7 @@ int member_prepare(const struct member_options *options, struct error *err)
         return r ? r : error_set(err, ENOMEM, "out of memory");
     r = open_files(member, err);
     if (!r)
-        r = open_log(member, err);
+        r = create_data(member, err);
     if (!r)
         r = forget_joining(options, err);
     member_free(member);
@@ -352,18 +279,15 @@ static int open_member(struct member *member, struct error *err)
         return -err->code;
     if (member_ca_load(member, err))
         return -err->code;
-    r = open_log(member, err);
+    r = create_data(member, err);
     if (r)
         return r;
     // The file may still exist if the process that prepared the directory was killed.
     if (forget_joining(o, err))
         return -err->code;
     if (etcd_file_exists(o->directory))
-        return member_etcd_open(member, err);
-    r = load_state(member, err);
-    if (r)
-        return r;
-    return member_raft_create(member, err);
+        member->backend = &etcd_backend;
+    return member->backend->open(member, err);
 }
 
 int member_start(struct member **out, uv_loop_t *loop, const struct member_options *options,
@@ -390,15 +314,8 @@ int member_start(struct member **out, uv_loop_t *loop, const struct member_optio
         return r;
     }
     *out = member;
-    if (member->etcd) {
-        log_info("member %016" PRIx64 " '%s': clients at %s, data in etcd", member->id,
-                 member->self.name, options->listen_client[0]);
-        return 0;
-    }
-    member_peers_refresh(member);
-    member_peers_try_given(member);
-    log_info("member %016" PRIx64 " '%s': peers at %s, clients at %s", member->id,
-             member->self.name, options->listen_peer, options->listen_client[0]);
+    log_info("member %016" PRIx64 " '%s': clients at %s", member->id, member->self.name,
+             options->listen_client[0]);
     return 0;
 }
 
@@ -407,35 +324,23 @@ void member_stop(struct member *member)
     if (member->stopping)
         return;
     member->stopping = true;
-    connection_unlisten(member->peer_listener);
     for (unsigned i = 0; i < member->options.listen_client_count; i++)
         connection_unlisten(member->client_listeners[i]);
     member_clients_close(member);
     member_peers_close(member);
     connection_set_close(&member->connections, NULL);
-    if (member->etcd)
-        member_etcd_stop(member);
-    if (member->wal_thread)
-        member_snapshot_cancel(member);
-    if (member->poll_open)
-        uv_close((uv_handle_t *)&member->wal_poll, NULL);
-    wal_thread_stop(member->wal_thread);
-    member->wal_thread = NULL;
+    member->backend->stop(member);
     if (member->timer_open)
         uv_close((uv_handle_t *)&member->timer, NULL);
-    if (member->async_open)
-        uv_close((uv_handle_t *)&member->wal_event, NULL);
 }
 
 void member_free(struct member *member)
 {
     if (!member)
         return;
-    member_driver_free(member->driver);
-    member_etcd_free(member->etcd);
-    raft_destroy(member->raft);
+    member->backend->free(member);
+    member_reads_free(member);
     state_machine_destroy(member->state_machine);
-    wal_close(member->wal);
     if (member->own_files)
         files_posix_close(&member->files);
     tls_credentials_free(member->tls);
@@ -443,7 +348,6 @@ void member_free(struct member *member)
     member_renew_free(member->renewal);
     free(member->peers);
     free(member->clients);
-    free(member->snapshots);
     free(member->membership);
     byte_writer_free(&member->answer);
     byte_writer_free(&member->frame);

@@ -18,8 +18,8 @@
 #include <uv.h>
 
 #include "base/error.h"
-#include "cluster/client/protocol.h"
-#include "cluster/wal/files.h"
+#include "store/client/protocol.h"
+#include "store/wal/files.h"
 
 struct connection;
 struct connection_callbacks;
@@ -78,13 +78,16 @@ struct member_options {
     uint64_t memory_limit;     // limit for the store in bytes; above it, nothing new is accepted
     uint64_t snapshot_entries; // entries between two snapshots
     uint64_t history; // revisions that automatic compaction keeps; 0: no automatic compaction
-    size_t segment_bytes;
+    uint64_t segment_bytes;
     uint32_t newest_command; // STORE_COMMAND_VERSION, except in tests of upgrades
     // Replaces the directory's files in tests. NULL: the real files.
     struct files *files;
     // Called when the member ends by itself. `error` is 0 if it was removed from the cluster,
     // otherwise an errno. May be NULL.
     void (*ended)(void *context, int error);
+    // Called when another computer was refused, because it runs with a copy of a member's disk.
+    // `name` is the member's. May be NULL.
+    void (*copied)(void *context, const char *name, const char *address);
     void *context;
 };
 
@@ -105,6 +108,10 @@ int member_prepare(const struct member_options *options, struct error *err);
 // cluster. Joining blocks until the cluster answers.
 int member_start(struct member **member, uv_loop_t *loop, const struct member_options *options,
                  struct error *err);
+uint64_t member_id(const struct member *member);
+// Whether this member is the only one, and has the store's data itself. So no other computer can
+// reach the store without it.
+bool member_is_alone(const struct member *member);
 // Returns why a certificate isn't valid, as text for users, or NULL if it is valid. The second
 // function is for open connections, whose certificates were valid at the start: they can become
 // invalid at any time.

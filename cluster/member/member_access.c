@@ -12,12 +12,12 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
-#include "base/tls.h"
+#include "base/tls/tls.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
 #include "cluster/member/subject.h"
-#include "cluster/net/certificates.h"
 #include "cluster/records/records.h"
+#include "store/net/certificates.h"
 
 enum { REVOKED_AT_ONCE = 64, EXPIRED_AT_ONCE = 16 };
 
@@ -124,7 +124,8 @@ struct mvcc_key *member_next_client(struct member *member, struct mvcc_key *key,
 // Lists records of expired certificates, which the next transaction deletes. It waits long after
 // the expiry, because this clock may be ahead: without its record, a revoked certificate would be
 // valid again on hosts with a correct clock.
-static unsigned list_expired(struct member *member, struct store_op *ops, unsigned max)
+static unsigned member_access_list_expired(struct member *member, struct store_op *ops,
+                                           unsigned max)
 {
     uint64_t now = clock_realtime_ns() / NSEC_PER_SEC;
     struct client_record record;
@@ -145,7 +146,7 @@ static enum store_status propose_client(struct member *member, const struct requ
     client_key(key, record->id);
     byte_writer_init(&value);
     client_record_encode(&value, record);
-    unsigned expired = list_expired(member, ops, EXPIRED_AT_ONCE);
+    unsigned expired = member_access_list_expired(member, ops, EXPIRED_AT_ONCE);
     ops[expired] = (struct store_op){
         .kind = STORE_PUT, .key = {key, sizeof(key)}, .value = {value.data, value.length}};
     ops[expired + 1] = (struct store_op){.kind = STORE_RANGE, .key = {key, sizeof(key)}};
@@ -171,7 +172,7 @@ enum store_status member_request_client_sign(struct member *member, const struct
     struct client_record record = {.made = clock_realtime_ns() / NSEC_PER_SEC};
     char *certificate = NULL;
     size_t length;
-    if (!byte_reader_string(body, record.name, sizeof(record.name)) || !name_is_valid(record.name))
+    if (!byte_reader_string(body, record.name, sizeof(record.name)) || !name_is_free(record.name))
         return STORE_INVALID;
     record.read_only = byte_reader_u8(body);
     uint64_t seconds = byte_reader_u64(body);

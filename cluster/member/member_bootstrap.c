@@ -19,13 +19,14 @@
 #include "base/hex.h"
 #include "base/ids.h"
 #include "base/secret_digest.h"
-#include "cluster/client/store_admin.h"
+#include "cluster/member/backend.h"
 #include "cluster/member/client_host_file.h"
-#include "cluster/member/etcd_create.h"
-#include "cluster/member/etcd_file.h"
+#include "cluster/member/etcd/etcd_create.h"
+#include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/membership.h"
-#include "cluster/net/certificates.h"
+#include "store/client/store_admin.h"
+#include "store/net/certificates.h"
 
 enum { JOIN_TIMEOUT_SECONDS = 5, ETCD_PLACE_MAX = 1 << 20 };
 
@@ -85,42 +86,29 @@ static int create_first_machine(const struct member_record *self, const struct c
     return r;
 }
 
-static int create_log(const struct wal_options *options, const struct wal_identity *identity,
-                      const struct raft_snapshot *first, const struct member_record *founder,
-                      const struct certificate_pair *ca, struct error *err)
+// Writes the first data of a member: to etcd if `etcd` says where that is, otherwise to a log.
+static int create_first_data(const struct member *member, const json_t *etcd,
+                             const struct wal_identity *identity, const struct raft_snapshot *first,
+                             const struct member_record *founder, const struct certificate_pair *ca,
+                             struct error *err)
 {
-    struct state_machine *machine = NULL;
-    struct byte_writer payload;
-    byte_writer_init(&payload);
-    int r = create_first_machine(founder, ca, false, &machine);
-    if (!r)
-        r = state_machine_encode(machine, &payload);
-    state_machine_destroy(machine);
+    struct state_machine *machine;
+    struct wal_options options;
+    wal_options_default(&options, &member->files);
+    options.segment_bytes = member->options.segment_bytes;
+    int r = create_first_machine(founder, ca, etcd != NULL, &machine);
     if (r)
-        error_set_errno(err, -r, "the first snapshot can't be made");
-    else
-        r = wal_create(options, identity, first, payload.data, payload.length, err);
-    byte_writer_free(&payload);
+        return error_set_errno(err, -r, "the first keys can't be made");
+    r = etcd ? etcd_create(member->options.directory, etcd, identity->cluster, identity->member,
+                           machine, err)
+             : raft_backend_create(&options, identity, first, machine, err);
+    state_machine_destroy(machine);
     return r;
 }
 
 // ---- bootstrapping ----
 
-static int create_in_etcd(struct member *member, const struct wal_identity *identity,
-                          const struct certificate_pair *ca, struct error *err)
-{
-    struct state_machine *machine;
-    int r = create_first_machine(&member->self, ca, true, &machine);
-    if (r)
-        return error_set_errno(err, -r, "the first keys can't be made");
-    r = etcd_create(member->options.directory, member->options.etcd, identity->cluster,
-                    identity->member, machine, err);
-    member->uses_etcd = !r;
-    state_machine_destroy(machine);
-    return r;
-}
-
-int member_bootstrap(struct member *member, const struct wal_options *options, struct error *err)
+int member_bootstrap(struct member *member, struct error *err)
 {
     struct wal_identity identity;
     struct certificate_pair ca = {0};
@@ -142,11 +130,9 @@ int member_bootstrap(struct member *member, const struct wal_options *options, s
         if (!r)
             r = member_make_tls(&member->options, &ca, identity.member, err);
     }
-    const struct certificate_pair *given = member->options.own_tls ? &ca : NULL;
-    if (!r && member->options.etcd)
-        r = create_in_etcd(member, &identity, given, err);
-    else if (!r)
-        r = create_log(options, &identity, &first, &member->self, given, err);
+    if (!r)
+        r = create_first_data(member, member->options.etcd, &identity, &first, &member->self,
+                              member->options.own_tls ? &ca : NULL, err);
     certificate_pair_free(&ca);
     return r;
 }
@@ -177,11 +163,11 @@ static int obtain_id(struct member *member, const char *secret, struct error *er
     if (r)
         return r;
     snprintf(text, sizeof(text), "%016" PRIx64 " %s\n", member->self.id, digest);
-    return member_write_file(member->options.directory, "joining", text, err);
+    return host_file_write(member->options.directory, "joining", text, err);
 }
 
-static int open_client(struct member *member, const char *address, const uint8_t *pin,
-                       struct store_client **client, struct error *err)
+static int bootstrap_open_client(struct member *member, const char *address, const uint8_t *pin,
+                                 struct store_client **client, struct error *err)
 {
     const struct member_options *o = &member->options;
     int r = store_client_create(client, address, err);
@@ -219,8 +205,8 @@ static int take_members(struct member *member, struct byte_reader *answer,
 }
 
 // Reads the certificate for the request, and the CA's.
-static int take_certificate(struct member *member, struct byte_reader *answer, const char *key,
-                            struct error *err)
+static int bootstrap_take_certificate(struct member *member, struct byte_reader *answer,
+                                      const char *key, struct error *err)
 {
     size_t own_length = 0, ca_length = 0;
     const uint8_t *own = byte_reader_blob(answer, 2 * CERTIFICATE_TEXT_MAX, &own_length);
@@ -254,7 +240,6 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     file.id = member->self.id;
     if (!r)
         r = etcd_file_save(&file, member->options.directory, err);
-    member->uses_etcd = !r;
     etcd_file_free(&file);
     json_decref(place);
     return r;
@@ -262,9 +247,9 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
 
 // Members of older versions don't know client hosts. They make a member of a host that leaves its
 // role to the cluster.
-static enum store_status send_request(struct member *member, struct store_client *client,
-                                      const char *secret, const char *csr,
-                                      struct byte_reader *answer, struct error *err)
+static enum store_status bootstrap_send_request(struct member *member, struct store_client *client,
+                                                const char *secret, const char *csr,
+                                                struct byte_reader *answer, struct error *err)
 {
     enum desired_role desired = member->self.desired_role;
     enum store_status status = STORE_BUSY;
@@ -291,13 +276,13 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
     struct certificate_pair request = {0};
     struct byte_reader answer;
     enum store_status status = STORE_BUSY;
-    int r = open_client(member, address, pin, &client, err);
+    int r = bootstrap_open_client(member, address, pin, &client, err);
     if (r)
         return r;
     if (pin)
         r = certificate_make_request(member->self.name, &request, err);
     if (!r)
-        status = send_request(member, client, secret, request.certificate, &answer, err);
+        status = bootstrap_send_request(member, client, secret, request.certificate, &answer, err);
     if (!r && status == STORE_DENIED)
         r = error_set(err, EACCES, "the token is wrong, used already, or expired");
     else if (!r && status == STORE_UNKNOWN)
@@ -323,7 +308,7 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
         r = take_members(member, &answer, file, err);
     }
     if (!r && pin)
-        r = take_certificate(member, &answer, request.key, err);
+        r = bootstrap_take_certificate(member, &answer, request.key, err);
     if (!r)
         r = take_etcd(member, &answer, file, err);
     certificate_pair_free(&request);
@@ -331,13 +316,17 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
     return r;
 }
 
-int member_join(struct member *member, const struct wal_options *options, struct error *err)
+int member_join(struct member *member, struct error *err)
 {
     const struct member_options *o = &member->options;
     const char *at = strchr(o->join, '@');
     struct wal_identity identity;
     uint8_t pin[TLS_FINGERPRINT_BYTES];
     char secret[STORE_SECRET_SIZE];
+    if (!at && strchr(o->join, ':'))
+        return error_set(
+            err, EINVAL,
+            "'%s': the token is missing: `ferry cluster token` prints the whole command", o->join);
     if (!at)
         return error_set(err, EINVAL, "'%s': where to join is missing: TOKEN@HOST:PORT", o->join);
     if (!strchr(at, ':'))
@@ -356,12 +345,12 @@ int member_join(struct member *member, const struct wal_options *options, struct
         return r;
     if (member->is_client_host)
         return client_host_file_save(&file, o->directory, err);
-    if (member->uses_etcd)
+    if (etcd_file_exists(o->directory))
         return 0;
     memcpy(identity.cluster, file.cluster, sizeof(identity.cluster));
     // This member knows no other one yet. The leader connects to it, because the request to join
     // contains its address.
     struct raft_snapshot first = {.last = {0, 0}};
     struct member_record none = {.id = 0};
-    return create_log(options, &identity, &first, &none, NULL, err);
+    return create_first_data(member, NULL, &identity, &first, &none, NULL, err);
 }

@@ -35,7 +35,7 @@
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/membership.h"
-#include "cluster/net/certificates.h"
+#include "store/net/certificates.h"
 
 enum { AGAIN_MS = 500, NO_VOTER_SECONDS = 10 };
 
@@ -60,7 +60,7 @@ static const struct mvcc_version *key_in_store(struct member *member)
 static bool is_voter(struct member *member, uint64_t id)
 {
     struct raft_status status;
-    member_inspect(member, &status);
+    raft_inspect(member->raft, &status);
     return raft_configuration_roles(status.configuration, id) & (RAFT_VOTER | RAFT_VOTER_OLD);
 }
 
@@ -103,7 +103,7 @@ static void work(uv_work_t *request)
         log_warning("the CA's key: %s", err.message);
 }
 
-static void worked(uv_work_t *request, int status)
+static void member_ca_worked(uv_work_t *request, int status)
 {
     struct member *member = request->data;
     bool wrote = member->ca->writing != NULL;
@@ -124,13 +124,14 @@ static void worked(uv_work_t *request, int status)
 static void start_work(struct member *member)
 {
     member->ca->work.data = member;
-    member->ca->working = uv_queue_work(member->loop, &member->ca->work, work, worked) == 0;
+    member->ca->working =
+        uv_queue_work(member->loop, &member->ca->work, work, member_ca_worked) == 0;
     if (!member->ca->working)
         forget_text(&member->ca->writing);
 }
 
 // Takes a key that another member has sent, if it is the CA's.
-static void take_key(struct member *member, const void *bytes, size_t length)
+static void member_ca_take_key(struct member *member, const void *bytes, size_t length)
 {
     if (member->ca->working || member->stopping || member->ended)
         return;
@@ -231,7 +232,7 @@ enum store_status member_ca_sign_host(struct member *member, const struct member
 
 bool member_ca_held(const struct member *member)
 {
-    return member->ca->key || (member->etcd && key_in_store((struct member *)member));
+    return member->ca->key != NULL;
 }
 
 // ---- sending the key ----
@@ -281,7 +282,7 @@ bool member_ca_take_frame(struct member *member, uint64_t from, struct peer *pee
     if (member->ca->key)
         report_held(member); // the peer has missed the earlier report
     else
-        take_key(member, key, size);
+        member_ca_take_key(member, key, size);
     return true;
 }
 
@@ -309,7 +310,7 @@ static void check_as_leader(struct member *member)
 {
     struct raft_status status;
     bool all = true;
-    member_inspect(member, &status);
+    raft_inspect(member->raft, &status);
     if (status.role != RAFT_LEADER || !member->ca->key)
         return;
     for (unsigned i = 0; i < status.configuration->count; i++) {
@@ -336,7 +337,7 @@ void member_ca_tick(struct member *member)
     if (voter)
         member->ca->no_voter_since = member->ticks;
     if (voter && !member->ca->key && old)
-        take_key(member, old->value, old->length);
+        member_ca_take_key(member, old->value, old->length);
     else if (voter && !member->ca->key)
         member_peers_send_frame(member, PEER_HOLDS_CA, PROTOCOL_CA_WANTED, NULL, 0);
     else if (member->ca->key &&

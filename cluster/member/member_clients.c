@@ -6,7 +6,9 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/tls.h"
+#include "base/share.h"
+#include "base/tls/tls.h"
+#include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
@@ -21,9 +23,9 @@ enum {
     CLIENTS_MAX = 1024,
     // Limits for all clients together: unread answers, watches.
     QUEUED_MAX = 128 << 20,
-    WATCH_BYTES_MAX = 16 << 20,
-    READING_BYTES = 4 << 20, // waiting reads of one client
-    JOIN_SECONDS = 60,       // time for a joining host to finish
+    WAITING_BYTES_MAX = 64 << 20, // watches and waiting reads
+    READING_BYTES = 4 << 20,      // waiting reads of one client
+    JOIN_SECONDS = 60,            // time for a joining host to finish
     // Election timeouts without a leader until watches are ended. Their clients then try another
     // member.
     LEADERLESS_ELECTIONS = 2,
@@ -37,9 +39,10 @@ struct watch {
     struct request request;
     uint64_t next;     // the first revision that was not delivered
     bool progress;     // also report progress when there were no changes
+    uint64_t asked;    // the client waits until the watch has reported this revision
     uint64_t reported; // the last revision reported as progress
     enum store_span span;
-    struct store_bytes key, end; // point to memory behind this struct
+    struct store_bytes key, end, except; // point to memory behind this struct
 };
 
 struct client {
@@ -53,7 +56,7 @@ struct client {
     bool has_subject; // it has a certificate, described by `subject`
     struct tls_subject subject;
     unsigned requests; // in progress
-    size_t reading_bytes;
+    size_t reading_bytes, watch_bytes;
     unsigned watch_count;
     LIST_HEAD(, watch) watches;
     uint64_t renewal_again; // no new certificate for a client host before this tick
@@ -67,7 +70,7 @@ struct clients {
     LIST_HEAD(, client) list;
     // Bytes that clients had not read at the last tick, and those added since.
     size_t queued_bytes;
-    size_t watch_bytes;
+    size_t waiting_bytes;
     uint64_t turn_ns;          // time spent on requests since the last tick
     uint64_t watched_revision; // watches are served up to this revision
     uint64_t access_revision;  // certificates in use were checked up to this revision
@@ -90,12 +93,35 @@ bool member_client_has_capacity(const struct client *client)
            client->member->clients->queued_bytes < (queued ? 1u : 2u) * QUEUED_MAX;
 }
 
+static bool has_same_certificate(const struct client *one, const struct client *other)
+{
+    return one->has_subject && other->has_subject &&
+           subject_is_same_party(&one->subject, &other->subject);
+}
+
+// Whether a request of the client may wait, with these bytes. Each certificate has its part.
+static bool client_may_wait(const struct client *client, size_t bytes)
+{
+    const struct clients *clients = client->member->clients;
+    const struct client *other;
+    size_t own = 0;
+    if (clients->waiting_bytes + bytes <= WAITING_BYTES_MAX / 4)
+        return true; // also if all are its own
+    LIST_FOREACH (other, &clients->list, link)
+        if (other == client || has_same_certificate(other, client))
+            own += other->reading_bytes + other->watch_bytes;
+    return share_allows(WAITING_BYTES_MAX, clients->waiting_bytes, own, bytes);
+}
+
 bool member_client_begin(struct client *client, size_t bytes)
 {
     if (bytes && client->reading_bytes && client->reading_bytes + bytes > READING_BYTES)
         return false;
+    if (bytes && !client_may_wait(client, bytes))
+        return false;
     client->requests++;
     client->reading_bytes += bytes;
+    client->member->clients->waiting_bytes += bytes;
     return true;
 }
 
@@ -103,6 +129,7 @@ void member_client_end(struct client *client, size_t bytes)
 {
     client->requests--;
     client->reading_bytes -= bytes;
+    client->member->clients->waiting_bytes -= bytes;
 }
 
 const struct tls_subject *member_client_subject(const struct client *client)
@@ -221,13 +248,15 @@ void member_clients_stop_snapshots(struct member *member)
 
 static size_t watch_size(const struct watch *watch)
 {
-    return sizeof(*watch) + watch->key.length + watch->end.length;
+    return sizeof(*watch) + watch->key.length + watch->end.length + watch->except.length;
 }
 
 static void watch_free(struct watch *watch)
 {
-    watch->request.client->watch_count--;
-    watch->request.client->member->clients->watch_bytes -= watch_size(watch);
+    struct client *client = watch->request.client;
+    client->watch_count--;
+    client->watch_bytes -= watch_size(watch);
+    client->member->clients->waiting_bytes -= watch_size(watch);
     LIST_REMOVE(watch, link);
     free(watch);
 }
@@ -236,6 +265,9 @@ static bool watch_sees(const struct watch *watch, struct store_bytes key)
 {
     if (key.data[0] == 0)
         return false; // keys that are reserved for the cluster
+    if (watch->except.length && key.length >= watch->except.length &&
+        memcmp(key.data, watch->except.data, watch->except.length) == 0)
+        return false;
     if (watch->span == STORE_ONE)
         return store_bytes_equal(key, watch->key);
     if (store_bytes_compare(key, watch->key) < 0)
@@ -319,55 +351,60 @@ static bool serve_watch(struct watch *watch)
             watch->reported = revision;
         }
     }
-    if (watch->progress && at == mvcc->event_count && watch->reported < mvcc->revision) {
+    bool asked = watch->reported < watch->asked && watch->asked <= mvcc->revision;
+    if ((asked || watch->progress) && at == mvcc->event_count && watch->reported < mvcc->revision) {
         send_events(watch, STORE_OK, mvcc->revision, 0, NULL, 0);
         watch->reported = mvcc->revision;
     }
     return true;
 }
 
+// Copies a key to `*at`, the memory behind a watch.
+static void watch_keep(struct store_bytes *key, uint8_t **at)
+{
+    if (key->length)
+        memcpy(*at, key->data, key->length);
+    key->data = *at;
+    *at += key->length;
+}
+
 static enum store_status request_watch(struct member *member, const struct request *request,
                                        struct byte_reader *body)
 {
     struct client *client = request->client;
-    struct store_bytes key, end = {0};
-    key.data = byte_reader_blob(body, STORE_KEY_MAX, &key.length);
-    uint8_t span = byte_reader_u8(body);
-    end.data = byte_reader_blob(body, STORE_KEY_MAX, &end.length);
+    struct watch wanted = {.request = *request};
+    wanted.key.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.key.length);
+    wanted.span = (enum store_span)byte_reader_u8(body);
+    wanted.end.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.end.length);
     uint64_t from = byte_reader_u64(body);
     uint8_t flags = byte_reader_left(body) ? byte_reader_u8(body) : 0;
-    if (body->failed || byte_reader_left(body) || span > STORE_REST ||
-        (flags & ~PROTOCOL_WATCH_PROGRESS))
+    if (flags & PROTOCOL_WATCH_EXCEPT)
+        wanted.except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.except.length);
+    if (body->failed || byte_reader_left(body) || wanted.span > STORE_REST ||
+        (flags & ~(PROTOCOL_WATCH_PROGRESS | PROTOCOL_WATCH_EXCEPT)))
         return STORE_INVALID;
     const struct tls_subject *subject = member_client_subject(client);
     if (subject && subject_is_client_host(subject) &&
-        !client_host_may_watch(key, (enum store_span)span, end))
+        !client_host_may_watch(wanted.key, wanted.span, wanted.end))
         return STORE_DENIED;
     if (client->watch_count >= WATCHES_MAX)
         return STORE_TOO_LARGE;
-    if (member->clients->watch_bytes > WATCH_BYTES_MAX)
-        return STORE_BUSY;
-    struct watch *watch = malloc(sizeof(*watch) + key.length + end.length);
+    struct watch *watch =
+        client_may_wait(client, watch_size(&wanted)) ? malloc(watch_size(&wanted)) : NULL;
     if (!watch)
         return STORE_BUSY;
+    wanted.next = from ? from : member->state_machine->mvcc.revision + 1;
+    wanted.reported = wanted.next - 1;
+    wanted.progress = flags & PROTOCOL_WATCH_PROGRESS;
     uint8_t *keys = (uint8_t *)(watch + 1);
-    if (key.length)
-        memcpy(keys, key.data, key.length);
-    if (end.length)
-        memcpy(keys + key.length, end.data, end.length);
-    uint64_t next = from ? from : member->state_machine->mvcc.revision + 1;
-    *watch = (struct watch){
-        .request = *request,
-        .next = next,
-        .progress = flags & PROTOCOL_WATCH_PROGRESS,
-        .reported = next - 1,
-        .span = (enum store_span)span,
-        .key = {keys, key.length},
-        .end = {keys + key.length, end.length},
-    };
+    watch_keep(&wanted.key, &keys);
+    watch_keep(&wanted.end, &keys);
+    watch_keep(&wanted.except, &keys);
+    *watch = wanted;
     LIST_INSERT_HEAD(&client->watches, watch, link);
     client->watch_count++;
-    member->clients->watch_bytes += watch_size(watch);
+    client->watch_bytes += watch_size(watch);
+    member->clients->waiting_bytes += watch_size(watch);
     member_answer_status(request, STORE_OK);
     if (!serve_watch(watch))
         watch_free(watch);
@@ -386,6 +423,23 @@ static enum store_status request_watch_cancel(struct member *member, const struc
         return STORE_INVALID;
     watch_free(watch);
     member_answer_status(request, STORE_OK);
+    return STORE_OK;
+}
+
+// The answer is a frame of the watch.
+static enum store_status request_progress(struct member *member, const struct request *request,
+                                          struct byte_reader *body)
+{
+    struct watch *watch;
+    uint64_t revision = byte_reader_u64(body);
+    LIST_FOREACH (watch, &request->client->watches, link)
+        if (watch->request.id == request->id)
+            break;
+    if (!watch || body->failed || byte_reader_left(body))
+        return STORE_INVALID;
+    watch->asked = revision;
+    if (!serve_watch(watch))
+        watch_free(watch);
     return STORE_OK;
 }
 
@@ -409,10 +463,12 @@ void member_serve_watches(struct member *member)
 
 // ---- Connections ----
 
-static void client_free(struct client *client)
+static void member_clients_client_free(struct client *client)
 {
     struct watch *watch, *next;
-    member_forget_client(client->member, client);
+    member_reads_forget_client(client->member, client);
+    client->member->backend->forget_client(client->member, client);
+    client->member->clients->waiting_bytes -= client->reading_bytes;
     LIST_FOREACH_SAFE (watch, &client->watches, link, next)
         watch_free(watch);
     store_snapshot_end(client->streaming);
@@ -427,7 +483,7 @@ static void client_closed(void *owner, struct connection *connection, const char
     // The connection never got as far as a request, so the log explains why.
     if (!client->asked)
         member_log_refusal(member, connection, "a client", reason);
-    client_free(client);
+    member_clients_client_free(client);
 }
 
 static void client_end(struct client *client, const char *reason)
@@ -448,12 +504,14 @@ static void client_ready(void *owner, struct connection *connection)
     if (!fault && connection_speaks(connection, PROTOCOL_CONTROL) &&
         subject_is_client_host(&client->subject))
         fault = "a client host asks the store alone";
+    if (!fault)
+        connection_identified(connection);
     if (connection_speaks(connection, PROTOCOL_CONTROL) ||
         connection_speaks(connection, PROTOCOL_STREAM)) {
         struct tls_subject subject = client->subject;
         if (fault)
             member_log_refusal(member, connection, "a client's certificate", fault);
-        client_free(client);
+        member_clients_client_free(client);
         // A user who reads a console or a log may pause for any time.
         connection_limit_silence(connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC, true);
         member->options.remote(member->options.remote_context, connection, &subject, fault);
@@ -473,16 +531,12 @@ static void client_ready(void *owner, struct connection *connection)
 static const struct {
     request_handler *handle;
     bool needs_leader; // other members may be behind
-} handlers[] = {
+} handlers[REQUEST_KINDS] = {
     [REQUEST_TXN] = {member_request_txn, false},
-    [REQUEST_GRANT] = {member_request_lease, false},
-    [REQUEST_REVOKE] = {member_request_lease, false},
-    [REQUEST_RENEW] = {member_request_lease, false},
-    [REQUEST_COMPACT] = {member_request_compact, false},
     [REQUEST_WATCH] = {request_watch, false},
     [REQUEST_WATCH_CANCEL] = {request_watch_cancel, false},
+    [REQUEST_PROGRESS] = {request_progress, false},
     [REQUEST_SNAPSHOT] = {request_snapshot, false},
-    [REQUEST_HASH] = {member_request_hash, false},
     [REQUEST_STATUS] = {member_request_status, false},
     [REQUEST_MEMBERS] = {member_request_members, true},
     [REQUEST_LEASES] = {member_request_leases, true},
@@ -496,7 +550,6 @@ static const struct {
     [REQUEST_ENROL] = {member_request_join, true},
     [REQUEST_MEMBER_REMOVE] = {member_request_remove, true},
     [REQUEST_MEMBER_ROLES] = {member_request_roles, true},
-    [REQUEST_MOVE_LEADER] = {member_request_move_leader, true},
 };
 
 static enum store_status handle_request(struct member *member, const struct request *request,
@@ -511,14 +564,15 @@ static enum store_status handle_request(struct member *member, const struct requ
     if (client->has_subject && subject_is_client_host(&client->subject) &&
         !client_host_may_ask(request->kind))
         return STORE_DENIED;
-    bool known =
-        request->kind < sizeof(handlers) / sizeof(handlers[0]) && handlers[request->kind].handle;
-    if (!known || handlers[request->kind].needs_leader) {
-        member_inspect(member, &status);
+    request_handler *handle = request->kind < REQUEST_KINDS ? handlers[request->kind].handle : NULL;
+    if (!handle && request->kind < REQUEST_KINDS)
+        handle = member->backend->handlers[request->kind];
+    if (!handle || handlers[request->kind].needs_leader) {
+        member->backend->inspect(member, &status);
         if (status.role != RAFT_LEADER)
             return STORE_NOT_LEADER; // the leader may have a version that knows the request
     }
-    return known ? handlers[request->kind].handle(member, request, body) : STORE_INVALID;
+    return handle ? handle(member, request, body) : STORE_INVALID;
 }
 
 static bool client_frame(void *owner, struct connection *connection, uint16_t type,
@@ -558,24 +612,7 @@ static bool is_unauthenticated(const struct client *client)
            connection_is_unauthenticated(client->connection);
 }
 
-// Unauthenticated connections must not keep others out. So their number is small, and a new one
-// replaces the oldest.
-static void limit_unauthenticated(struct member *member)
-{
-    struct client *client, *oldest = NULL;
-    unsigned unauthenticated = 0, all = 0;
-    LIST_FOREACH (client, &member->clients->list, link) {
-        all++;
-        if (!is_unauthenticated(client))
-            continue;
-        unauthenticated++;
-        oldest = client; // new connections are inserted at the head
-    }
-    if (oldest && (unauthenticated >= MEMBER_UNAUTHENTICATED_MAX || all >= CLIENTS_MAX))
-        client_end(oldest, "there are too many unauthenticated connections");
-}
-
-static bool is_idle(const struct client *client)
+static bool member_clients_is_idle(const struct client *client)
 {
     return !client->requests && !client->watch_count && !client->streaming &&
            !connection_queued(client->connection) && connection_is_remote(client->connection);
@@ -595,7 +632,7 @@ static bool limit_clients(struct member *member, const struct client *new)
     unsigned all = 0;
     LIST_FOREACH (client, &member->clients->list, link) {
         all++;
-        if (client != new &&is_idle(client) && (!idlest || is_idler(client, idlest)))
+        if (client != new &&member_clients_is_idle(client) && (!idlest || is_idler(client, idlest)))
             idlest = client;
     }
     if (all <= CLIENTS_MAX)
@@ -615,7 +652,6 @@ void member_client_accept(uv_stream_t *listener, int status)
     client->member = member;
     client->since = client->active = member->ticks;
     LIST_INIT(&client->watches);
-    limit_unauthenticated(member);
     client->connection =
         connection_accept(&member->connections, listener, member->tls, &client_callbacks, client);
     if (!client->connection) {
@@ -624,8 +660,10 @@ void member_client_accept(uv_stream_t *listener, int status)
     }
     connection_limit_silence(client->connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC,
                              false);
-    if (connection_is_ready(client->connection)) // without TLS, no connection is authenticated
+    if (connection_is_ready(client->connection)) { // without TLS, no connection is authenticated
+        connection_identified(client->connection);
         connection_limit_frames(client->connection, CONNECTION_FRAME_MAX);
+    }
     if (member->options.own_tls)
         connection_admit_unauthenticated(client->connection);
     else
@@ -638,7 +676,7 @@ void member_client_accept(uv_stream_t *listener, int status)
         client_end(client, "there are too many clients");
 }
 
-static void end_unauthenticated(struct member *member)
+static void member_clients_end_unauthenticated(struct member *member)
 {
     struct client *client, *next;
     LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
@@ -695,19 +733,23 @@ static bool client_is_stalled(struct client *client)
     return client->stalled_ticks > STALLED_TICKS;
 }
 
-// Ends watches and gives up proposals when there has been no leader for some time. Otherwise, a
-// member that has lost contact would let its clients wait for ever while the cluster continues.
-static void end_waits_without_leader(struct member *member)
+bool member_lacks_leader(const struct member *member)
+{
+    return member->clients->leaderless_ticks >=
+           LEADERLESS_ELECTIONS * (member->options.election_max_ns / member->tick_ns);
+}
+
+// Ends watches when there has been no leader for some time. Otherwise, a member that has lost
+// contact would let its clients wait for ever while the cluster continues.
+static void end_watches_without_leader(struct member *member)
 {
     struct raft_status status;
     struct client *client;
-    uint64_t limit = LEADERLESS_ELECTIONS * (member->options.election_max_ns / member->tick_ns);
-    member_inspect(member, &status);
+    member->backend->inspect(member, &status);
     member->clients->leaderless_ticks =
         status.leader == RAFT_NONE ? member->clients->leaderless_ticks + 1 : 0;
-    if (member->clients->leaderless_ticks < limit)
+    if (!member_lacks_leader(member))
         return;
-    member_pending_give_up(member);
     LIST_FOREACH (client, &member->clients->list, link) {
         struct watch *watch, *next;
         LIST_FOREACH_SAFE (watch, &client->watches, link, next) {
@@ -717,6 +759,11 @@ static void end_waits_without_leader(struct member *member)
     }
 }
 
+bool member_clients_are_idle(const struct member *member)
+{
+    return member->clients->turn_ns == 0;
+}
+
 void member_clients_tick(struct member *member)
 {
     struct client *client, *next;
@@ -724,13 +771,13 @@ void member_clients_tick(struct member *member)
     member->clients->queued_bytes = 0;
     LIST_FOREACH (client, &member->clients->list, link)
         member->clients->queued_bytes += connection_queued(client->connection);
-    end_waits_without_leader(member);
-    end_unauthenticated(member);
+    end_watches_without_leader(member);
+    member_clients_end_unauthenticated(member);
     end_refused(member);
     LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
         if (client_is_stalled(client)) {
             connection_close(client->connection);
-            client_free(client);
+            member_clients_client_free(client);
             continue;
         }
         if (!member_client_has_capacity(client))
@@ -746,6 +793,6 @@ void member_clients_close(struct member *member)
     struct client *client, *next;
     LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
         connection_close(client->connection);
-        client_free(client);
+        member_clients_client_free(client);
     }
 }

@@ -21,6 +21,8 @@ bool member_clients_create(struct member *member);
 void member_clients_close(struct member *member);
 void member_client_accept(uv_stream_t *listener, int status);
 void member_clients_tick(struct member *member);
+// Whether no request has come since the last tick.
+bool member_clients_are_idle(const struct member *member);
 void member_serve_watches(struct member *member);
 // Stops sending snapshots, because the state machine is about to be replaced.
 void member_clients_stop_snapshots(struct member *member);
@@ -34,8 +36,8 @@ struct byte_writer *member_begin_answer(struct member *member);
 // Whether the client may get further answers. That depends on how much this client and all clients
 // together have left unread.
 bool member_client_has_capacity(const struct client *client);
-// Counts a request in progress, with the bytes that it occupies. Returns false if the client
-// already occupies too many.
+// Counts a request in progress, with the bytes that it occupies. Returns false if the client, or
+// all with its certificate, already occupy too many.
 bool member_client_begin(struct client *client, size_t bytes);
 void member_client_end(struct client *client, size_t bytes);
 // Returns the subject of the client's certificate, or NULL if it has none.
@@ -43,6 +45,7 @@ const struct tls_subject *member_client_subject(const struct client *client);
 // Whether the client may get a new certificate now. It may get the next one a second later.
 bool member_client_may_renew(struct client *client);
 
-// member_requests.c
-request_handler member_request_txn, member_request_lease, member_request_compact,
-    member_request_hash;
+// Whether no leader has been known for so long that clients shouldn't wait any more.
+bool member_lacks_leader(const struct member *member);
+
+request_handler member_request_txn; // member_requests.c

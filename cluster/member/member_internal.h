@@ -9,7 +9,7 @@
 //   member_certificates.h  the CA's key, certificates, and the rights that they give
 //   member_snapshot.h      snapshots of the store: taking and receiving them
 //   membership.h           the members' records, joining, removal, Raft's configuration
-//   member_etcd.h          a store in etcd instead of the log and the Raft core
+//   backend.h              where the data is: in the members' own log, or in etcd
 //
 // member.c has the life cycle, member_bootstrap.c creates or joins a cluster, and member_raft.c
 // connects all parts with the Raft core.
@@ -17,14 +17,14 @@
 
 #include "cluster/member/member.h"
 #include "cluster/member/member_promises.h"
-#include "cluster/net/connection.h"
-#include "cluster/raft/raft.h"
-#include "cluster/store/state_machine.h"
-#include "cluster/wal/wal_thread.h"
+#include "store/net/connection.h"
+#include "store/raft/raft.h"
+#include "store/state/state_machine.h"
+#include "store/wal/wal_thread.h"
 
 enum {
     MEMBER_TICK_DIVIDER = 10,           // ticks per heartbeat
-    MEMBER_UNAUTHENTICATED_MAX = 64,    // unauthenticated connections at each port
+    MEMBER_IDLE_TICKS = 5,              // that are counted together while no client asks
     MEMBER_AUTHENTICATION_SECONDS = 10, // time for a connection to authenticate
     // Time that the loop spends on clients between two ticks. It limits the delay of heartbeats.
     MEMBER_TURN_NS = 20 * 1000 * 1000,
@@ -49,6 +49,7 @@ struct member {
     struct connection_set connections;
     uv_stream_t *peer_listener, *client_listeners[4];
     uv_timer_t timer;
+    unsigned ticks_at_once; // that the timer counts when it fires next
     uv_async_t wal_event;
     uv_poll_t wal_poll;    // becomes readable when a write that the loop began has ended
     uint64_t run;          // random id of this process
@@ -56,9 +57,9 @@ struct member {
     uint64_t tick_ns;
     uint64_t ticks;
     bool is_client_host; // the result of joining is a client host, not a member
-    bool uses_etcd;      // the member's cluster keeps its data in etcd
     bool timer_open, async_open, poll_open;
     bool stopping, ended;
+    uint64_t applied_bytes;  // of the log's entries that were applied since the start
     uint64_t copied_at;      // when a client last got a complete copy of the store; 0: never
     uint64_t refusal_logged; // don't log another refused connection before this tick
     // Reused buffers.
@@ -67,13 +68,14 @@ struct member {
 
     struct peers *peers;
     struct clients *clients;
+    struct reads *reads;
     struct ca *ca;
     struct renewal *renewal;
     struct snapshots *snapshots;
     struct membership *membership;
-    struct driver *driver; // of the Raft core
-    // If the cluster keeps its data in etcd (member_etcd.h). Then there is no log and no Raft core.
-    struct etcd_store *etcd;
+    const struct member_backend *backend;
+    struct driver *driver;   // of the Raft core; NULL with etcd
+    struct etcd_store *etcd; // NULL with the members' own log
 };
 
 // member.c
@@ -90,15 +92,44 @@ const struct mvcc_version *member_stored(const struct member *member, const void
                                          size_t length);
 
 // member_bootstrap.c
-int member_bootstrap(struct member *member, const struct wal_options *options, struct error *err);
-int member_join(struct member *member, const struct wal_options *options, struct error *err);
+int member_bootstrap(struct member *member, struct error *err);
+int member_join(struct member *member, struct error *err);
+
+// member_requests.c
+// Checks a transaction, and executes it like the back end's write(). Returns the same.
+enum store_status member_propose_txn(struct member *member, const struct store_txn *txn,
+                                     const struct request *request);
+// Answers the client of a change, if it is still there. `answer` is that of the state machine.
+void member_answer_write(struct member *member, const struct request *request,
+                         enum store_status status, const struct byte_writer *answer);
+// Answers with a hash of this member's copy at that position of its history.
+enum store_status member_answer_hash(struct member *member, const struct request *request,
+                                     uint64_t position, uint64_t hash);
+
+// member_reads.c
+// Answers a read from this member's copy. Returns a refusal if it can't.
+typedef enum store_status read_handler(struct member *member, const struct request *request,
+                                       const void *body, size_t length);
+read_handler member_answer_read; // `body` is an encoded transaction
+bool member_reads_create(struct member *member);
+void member_reads_free(struct member *member);
+// Calls `answer` with a copy of `body` when this member has all earlier changes. Returns a refusal,
+// or STORE_OK.
+enum store_status member_read(struct member *member, const struct request *request,
+                              read_handler *answer, const void *body, size_t length);
+// The back end calls this when it knows the position of the reads up to `number`: an index of the
+// log, or a revision of etcd. If that is 0, the clients have to ask another member.
+void member_reads_confirm(struct member *member, uint64_t number, uint64_t position);
+// Answers the reads up to the position that the copy has reached. Returns false if there are more
+// than the loop has time for.
+bool member_reads_answer(struct member *member, uint64_t reached);
+// Refuses the reads that wait for a later position.
+void member_reads_give_up(struct member *member, uint64_t reached);
+void member_reads_forget_client(struct member *member, const struct client *client);
 
 // member_raft.c
-// Reports how this member stands with the others.
-void member_inspect(const struct member *member, struct raft_status *status);
-bool member_driver_create(struct member *member);
-void member_driver_free(struct driver *driver);
 int member_raft_create(struct member *member, struct error *err);
+void member_raft_free(struct member *member);
 // Ends the member because its Raft core has stopped.
 void member_raft_failed(struct member *member, int error);
 // Handles everything that the Raft core has ready, then answers reads and sends events of watches.
@@ -113,14 +144,18 @@ void member_raft_tick(struct member *member);
 // Then the client gets the outcome later. `request` is NULL if no client waits for it.
 enum store_status member_propose(struct member *member, struct byte_writer *command,
                                  const struct request *request);
-enum store_status member_propose_txn(struct member *member, const struct store_txn *txn,
-                                     const struct request *request);
-// Executes a read-only transaction, or renews a store lease if `lease` isn't 0. Returns
-// STORE_NOT_LEADER if this member doesn't lead.
-enum store_status member_read(struct member *member, const struct request *request, uint64_t lease,
-                              const void *txn, size_t length);
-// Drops the references to a client that is about to be freed. Its proposals continue.
+// Does the same, but only one such command is proposed at once between two heartbeats. Further ones
+// wait for the next heartbeat, or for another proposal. So the signs of life of many hosts need few
+// writes to each member's disk, and not one each.
+enum store_status member_propose_later(struct member *member, struct byte_writer *command,
+                                       const struct request *request);
+// Functions of the back end.
+enum store_status member_raft_confirm(struct member *member, uint64_t number);
 void member_forget_client(struct member *member, const struct client *client);
+// Renews the store lease whose id is in `body`. This member was still the leader after it had
+// received the request, so no other leader can have ended the lease by then. The new time starts
+// now, which is later than the holder assumes, so the lease can't end too early.
+read_handler member_renew_lease;
 // Call it when a snapshot that ends with `last` has replaced entries that were never applied here.
 void member_pending_skipped(struct member *member, struct raft_position last);
 // Answers waiting clients that the outcome of their proposals is unknown, because it can't be

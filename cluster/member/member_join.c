@@ -12,12 +12,12 @@
 #include "base/clock.h"
 #include "base/hex.h"
 #include "base/secret_digest.h"
-#include "cluster/client/store_admin.h"
+#include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
-#include "cluster/member/member_etcd.h"
 #include "cluster/member/membership.h"
-#include "cluster/net/certificates.h"
+#include "store/client/store_admin.h"
+#include "store/net/certificates.h"
 
 enum {
     TOKEN_PREFIX = 7,
@@ -60,7 +60,7 @@ static bool has_expired(const struct mvcc_version *token)
 // ---- creating a token ----
 
 // Lists expired tokens, which the transaction for the next token deletes.
-static unsigned list_expired(struct member *member, struct store_op *ops, unsigned max)
+static unsigned member_join_list_expired(struct member *member, struct store_op *ops, unsigned max)
 {
     const struct store_bytes prefix = {(const uint8_t *)token_prefix, TOKEN_PREFIX};
     struct mvcc_key *key = NULL;
@@ -94,8 +94,8 @@ enum store_status member_request_token(struct member *member, const struct reque
     bytes_put_u64(value, until);
     ops[0] = (struct store_op){
         .kind = STORE_PUT, .key = {key, sizeof(key)}, .value = {value, sizeof(value)}};
-    struct store_txn txn = {.then = ops,
-                            .then_count = 1 + list_expired(member, ops + 1, EXPIRED_AT_ONCE)};
+    struct store_txn txn = {
+        .then = ops, .then_count = 1 + member_join_list_expired(member, ops + 1, EXPIRED_AT_ONCE)};
     return member_propose_txn(member, &txn, request);
 }
 
@@ -166,7 +166,7 @@ static enum store_status decide_role(struct member *member, struct admission *a)
     else if (desired == DESIRED_ROLE_ANY)
         a->record.desired_role =
             count < MEMBER_MEMBERS_AUTO ? DESIRED_ROLE_AUTO : DESIRED_ROLE_CLIENT;
-    else if (member->etcd && desired == DESIRED_ROLE_VOTER)
+    else if (member->backend->place && desired == DESIRED_ROLE_VOTER)
         return STORE_NO_VOTERS;
     else if (desired != DESIRED_ROLE_CLIENT && count >= RAFT_MEMBERS_MAX)
         return STORE_MEMBERS_ENOUGH;
@@ -190,7 +190,7 @@ static bool is_admitted(struct member *member, struct admission *a)
                  member_find_client_host(member, a->record.id, &there);
     if (a->token->length == TOKEN_UNUSED)
         return !known && !member_was_removed(member, a->record.id);
-    member_inspect(member, &status);
+    member->backend->inspect(member, &status);
     a->again = a->token->length == TOKEN_USED &&
                bytes_get_u64(a->token->value + TOKEN_UNUSED) == a->record.id && known &&
                !(raft_configuration_roles(status.configuration, a->record.id) & RAFT_VOTER);
@@ -277,8 +277,8 @@ enum store_status member_request_join(struct member *member, const struct reques
 // ---- answers ----
 
 // Appends the certificate that the transaction has read back, and the CA's.
-static void put_certificates(struct member *member, const struct request *request,
-                             const struct byte_writer *answer, struct byte_writer *w)
+static void member_join_put_certificates(struct member *member, const struct request *request,
+                                         const struct byte_writer *answer, struct byte_writer *w)
 {
     struct store_result result;
     struct client_record client;
@@ -317,11 +317,11 @@ static bool has_added_member(struct member *member, const struct member_record *
     return false;
 }
 
-// A new member needs to know where etcd is, and the login there. Client hosts must not get it: it
-// gives all rights.
-static void put_etcd(const struct member *member, struct byte_writer *w)
+// A new member needs to know where the data is, and the login there. Client hosts must not get it:
+// it gives all rights.
+static void put_place(const struct member *member, struct byte_writer *w)
 {
-    char *text = json_dumps(member_etcd_place(member), JSON_COMPACT);
+    char *text = json_dumps(member->backend->place(member), JSON_COMPACT);
     if (text)
         byte_writer_string(w, text);
     w->failed = w->failed || !text;
@@ -332,7 +332,7 @@ void member_answer_change(struct member *member, const struct request *request,
                           const struct byte_writer *answer)
 {
     bool joins = request->kind == REQUEST_JOIN || request->kind == REQUEST_ENROL;
-    bool needs_etcd = false;
+    bool needs_place = false;
     if (answer->length <= 10 || answer->data[0] != STORE_OK || !answer->data[9]) {
         member_answer_status(request, STORE_DENIED);
         return;
@@ -345,12 +345,12 @@ void member_answer_change(struct member *member, const struct request *request,
         byte_writer_u16(w, (uint16_t)count);
         for (unsigned i = 0; i < count; i++)
             member_record_encode(w, &records[i]);
-        needs_etcd = member->etcd &&
-                     has_added_member(member, records, count, bytes_get_u64(answer->data + 1));
+        needs_place = member->backend->place &&
+                      has_added_member(member, records, count, bytes_get_u64(answer->data + 1));
     }
     if (request->kind == REQUEST_ENROL || request->kind == REQUEST_CLIENT_SIGN)
-        put_certificates(member, request, answer, w);
-    if (needs_etcd)
-        put_etcd(member, w);
+        member_join_put_certificates(member, request, answer, w);
+    if (needs_place)
+        put_place(member, w);
     member_answer(request, w);
 }

@@ -2,7 +2,7 @@
 // libraries.
 #include "base/clock.h"
 #include "cluster/member/member.h"
-#include "cluster/store/state_machine.h"
+#include "store/state/state_machine.h"
 
 void member_options_default(struct member_options *options)
 {

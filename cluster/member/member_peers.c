@@ -8,12 +8,24 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/tls.h"
+#include "base/tls/tls.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
+#include "cluster/records/host_copy.h"
 
 enum { RETRY_TICKS_MAX = 100, PEER_QUEUE_MAX = 32 << 20, HELLO_VERSION = 1 };
-enum { REFUSED_CLUSTER = 1, REFUSED_ID = 2, REFUSED_REMOVED = 3, REFUSED_VERSION = 4 };
+enum {
+    REFUSED_CLUSTER = 1,
+    REFUSED_ID = 2,
+    REFUSED_REMOVED = 3,
+    REFUSED_VERSION = 4,
+    REFUSED_COPY = 5
+};
+
+// Refusals in a row, of a process whose member is connected by another one.
+struct refusals {
+    uint64_t first, last; // ticks; 0: none
+};
 
 struct peer {
     LIST_ENTRY(peer) link;
@@ -32,6 +44,7 @@ struct peer {
     uint32_t newest_command;              // the newest command version that it understands
     uint8_t abilities;                    // PEER_TAKES_CA, PEER_HOLDS_CA
     uint64_t ca_again, certificate_again; // don't send it one before this tick
+    struct refusals copy;                 // of another process with the same id
     struct promises promises;
 };
 
@@ -40,6 +53,7 @@ struct inbound {
     struct member *member;
     struct connection *connection;
     uint64_t id;            // 0 before its hello
+    uint64_t run;           // of its process (struct hello)
     uint64_t since;         // the tick in which it connected
     uint64_t heard;         // the tick of its last Raft message
     uint64_t removed_since; // the first tick in which it was known to be removed; 0: it isn't
@@ -50,6 +64,7 @@ struct peers {
     LIST_HEAD(, inbound) inbound;
     // Index of the entry that last changed an address in a member's record.
     uint64_t addresses_index;
+    struct refusals refused_as_copy;     // of this member, by others
     struct raft_message_decoded message; // reused buffer
 };
 
@@ -193,7 +208,7 @@ static void peer_ready(void *owner, struct connection *connection)
     send_hello(peer->member, connection, peer->id);
 }
 
-static void log_refusal(const struct peer *peer, const uint8_t *payload, size_t length)
+static void member_peers_log_refusal(const struct peer *peer, const uint8_t *payload, size_t length)
 {
     struct byte_reader r;
     byte_reader_init(&r, payload, length);
@@ -214,8 +229,8 @@ static void log_refusal(const struct peer *peer, const uint8_t *payload, size_t 
 // Handles the answer from an address in the options. The hello for that address named no member, so
 // each member of this cluster refuses it and reports its own id. That id only determines which
 // member to connect to. The next connection checks everything again.
-static void identify(struct peer *peer, struct connection *connection, const uint8_t *payload,
-                     size_t length)
+static void member_peers_identify(struct peer *peer, struct connection *connection,
+                                  const uint8_t *payload, size_t length)
 {
     struct member *member = peer->member;
     struct byte_reader r;
@@ -224,7 +239,7 @@ static void identify(struct peer *peer, struct connection *connection, const uin
     uint64_t id = byte_reader_u64(&r);
     if (r.failed || why != REFUSED_ID || !id) {
         if (!r.failed && why == REFUSED_CLUSTER && peer->tries % 64 == 0)
-            log_refusal(peer, payload, length);
+            member_peers_log_refusal(peer, payload, length);
         return;
     }
     if (!member_is_who(member, connection, id) || member_was_removed(member, id))
@@ -248,6 +263,73 @@ static void meet(struct peer *peer, uint64_t run)
         connection_send(peer->connection, PROTOCOL_PROMISED, reminder, sizeof(reminder));
 }
 
+// Returns how long the other side of a connection may be silent. On a broken connection that still
+// looks open, votes and heartbeats would wait longer than that and arrive too late.
+static uint64_t silence_limit(const struct member *member)
+{
+    uint64_t limit = member->options.election_max_ns;
+    // TCP repeats its first packet after this time.
+    return limit > NSEC_PER_SEC ? limit : NSEC_PER_SEC;
+}
+
+// ---- Members that exist twice ----
+//
+// A member's disk may have been copied, and both computers run. Then they could vote twice in a
+// term. So only one process with an id is connected at a time: the first one.
+
+static bool is_copy(const struct member *member, uint64_t id, uint64_t run)
+{
+    const struct inbound *inbound;
+    LIST_FOREACH (inbound, &member->peers->inbound, link)
+        if (inbound->id == id && inbound->run && run && inbound->run != run)
+            return true;
+    return false;
+}
+
+// Notes a refusal. Returns whether the refusals have gone on for so long that the other process
+// certainly runs. A member that was restarted is also refused, until the connection of its last
+// process has ended.
+static bool refusals_prove_copy(struct refusals *refusals, const struct member *member,
+                                unsigned patience)
+{
+    uint64_t limit = silence_limit(member) / member->tick_ns + member_ticks_of(member, 3);
+    if (!refusals->last || member->ticks - refusals->last > limit)
+        refusals->first = member->ticks;
+    refusals->last = member->ticks;
+    return member->ticks - refusals->first >= patience * limit;
+}
+
+static void report_copy(struct member *member, struct peer *peer,
+                        const struct connection *connection)
+{
+    struct member_record record;
+    char address[MEMBER_ADDRESS_SIZE];
+    if (!peer || !refusals_prove_copy(&peer->copy, member, 1) ||
+        !member_find_record(member, peer->id, &record))
+        return;
+    peer->copy.last = 0; // the next report comes as late as this one
+    snprintf(address, sizeof(address), "%s", connection_peer_address(connection));
+    address[strrchr(address, ':') ? strrchr(address, ':') - address : 0] = 0; // the port
+    log_warning("'%s' exists twice: %s has a copy of its disk and was refused", record.name,
+                address);
+    if (member->options.copied)
+        member->options.copied(member->options.context, record.name, address);
+}
+
+static void take_copy_refusal(struct peer *peer)
+{
+    struct member *member = peer->member;
+    char what[MEMBER_ADDRESS_SIZE + 150];
+    struct error err = {0};
+    if (!refusals_prove_copy(&member->peers->refused_as_copy, member, 2))
+        return;
+    snprintf(what, sizeof(what),
+             "another computer runs as '%s', with a copy of its disk, as the member at %s says",
+             member->self.name, peer->address);
+    host_copy_found(member->options.directory, what, &err);
+    member_end(member, ENOTUNIQ, "%s", err.message);
+}
+
 static bool peer_frame(void *owner, struct connection *connection, uint16_t type,
                        const uint8_t *payload, size_t length)
 {
@@ -255,7 +337,7 @@ static bool peer_frame(void *owner, struct connection *connection, uint16_t type
     struct hello hello;
     if (!peer->id) {
         if (type == PROTOCOL_REFUSE)
-            identify(peer, connection, payload, length);
+            member_peers_identify(peer, connection, payload, length);
         return false;
     }
     if (type == PROTOCOL_REFUSE && length > 0 && payload[0] == REFUSED_REMOVED) {
@@ -263,14 +345,19 @@ static bool peer_frame(void *owner, struct connection *connection, uint16_t type
         member_end(peer->member, 0, "this member was removed from the cluster");
         return true;
     }
+    if (type == PROTOCOL_REFUSE && length > 0 && payload[0] == REFUSED_COPY) {
+        take_copy_refusal(peer);
+        return false;
+    }
     if (type == PROTOCOL_REFUSE) {
         if (peer->tries % 64 == 0)
-            log_refusal(peer, payload, length);
+            member_peers_log_refusal(peer, payload, length);
         return false;
     }
     if (type != PROTOCOL_HELLO || !decode_hello(&hello, payload, length) ||
         hello.from != peer->id || !member_is_who(peer->member, connection, hello.from) ||
-        memcmp(hello.cluster, peer->member->identity.cluster, sizeof(hello.cluster)) != 0)
+        memcmp(hello.cluster, peer->member->identity.cluster, sizeof(hello.cluster)) != 0 ||
+        is_copy(peer->member, hello.from, hello.run))
         return false;
     peer->up = true;
     peer->tries = 0;
@@ -283,15 +370,6 @@ static bool peer_frame(void *owner, struct connection *connection, uint16_t type
 
 static const struct connection_callbacks peer_callbacks = {
     .ready = peer_ready, .frame = peer_frame, .closed = peer_closed};
-
-// Returns how long the other side of a connection may be silent. On a broken connection that still
-// looks open, votes and heartbeats would wait longer than that and arrive too late.
-static uint64_t silence_limit(const struct member *member)
-{
-    uint64_t limit = member->options.election_max_ns;
-    // TCP repeats its first packet after this time.
-    return limit > NSEC_PER_SEC ? limit : NSEC_PER_SEC;
-}
 
 static void peer_dial(struct peer *peer)
 {
@@ -407,7 +485,7 @@ static void inbound_closed(void *owner, struct connection *connection, const cha
     free(inbound);
 }
 
-static void refuse(struct inbound *inbound, uint8_t why)
+static void member_peers_refuse(struct inbound *inbound, uint8_t why)
 {
     uint8_t refusal[9] = {why};
     bytes_put_u64(refusal + 1, inbound->member->id);
@@ -421,10 +499,10 @@ static void notify_removed(struct member *member)
     struct inbound *inbound;
     LIST_FOREACH (inbound, &member->peers->inbound, link)
         if (inbound->id && member_was_removed(member, inbound->id))
-            refuse(inbound, REFUSED_REMOVED);
+            member_peers_refuse(inbound, REFUSED_REMOVED);
 }
 
-static bool take_hello(struct inbound *inbound, const uint8_t *payload, size_t length)
+static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payload, size_t length)
 {
     struct member *member = inbound->member;
     struct hello hello;
@@ -453,12 +531,17 @@ static bool take_hello(struct inbound *inbound, const uint8_t *payload, size_t l
         // The certificate is refused for every id.
         member_log_refusal(member, inbound->connection, "a caller at the port for members", fault);
         return false;
+    } else if (is_copy(member, hello.from, hello.run)) {
+        why = REFUSED_COPY;
+        report_copy(member, member_peer_find(member, hello.from), inbound->connection);
     }
     if (why) {
-        refuse(inbound, why);
+        member_peers_refuse(inbound, why);
         return true; // the peer closes the connection when it has read the refusal
     }
     inbound->id = hello.from;
+    connection_identified(inbound->connection);
+    inbound->run = hello.run;
     connection_limit_frames(inbound->connection, CONNECTION_FRAME_MAX);
     set_address(member, hello.from, hello.address);
     struct peer *peer = member_peer_find(member, hello.from);
@@ -471,8 +554,8 @@ static bool take_hello(struct inbound *inbound, const uint8_t *payload, size_t l
     return true;
 }
 
-static bool take_message(struct inbound *inbound, struct peer *peer, const uint8_t *payload,
-                         size_t length)
+static bool member_peers_take_message(struct inbound *inbound, struct peer *peer,
+                                      const uint8_t *payload, size_t length)
 {
     struct member *member = inbound->member;
     struct raft_message_decoded *decoded = &member->peers->message;
@@ -510,13 +593,13 @@ static bool inbound_frame(void *owner, struct connection *connection, uint16_t t
     if (member->ended)
         return true;
     if (type == PROTOCOL_HELLO)
-        return take_hello(inbound, payload, length);
+        return member_peers_take_hello(inbound, payload, length);
     if (!inbound->id)
         return false;
     struct peer *peer = member_peer_find(member, inbound->id);
     switch (type) {
     case PROTOCOL_RAFT:
-        return take_message(inbound, peer, payload, length);
+        return member_peers_take_message(inbound, peer, payload, length);
     case PROTOCOL_HASH:
         return take_hash(inbound, payload, length);
     case PROTOCOL_CA_KEY:
@@ -542,22 +625,7 @@ static void inbound_end(struct inbound *inbound, const char *reason)
     inbound_closed(inbound, inbound->connection, reason);
 }
 
-// Limits the number of unauthenticated connections: a new one replaces the oldest.
-static void limit_unauthenticated(struct member *member)
-{
-    struct inbound *inbound, *oldest = NULL;
-    unsigned unauthenticated = 0;
-    LIST_FOREACH (inbound, &member->peers->inbound, link) {
-        if (inbound->id)
-            continue;
-        unauthenticated++;
-        oldest = inbound; // new connections are inserted at the head
-    }
-    if (unauthenticated >= MEMBER_UNAUTHENTICATED_MAX)
-        inbound_end(oldest, "there are too many unauthenticated connections");
-}
-
-static void end_unauthenticated(struct member *member)
+static void member_peers_end_unauthenticated(struct member *member)
 {
     struct inbound *inbound, *next;
     LIST_FOREACH_SAFE (inbound, &member->peers->inbound, link, next) {
@@ -598,7 +666,6 @@ void member_peer_accept(uv_stream_t *listener, int status)
         return;
     inbound->member = member;
     inbound->since = member->ticks;
-    limit_unauthenticated(member);
     inbound->connection =
         connection_accept(&member->connections, listener, member->tls, &inbound_callbacks, inbound);
     if (!inbound->connection) {
@@ -711,7 +778,7 @@ uint64_t member_peers_addresses_index(const struct member *member)
 void member_peers_tick(struct member *member)
 {
     struct peer *peer, *next;
-    end_unauthenticated(member);
+    member_peers_end_unauthenticated(member);
     LIST_FOREACH_SAFE (peer, &member->peers->list, link, next) {
         if (peer->identified) {
             peer_free(peer);

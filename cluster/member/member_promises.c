@@ -22,7 +22,7 @@ void promises_broken(struct member *member, const char *what)
              what);
     // Without the file, a restarted member would detect the loss again, but it might vote before
     // that.
-    if (member_write_file(member->options.directory, MARK, text, &err))
+    if (host_file_write(member->options.directory, MARK, text, &err))
         log_error("%s", err.message);
     member_end(member, EUCLEAN,
                "%s. Others rely on that, so this member must not go on: remove it from the cluster "

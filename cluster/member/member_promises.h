@@ -2,7 +2,7 @@
 // its last writes, its member has forgotten votes and acknowledgements that others rely on. If it
 // continued, acknowledged writes could be lost, and two leaders could be elected.
 //
-// The leader's heartbeats detect some of these cases (APP7 in cluster/raft/raft.h). For the others,
+// The leader's heartbeats detect some of these cases (APP7 in store/raft/raft.h). For the others,
 // each running member remembers two values of each peer: the highest term that the peer has sent,
 // and the last committed entry that it has acknowledged. The peer had both on its disk before it
 // sent them, and neither ever decreases, because committed entries are never replaced.

@@ -8,7 +8,6 @@
 #include "base/ids.h"
 #include "base/log.h"
 #include "cluster/member/member_clients.h"
-#include "cluster/member/member_etcd.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/member_snapshot.h"
 #include "cluster/member/membership.h"
@@ -17,8 +16,7 @@ enum {
     LEASE_CHECK_TICKS = 10,
     HISTORY_LEAST = 1000, // events that automatic compaction keeps in any case
     HASH_TICKS = 1000,
-    CHAINS = 4096,                // recent hashes that are kept for comparison
-    READING_BYTES_MAX = 64 << 20, // waiting reads of all clients
+    CHAINS = 4096, // recent hashes that are kept for comparison
 };
 
 // A proposal that isn't committed yet.
@@ -26,26 +24,13 @@ struct pending {
     TAILQ_ENTRY(pending) link;
     struct raft_position position;
     struct request request;
-};
-
-// A read or a renewal of a store lease. It waits until this member is confirmed as up to date, and
-// then until the confirmed index is applied.
-struct reading {
-    TAILQ_ENTRY(reading) link;
-    uint64_t context;
-    uint64_t index; // valid once `confirmed` is set
-    bool confirmed;
-    uint64_t lease; // the store lease to renew; 0: this is a read
-    struct request request;
-    size_t length;
-    uint8_t txn[];
+    struct byte_writer command; // while it is in driver.held
 };
 
 struct driver {
-    TAILQ_HEAD(, pending) pending;
-    TAILQ_HEAD(, reading) readings;
-    uint64_t next_context;
-    size_t reading_bytes; // of all readings
+    TAILQ_HEAD(pending_list, pending) pending;
+    struct pending_list held; // for the next heartbeat
+    bool holds;               // one has been proposed since the last heartbeat, so others wait
     struct {
         uint64_t index, chain;
     } chains[CHAINS];
@@ -56,27 +41,19 @@ struct driver {
     bool in_pump;
 };
 
-bool member_driver_create(struct member *member)
+void member_raft_free(struct member *member)
 {
-    struct driver *driver = member->driver = calloc(1, sizeof(*driver));
-    if (!driver)
-        return false;
-    TAILQ_INIT(&driver->pending);
-    TAILQ_INIT(&driver->readings);
-    driver->next_context = 1;
-    return true;
-}
-
-void member_driver_free(struct driver *driver)
-{
+    struct driver *driver = member->driver;
     struct pending *pending, *next;
-    struct reading *reading, *later;
+    raft_destroy(member->raft);
     if (!driver)
         return;
+    TAILQ_CONCAT(&driver->pending, &driver->held, link);
     TAILQ_FOREACH_SAFE(pending, &driver->pending, link, next)
-    free(pending);
-    TAILQ_FOREACH_SAFE(reading, &driver->readings, link, later)
-    free(reading);
+    {
+        byte_writer_free(&pending->command);
+        free(pending);
+    }
     free(driver);
 }
 
@@ -93,6 +70,11 @@ static uint64_t draw_random(void *context)
 int member_raft_create(struct member *member, struct error *err)
 {
     struct raft_options options;
+    struct driver *driver = member->driver = calloc(1, sizeof(*driver));
+    if (!driver)
+        return error_set(err, ENOMEM, "out of memory");
+    TAILQ_INIT(&driver->pending);
+    TAILQ_INIT(&driver->held);
     raft_options_default(&options);
     options.id = member->id;
     options.storage = wal_storage(member->wal);
@@ -127,97 +109,89 @@ enum store_status member_status_of(int raft_error)
     }
 }
 
-void member_inspect(const struct member *member, struct raft_status *status)
-{
-    if (member->etcd)
-        member_etcd_inspect(member, status);
-    else
-        raft_inspect(member->raft, status);
-}
-
 // ---- Proposals ----
 
-enum store_status member_propose(struct member *member, struct byte_writer *command,
-                                 const struct request *request)
+// Takes the command. Returns NULL if there is no memory.
+static struct pending *pending_create(struct byte_writer *command, const struct request *request)
 {
-    struct pending *pending = command->failed || member->etcd ? NULL : calloc(1, sizeof(*pending));
-    // etcd's own tools compact it and manage its leases.
-    enum store_status status = member->etcd ? STORE_INVALID : STORE_BUSY;
-    if (pending)
-        status = member_status_of(
-            raft_propose(member->raft, command->data, command->length, &pending->position));
-    byte_writer_free(command);
-    if (status != STORE_OK) {
-        free(pending);
-        return status;
+    struct pending *pending = command->failed ? NULL : calloc(1, sizeof(*pending));
+    if (!pending) {
+        byte_writer_free(command);
+        return NULL;
     }
+    pending->command = *command;
     if (request) {
         pending->request = *request;
         member_client_begin(request->client, 0);
     }
-    TAILQ_INSERT_TAIL(&member->driver->pending, pending, link);
-    return STORE_OK;
+    return pending;
 }
 
-enum store_status member_propose_txn(struct member *member, const struct store_txn *txn,
-                                     const struct request *request)
+static enum store_status pending_propose(struct member *member, struct pending *pending)
 {
-    struct byte_writer bytes, command;
-    enum store_status status = store_txn_check(txn, true);
-    if (status != STORE_OK)
-        return status;
-    if (member->etcd)
-        return member_etcd_write(member, txn, request);
-    byte_writer_init(&bytes);
-    byte_writer_init(&command);
-    store_txn_encode(&bytes, txn);
-    store_command_txn(&command, bytes.data, bytes.length);
-    command.failed = command.failed || bytes.failed;
-    byte_writer_free(&bytes);
-    return member_propose(member, &command, request);
+    struct byte_writer *command = &pending->command;
+    enum store_status status = member_status_of(
+        raft_propose(member->raft, command->data, command->length, &pending->position));
+    byte_writer_free(command);
+    if (status == STORE_OK)
+        TAILQ_INSERT_TAIL(&member->driver->pending, pending, link);
+    return status;
 }
 
-enum store_status member_read(struct member *member, const struct request *request, uint64_t lease,
-                              const void *txn, size_t length)
+static void propose_held(struct member *member)
 {
-    struct driver *driver = member->driver;
-    if (member->etcd)
-        return lease ? STORE_INVALID : member_etcd_read(member, request, txn, length);
-    if (driver->reading_bytes + length > READING_BYTES_MAX)
-        return STORE_BUSY;
-    struct reading *reading = malloc(sizeof(*reading) + length);
-    if (!reading || !member_client_begin(request->client, length)) {
-        free(reading);
-        return STORE_BUSY;
+    struct pending *pending;
+    while ((pending = TAILQ_FIRST(&member->driver->held))) {
+        TAILQ_REMOVE(&member->driver->held, pending, link);
+        enum store_status status = pending_propose(member, pending);
+        if (status == STORE_OK)
+            continue;
+        member_answer_write(member, &pending->request, status, NULL);
+        free(pending);
     }
-    *reading = (struct reading){
-        .context = driver->next_context++, .lease = lease, .request = *request, .length = length};
-    if (length)
-        memcpy(reading->txn, txn, length);
-    int r = raft_read_index(member->raft, reading->context);
-    if (r) {
-        member_client_end(request->client, length);
-        free(reading);
-        // The leader hasn't committed an entry of its own term yet, but will soon.
-        return r == RAFT_ERROR_NOT_READY ? STORE_BUSY : member_status_of(r);
+}
+
+enum store_status member_propose(struct member *member, struct byte_writer *command,
+                                 const struct request *request)
+{
+    struct pending *pending = pending_create(command, request);
+    if (!pending)
+        return STORE_BUSY;
+    propose_held(member); // in the same write to the disk
+    enum store_status status = pending_propose(member, pending);
+    if (status == STORE_OK)
+        return STORE_OK;
+    if (request)
+        member_client_end(request->client, 0);
+    free(pending);
+    return status;
+}
+
+enum store_status member_propose_later(struct member *member, struct byte_writer *command,
+                                       const struct request *request)
+{
+    struct raft_status status;
+    raft_inspect(member->raft, &status);
+    if (status.role != RAFT_LEADER || !member->driver->holds) {
+        member->driver->holds = true;
+        return member_propose(member, command, request);
     }
-    driver->reading_bytes += length;
-    TAILQ_INSERT_TAIL(&driver->readings, reading, link);
+    struct pending *pending = pending_create(command, request);
+    if (!pending)
+        return STORE_BUSY;
+    TAILQ_INSERT_TAIL(&member->driver->held, pending, link);
     return STORE_OK;
 }
 
 void member_forget_client(struct member *member, const struct client *client)
 {
     struct pending *pending;
-    struct reading *reading;
-    if (member->etcd)
-        member_etcd_forget_client(member, client);
     TAILQ_FOREACH (pending, &member->driver->pending, link)
         if (pending->request.client == client)
             pending->request.client = NULL;
-    TAILQ_FOREACH (reading, &member->driver->readings, link)
-        if (reading->request.client == client)
-            reading->request.client = NULL;
+    TAILQ_FOREACH (pending, &member->driver->held, link)
+        if (pending->request.client == client)
+            pending->request.client = NULL;
 }
 
 // ---- Applying ----
@@ -225,17 +199,8 @@ void member_forget_client(struct member *member, const struct client *client)
 static void finish_pending(struct member *member, struct pending *pending,
                            const struct byte_writer *answer, enum store_status status)
 {
-    const struct request *request = &pending->request;
     TAILQ_REMOVE(&member->driver->pending, pending, link);
-    if (request->client) {
-        member_client_end(request->client, 0);
-        if (!answer)
-            member_answer_status(request, status);
-        else if (request->kind >= REQUEST_STATUS)
-            member_answer_change(member, request, answer);
-        else
-            member_answer(request, answer);
-    }
+    member_answer_write(member, &pending->request, status, answer);
     free(pending);
 }
 
@@ -309,7 +274,7 @@ static void take_over_leases(struct member *member, uint64_t term)
     }
 }
 
-static bool apply_entry(struct member *member, const struct raft_entry *entry)
+static bool member_raft_apply_entry(struct member *member, const struct raft_entry *entry)
 {
     struct pending *pending = pending_of(member, entry);
     struct state_machine *machine = member->state_machine;
@@ -333,6 +298,7 @@ static bool apply_entry(struct member *member, const struct raft_entry *entry)
                    entry->index);
         return false;
     }
+    member->applied_bytes += entry->length;
     note_lease(member);
     member->driver->chains[entry->index % CHAINS].index = entry->index;
     member->driver->chains[entry->index % CHAINS].chain = machine->chain;
@@ -347,99 +313,39 @@ static bool apply_entry(struct member *member, const struct raft_entry *entry)
 
 // ---- Reads ----
 
-static enum store_status read_txn(struct member *member, const struct reading *reading)
+enum store_status member_raft_confirm(struct member *member, uint64_t number)
 {
-    struct byte_reader r;
-    byte_reader_init(&r, reading->txn, reading->length);
-    if (store_txn_decode(member->txn, &r) != STORE_OK ||
-        state_machine_read(member->state_machine, &member->txn->txn, &member->answer))
-        return STORE_BUSY;
-    return STORE_OK;
+    int r = raft_read_index(member->raft, number);
+    // RAFT_ERROR_NOT_READY: the leader hasn't committed an entry of its own term yet, but will
+    // soon.
+    return r == RAFT_ERROR_NOT_READY ? STORE_BUSY : member_status_of(r);
 }
 
-// Renews a store lease. This member was still the leader after it had received the request, so no
-// other leader can have ended the lease by then. The new time starts now, which is later than the
-// holder assumes, so the lease can't end too early.
-static enum store_status renew(struct member *member, uint64_t id)
+// Only the leader knows the deadlines of store leases.
+static bool keeps_leases(const struct member *member)
 {
-    struct store_lease *lease = state_machine_lease(member->state_machine, id);
+    struct raft_status status;
+    raft_inspect(member->raft, &status);
+    return status.role == RAFT_LEADER && member->driver->lease_term == status.hard_state.term;
+}
+
+enum store_status member_renew_lease(struct member *member, const struct request *request,
+                                     const void *body, size_t length)
+{
+    struct store_lease *lease = state_machine_lease(member->state_machine, bytes_get_u64(body));
+    if (!keeps_leases(member))
+        return STORE_NOT_LEADER;
     if (!lease)
         return STORE_LEASE_NOT_FOUND;
+    if (lease->expiring)
+        return STORE_BUSY; // its end was proposed, and may be committed or not
     uint64_t deadline = lease_deadline(member, lease);
     if (deadline > lease->deadline)
         lease->deadline = deadline;
-    store_answer_status(&member->answer, STORE_OK, member->state_machine->mvcc.revision, 0);
-    byte_writer_u64(&member->answer, id);
-    byte_writer_u64(&member->answer, lease->ttl);
-    return member->answer.failed ? STORE_BUSY : STORE_OK;
-}
-
-static void finish_reading(struct member *member, struct reading *reading, enum store_status status)
-{
-    const struct request *request = &reading->request;
-    TAILQ_REMOVE(&member->driver->readings, reading, link);
-    member->driver->reading_bytes -= reading->length;
-    if (request->client) {
-        member_client_end(request->client, reading->length);
-        byte_writer_reset(&member->answer);
-        if (status == STORE_OK)
-            status = reading->lease ? renew(member, reading->lease) : read_txn(member, reading);
-        if (status == STORE_OK)
-            member_answer(request, &member->answer);
-        else
-            member_answer_status(request, status);
-    }
-    free(reading);
-}
-
-static void note_confirmed(struct member *member, const struct raft_read *read)
-{
-    struct reading *reading;
-    TAILQ_FOREACH (reading, &member->driver->readings, link)
-        if (reading->context == read->context)
-            break;
-    if (!reading)
-        return;
-    if (read->result) {
-        finish_reading(member, reading, STORE_NOT_LEADER);
-        return;
-    }
-    reading->confirmed = true;
-    reading->index = read->index;
-}
-
-// Whether the renewal must wait. The end of the store lease has been proposed, and it isn't known
-// yet whether that will be committed.
-static bool must_wait(struct member *member, const struct reading *reading)
-{
-    struct store_lease *lease =
-        reading->lease ? state_machine_lease(member->state_machine, reading->lease) : NULL;
-    return lease && lease->expiring;
-}
-
-static void answer_readings(struct member *member)
-{
-    struct reading *reading, *next;
-    struct raft_status status;
-    raft_inspect(member->raft, &status);
-    uint64_t began = clock_monotonic_ns();
-    // Only the leader knows the deadlines of store leases.
-    bool leads = status.role == RAFT_LEADER && member->driver->lease_term == status.hard_state.term;
-    for (reading = TAILQ_FIRST(&member->driver->readings); reading; reading = next) {
-        next = TAILQ_NEXT(reading, link);
-        if (!reading->confirmed)
-            break; // reads are confirmed in the order of their arrival
-        if (reading->lease && !leads)
-            finish_reading(member, reading, STORE_NOT_LEADER);
-        else if (reading->index <= member->state_machine->applied && !must_wait(member, reading) &&
-                 (reading->lease || !reading->request.client ||
-                  member_client_has_capacity(reading->request.client)))
-            finish_reading(member, reading, STORE_OK);
-        if (clock_monotonic_ns() - began > MEMBER_TURN_NS) {
-            uv_async_send(&member->wal_event); // continues after other events of the loop
-            break;
-        }
-    }
+    struct byte_writer *w = member_begin_answer(member);
+    byte_writer_u64(w, lease->id);
+    byte_writer_u64(w, lease->ttl);
+    return member_answer(request, w);
 }
 
 // ---- Output of the Raft core ----
@@ -465,10 +371,11 @@ static bool handle_ready(struct member *member, const struct raft_ready *ready)
     for (size_t i = 0; i < ready->message_count; i++)
         member_peer_send(member, &ready->messages[i]);
     for (size_t i = 0; i < ready->committed_count; i++)
-        if (!apply_entry(member, &ready->committed[i]))
+        if (!member_raft_apply_entry(member, &ready->committed[i]))
             return false;
     for (size_t i = 0; i < ready->read_count; i++)
-        note_confirmed(member, &ready->reads[i]);
+        member_reads_confirm(member, ready->reads[i].context,
+                             ready->reads[i].result ? 0 : ready->reads[i].index);
     return true;
 }
 
@@ -501,7 +408,7 @@ bool member_hash_matches(const struct member *member, uint64_t index, uint64_t c
 void member_pump(struct member *member)
 {
     struct raft_ready ready;
-    if (member->driver->in_pump || member->stopping || member->ended || !member->raft)
+    if (member->driver->in_pump || member->stopping || member->ended)
         return;
     member->driver->in_pump = true;
     while (!member->ended && raft_ready(member->raft, &ready)) {
@@ -512,7 +419,8 @@ void member_pump(struct member *member)
     }
     if (!member->ended) {
         check_leadership(member);
-        answer_readings(member);
+        if (!member_reads_answer(member, member->state_machine->applied))
+            uv_async_send(&member->wal_event); // continues after other events of the loop
         if (member->state_machine->system_changed) {
             member->state_machine->system_changed = false;
             member_peers_refresh(member);
@@ -556,10 +464,8 @@ void member_wal_events(struct member *member)
 
 static void expire_leases(struct member *member)
 {
-    struct raft_status status;
     uint64_t now = clock_boottime_ns();
-    raft_inspect(member->raft, &status);
-    if (status.role != RAFT_LEADER || member->driver->lease_term != status.hard_state.term)
+    if (!keeps_leases(member))
         return;
     struct store_lease *lease;
     for (lease = state_machine_lease_next(member->state_machine, 0); lease;
@@ -633,6 +539,10 @@ void member_raft_tick(struct member *member)
     if (r && r != -ENOMEM) {
         member_raft_failed(member, r);
         return;
+    }
+    if (member->ticks % MEMBER_TICK_DIVIDER == 0) {
+        member->driver->holds = !TAILQ_EMPTY(&member->driver->held);
+        propose_held(member);
     }
     if (member->ticks % LEASE_CHECK_TICKS == 0) {
         expire_leases(member);

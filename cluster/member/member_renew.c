@@ -15,12 +15,12 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/tls.h"
+#include "base/tls/tls.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/membership.h"
-#include "cluster/net/certificates.h"
+#include "store/net/certificates.h"
 
 enum { CHECK_SECONDS = 1, AGAIN_SECONDS = 3 };
 
@@ -43,7 +43,7 @@ bool member_renew_create(struct member *member)
 
 // ---- when to renew ----
 
-static bool is_due(struct member *member)
+static bool member_renew_is_due(struct member *member)
 {
     struct error err = {0};
     if (!member->renewal->known) {
@@ -71,7 +71,7 @@ static void work(uv_work_t *request)
         log_warning("renewing this host's certificate: %s", err.message);
 }
 
-static void worked(uv_work_t *request, int status)
+static void member_renew_worked(uv_work_t *request, int status)
 {
     struct member *member = request->data;
     struct error err = {0};
@@ -87,7 +87,7 @@ static void worked(uv_work_t *request, int status)
         log_info("this host's certificate is a new one");
 }
 
-static void take(struct member *member, const char *certificate)
+static void member_renew_take(struct member *member, const char *certificate)
 {
     const struct member_options *o = &member->options;
     if (member->renewal->working || !certificate)
@@ -100,7 +100,7 @@ static void take(struct member *member, const char *certificate)
     member->renewal->work.data = member;
     member->renewal->working =
         member->renewal->writing &&
-        uv_queue_work(member->loop, &member->renewal->work, work, worked) == 0;
+        uv_queue_work(member->loop, &member->renewal->work, work, member_renew_worked) == 0;
     if (!member->renewal->working) {
         free(member->renewal->writing);
         member->renewal->writing = NULL;
@@ -110,7 +110,7 @@ static void take(struct member *member, const char *certificate)
 // ---- signing ----
 
 // Signs a certificate for the member that the records name under that id.
-static char *make(struct member *member, uint64_t id, const char *request)
+static char *member_renew_make(struct member *member, uint64_t id, const char *request)
 {
     struct member_record record;
     char *certificate = NULL;
@@ -120,7 +120,7 @@ static char *make(struct member *member, uint64_t id, const char *request)
     return certificate;
 }
 
-static void ask(struct member *member)
+static void member_renew_ask(struct member *member)
 {
     struct error err = {0};
     char *request = NULL;
@@ -128,15 +128,12 @@ static void ask(struct member *member)
         log_warning("renewing this host's certificate: %s", err.message);
         return;
     }
-    if (member_ca_held(member)) {
-        char *certificate = make(member, member->id, request);
-        take(member, certificate);
-        free(certificate);
-    } else {
-        struct peer *peer = member_peer_with_ca(member);
-        if (peer)
-            member_peer_send_text(peer, PROTOCOL_CERTIFICATE_WANTED, request);
-    }
+    char *certificate = member_renew_make(member, member->id, request);
+    struct peer *peer = certificate ? NULL : member_peer_with_ca(member);
+    member_renew_take(member, certificate);
+    if (peer)
+        member_peer_send_text(peer, PROTOCOL_CERTIFICATE_WANTED, request);
+    free(certificate);
     free(request);
 }
 
@@ -153,11 +150,11 @@ bool member_renew_take_frame(struct member *member, uint64_t from, struct peer *
         return true;
     char *text = strndup((const char *)bytes, size);
     if (text && type == PROTOCOL_CERTIFICATE) {
-        take(member, text);
+        member_renew_take(member, text);
     } else if (text && member_peer_may_get(peer, type, member_ticks_of(member, 1))) {
         // Signing occupies the loop for about a millisecond, so each peer can only ask once a
         // second.
-        char *certificate = make(member, from, text);
+        char *certificate = member_renew_make(member, from, text);
         if (certificate)
             member_peer_send_text(peer, PROTOCOL_CERTIFICATE, certificate);
         free(certificate);
@@ -175,10 +172,10 @@ void member_renew_tick(struct member *member)
 {
     if (!member->options.own_tls || member->renewal->working ||
         member->ticks % member_ticks_of(member, CHECK_SECONDS) ||
-        member->ticks < member->renewal->again || !is_due(member))
+        member->ticks < member->renewal->again || !member_renew_is_due(member))
         return;
     member->renewal->again = member->ticks + member_ticks_of(member, AGAIN_SECONDS);
-    ask(member);
+    member_renew_ask(member);
 }
 
 void member_renew_free(struct renewal *renewal)

@@ -5,10 +5,8 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
-#include "cluster/member/etcd_create.h"
-#include "cluster/member/member.h"
-#include "cluster/store/state_machine.h"
-#include "cluster/wal/wal.h"
+#include "cluster/member/backend.h"
+#include "cluster/member/etcd/etcd_create.h"
 
 enum { PRUNE_AT_ONCE = 1 << 16 };
 
@@ -80,7 +78,6 @@ static int write_log(const char *directory, struct state_machine *machine,
                      const struct wal_identity *identity, struct error *err)
 {
     struct wal_options options;
-    struct byte_writer payload;
     struct files files;
     int r = files_posix_open(&files, directory);
     if (r)
@@ -91,18 +88,15 @@ static int write_log(const char *directory, struct state_machine *machine,
         .last = {machine->applied, 1},
         .configuration = {.count = 1, .members = {{identity->member, RAFT_VOTER}}},
     };
-    byte_writer_init(&payload);
-    r = state_machine_encode(machine, &payload);
-    if (!r)
-        r = wal_create(&options, identity, &snapshot, payload.data, payload.length, err);
-    byte_writer_free(&payload);
+    r = raft_backend_create(&options, identity, &snapshot, machine, err);
     files_posix_close(&files);
     return r;
 }
 
 // Edits the decoded state for the new cluster.
-static int prepare(struct state_machine *machine, const struct member_record *self,
-                   int (*change)(void *context, struct state_machine *machine), void *context)
+static int member_restore_prepare(struct state_machine *machine, const struct member_record *self,
+                                  int (*change)(void *context, struct state_machine *machine),
+                                  void *context)
 {
     begin_revisions_anew(machine);
     int r = change ? change(context, machine) : 0;
@@ -121,7 +115,7 @@ int member_restore(const char *directory, const json_t *etcd, const struct membe
         return r;
     r = mkdir(directory, 0700) < 0 && errno != EEXIST ? -errno : 0;
     if (!r)
-        r = prepare(machine, self, change, context);
+        r = member_restore_prepare(machine, self, change, context);
     if (!r)
         r = random_bytes(identity.cluster, sizeof(identity.cluster));
     if (!r && etcd)

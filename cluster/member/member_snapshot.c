@@ -9,11 +9,17 @@
 #include "cluster/member/member_peers.h"
 
 enum { BACKLOG_MAX = 8, KEEP_ENTRIES = 1000, AGAIN_SECONDS = 10 };
+// A large state is written again when the log has as many bytes since then. So snapshots are at
+// most half of what is written, and a start reads about twice the state. INTERVALS_MAX limits the
+// number of entries that a start applies.
+enum { SMALL_BYTES = 16 << 20, INTERVALS_MAX = 20 };
 
 struct snapshots {
     struct store_snapshot *taking;
     bool taking_done;
-    uint64_t again; // after a failure: take no snapshot before this tick
+    uint64_t again;    // after a failure: take no snapshot before this tick
+    uint64_t size;     // of the last one that was taken since the start; 0: none
+    uint64_t begun_at; // member->applied_bytes when it began
     // The batch of a received snapshot. It waits until the store is decoded.
     struct wal_batch *installing;
     uv_work_t decode;
@@ -51,6 +57,8 @@ static void begin_snapshot(struct member *member, const struct raft_status *stat
         .configuration = *configuration,
     };
     s->taking_done = false;
+    s->size = 0;
+    s->begun_at = member->applied_bytes;
     if (wal_thread_snapshot_begin(member->wal_thread, &snapshot)) {
         store_snapshot_end(s->taking);
         s->taking = NULL;
@@ -69,6 +77,7 @@ static void continue_snapshot(struct member *member)
             member_snapshot_cancel(member);
             return;
         }
+        s->size += w.length;
         wal_thread_snapshot_piece(member->wal_thread, w.data, w.length);
     }
     if (s->taking_done) {
@@ -78,6 +87,16 @@ static void continue_snapshot(struct member *member)
     }
 }
 
+static bool is_snapshot_due(const struct member *member, const struct raft_status *status)
+{
+    const struct snapshots *s = member->snapshots;
+    uint64_t interval = member->options.snapshot_entries;
+    uint64_t entries = status->applied - status->snapshot.index;
+    return entries >= interval &&
+           (s->size <= SMALL_BYTES || member->applied_bytes - s->begun_at >= s->size ||
+            entries / INTERVALS_MAX >= interval);
+}
+
 void member_snapshot_tick(struct member *member)
 {
     struct snapshots *s = member->snapshots;
@@ -85,7 +104,7 @@ void member_snapshot_tick(struct member *member)
     raft_inspect(member->raft, &status);
     // A starting member knows the others' addresses only from its snapshot. It can apply later
     // entries only when there is a leader, and it needs the addresses to find one.
-    bool due = status.applied >= status.snapshot.index + member->options.snapshot_entries ||
+    bool due = is_snapshot_due(member, &status) ||
                status.snapshot.index < member_peers_addresses_index(member);
     if (due && !s->taking && !s->installing && member->ticks >= s->again &&
         status.applied == member->state_machine->applied)
@@ -97,6 +116,7 @@ void member_snapshot_tick(struct member *member)
 void member_snapshot_written(struct member *member, const struct wal_event *event)
 {
     if (event->error) {
+        member->snapshots->size = 0; // the next one doesn't wait for the log to grow
         if (event->error == -ECANCELED)
             return;
         log_warning("no snapshot could be written: %s; it is tried again later",

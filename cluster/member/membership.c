@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
@@ -41,7 +42,7 @@ const char *member_leader_address(struct member *member, char out[MEMBER_ADDRESS
 {
     struct raft_status status;
     struct member_record record;
-    member_inspect(member, &status);
+    member->backend->inspect(member, &status);
     if (status.leader == RAFT_NONE || status.leader == member->id ||
         !member_find_record(member, status.leader, &record))
         return NULL;
@@ -227,7 +228,7 @@ void membership_reconcile(struct member *member)
 {
     struct plan plan = {.voters = 0};
     struct raft_status status;
-    member_inspect(member, &status);
+    raft_inspect(member->raft, &status);
     if (status.role != RAFT_LEADER)
         return;
     correct_addresses(member);
@@ -292,17 +293,6 @@ enum store_status member_request_roles(struct member *member, const struct reque
     return status;
 }
 
-enum store_status member_request_move_leader(struct member *member, const struct request *request,
-                                             struct byte_reader *body)
-{
-    if (member->etcd)
-        return STORE_INVALID;
-    int r = raft_transfer_leadership(member->raft, byte_reader_u64(body));
-    if (!r)
-        member_answer_status(request, STORE_OK);
-    return member_status_of(r);
-}
-
 // ---- Removing ----
 
 // Whether this member was removed and has nothing left to do: its removal is committed, and no
@@ -311,7 +301,7 @@ enum store_status member_request_move_leader(struct member *member, const struct
 static bool is_removed(struct member *member)
 {
     struct raft_status status;
-    member_inspect(member, &status);
+    raft_inspect(member->raft, &status);
     return status.configuration_index <= status.commit &&
            !raft_configuration_roles(status.configuration, member->id) &&
            member_was_removed(member, member->id);
@@ -333,7 +323,7 @@ static bool majority_is_left(struct member *member, const uint64_t *removed, uns
 {
     struct raft_status status;
     unsigned voters = 0, alive = 0;
-    member_inspect(member, &status);
+    member->backend->inspect(member, &status);
     for (unsigned i = 0; i < status.configuration->count; i++) {
         const struct raft_member *one = &status.configuration->members[i];
         bool stays = one->roles & RAFT_VOTER;

@@ -24,7 +24,7 @@ bool subject_is_client_host(const struct tls_subject *subject)
     return strcmp(subject->unit, MEMBER_UNIT_CLIENT_HOST) == 0;
 }
 
-static bool begins_with(const char *text, const char *prefix)
+static bool subject_begins_with(const char *text, const char *prefix)
 {
     return strncmp(text, prefix, strlen(prefix)) == 0;
 }
@@ -32,16 +32,23 @@ static bool begins_with(const char *text, const char *prefix)
 bool subject_is_read_only(const struct tls_subject *subject)
 {
     return strcmp(subject->unit, MEMBER_UNIT_READ_ONLY) == 0 ||
-           begins_with(subject->unit, MEMBER_UNIT_READ_ONLY " ");
+           subject_begins_with(subject->unit, MEMBER_UNIT_READ_ONLY " ");
 }
 
 const char *subject_tenant(const struct tls_subject *subject)
 {
     const char *unit = subject->unit;
-    if (begins_with(unit, MEMBER_UNIT_READ_ONLY " "))
+    if (subject_begins_with(unit, MEMBER_UNIT_READ_ONLY " "))
         unit += sizeof(MEMBER_UNIT_READ_ONLY);
-    if (!begins_with(unit, MEMBER_UNIT_TENANT))
+    if (!subject_begins_with(unit, MEMBER_UNIT_TENANT))
         return "";
     const char *tenant = unit + sizeof(MEMBER_UNIT_TENANT) - 1;
     return name_is_valid(tenant) ? tenant : "-"; // no tenant has this name
+}
+
+bool subject_is_same_party(const struct tls_subject *one, const struct tls_subject *other)
+{
+    const char *tenant = subject_tenant(one);
+    return tenant[0] ? strcmp(tenant, subject_tenant(other)) == 0
+                     : strcmp(one->id, other->id) == 0 && strcmp(one->name, other->name) == 0;
 }

@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/tls.h"
+#include "base/tls/tls.h"
 
 // Parses the id of a host or client as certificates and the command line write it. Returns false if
 // it is invalid.
@@ -17,3 +17,5 @@ bool subject_is_client_host(const struct tls_subject *subject);
 bool subject_is_read_only(const struct tls_subject *subject);
 // Returns the tenant whose machines alone the owner may see, or "" if it may see all.
 const char *subject_tenant(const struct tls_subject *subject);
+// Whether two certificates count as one for limits: the same one, or of one tenant.
+bool subject_is_same_party(const struct tls_subject *one, const struct tls_subject *other);

@@ -10,7 +10,7 @@
 
 enum { SCORE_UNIT = 1000, MARGIN_DEFAULT = 50 };
 
-static bool is_usable(const struct known_host *h)
+static bool decide_is_usable(const struct known_host *h)
 {
     return h->healthy && !h->draining;
 }
@@ -41,13 +41,13 @@ static void apply_rule(struct known_host *h, const struct known_rule *rule, bool
 // A machine on a host that must be left doesn't bind others. They go ahead, and it follows.
 static bool is_anchor(const struct known_host *h)
 {
-    return h && is_usable(h);
+    return h && decide_is_usable(h);
 }
 
 // Applies the rules between `m` and `other` to the host of `other`. `anchored` collects the strict
 // rules of `m` that some host can meet.
-static void apply_machine(const struct known_machine *m, const struct known_machine *other,
-                          struct known_host *h, uint32_t *anchored)
+static void decide_apply_machine(const struct known_machine *m, const struct known_machine *other,
+                                 struct known_host *h, uint32_t *anchored)
 {
     for (unsigned i = 0; i < m->rule_count; i++) {
         const struct known_rule *rule = &m->rules[i];
@@ -113,6 +113,18 @@ static void clear_hosts(struct placement *p)
         p->hosts[i]->with_rules = 0;
         p->hosts[i]->away = 0;
         p->hosts[i]->rule_score = 0;
+        for (unsigned k = 0; k < p->hosts[i]->space.count; k++)
+            p->hosts[i]->space.list[k].promised = 0;
+    }
+}
+
+// The machine is about to fill this space with copies of its disks.
+static void promise_space(const struct known_machine *m)
+{
+    for (unsigned i = 0; m->to && i < m->copies.count; i++) {
+        struct known_space *space = spaces_find(&m->to->space, m->copies.list[i].pool);
+        if (space)
+            space->promised += m->copies.list[i].bytes;
     }
 }
 
@@ -139,7 +151,7 @@ static void apply_host_rules(struct placement *p, const struct known_machine *m)
 }
 
 // Visits all machines once, and stores the effect of the rules in each host.
-static void prepare(struct placement *p, const struct known_machine *m, struct question *q)
+static void decide_prepare(struct placement *p, const struct known_machine *m, struct question *q)
 {
     uint32_t anchored = 0;
     *q = (struct question){.machine = m};
@@ -152,12 +164,14 @@ static void prepare(struct placement *p, const struct known_machine *m, struct q
             q->with |= 1u << i;
     for (unsigned i = 0; i < p->machine_count; i++) {
         const struct known_machine *other = p->machines[i];
+        if (other != m)
+            promise_space(other);
         if (other == m || (m->rule_count == 0 && other->rule_count == 0))
             continue;
         if (other->at)
-            apply_machine(m, other, other->at, &anchored);
+            decide_apply_machine(m, other, other->at, &anchored);
         if (other->to)
-            apply_machine(m, other, other->to, &anchored);
+            decide_apply_machine(m, other, other->to, &anchored);
         if (is_anchor(other->at)) {
             note_pull(&q->pull, m, other);
         } else if (must_be_together(m, other) || must_be_together(other, m)) {
@@ -194,15 +208,39 @@ static void find_free(const struct known_host *h, const struct known_machine *m,
     *memory = h->memory_capacity > memory_used ? h->memory_capacity - memory_used : 0;
 }
 
-static enum placement_reason check_cpu(const struct known_host *h, const struct known_machine *m,
-                                       word *lacking)
+static uint64_t find_free_space(const struct known_space *space)
+{
+    return space->bytes > space->promised ? space->bytes - space->promised : 0;
+}
+
+// Disks that only another host has must be copied here.
+static enum placement_reason decide_check_disks(const struct known_host *h,
+                                                const struct known_machine *m, word *lacking)
+{
+    if (!m->disks_on || m->disks_on == h->word)
+        return PLACEMENT_FITS;
+    for (unsigned i = 0; i < m->copies.count; i++) {
+        const struct known_space *space = spaces_find(&h->space, m->copies.list[i].pool);
+        *lacking = m->copies.list[i].pool;
+        if (!space)
+            return PLACEMENT_DISKS;
+        if (find_free_space(space) < m->copies.list[i].bytes)
+            return PLACEMENT_SPACE;
+    }
+    *lacking = 0;
+    return m->copies.count ? PLACEMENT_FITS : PLACEMENT_DISKS;
+}
+
+static enum placement_reason decide_check_cpu(const struct known_host *h,
+                                              const struct known_machine *m, word *lacking)
 {
     bool fits = h->cpu_level >= m->cpu_level && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
                 have_all(&m->features, &h->features, lacking);
     return fits ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL;
 }
 
-static enum placement_reason check_capacity(const struct known_host *h, const struct question *q)
+static enum placement_reason decide_check_capacity(const struct known_host *h,
+                                                   const struct question *q)
 {
     const struct known_machine *m = q->machine;
     uint64_t cpus, memory;
@@ -247,9 +285,11 @@ static enum placement_reason filter(const struct known_host *h, const struct que
         return PLACEMENT_POOLS;
     if (!have_all(&m->nets, &h->nets, lacking))
         return PLACEMENT_NETS;
-    enum placement_reason reason = check_cpu(h, m, lacking);
+    enum placement_reason reason = decide_check_disks(h, m, lacking);
     if (reason == PLACEMENT_FITS)
-        reason = check_capacity(h, q);
+        reason = decide_check_cpu(h, m, lacking);
+    if (reason == PLACEMENT_FITS)
+        reason = decide_check_capacity(h, q);
     return reason == PLACEMENT_FITS ? check_rules(h, q) : reason;
 }
 
@@ -306,8 +346,8 @@ static int64_t add_up(const struct placement *p, const struct known_host *h,
 
 // ---- decisions ----
 
-static void choose(struct placement *p, const struct question *q, const struct known_host *except,
-                   struct placement_decision *d)
+static void decide_choose(struct placement *p, const struct question *q,
+                          const struct known_host *except, struct placement_decision *d)
 {
     struct score parts;
     word lacking;
@@ -339,8 +379,8 @@ int placement_decide(struct placement *p, const char *id, struct placement_decis
     *decision = (struct placement_decision){0};
     if (!m)
         return -ENOENT;
-    prepare(p, m, &q);
-    choose(p, &q, m->at, decision);
+    decide_prepare(p, m, &q);
+    decide_choose(p, &q, m->at, decision);
     return 0;
 }
 
@@ -369,7 +409,7 @@ static int64_t gain(const struct placement *p, const struct known_machine *m,
                    cost(to, to->cpu_used + cpus, to->memory_used + m->memory);
     add_up(p, from, m, &here);
     add_up(p, to, m, &there);
-    load *= weight(p->policy.load_weight) * (p->policy.pack ? -1 : 1);
+    load *= (int64_t)weight(p->policy.load_weight) * (p->policy.pack ? -1 : 1);
     return (there.rules - here.rules + there.near - here.near) * SCORE_UNIT + load;
 }
 
@@ -418,13 +458,13 @@ int placement_reconsider(struct placement *p, const char *id, struct placement_d
         return -ENOENT;
     if (!m->at || m->to) // it runs nowhere, or migrates already
         return 0;
-    prepare(p, m, &q);
+    decide_prepare(p, m, &q);
     enum placement_reason reason = filter(m->at, &q, &lacking);
     // A full host is no reason to leave, because its share was promised. Nor are companions
     // elsewhere.
     *must_go = reason != PLACEMENT_FITS && reason != PLACEMENT_CPUS && reason != PLACEMENT_MEMORY &&
                reason != PLACEMENT_COMPANIONS;
-    choose(p, &q, m->at, decision);
+    decide_choose(p, &q, m->at, decision);
     if (!*must_go)
         choose_better(p, &q, decision);
     return 0;
@@ -442,6 +482,8 @@ static const struct {
                               "excluded (it is there already, or is bound to another host)"},
     [PLACEMENT_LABELS] = {"labels", "lack a label"},
     [PLACEMENT_POOLS] = {"pools", "lack a pool"},
+    [PLACEMENT_DISKS] = {"disks", "can't get its disks, which are on another host"},
+    [PLACEMENT_SPACE] = {"space", "lack space for its disks"},
     [PLACEMENT_NETS] = {"nets", "lack a net"},
     [PLACEMENT_CPU_MODEL] = {"cpu-model", "have another CPU"},
     [PLACEMENT_CPUS] = {"cpus", "lack CPUs"},
@@ -499,6 +541,25 @@ static void explain_capacity(const struct known_host *h, const struct question *
     }
 }
 
+static void explain_disks(const struct placement *p, const struct known_host *h,
+                          const struct known_machine *m, word pool, char *out, size_t size)
+{
+    const char *from = placement_word_text(p, m->disks_on), *name = placement_word_text(p, pool);
+    const struct known_space *space = pool ? spaces_find(&h->space, pool) : NULL;
+    char wanted[32], free_text[32];
+    if (space)
+        snprintf(out, size, "space: its disks need %s in the pool '%s', %s is free",
+                 units_format_size(spaces_find(&m->copies, pool)->bytes, wanted, sizeof(wanted)),
+                 name, units_format_size(find_free_space(space), free_text, sizeof(free_text)));
+    else if (pool)
+        snprintf(out, size,
+                 "its disks are on %s, and the pool '%s' here takes no copies: it must be a "
+                 "directory of this host alone, with ferry 0.2.0 or later",
+                 from, name);
+    else
+        snprintf(out, size, "its disks are only on %s, and can't be copied now", from);
+}
+
 static void explain_with(const struct placement *p, const struct known_host *h,
                          const struct question *q, char *out, size_t size)
 {
@@ -529,6 +590,10 @@ static void explain_rejection(const struct placement *p, const struct known_host
                  : reason == PLACEMENT_POOLS ? "pool"
                                              : "net",
                  placement_word_text(p, lacking));
+        break;
+    case PLACEMENT_DISKS:
+    case PLACEMENT_SPACE:
+        explain_disks(p, h, q->machine, lacking, out, size);
         break;
     case PLACEMENT_CPU_MODEL:
         if (lacking)
@@ -567,8 +632,9 @@ static void explain_rejection(const struct placement *p, const struct known_host
     }
 }
 
-static void judge(const struct placement *p, const struct known_machine *m,
-                  const struct question *q, const struct known_host *h, struct placement_verdict *v)
+static void decide_judge(const struct placement *p, const struct known_machine *m,
+                         const struct question *q, const struct known_host *h,
+                         struct placement_verdict *v)
 {
     struct score parts = {0};
     word lacking = 0;
@@ -595,11 +661,11 @@ int placement_explain(struct placement *p, const char *id,
     struct known_machine *m = placement_find_machine(p, id);
     if (!m)
         return -ENOENT;
-    prepare(p, m, &q);
+    decide_prepare(p, m, &q);
     int rc = 0;
     for (unsigned i = 0; i < p->host_count && rc == 0; i++) {
         struct placement_verdict v;
-        judge(p, m, &q, p->hosts[i], &v);
+        decide_judge(p, m, &q, p->hosts[i], &v);
         rc = visit(opaque, &v);
     }
     return rc;
@@ -615,7 +681,7 @@ int placement_explain_host(struct placement *p, const char *id, const char *host
         at++;
     if (!m || at == p->host_count)
         return -ENOENT;
-    prepare(p, m, &q);
-    judge(p, m, &q, p->hosts[at], verdict);
+    decide_prepare(p, m, &q);
+    decide_judge(p, m, &q, p->hosts[at], verdict);
     return 0;
 }

@@ -6,7 +6,7 @@
 
 // ---- words ----
 
-static uint32_t hash(const char *text)
+static uint32_t placement_hash(const char *text)
 {
     uint32_t h = 2166136261u;
     for (; *text; text++)
@@ -16,7 +16,7 @@ static uint32_t hash(const char *text)
 
 static void table_put(struct placement *p, word w)
 {
-    uint32_t at = hash(p->texts[w]) & (p->table_size - 1);
+    uint32_t at = placement_hash(p->texts[w]) & (p->table_size - 1);
     while (p->table[at])
         at = (at + 1) & (p->table_size - 1);
     p->table[at] = w;
@@ -43,7 +43,7 @@ static int grow_words(struct placement *p)
 
 static word find_word(const struct placement *p, const char *text)
 {
-    uint32_t at = hash(text) & (p->table_size - 1);
+    uint32_t at = placement_hash(text) & (p->table_size - 1);
     for (; p->table[at]; at = (at + 1) & (p->table_size - 1))
         if (strcmp(p->texts[p->table[at]], text) == 0)
             return p->table[at];
@@ -103,10 +103,34 @@ bool words_have(const struct words *words, word w)
     return false;
 }
 
+struct known_space *spaces_find(const struct spaces *spaces, word pool)
+{
+    for (unsigned i = 0; i < spaces->count; i++)
+        if (spaces->list[i].pool == pool)
+            return &spaces->list[i];
+    return NULL;
+}
+
+static void take_spaces(struct placement *p, const struct placement_space *from, unsigned count,
+                        struct spaces *to, int *rc)
+{
+    if (!count || *rc < 0)
+        return;
+    to->list = calloc(count, sizeof(to->list[0]));
+    if (!to->list) {
+        *rc = -ENOMEM;
+        return;
+    }
+    for (unsigned i = 0; i < count; i++)
+        to->list[i] =
+            (struct known_space){.pool = intern(p, from[i].pool, rc), .bytes = from[i].bytes};
+    to->count = count;
+}
+
 // ---- sorted lists ----
 
 // Finds the index of a name, or where to insert it. The first member of each element is its name.
-static unsigned search(void *const *list, unsigned count, const char *name, bool *found)
+static unsigned placement_search(void *const *list, unsigned count, const char *name, bool *found)
 {
     unsigned low = 0, high = count;
     *found = false;
@@ -154,7 +178,7 @@ static void take_out(void **list, unsigned *count, unsigned at)
 struct known_machine *placement_find_machine(const struct placement *p, const char *id)
 {
     bool found;
-    unsigned at = search((void *const *)p->machines, p->machine_count, id, &found);
+    unsigned at = placement_search((void *const *)p->machines, p->machine_count, id, &found);
     return found ? p->machines[at] : NULL;
 }
 
@@ -163,7 +187,7 @@ struct known_host *placement_find_host(const struct placement *p, word name)
     bool found;
     if (!name)
         return NULL;
-    unsigned at = search((void *const *)p->hosts, p->host_count, p->texts[name], &found);
+    unsigned at = placement_search((void *const *)p->hosts, p->host_count, p->texts[name], &found);
     return found ? p->hosts[at] : NULL;
 }
 
@@ -179,7 +203,7 @@ static void charge(struct known_host *host, const struct known_machine *m, bool 
 }
 
 // Removes the machine's share from its old hosts, and adds it to the present ones.
-static void settle(const struct placement *p, struct known_machine *m)
+static void placement_settle(const struct placement *p, struct known_machine *m)
 {
     charge(m->at, m, false);
     charge(m->to, m, false);
@@ -199,6 +223,7 @@ static void free_host(struct known_host *h)
     free(h->labels.list);
     free(h->pools.list);
     free(h->nets.list);
+    free(h->space.list);
     free(h);
 }
 
@@ -228,6 +253,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     intern_all(p, host->labels, &h->labels, rc);
     intern_all(p, host->pools, &h->pools, rc);
     intern_all(p, host->nets, &h->nets, rc);
+    take_spaces(p, host->space, host->space_count, &h->space, rc);
     if (*rc < 0) {
         free_host(h);
         return NULL;
@@ -241,7 +267,7 @@ static void settle_all(const struct placement *p, word host)
     for (unsigned i = 0; i < p->machine_count; i++) {
         struct known_machine *m = p->machines[i];
         if (m->host == host || m->migrating_to == host)
-            settle(p, m);
+            placement_settle(p, m);
     }
 }
 
@@ -254,7 +280,7 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
     struct known_host *h = make_host(p, host, &rc);
     if (!h)
         return rc;
-    unsigned at = search((void *const *)p->hosts, p->host_count, h->name, &found);
+    unsigned at = placement_search((void *const *)p->hosts, p->host_count, h->name, &found);
     if (!found)
         rc = grow((void ***)&p->hosts, p->host_count, &p->host_capacity);
     if (rc < 0) {
@@ -281,7 +307,7 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
 int placement_remove_host(struct placement *p, const char *name)
 {
     bool found;
-    unsigned at = search((void *const *)p->hosts, p->host_count, name, &found);
+    unsigned at = placement_search((void *const *)p->hosts, p->host_count, name, &found);
     if (!found)
         return -ENOENT;
     struct known_host *h = p->hosts[at];
@@ -303,6 +329,7 @@ static void free_machine(struct known_machine *m)
     free(m->pools.list);
     free(m->nets.list);
     free(m->near.list);
+    free(m->copies.list);
     free(m);
 }
 
@@ -334,6 +361,7 @@ static struct known_machine *make_machine(struct placement *p,
     m->host = intern(p, machine->host, rc);
     m->migrating_to = intern(p, machine->migrating_to, rc);
     m->only_on = intern(p, machine->only_on, rc);
+    m->disks_on = intern(p, machine->disks_on, rc);
     m->cpus = machine->cpus;
     m->memory = machine->memory;
     m->cpu_level = machine->cpu_level;
@@ -344,6 +372,7 @@ static struct known_machine *make_machine(struct placement *p,
     intern_all(p, machine->pools, &m->pools, rc);
     intern_all(p, machine->nets, &m->nets, rc);
     intern_all(p, machine->near, &m->near, rc);
+    take_spaces(p, machine->copies, machine->copy_count, &m->copies, rc);
     copy_rules(p, machine, m, rc);
     if (*rc < 0) {
         free_machine(m);
@@ -372,7 +401,7 @@ int placement_set_machine(struct placement *p, const struct placement_machine *m
     struct known_machine *m = make_machine(p, machine, &rc);
     if (!m)
         return rc;
-    unsigned at = search((void *const *)p->machines, p->machine_count, m->id, &found);
+    unsigned at = placement_search((void *const *)p->machines, p->machine_count, m->id, &found);
     if (!found)
         rc = grow((void ***)&p->machines, p->machine_count, &p->machine_capacity);
     if (rc < 0) {
@@ -387,14 +416,14 @@ int placement_set_machine(struct placement *p, const struct placement_machine *m
     } else {
         insert((void **)p->machines, &p->machine_count, at, m);
     }
-    settle(p, m);
+    placement_settle(p, m);
     return 0;
 }
 
 int placement_remove_machine(struct placement *p, const char *id)
 {
     bool found;
-    unsigned at = search((void *const *)p->machines, p->machine_count, id, &found);
+    unsigned at = placement_search((void *const *)p->machines, p->machine_count, id, &found);
     if (!found)
         return -ENOENT;
     struct known_machine *m = p->machines[at];
@@ -417,7 +446,7 @@ int placement_set_machine_host(struct placement *p, const char *id, const char *
         return rc;
     m->host = to_host;
     m->migrating_to = target;
-    settle(p, m);
+    placement_settle(p, m);
     return 0;
 }
 
@@ -458,7 +487,7 @@ int placement_host_load(const struct placement *p, const char *name, uint32_t *c
                         uint32_t *memory)
 {
     bool found;
-    unsigned at = search((void *const *)p->hosts, p->host_count, name, &found);
+    unsigned at = placement_search((void *const *)p->hosts, p->host_count, name, &found);
     if (!found)
         return -ENOENT;
     const struct known_host *h = p->hosts[at];

@@ -5,9 +5,9 @@
 // wins. Each decision has a reservation. The caller writes it in the transaction that records the
 // decision, and compares what it has read.
 //
-// Filters exclude hosts, each with one reason: health, drain, labels, pools, nets, CPU model,
-// resources, strict rules. Scores order the others: load, soft rules, locality. They are whole
-// thousandths, so that rounding is the same on all processors.
+// Filters exclude hosts, each with one reason: health, drain, labels, pools, disks, nets, CPU
+// model, resources, strict rules. Scores order the others: load, soft rules, locality. They are
+// whole thousandths, so that rounding is the same on all processors.
 //
 // Rules bind both sides: if a machine must not run beside another one, neither is placed beside the
 // other. So each pair of machines has a single worth. A machine only migrates if the sum of them
@@ -25,6 +25,12 @@ enum { PLACEMENT_RULES_LIMIT = 16, PLACEMENT_REASON_SIZE = 200 };
 // A list of names that ends with NULL, or NULL for none. Labels are "key=value" or any other word.
 typedef const char *const *placement_names;
 
+// Space in a pool that each host has for itself.
+struct placement_space {
+    const char *pool;
+    uint64_t bytes;
+};
+
 struct placement_host {
     const char *name;
     bool healthy;  // it renews its lease, and isn't fenced
@@ -36,6 +42,8 @@ struct placement_host {
     const char *cpu_id; // machines with the CPU "host" only migrate between equal ones; may be NULL
     placement_names cpu_features; // beyond the level's
     placement_names labels, pools, nets;
+    const struct placement_space *space; // what is free for copies of disks
+    unsigned space_count;
 };
 
 enum placement_scope {
@@ -65,6 +73,10 @@ struct placement_machine {
     placement_names cpu_features;                     // that it requires
     placement_names labels, host_labels, pools, nets; // the last three are required of its host
     placement_names near;                             // hosts that already have its data
+    const char *disks_on; // the only host that has its disks; NULL: they are in shared storage
+    // What another host needs for copies of them. None: they can't be copied now.
+    const struct placement_space *copies;
+    unsigned copy_count;
     const struct placement_rule *rules;
     unsigned rule_count; // up to PLACEMENT_RULES_LIMIT
 };
@@ -99,6 +111,8 @@ enum placement_reason {
     PLACEMENT_OTHER_HOST, // the machine is bound to another host, or should leave this one
     PLACEMENT_LABELS,
     PLACEMENT_POOLS,
+    PLACEMENT_DISKS, // another host has the machine's disks, and this one can't get copies
+    PLACEMENT_SPACE, // for copies of the disks
     PLACEMENT_NETS,
     PLACEMENT_CPU_MODEL,
     PLACEMENT_CPUS,

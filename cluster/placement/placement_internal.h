@@ -13,6 +13,17 @@ struct words {
     unsigned count;
 };
 
+struct known_space {
+    word pool;
+    uint64_t bytes;
+    uint64_t promised; // of a host, for the present decision: to machines that are migrating there
+};
+
+struct spaces {
+    struct known_space *list;
+    unsigned count;
+};
+
 struct known_rule {
     enum placement_scope scope;
     bool away, strict;
@@ -30,6 +41,7 @@ struct known_host {
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;
     struct words features, labels, pools, nets;
+    struct spaces space;
     // For the present decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
     word away;           // the machine or host because of which a strict rule excludes this one
@@ -39,12 +51,13 @@ struct known_host {
 struct known_machine {
     char *id;
     word word;
-    word host, migrating_to, only_on; // hosts, known or not
-    struct known_host *at, *to;       // NULL: nowhere, or not known
+    word host, migrating_to, only_on, disks_on; // hosts, known or not
+    struct known_host *at, *to;                 // NULL: nowhere, or not known
     uint32_t cpus, cpu_level;
     uint64_t memory;
     word cpu_id;
     struct words features, labels, host_labels, pools, nets, near;
+    struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
 };
@@ -66,3 +79,4 @@ struct known_machine *placement_find_machine(const struct placement *p, const ch
 struct known_host *placement_find_host(const struct placement *p, word name);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
+struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none

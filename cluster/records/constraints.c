@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "host/pools/pools.h"
+
 static const struct {
     const char *prefix;
     enum placement_scope scope;
@@ -50,7 +52,7 @@ static int read_rule(const json_t *object, struct placement_rule *rule, struct e
 
 // ---- checking what a client has sent ----
 
-static int check_keys(const json_t *placement, struct error *err)
+static int constraints_check_keys(const json_t *placement, struct error *err)
 {
     static const char *const known[] = {"labels", "host_labels", "pools", "nets", "rules"};
     const char *key;
@@ -73,7 +75,7 @@ static int check_path(const json_t *holder, const char *key, struct error *err)
 {
     char out[PATH_MAX];
     const char *path = json_string_value(json_object_get(holder, key));
-    size_t length = path ? facts_pool_of(path) : 0;
+    size_t length = path ? pool_name_length(path) : 0;
     if (!length)
         return 0;
     json_t *pool = json_pack("{s:[{s:s%, s:s}]}", "pools", "name", path, length, "path", "/");
@@ -83,7 +85,7 @@ static int check_path(const json_t *holder, const char *key, struct error *err)
 }
 
 // Checks the CPU model as `ferry run` does. A machine with an invalid one would never find a host.
-static int check_cpu(const json_t *description, struct error *err)
+static int constraints_check_cpu(const json_t *description, struct error *err)
 {
     static const char *const models[] = {"host", "x86-64-v2", "x86-64-v3", "x86-64-v4"};
     const json_t *value = json_object_get(description, "cpu");
@@ -108,7 +110,7 @@ int constraints_check(const json_t *placement, const json_t *description, struct
     size_t i;
     if (placement && !json_is_object(placement))
         return error_set(err, EINVAL, "\"placement\" must be an object");
-    int r = placement ? check_keys(placement, err) : 0;
+    int r = placement ? constraints_check_keys(placement, err) : 0;
     if (r)
         return r;
     if (rules && (!json_is_array(rules) || json_array_size(rules) > PLACEMENT_RULES_LIMIT))
@@ -119,7 +121,7 @@ int constraints_check(const json_t *placement, const json_t *description, struct
         if (read_rule(one, &rule, err))
             return -err->code;
     }
-    if (check_cpu(description, err) || check_path(description, "kernel", err) ||
+    if (constraints_check_cpu(description, err) || check_path(description, "kernel", err) ||
         check_path(description, "initrd", err) || check_path(description, "firmware_vars", err))
         return -err->code;
     json_array_foreach(json_object_get(description, "disks"), i, one)
@@ -135,7 +137,7 @@ int constraints_check(const json_t *placement, const json_t *description, struct
 static void add_pool_of(struct constraints *constraints, const json_t *holder, const char *key)
 {
     const char *path = json_string_value(json_object_get(holder, key));
-    size_t length = path ? facts_pool_of(path) : 0;
+    size_t length = path ? pool_name_length(path) : 0;
     if (length)
         json_array_append_new(constraints->pool_names, json_stringn(path, length));
 }

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/ids.h"
-#include "cluster/pools/pools.h"
+#include "host/pools/pools.h"
 
 // ---- words ----
 
@@ -65,7 +65,7 @@ int word_list_check(const json_t *array, const char *what, struct error *err)
 
 // ---- options ----
 
-static int append(json_t *facts, const char *key, json_t *value, struct error *err)
+static int facts_append(json_t *facts, const char *key, json_t *value, struct error *err)
 {
     json_t *list = json_object_get(facts, key);
     if (!list && json_object_set_new(facts, key, json_array()) == 0)
@@ -83,14 +83,14 @@ int facts_add_label(json_t *facts, const char *text, struct error *err)
 {
     if (!word_is_valid(text))
         return error_set(err, EINVAL, "'%s' is not a label", text);
-    return append(facts, "labels", json_string(text), err);
+    return facts_append(facts, "labels", json_string(text), err);
 }
 
 int facts_add_net(json_t *facts, const char *text, struct error *err)
 {
     if (!word_is_valid(text))
         return error_set(err, EINVAL, "'%s' is not the name of a net", text);
-    return append(facts, "nets", json_string(text), err);
+    return facts_append(facts, "nets", json_string(text), err);
 }
 
 int facts_add_pool(json_t *facts, const char *text, struct error *err)
@@ -115,7 +115,7 @@ int facts_add_pool(json_t *facts, const char *text, struct error *err)
     if (pool_parse(where, &pool, err))
         return error_prefix(err, "pool '%s'", name);
     pool.is_shared = !local;
-    return append(facts, "pools", pool_to_json(&pool, name), err);
+    return facts_append(facts, "pools", pool_to_json(&pool, name), err);
 }
 
 int facts_set_ratio(json_t *facts, const char *key, const char *text, struct error *err)
@@ -233,19 +233,6 @@ json_t *facts_pool_names(const json_t *facts, bool local)
     return names;
 }
 
-size_t facts_pool_of(const char *path)
-{
-    const char *colon = strchr(path, ':');
-    char name[NAME_LIMIT + 1];
-    // The address of a server has no pool. rbd:POOL/IMAGE is an image of Ceph, and any host may
-    // have it.
-    if (!colon || colon - path > NAME_LIMIT || strncmp(colon, "://", 3) == 0 ||
-        strncmp(path, "rbd:", 4) == 0)
-        return 0;
-    snprintf(name, sizeof(name), "%.*s", (int)(colon - path), path);
-    return name_is_valid(name) ? strlen(name) : 0;
-}
-
 // A path in a pool must not leave the pool's directory.
 static bool leaves_pool(const char *file)
 {
@@ -259,7 +246,7 @@ static bool leaves_pool(const char *file)
 
 int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], struct error *err)
 {
-    size_t length = facts_pool_of(path), i;
+    size_t length = pool_name_length(path), i;
     const json_t *pool;
     int n = -1;
     if (!length) {
@@ -284,44 +271,24 @@ int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], str
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
 }
 
-static int resolve_member(const json_t *facts, json_t *object, const char *key, struct error *err)
+bool facts_pool_has_copies(const json_t *pool)
 {
-    char path[PATH_MAX];
-    const char *text = json_string_value(json_object_get(object, key));
-    if (!text || !facts_pool_of(text))
-        return 0;
-    int r = facts_resolve(facts, text, path, err);
-    if (!r && json_object_set_new(object, key, json_string(path)) != 0)
-        r = error_set(err, ENOMEM, "out of memory");
-    return r;
+    return json_is_false(json_object_get(pool, "shared")) && !json_object_get(pool, "type");
 }
 
-int facts_resolve_description(const json_t *facts, json_t *description, struct error *err)
+uint32_t facts_list_local(const json_t *facts, const char *description)
 {
-    json_t *disk;
+    json_t *machine = description ? json_loads(description, 0, NULL) : NULL, *disk;
+    uint32_t disks = 0;
     size_t i;
-    int r = resolve_member(facts, description, "kernel", err);
-    if (!r)
-        r = resolve_member(facts, description, "initrd", err);
-    if (!r)
-        r = resolve_member(facts, description, "firmware_vars", err);
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    json_array_foreach(json_object_get(machine, "disks"), i, disk)
     {
-        const json_t *pool =
-            facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
-        // Nobody else may say this of a disk.
-        json_object_set_new(disk, "local",
-                            json_boolean(pool && !json_is_true(json_object_get(pool, "shared"))));
-        // These volumes have got their size from the pool (facts_list_volumes), and the machine
-        // can't make them.
-        if (pool && json_object_get(pool, "type"))
-            json_object_del(disk, "size");
-        if (!r)
-            r = resolve_member(facts, disk, "path", err);
-        if (!r)
-            r = resolve_member(facts, disk, "base", err);
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        if (i < 32 && facts_pool_has_copies(facts_find_pool(facts, path)))
+            disks |= UINT32_C(1) << i;
     }
-    return r;
+    json_decref(machine);
+    return disks;
 }
 
 // ---- volumes ----
@@ -329,7 +296,7 @@ int facts_resolve_description(const json_t *facts, json_t *description, struct e
 const json_t *facts_find_pool(const json_t *facts, const char *path)
 {
     const json_t *pool;
-    size_t i, length = path ? facts_pool_of(path) : 0;
+    size_t i, length = path ? pool_name_length(path) : 0;
     json_array_foreach(json_object_get(facts, "pools"), i, pool)
     {
         const char *name = json_string_value(json_object_get(pool, "name"));
@@ -341,13 +308,13 @@ const json_t *facts_find_pool(const json_t *facts, const char *path)
 
 // Directories need no help for files whose names the user has chosen: the machine's start makes
 // them.
-static bool is_volume(const json_t *pool, const json_t *disk)
+static bool facts_is_volume(const json_t *pool, const json_t *disk)
 {
     const char *path = json_string_value(json_object_get(disk, "path"));
     return pool && json_integer_value(json_object_get(disk, "size")) > 0 &&
            !json_object_get(disk, "base") &&
            (json_object_get(pool, "type") ||
-            pool_volume_is_generated(path + facts_pool_of(path) + 1));
+            pool_volume_is_generated(path + pool_name_length(path) + 1));
 }
 
 json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint32_t disks)
@@ -358,9 +325,9 @@ json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint3
     {
         const char *path = json_string_value(json_object_get(disk, "path"));
         const json_t *pool = facts_find_pool(facts, path);
-        if (i < 32 && (disks >> i & 1) && is_volume(pool, disk))
+        if (i < 32 && (disks >> i & 1) && facts_is_volume(pool, disk))
             json_array_append_new(volumes, json_pack("{s:O, s:s, s:O}", "pool", pool, "name",
-                                                     path + facts_pool_of(path) + 1, "size",
+                                                     path + pool_name_length(path) + 1, "size",
                                                      json_object_get(disk, "size")));
     }
     return volumes;

@@ -2,8 +2,9 @@
 // of its record, a JSON object.
 //
 //   labels, nets     lists of words
-//   pools            list of {name, path, shared, type, size, free} (cluster/pools/pools.h);
+//   pools            list of {name, path, shared, type, size, free} (host/pools/pools.h);
 //                    `POOL:FILE` in a description is FILE below path
+//   directories      list of {role, path, read_only}: what clients may name (origins.h)
 //   cpu_level, cpu_features, cpu_id   with the names of Linux and the x86-64 psABI
 //   cpu_ratio, memory_ratio           overcommit in thousandths; default: the cluster's
 #pragma once
@@ -41,15 +42,15 @@ int facts_add_cpu(json_t *facts, struct error *err);
 
 // Returns the names of the pools. With `local` only of those that aren't shared.
 json_t *facts_pool_names(const json_t *facts, bool local);
-// Returns the length of the pool's name in "POOL:FILE", or 0 for a plain path and for an
-// image of Ceph.
-size_t facts_pool_of(const char *path);
 // Replaces POOL:FILE by its path on the host with these facts. Plain paths stay as they are.
 int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], struct error *err);
-// Does the same for all paths of a description.
-int facts_resolve_description(const json_t *facts, json_t *description, struct error *err);
 // Finds the pool of "POOL:FILE". NULL if the host has none of that name, or for a plain path.
 const json_t *facts_find_pool(const json_t *facts, const char *path);
+// Whether disks can be copied into and out of this pool when their machine migrates: it is a
+// directory that each host has for itself. `pool` may be NULL.
+bool facts_pool_has_copies(const json_t *pool);
+// Returns one bit for each disk of the description (JSON text, or NULL) in such a pool.
+uint32_t facts_list_local(const json_t *facts, const char *description);
 // Lists the volumes that must be made before the machine's start, as {pool, name, size}. `disks`
 // has one bit for each disk that the machine hasn't used yet. Returns a new array.
 json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint32_t disks);

@@ -2,16 +2,16 @@
 
 #include <string.h>
 
-#include "base/cluster_mutant.h"
 #include "base/units.h"
 #include "cluster/records/facts.h"
+#include "vmm/net_reach.h"
 
 static const char *const numbers[] = {"machines", "cpus", "memory", "disk"};
 enum { NUMBERS = sizeof(numbers) / sizeof(numbers[0]), LABELS_LIMIT = 32 };
 
 // ---- limits ----
 
-static int check_number(const char *key, const json_t *value, struct error *err)
+static int quota_check_number(const char *key, const json_t *value, struct error *err)
 {
     if (json_is_null(value) || (json_is_integer(value) && json_integer_value(value) >= 0))
         return 0;
@@ -32,10 +32,21 @@ static int check_labels(const json_t *labels, struct error *err)
     {
         if (!word_is_valid(label))
             return error_set(err, EINVAL, "'%.60s' is not a label", label);
-        if (check_number(label, value, err))
+        if (quota_check_number(label, value, err))
             return -err->code;
     }
     return 0;
+}
+
+static int check_networks(const json_t *value, struct error *err)
+{
+    struct net_reach reach;
+    if (json_is_null(value))
+        return 0;
+    return json_is_string(value) && json_string_length(value)
+               ? net_reach_parse(&reach, json_string_value(value), err)
+               : error_set(err, EINVAL,
+                           "the limit \"" QUOTA_NETWORKS "\" must be a list of networks");
 }
 
 int quota_check_limits(const json_t *limits, struct error *err)
@@ -47,8 +58,9 @@ int quota_check_limits(const json_t *limits, struct error *err)
         bool known = false;
         for (int i = 0; i < NUMBERS; i++)
             known = known || strcmp(key, numbers[i]) == 0;
-        int r = strcmp(key, "labels") == 0 ? check_labels(value, err)
-                : known                    ? check_number(key, value, err)
+        int r = strcmp(key, "labels") == 0         ? check_labels(value, err)
+                : strcmp(key, QUOTA_NETWORKS) == 0 ? check_networks(value, err)
+                : known                            ? quota_check_number(key, value, err)
                         : error_set(err, EINVAL, "there is no limit \"%.60s\"", key);
         if (r)
             return r;
@@ -56,9 +68,20 @@ int quota_check_limits(const json_t *limits, struct error *err)
     return 0;
 }
 
+char *quota_networks(const struct record_view *view, const char *tenant)
+{
+    const struct tenant_entry *entry = tenant[0] ? record_view_tenant(view, tenant) : NULL;
+    json_t *limits =
+        entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
+    const char *text = json_string_value(json_object_get(limits, QUOTA_NETWORKS));
+    char *networks = text ? strdup(text) : NULL;
+    json_decref(limits);
+    return networks;
+}
+
 // ---- use ----
 
-static void add(json_t *use, const char *key, uint64_t amount)
+static void quota_add(json_t *use, const char *key, uint64_t amount)
 {
     json_int_t before = json_integer_value(json_object_get(use, key));
     json_int_t sum =
@@ -94,7 +117,7 @@ static void add_labels(json_t *labels, const char *placement)
     json_array_foreach(json_object_get(object, "labels"), i, label)
     {
         if (json_object_get(labels, json_string_value(label)))
-            add(labels, json_string_value(label), 1);
+            quota_add(labels, json_string_value(label), 1);
     }
     json_decref(object);
 }
@@ -106,19 +129,20 @@ static uint64_t larger(uint64_t a, uint64_t b)
 
 // Adds one machine. It counts with its next sizes already, because it can get them at any time.
 // Returns whether the size of one of its disks is unknown.
-static bool add_machine(json_t *use, const struct machine_record *machine, bool exists, bool runs)
+static bool quota_add_machine(json_t *use, const struct machine_record *machine, bool exists,
+                              bool runs)
 {
     bool unknown = false;
     if (exists) {
         const char *text = machine->next ? machine->next : machine->description;
         json_t *description = text ? json_loads(text, 0, NULL) : NULL;
-        add(use, "machines", 1);
-        add(use, "disk", disk_size(description, &unknown));
+        quota_add(use, "machines", 1);
+        quota_add(use, "disk", disk_size(description, &unknown));
         json_decref(description);
     }
     if (runs) {
-        add(use, "cpus", larger(machine->cpus, machine->next_cpus));
-        add(use, "memory", larger(machine->memory, machine->next_memory));
+        quota_add(use, "cpus", larger(machine->cpus, machine->next_cpus));
+        quota_add(use, "memory", larger(machine->memory, machine->next_memory));
         add_labels(json_object_get(use, "labels"), machine->placement);
     }
     return unknown;
@@ -142,9 +166,9 @@ json_t *quota_use(const struct record_view *view, const char *tenant, const json
             continue;
         // It may still run after it was stopped or deleted, until it has no owner.
         bool deleted = entry->tombstone.mod;
-        add_machine(use, machine, !deleted,
-                    entry->owner.stage != OWNER_NONE ||
-                        (machine->desired == DESIRED_RUNNING && !deleted));
+        quota_add_machine(use, machine, !deleted,
+                          entry->owner.stage != OWNER_NONE ||
+                              (machine->desired == DESIRED_RUNNING && !deleted));
     }
     return use;
 }
@@ -167,7 +191,7 @@ struct comparison {
 };
 
 // A tenant that is over a limit already can still do what needs no more of it.
-static int compare(const struct comparison *c, struct error *err)
+static int quota_compare(const struct comparison *c, struct error *err)
 {
     const char *key;
     json_t *limit;
@@ -179,7 +203,7 @@ static int compare(const struct comparison *c, struct error *err)
         json_int_t most = json_integer_value(limit), others = json_integer_value(part.others);
         json_int_t sum = json_integer_value(part.after);
         char texts[3][32];
-        if (json_is_object(limit) && compare(&part, err))
+        if (json_is_object(limit) && quota_compare(&part, err))
             return -err->code;
         if (json_is_object(limit) || sum <= most || sum <= json_integer_value(part.before))
             continue;
@@ -194,8 +218,8 @@ static int compare(const struct comparison *c, struct error *err)
     return 0;
 }
 
-static int check(const struct record_view *view, const char *uuid,
-                 const struct machine_record *after, const json_t *limits, struct error *err)
+static int quota_check(const struct record_view *view, const char *uuid,
+                       const struct machine_record *after, const json_t *limits, struct error *err)
 {
     const struct machine_entry *entry = record_view_machine(view, uuid);
     bool exists = entry && entry->machine.mod, owned = entry && entry->owner.stage != OWNER_NONE;
@@ -203,11 +227,11 @@ static int check(const struct record_view *view, const char *uuid,
     json_t *now = json_deep_copy(others), *then = json_deep_copy(others);
     // Only its desired state tells whether this machine was granted what it needs. A manager may
     // have assigned it to a host just after it was stopped.
-    bool was_unknown = exists && add_machine(now, &entry->machine, true,
-                                             entry->machine.desired == DESIRED_RUNNING);
+    bool was_unknown = exists && quota_add_machine(now, &entry->machine, true,
+                                                   entry->machine.desired == DESIRED_RUNNING);
     const struct comparison comparison = {after->tenant, limits, others, now, then};
-    bool unknown = add_machine(then, after, true, owned || after->desired == DESIRED_RUNNING);
-    int r = compare(&comparison, err);
+    bool unknown = quota_add_machine(then, after, true, owned || after->desired == DESIRED_RUNNING);
+    int r = quota_compare(&comparison, err);
     if (!r && unknown && !was_unknown && json_object_get(limits, "disk"))
         r = error_set(err, EDQUOT,
                       "tenant '%s' has a limit for disks, so the size of each disk must be known: "
@@ -231,8 +255,8 @@ int quota_reserve(const struct record_view *view, const char *uuid,
                          "there is no tenant '%s' (`ferry cluster tenant set %s` creates it)", name,
                          name);
     json_t *limits = tenant->tenant.limits ? json_loads(tenant->tenant.limits, 0, NULL) : NULL;
-    int r = json_object_size(limits) ? check(view, uuid, after, limits, err) : 0;
-    if (!r && !CLUSTER_IS_MUTANT(QUOTA_WITHOUT_COMPARE))
+    int r = json_object_size(limits) ? quota_check(view, uuid, after, limits, err) : 0;
+    if (!r)
         change_compare(change, RECORD_TENANT, name, tenant->tenant.mod);
     // Without limits others needn't notice it.
     if (!r && json_object_size(limits)) {

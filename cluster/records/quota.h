@@ -1,7 +1,11 @@
 // Quotas: what the machines of a tenant may use together. The tenant's record has the limits, a
 // JSON object. A limit that is missing doesn't exist:
 //
-//   {"machines": 10, "cpus": 40, "memory": BYTES, "disk": BYTES, "labels": {"license:sql": 4}}
+//   {"machines": 10, "cpus": 40, "memory": BYTES, "disk": BYTES, "labels": {"license:sql": 4},
+//    "networks": "internet,10.1.0.0/16"}
+//
+// "networks" is what its machines reach by --net user (vmm/net_reach.h). It isn't an amount, and
+// holds from a machine's next start on.
 //
 // Machines and their disks count as long as they exist. CPUs, memory and labels count while a
 // machine runs or should run. So a stopped machine needs no licence.
@@ -17,6 +21,11 @@
 
 #include "cluster/records/view.h"
 
+#define QUOTA_NETWORKS "networks"
+
+// Returns the list of networks that the tenant's machines may reach, in newly allocated memory.
+// NULL without a limit, for machines without a tenant, and without memory.
+char *quota_networks(const struct record_view *view, const char *tenant);
 // Checks limits that a client has sent, of which null removes one.
 int quota_check_limits(const json_t *limits, struct error *err);
 // Returns what a tenant uses, in the form of limits, with all four numbers and the labels in
@@ -25,7 +34,7 @@ int quota_check_limits(const json_t *limits, struct error *err);
 json_t *quota_use(const struct record_view *view, const char *tenant, const json_t *limits,
                   const char *except);
 // Adds to a change that makes the machine `uuid` what `after` says: fails with -EDQUOT if the
-// tenant's machines would use more than they may. The view must have all machines, and be the one
-// that the change was made from. Changes that only use less needn't call this.
+// tenant's machines would use more than they may. The view must have all machines of the tenant,
+// and be the one that the change was made from. Changes that only use less needn't call this.
 int quota_reserve(const struct record_view *view, const char *uuid,
                   const struct machine_record *after, struct change *change, struct error *err);

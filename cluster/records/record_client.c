@@ -8,9 +8,10 @@
 
 #include "base/clock.h"
 
-static const enum record_kind view_kinds[] = {
-    RECORD_SETTINGS, RECORD_MANAGER, RECORD_HOST,  RECORD_HOST_STATUS, RECORD_RENEWAL,
-    RECORD_MACHINE,  RECORD_OWNER,   RECORD_STATE, RECORD_TOMBSTONE,   RECORD_TENANT};
+static const enum record_kind view_kinds[] = {RECORD_SETTINGS,    RECORD_MANAGER,  RECORD_HOST,
+                                              RECORD_HOST_STATUS, RECORD_RENEWAL,  RECORD_MACHINE,
+                                              RECORD_OWNER,       RECORD_STATE,    RECORD_TOMBSTONE,
+                                              RECORD_TENANT,      RECORD_HOST_COPY};
 enum { VIEW_KINDS = sizeof(view_kinds) / sizeof(view_kinds[0]), READ_KEYS_LIMIT = 14 };
 
 void record_client_close(struct record_client *records)
@@ -42,8 +43,8 @@ static void drop_old_certificate(struct record_client *records)
     records->certificate_time = st.st_mtim;
 }
 
-static int connect_to(const struct record_client *records, const char *addresses,
-                      struct store_client **client, struct error *err)
+static int record_client_connect_to(const struct record_client *records, const char *addresses,
+                                    struct store_client **client, struct error *err)
 {
     *client = NULL;
     int r = store_client_create(client, addresses, err);
@@ -58,26 +59,31 @@ static int connect_to(const struct record_client *records, const char *addresses
     return 0;
 }
 
-static int open_client(struct record_client *records, struct error *err)
+static int record_client_open_client(struct record_client *records, struct error *err)
 {
     drop_old_certificate(records);
     if (records->client)
         return 0;
     if (!records->addresses[0] && records->local)
         snprintf(records->addresses, sizeof(records->addresses), "%s", records->local);
-    return connect_to(records, records->addresses, &records->client, err);
+    return record_client_connect_to(records, records->addresses, &records->client, err);
 }
 
 int record_client_watch(const struct record_client *records, uint64_t from,
                         struct store_client **client, struct error *err)
 {
     const char *where = records->local ? records->local : records->addresses;
-    int r = connect_to(records, where, client, err);
+    int r = record_client_connect_to(records, where, client, err);
     if (r)
         return r;
     store_client_set_sticky(*client, true);
-    r = store_client_watch(*client, store_string(RECORD_PREFIX), from, PROTOCOL_WATCH_PROGRESS,
-                           err);
+    const struct store_bytes all = store_string(RECORD_PREFIX), none = {0};
+    if (records->without_renewals)
+        r = store_client_watch(*client, all, store_string(record_kind_prefix(RECORD_RENEWAL)), from,
+                               0, err);
+    // Members of version 0.1.0 can't leave out any.
+    if (!records->without_renewals || r)
+        r = store_client_watch(*client, all, none, from, PROTOCOL_WATCH_PROGRESS, err);
     if (r) {
         store_client_destroy(*client);
         *client = NULL;
@@ -105,7 +111,7 @@ int record_client_learn(struct record_client *records, const struct record_view 
         return 0;
     record_client_close(records);
     strcpy(records->addresses, list);
-    return open_client(records, err);
+    return record_client_open_client(records, err);
 }
 
 // ---- reading ----
@@ -123,8 +129,8 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
     return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 
-static int failed(struct record_client *records, const struct store_result *result,
-                  struct error *err)
+static int record_client_failed(struct record_client *records, const struct store_result *result,
+                                struct error *err)
 {
     int code = result->status == STORE_COMPACTED   ? ENODATA
                : result->status == STORE_TOO_LARGE ? EMSGSIZE
@@ -136,15 +142,15 @@ static int failed(struct record_client *records, const struct store_result *resu
 }
 
 // Executes a transaction. The caller frees the result if this returns 0.
-static int run_txn(struct record_client *records, const struct store_op *ops, size_t count,
-                   struct store_result *result, struct error *err)
+static int record_client_run_txn(struct record_client *records, const struct store_op *ops,
+                                 size_t count, struct store_result *result, struct error *err)
 {
     struct store_txn txn = {.then = ops, .then_count = count};
     int r = store_client_txn(records->client, &txn, records->stale, result, err);
     if (r)
         return r;
     if (result->status != STORE_OK)
-        return failed(records, result, err);
+        return record_client_failed(records, result, err);
     *err = (struct error){0};
     return 0;
 }
@@ -170,15 +176,15 @@ static struct store_bytes key_after(struct store_bytes key, uint8_t out[STORE_KE
 }
 
 // Reads a range as of one revision, with further requests if an answer is full.
-static int read_range(struct record_client *records, struct store_op op, record_taker *take,
-                      void *opaque, struct error *err)
+static int record_client_read_range(struct record_client *records, struct store_op op,
+                                    record_taker *take, void *opaque, struct error *err)
 {
     uint8_t next[STORE_KEY_MAX + 1];
     bool more = true;
     int r = 0;
     while (more && !r) {
         struct store_result result;
-        r = run_txn(records, &op, 1, &result, err);
+        r = record_client_run_txn(records, &op, 1, &result, err);
         if (r)
             return r;
         const struct store_op_result *one = &result.ops[0];
@@ -206,7 +212,7 @@ static int read_each(struct record_client *records, struct record_view *view, st
     int r = record_client_revision(records, &view->revision, err);
     for (int k = 0; k < count && !r; k++) {
         ops[k].revision = view->revision;
-        r = read_range(records, ops[k], take_for_view, view, err);
+        r = record_client_read_range(records, ops[k], take_for_view, view, err);
     }
     return r;
 }
@@ -218,7 +224,7 @@ static int read_ranges(struct record_client *records, struct record_view *view,
     uint8_t next[VIEW_KINDS][STORE_KEY_MAX + 1];
     bool more[VIEW_KINDS] = {false};
     struct store_result result;
-    int r = run_txn(records, ops, (size_t)count, &result, err);
+    int r = record_client_run_txn(records, ops, (size_t)count, &result, err);
     if (r == -EMSGSIZE)
         return read_each(records, view, ops, count, err);
     if (r)
@@ -236,7 +242,7 @@ static int read_ranges(struct record_client *records, struct record_view *view,
     store_result_free(&result);
     for (int k = 0; k < count && !r; k++)
         if (more[k])
-            r = read_range(records, ops[k], take_for_view, view, err);
+            r = record_client_read_range(records, ops[k], take_for_view, view, err);
     return r;
 }
 
@@ -244,13 +250,18 @@ int record_client_read(struct record_client *records, struct record_view *view, 
 {
     struct store_op ops[VIEW_KINDS];
     uint8_t ends[VIEW_KINDS][RECORD_KEY_SIZE];
+    int count = 0;
     *err = (struct error){0};
     record_view_clear(view);
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return -err->code;
-    for (int i = 0; i < VIEW_KINDS; i++)
-        ops[i] = range_of(view_kinds[i], ends[i]);
-    return read_ranges(records, view, ops, VIEW_KINDS, err);
+    for (int i = 0; i < VIEW_KINDS; i++) {
+        if (view_kinds[i] == RECORD_RENEWAL && records->without_renewals)
+            continue;
+        ops[count] = range_of(view_kinds[i], ends[count]);
+        count++;
+    }
+    return read_ranges(records, view, ops, count, err);
 }
 
 // ---- parts of it ----
@@ -281,7 +292,7 @@ static int find_page(struct record_client *records, const char *after, unsigned 
         op.key = (struct store_bytes){from, key_behind(RECORD_MACHINE, after, from)};
     op.limit = limit;
     op.flags = STORE_KEYS_ONLY;
-    int r = run_txn(records, &op, 1, &result, err);
+    int r = record_client_run_txn(records, &op, 1, &result, err);
     if (r)
         return r;
     const struct store_op_result *one = &result.ops[0];
@@ -301,7 +312,7 @@ int record_client_read_page(struct record_client *records, const char *after, un
     uint8_t froms[VIEW_KINDS][RECORD_KEY_SIZE + 1], ends[VIEW_KINDS][RECORD_KEY_SIZE + 1];
     *err = (struct error){0};
     record_view_clear(view);
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return -err->code;
     int r = find_page(records, after, limit, last, more, err);
     for (int i = 0; i < VIEW_KINDS; i++) {
@@ -317,8 +328,8 @@ int record_client_read_page(struct record_client *records, const char *after, un
 }
 
 // Reads single records in one transaction.
-static int read_keys(struct record_client *records, const struct record_key *keys, size_t count,
-                     struct record_view *view, struct error *err)
+static int record_client_read_keys(struct record_client *records, const struct record_key *keys,
+                                   size_t count, struct record_view *view, struct error *err)
 {
     char names[READ_KEYS_LIMIT][RECORD_KEY_SIZE];
     struct store_op ops[READ_KEYS_LIMIT] = {0};
@@ -327,7 +338,7 @@ static int read_keys(struct record_client *records, const struct record_key *key
         record_key_format(&keys[i], names[i]);
         ops[i] = (struct store_op){.kind = STORE_RANGE, .key = store_string(names[i])};
     }
-    int r = run_txn(records, ops, count, &result, err);
+    int r = record_client_run_txn(records, ops, count, &result, err);
     if (r)
         return r;
     view->revision = result.revision;
@@ -354,7 +365,7 @@ int record_client_read_owner(struct record_client *records, const char *uuid,
     for (size_t i = 0; i < sizeof(hosts) / sizeof(hosts[0]); i++)
         if (hosts[i][0])
             keys[count++] = record_key_of(RECORD_HOST_STATUS, hosts[i]);
-    r = read_keys(records, keys, count, view, err);
+    r = record_client_read_keys(records, keys, count, view, err);
     const struct machine_entry *entry = r ? NULL : record_view_machine(view, uuid);
     if (!r && (entry ? entry->owner.mod : 0) != first.value.mod)
         return error_set(err, EAGAIN, "the machine's record is being changed");
@@ -382,9 +393,19 @@ int record_client_read_machine(struct record_client *records, const char *name,
     record_view_clear(view);
     if (!name || strlen(name) >= RECORD_NAME_SIZE)
         name = "-"; // no machine has this name
-    int r = record_client_get(records, RECORD_NAME, name, &index, err);
+    // Machines of older versions may be named like another one's UUID. All machines have an owner
+    // record.
+    struct uuid given;
+    int r = uuid_parse(name, &given) == 0
+                ? record_client_get(records, RECORD_OWNER, name, &owner, err)
+                : 0;
+    if (r)
+        return r;
+    index.value.mod = 0;
+    if (!owner.value.mod)
+        r = record_client_get(records, RECORD_NAME, name, &index, err);
     const char *uuid = index.value.mod ? index.value.uuid.uuid : name;
-    if (!r)
+    if (!r && !owner.value.mod)
         r = record_client_get(records, RECORD_OWNER, uuid, &owner, err);
     if (r)
         return r;
@@ -397,7 +418,7 @@ int record_client_read_machine(struct record_client *records, const char *name,
         keys[count++] = record_key_of(RECORD_TOMBSTONE, uuid);
     }
     count = add_hosts(keys, count, &owner.value.owner);
-    return read_keys(records, keys, count, view, err);
+    return record_client_read_keys(records, keys, count, view, err);
 }
 
 int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err)
@@ -407,9 +428,9 @@ int record_client_revision(struct record_client *records, uint64_t *revision, st
                           .flags = STORE_COUNT_ONLY};
     struct store_result result;
     *err = (struct error){0};
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return -err->code;
-    int r = run_txn(records, &op, 1, &result, err);
+    int r = record_client_run_txn(records, &op, 1, &result, err);
     if (r)
         return r;
     *revision = result.revision;
@@ -424,11 +445,11 @@ int record_client_get(struct record_client *records, enum record_kind kind, cons
     struct store_result result;
     *record = (struct record){.key = record_key_of(kind, name)};
     *err = (struct error){0};
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return -err->code;
     record_key_format(&record->key, key);
     struct store_op op = {.kind = STORE_RANGE, .key = store_string(key)};
-    int r = run_txn(records, &op, 1, &result, err);
+    int r = record_client_run_txn(records, &op, 1, &result, err);
     if (r)
         return r;
     if (result.ops[0].key_value_count) {
@@ -453,9 +474,9 @@ int record_client_list(struct record_client *records, enum record_kind kind, con
     if (after[0])
         op.key = (struct store_bytes){from, key_behind(kind, after, from)};
     op.limit = limit;
-    int r = open_client(records, err);
+    int r = record_client_open_client(records, err);
     if (!r)
-        r = run_txn(records, &op, 1, &result, err);
+        r = record_client_run_txn(records, &op, 1, &result, err);
     if (r)
         return r;
     const struct store_op_result *one = &result.ops[0];
@@ -480,8 +501,8 @@ int record_client_scan(struct record_client *records, enum record_kind kind, uin
     struct store_op op = range_of(kind, end);
     op.revision = revision;
     *err = (struct error){0};
-    int r = open_client(records, err);
-    return r ? r : read_range(records, op, take, opaque, err);
+    int r = record_client_open_client(records, err);
+    return r ? r : record_client_read_range(records, op, take, opaque, err);
 }
 
 struct visit {
@@ -489,7 +510,8 @@ struct visit {
     void *opaque;
 };
 
-static int visit_one(void *opaque, const struct store_key_value *kv, struct error *err)
+static int record_client_visit_one(void *opaque, const struct store_key_value *kv,
+                                   struct error *err)
 {
     const struct visit *visit = opaque;
     struct record record;
@@ -515,7 +537,7 @@ int record_client_visit(struct record_client *records, enum record_kind kind, co
     struct record_key key = record_key_of(kind, from);
     struct visit visiting = {visit, opaque};
     *err = (struct error){0};
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return -err->code;
     record_key_format(&key, first);
     op.key = store_string(first);
@@ -524,7 +546,7 @@ int record_client_visit(struct record_client *records, enum record_kind kind, co
     record_key_format(&key, last);
     if (to[0])
         op.end = store_string(last);
-    return read_range(records, op, visit_one, &visiting, err);
+    return record_client_read_range(records, op, record_client_visit_one, &visiting, err);
 }
 
 // ---- writing ----
@@ -536,12 +558,12 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
     struct store_op ops[2] = {range_of(kind, end), range_of(kind, end)};
     struct store_result result;
     *err = (struct error){0};
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return -err->code;
     ops[0].flags = STORE_COUNT_ONLY;
     ops[1].flags = STORE_KEYS_ONLY;
     ops[1].limit = 1000;
-    int r = run_txn(records, ops, 2, &result, err);
+    int r = record_client_run_txn(records, ops, 2, &result, err);
     if (r)
         return r;
     const struct store_op_result *first = &result.ops[1];
@@ -554,7 +576,7 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
     if (surplus)
         removal.end = key_after(first->key_values[surplus - 1].key, last);
     store_result_free(&result);
-    r = surplus ? run_txn(records, &removal, 1, &result, err) : 0;
+    r = surplus ? record_client_run_txn(records, &removal, 1, &result, err) : 0;
     if (surplus && !r)
         store_result_free(&result);
     return r ? r : more;
@@ -576,7 +598,7 @@ enum change_outcome record_client_commit(struct record_client *records, const st
     bool complete = true;
     uint64_t now = clock_realtime_ns() / NSEC_PER_MSEC;
     *err = (struct error){0};
-    if (open_client(records, err))
+    if (record_client_open_client(records, err))
         return CHANGE_UNKNOWN;
     for (unsigned i = 0; i < change->compare_count; i++) {
         record_key_format(&change->compares[i].key, compare_keys[i]);
@@ -605,11 +627,31 @@ enum change_outcome record_client_commit(struct record_client *records, const st
             *revision = result.revision;
             *err = (struct error){0};
         } else {
-            failed(records, &result, err);
+            record_client_failed(records, &result, err);
         }
         store_result_free(&result);
     }
     for (unsigned i = 0; i < change->put_count; i++)
         free(values[i]);
     return outcome;
+}
+
+int record_client_report_copy(struct record_client *records, const char *host, const char *address,
+                              struct error *err)
+{
+    struct record last;
+    struct change change;
+    uint64_t revision, now = clock_realtime_ns() / NSEC_PER_MSEC;
+    int r = record_client_get(records, RECORD_HOST_COPY, host, &last, err);
+    const struct host_copy_record *old = &last.value.host_copy;
+    if (r || (last.value.mod && strcmp(old->address, address) == 0 && now - old->time_ms < 60000))
+        return r;
+    change_clear(&change);
+    change_compare(&change, RECORD_HOST_COPY, host, last.value.mod);
+    struct host_copy_record *new = &change_put(&change, RECORD_HOST_COPY, host)->host_copy;
+    snprintf(new->address, sizeof(new->address), "%s", address);
+    new->time_ms = now;
+    // If the change is refused, another host has just reported the same.
+    return record_client_commit(records, &change, &revision, err) == CHANGE_UNKNOWN ? -err->code
+                                                                                    : 0;
 }

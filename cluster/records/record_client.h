@@ -5,8 +5,8 @@
 #include <stdatomic.h>
 #include <time.h>
 
-#include "cluster/client/client.h"
 #include "cluster/records/view.h"
+#include "store/client/client.h"
 
 struct record_client {
     const char *local; // the address that is tried first; may be NULL
@@ -14,6 +14,9 @@ struct record_client {
     uint64_t timeout_ns;
     const atomic_long *clock_offset; // common_clock.offset_ms of this host; may be NULL
     bool stale; // reads show what the asked member has, however old, and need no leader
+    // record_client_read() and record_client_watch() leave out the hosts' renewals. The leader
+    // would have to send each of them to each host.
+    bool without_renewals;
     // The connection below was made with these, and is replaced when they change.
     struct timespec certificate_time;
     char addresses[2048];
@@ -78,8 +81,9 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
 // Reads a revision that the store had at some time during the call.
 int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err);
 
-// Watches all records from a revision on, also their progress. Opens a connection of its own to
-// this host's member, which the caller closes.
+// Watches all records from a revision on. Opens a connection of its own to this host's member,
+// which the caller closes. The watch reports its progress, but without the renewals only if
+// store_client_ask_progress() asks for it.
 int record_client_watch(const struct record_client *records, uint64_t from,
                         struct store_client **client, struct error *err);
 
@@ -89,3 +93,8 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
 // Sets `revision` if the change was committed, and `err` if its outcome is unknown.
 enum change_outcome record_client_commit(struct record_client *records, const struct change *change,
                                          uint64_t *revision, struct error *err);
+
+// Records that the computer at `address` was started with a copy of a host's disk, and was refused.
+// Within a minute it does so once. Returns 0 or a negative errno.
+int record_client_report_copy(struct record_client *records, const char *host, const char *address,
+                              struct error *err);

@@ -18,6 +18,7 @@ static const char *const kind_prefixes[RECORD_KINDS] = {
     [RECORD_TENANT] = "ferry/tenants/",     [RECORD_USAGE] = "ferry/usage/",
     [RECORD_USAGE_MONTH] = "ferry/months/", [RECORD_TOKEN] = "ferry/tokens/",
     [RECORD_AUDIT] = "ferry/audit/",        [RECORD_REFUSAL] = "ferry/refusals/",
+    [RECORD_HOST_COPY] = "ferry/copies/",
 };
 
 static const char *const owner_stages[] = {"none", "assigned", "started", NULL};
@@ -43,7 +44,7 @@ const char *desired_state_name(enum desired_state state)
     return desired_states[state];
 }
 
-const char *restart_policy_name(enum restart_policy policy)
+const char *cluster_restart_name(enum cluster_restart policy)
 {
     return policies[policy];
 }
@@ -61,11 +62,11 @@ static int find_name(const char *const *names, const char *text)
     return -EINVAL;
 }
 
-int restart_policy_parse(const char *text, enum restart_policy *policy)
+int cluster_restart_parse(const char *text, enum cluster_restart *policy)
 {
     int found = find_name(policies, text);
     if (found >= 0)
-        *policy = (enum restart_policy)found;
+        *policy = (enum cluster_restart)found;
     return found < 0 ? found : 0;
 }
 
@@ -164,6 +165,7 @@ static const struct field manager_fields[] = {
     FIELD("host", manager_record, host, FIELD_TEXT, false),
     FIELD("instance", manager_record, instance, FIELD_TEXT, false),
     FIELD("count", manager_record, count, FIELD_NUMBER, true),
+    FIELD("time_ms", manager_record, time_ms, FIELD_NUMBER, true),
     {0},
 };
 
@@ -178,6 +180,7 @@ static const struct field host_fields[] = {
     FIELD("client", host_record, client, FIELD_BOOL, true),
     FIELD("certificate", host_record, certificate, FIELD_TEXT, true),
     FIELD("format", host_record, format, FIELD_SMALL, true),
+    FIELD("problems", host_record, problems, FIELD_TEXT, true),
     {0},
 };
 
@@ -190,6 +193,7 @@ static const struct field host_status_fields[] = {
     FIELD("unreported", host_status_record, unreported, FIELD_BOOL, true),
     FIELD("since", host_status_record, since, FIELD_NUMBER, true),
     FIELD("stopped_ms", host_status_record, stopped_ms, FIELD_NUMBER, true),
+    FIELD("first", host_status_record, first, FIELD_NUMBER, true),
     {0},
 };
 
@@ -199,6 +203,7 @@ static const struct field renewal_fields[] = {
     FIELD("time_ms", renewal_record, time_ms, FIELD_NUMBER, true),
     FIELD("common_ms", renewal_record, common_ms, FIELD_NUMBER, true),
     FIELD("seen", renewal_record, seen, FIELD_NUMBER, true),
+    FIELD("start", renewal_record, start, FIELD_NUMBER, true),
     {0},
 };
 
@@ -233,6 +238,8 @@ static const struct field migration_fields[] = {
     FIELD("token", migration_record, token, FIELD_TEXT, true),
     FIELD("tries", migration_record, tries, FIELD_SMALL, true),
     FIELD("reason", migration_record, reason, FIELD_TEXT, true),
+    FIELD("place", migration_record, place, FIELD_TEXT, true),
+    FIELD("copies", migration_record, copies, FIELD_BOOL, true),
     {0},
 };
 
@@ -246,6 +253,10 @@ static const struct field owner_fields[] = {
     FIELD("ran", owner_record, ran, FIELD_BOOL, true),
     FIELD("new_disks", owner_record, new_disks, FIELD_SMALL, true),
     FIELD("home", owner_record, home, FIELD_TEXT, true),
+    FIELD("copied", owner_record, copied, FIELD_BOOL, true),
+    FIELD("restored", owner_record, restored, FIELD_BOOL, true),
+    FIELD("place", owner_record, place, FIELD_TEXT, true),
+    FIELD("unseen", owner_record, unseen, FIELD_BOOL, true),
     {0},
 };
 
@@ -256,6 +267,7 @@ static const struct field usage_fields[] = {
     FIELD("cpus", usage, cpus, FIELD_SMALL, false),
     FIELD("memory_mib", usage, memory_mib, FIELD_NUMBER, false),
     FIELD("disk_mib", usage, disk_mib, FIELD_NUMBER, false),
+    FIELD("disks", usage, disks, FIELD_TEXT, true),
     {0},
 };
 
@@ -321,6 +333,12 @@ static const struct field refused_fields[] = {
     {0},
 };
 
+static const struct field host_copy_fields[] = {
+    FIELD("address", host_copy_record, address, FIELD_TEXT, true),
+    FIELD("time_ms", host_copy_record, time_ms, FIELD_NUMBER, false),
+    {0},
+};
+
 static const struct field tenant_fields[] = {
     FIELD("changes", tenant_record, changes, FIELD_NUMBER, true),
     {0},
@@ -365,6 +383,7 @@ static const struct field *const kind_fields[RECORD_KINDS] = {
     [RECORD_USAGE] = usage_record_fields,  [RECORD_USAGE_MONTH] = usage_month_fields,
     [RECORD_TENANT] = tenant_fields,       [RECORD_TOKEN] = token_fields,
     [RECORD_AUDIT] = audit_fields,         [RECORD_REFUSAL] = audit_fields,
+    [RECORD_HOST_COPY] = host_copy_fields,
 };
 
 // Reads an enum field. All these enums have the size of an int.
@@ -491,6 +510,7 @@ static const struct owned {
     {RECORD_MACHINE, "description", offsetof(union record_value, machine.description)},
     {RECORD_MACHINE, "placement", offsetof(union record_value, machine.placement)},
     {RECORD_MACHINE, "next", offsetof(union record_value, machine.next)},
+    {RECORD_MACHINE, "origins", offsetof(union record_value, machine.origins)},
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
 };
@@ -597,12 +617,11 @@ static int decode_rest(enum record_kind kind, const json_t *object, union record
     return 0;
 }
 
-int record_copy(enum record_kind kind, const union record_value *from, union record_value *to)
+int record_copy_texts(enum record_kind kind, void *value)
 {
     bool complete = true;
-    *to = *from;
     for (int i = 0; i < OWNED_TEXTS; i++) {
-        char **text = owned_texts[i].kind == kind ? owned_text(&owned_texts[i], to) : NULL;
+        char **text = owned_texts[i].kind == kind ? owned_text(&owned_texts[i], value) : NULL;
         if (!text || !*text)
             continue;
         *text = strdup(*text);
@@ -610,8 +629,14 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
     }
     if (complete)
         return 0;
-    record_free(kind, to);
+    record_free(kind, value);
     return -ENOMEM;
+}
+
+int record_copy(enum record_kind kind, const union record_value *from, union record_value *to)
+{
+    *to = *from;
+    return record_copy_texts(kind, to);
 }
 
 static int newest_format(enum record_kind kind)
@@ -809,4 +834,39 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
                          "four times the longest election timeout (%lu ms)",
                          election_max_ns / million);
     return 0;
+}
+
+// A host's last renewal began at s, so its machines stop at s + D. R is the renewal interval, and
+// also the longest time that an attempt takes.
+//   s + 2 R: the host asks the others, because two renewals are missing
+//   (renewal_needs_confirmation)
+//   + FAILSAFE_ASK_MS: the first question is sent, and a working network answers in the time below
+//   + R: the lease's thread takes the answers, after the attempt that is under way
+// This must be before s + D.
+int settings_check_failsafe(const struct settings_record *s, struct error *err)
+{
+    const uint64_t million = 1000000, answers = FAILSAFE_ASK_MS + 100;
+    uint64_t deadline = s->deadline_ns / million, renew = s->renew_ns / million;
+    if (3 * renew + answers <= deadline)
+        return 0;
+    return error_set(err, EINVAL,
+                     "machines would stop before other hosts can confirm theirs (failsafe mode): "
+                     "with a deadline of %lu ms the renewal interval can be at most %lu ms, and "
+                     "with an interval of %lu ms the deadline must be at least %lu ms",
+                     deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew,
+                     3 * renew + answers);
+}
+
+int settings_check_new(const struct settings_record *s, uint64_t election_max_ns, struct error *err)
+{
+    const uint64_t least = 100 * UINT64_C(1000000);
+    int r = settings_check(s, election_max_ns, err);
+    if (r)
+        return r;
+    if (s->stop_ns < least || s->renew_ns < least)
+        return error_set(
+            err, EINVAL,
+            "a machine can need 100 ms to stop, and so can a renewal: the stop time and "
+            "the renewal interval must be at least that long");
+    return settings_check_failsafe(s, err);
 }

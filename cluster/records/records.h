@@ -20,7 +20,7 @@
 
 #include "base/error.h"
 #include "base/ids.h"
-#include "cluster/store/store.h"
+#include "store/state/store.h"
 
 enum {
     REQUEST_ID_LIMIT = 64,         // characters in the ID that a client gives to a request
@@ -51,6 +51,7 @@ enum record_kind {
     RECORD_TOKEN,       // by ID: a token for the HTTPS API
     RECORD_AUDIT,       // by time: a change, and who made it
     RECORD_REFUSAL,     // by time: an attempt that changed nothing
+    RECORD_HOST_COPY,   // by host name: another computer has a copy of its disk
     RECORD_KINDS
 };
 
@@ -61,6 +62,8 @@ struct record_key {
 
 // Each record begins with `mod`, the store's revision of its last change, or 0 if there is no such
 // record. It is not part of the stored value.
+
+enum { FAILSAFE_ASK_MS = 500 }; // between two questions to another host
 
 // Whether machines continue without the store while all hosts that could fence theirs confirm it
 // (docs/internals/failsafe.md). Hosts that haven't heard yet that it is off still rely on it.
@@ -90,6 +93,7 @@ struct manager_record {
     char host[NAME_LIMIT + 1];
     char instance[UUID_TEXT_SIZE]; // one for each start of ferryd
     uint64_t count;                // grows with each renewal
+    uint64_t time_ms;              // the common time (common_clock.h); 0: not known
 };
 
 struct host_record {
@@ -110,6 +114,7 @@ struct host_record {
     // Identifies its certificate, as tls_subject_is() expects it. It is "" if the cluster has none,
     // or if the host runs an older version.
     char certificate[80];
+    char problems[2 * RECORD_TEXT_SIZE]; // what doesn't run there, though machines do; or ""
     char *facts; // further input for placement (facts.h): a JSON object; owned, may be NULL
 };
 
@@ -131,6 +136,9 @@ struct host_status_record {
     // When the machines of the last incarnation that is over had stopped at the latest: its last
     // renewal, and a deadline later (CLOCK_REALTIME). 0: there is none, or it isn't known.
     uint64_t stopped_ms;
+    // The first incarnation of this identity. Another host had the name before. 0: none had it, or
+    // an older version has written the record.
+    uint64_t first;
 };
 
 struct renewal_record {
@@ -138,21 +146,23 @@ struct renewal_record {
     uint64_t incarnation;
     uint64_t count;
     uint64_t time_ms; // CLOCK_REALTIME, before it was sent; 0 from older versions
-    // The same time by the clocks of most hosts (cluster/agent/common_clock.h); 0 from older
+    // The same time by the clocks of most hosts (cluster/records/common_clock.h); 0 from older
     // versions.
     uint64_t common_ms;
     uint64_t seen; // revision up to which the host knows which others could fence it
+    // The number of ferryd's start there (struct registration); 0 from older versions.
+    uint64_t start;
 };
 
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
-enum restart_policy { RESTART_ALWAYS, RESTART_ON_FAILURE, RESTART_NEVER };
+enum cluster_restart { CLUSTER_RESTART_ALWAYS, CLUSTER_RESTART_ON_FAILURE, CLUSTER_RESTART_NEVER };
 
 struct machine_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1];   // each tenant has names of its own
     char tenant[NAME_LIMIT + 1]; // to whom it belongs, or ""; never changes
     enum desired_state desired;
-    enum restart_policy restart;
+    enum cluster_restart restart;
     // Its processes have no deadline. It starts on another host only after an operator has
     // confirmed that it doesn't run any more. This never changes.
     bool no_ha;
@@ -165,6 +175,7 @@ struct machine_record {
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement; // constraints on its host (constraints.h); owned, may be NULL
+    char *origins;   // who has named files of hosts (origins.h); owned, NULL in old records
     // What the machine will be from its next start on, if that differs: its description (owned),
     // and its sizes. NULL and 0: nothing changes.
     char *next;
@@ -190,6 +201,8 @@ enum migration_stage {
     MIGRATION_ABORTED,   // the source still owns the machine
 };
 
+enum { RECORD_PLACE_SIZE = UUID_TEXT_SIZE + 12 };
+
 struct migration_record {
     enum migration_stage stage;
     char id[UUID_TEXT_SIZE];
@@ -201,6 +214,8 @@ struct migration_record {
     char token[80];
     uint32_t tries; // of a drain, in a row, with this one; 0 if an operator requested it
     char reason[RECORD_TEXT_SIZE]; // why the target has aborted it, or ""
+    char place[RECORD_PLACE_SIZE]; // of the target's process, as in struct owner_record
+    bool copies;                   // the target gets copies of disks that only the source has
 };
 
 // Hosts that may still have a process or memory of a machine (pending_cleanup.h).
@@ -214,6 +229,8 @@ struct cleanup_hosts {
     struct cleanup_host hosts[CLEANUP_HOSTS_LIMIT];
 };
 
+enum { DISK_SIZES_SIZE = 200 };
+
 // What a machine uses now, as part of its owner record (usage.h). Times are CLOCK_REALTIME.
 struct usage {
     uint64_t since_ms;   // when this interval began; 0: nothing is counted
@@ -222,6 +239,7 @@ struct usage {
     uint32_t cpus;
     uint64_t memory_mib;
     uint64_t disk_mib;
+    char disks[DISK_SIZES_SIZE]; // each in MiB, in the order of the description; "": not known
 };
 
 struct owner_record {
@@ -240,6 +258,18 @@ struct owner_record {
     // Except these: one bit for each disk, in the order of the description, that was added since.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
+    // Migrations have copied its disks. Only those of its last host (owner_last_host()) are valid:
+    // other hosts may have old ones.
+    bool copied;
+    // This record is from a backup, so the machine may have been on another host since. An operator
+    // can name that one. Until it runs.
+    bool restored;
+    // Where its process can be seen: "BOOT-ID/NUMBER" with the number of a PID namespace. "" in
+    // records of version 0.1: where the agent is.
+    char place[RECORD_PLACE_SIZE];
+    // Its host can't see that place, and nothing says that the process has ended. Only with
+    // `unbounded`: an operator has to decide.
+    bool unseen;
     struct cleanup_hosts pending_cleanup;
     struct migration_record migration;
     struct usage usage;
@@ -308,6 +338,13 @@ struct refused_record {
     char host[RECORD_NAME_SIZE];
 };
 
+// A computer that was started with a copy of a host's disk, and was refused.
+struct host_copy_record {
+    uint64_t mod;
+    char address[RECORD_ADDRESS_SIZE];
+    uint64_t time_ms; // CLOCK_REALTIME
+};
+
 struct uuid_record { // RECORD_NAME
     uint64_t mod;
     char uuid[UUID_TEXT_SIZE];
@@ -348,9 +385,12 @@ struct tombstone_record {
     char reason[RECORD_TEXT_SIZE]; // why the last host needn't confirm, or ""
     // What the cluster has made for the machine, as hosts find it, one place a line: the directory
     // of a machine from an image, and "POOL:" for volumes in this pool. The host that confirms the
-    // end removes them. "": none, or they are to stay.
+    // end removes them, unless they are to stay. Each writable disk has a line with TOMBSTONE_DISK
+    // before its path. If it still exists then, another machine may have it.
     char files[RECORD_FILES_SIZE];
 };
+// Hosts of version 0.1 take it for a pool that they don't have.
+#define TOMBSTONE_DISK "disk:"
 
 union record_value {
     uint64_t mod; // the first field of each record
@@ -365,6 +405,7 @@ union record_value {
     struct uuid_record uuid;
     struct tombstone_record tombstone;
     struct refused_record refused;
+    struct host_copy_record host_copy;
     struct tenant_record tenant;
     struct operation_record operation;
     struct usage_record usage;
@@ -390,12 +431,15 @@ enum { RECORD_KEY_SIZE = 24 + RECORD_NAME_SIZE };
 //   of the record, and show the machine to everybody.
 // - Settings with the failsafe mode have version 4. An older manager would fence hosts that rely on
 //   confirmations.
+// No record has version 5 yet. A host that reads it can also take part in migrations with copies of
+// disks.
 enum {
     FORMAT_VERSION = 1,
     FORMAT_UNBOUNDED = 2,
     FORMAT_TENANT = 3,
     FORMAT_FAILSAFE = 4,
-    FORMAT_NEWEST = FORMAT_FAILSAFE
+    FORMAT_COPIES = 5,
+    FORMAT_NEWEST = FORMAT_COPIES
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it
@@ -422,6 +466,9 @@ int record_decode(enum record_kind kind, struct store_bytes bytes, union record_
                   struct error *err);
 // `value` is a union record_value, or the record of that kind in it.
 void record_free(enum record_kind kind, void *value);
+// Replaces the strings of another record in `value` by copies. Returns 0, or -ENOMEM and leaves
+// none.
+int record_copy_texts(enum record_kind kind, void *value);
 // Makes a copy that owns its strings. Returns 0 or -ENOMEM.
 int record_copy(enum record_kind kind, const union record_value *from, union record_value *to);
 
@@ -435,9 +482,9 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
 const char *owner_stage_name(enum owner_stage stage);
 const char *migration_stage_name(enum migration_stage stage);
 const char *desired_state_name(enum desired_state state);
-const char *restart_policy_name(enum restart_policy policy);
+const char *cluster_restart_name(enum cluster_restart policy);
 const char *operation_state_name(enum operation_state state);
-int restart_policy_parse(const char *text, enum restart_policy *policy);
+int cluster_restart_parse(const char *text, enum cluster_restart *policy);
 
 // ---- changes ----
 
@@ -514,5 +561,11 @@ static inline bool migration_is_under_way(const struct owner_record *owner)
 // times the longest election timeout.
 int settings_check(const struct settings_record *settings, uint64_t election_max_ns,
                    struct error *err);
+// Whether the failsafe mode works with these times (docs/internals/failsafe.md).
+int settings_check_failsafe(const struct settings_record *settings, struct error *err);
+// Both checks, and more, for a new cluster. Existing ones may have other settings, because earlier
+// versions have accepted more.
+int settings_check_new(const struct settings_record *settings, uint64_t election_max_ns,
+                       struct error *err);
 // Lease 10 s, deadline 8 s, stop time 1 s, drift 0.1 %, a renewal each second.
 void settings_default(struct settings_record *settings);

@@ -2,10 +2,9 @@
 
 #include <errno.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
-
-#include "base/cluster_mutant.h"
 
 static uint64_t later(uint64_t a, uint64_t b)
 {
@@ -35,7 +34,7 @@ static uint64_t lost_at(const struct record_view *view, const struct owner_recor
                : 0;
 }
 
-static void stop(struct usage *usage, uint64_t stopped_ms, uint64_t now)
+static void usage_stop(struct usage *usage, uint64_t stopped_ms, uint64_t now)
 {
     usage->stopped_ms = stopped_ms ? later(earlier(stopped_ms, now), usage->since_ms) : now;
 }
@@ -64,10 +63,11 @@ static void end_interval(struct change *change, const struct machine_entry *entr
 // Begins an interval. `machine` has the sizes with which the machine runs from now on.
 static struct usage begin_interval(const struct machine_record *machine,
                                    const struct owner_record *owner, uint64_t disk_mib,
-                                   uint64_t now)
+                                   const char *disks, uint64_t now)
 {
     struct usage usage = {
         .since_ms = now, .stopped_ms = now, .disk_mib = disk_mib, .epoch = owner->epoch};
+    snprintf(usage.disks, sizeof(usage.disks), "%s", disks);
     if (owner->stage == OWNER_STARTED) {
         usage.stopped_ms = 0;
         usage.cpus = machine->cpus;
@@ -91,22 +91,62 @@ void usage_follow(const struct record_view *view, struct change *change,
     struct usage usage = entry->owner.usage;
     uint64_t now = later(view->time_ms, later(usage.since_ms, usage.stopped_ms));
     bool deleted = put->remove || entry->tombstone.mod || find_put(change, RECORD_TOMBSTONE);
-    if (CLUSTER_IS_MUTANT(USAGE_AFTER_DELETION))
-        deleted = put->remove;
     bool runs = !deleted && put->value.owner.stage == OWNER_STARTED;
     if (usage.since_ms && !usage.stopped_ms && (report->ended || !runs))
-        stop(&usage, report->stopped_ms ? report->stopped_ms : lost_at(view, &entry->owner), now);
+        usage_stop(&usage, report->stopped_ms ? report->stopped_ms : lost_at(view, &entry->owner),
+                   now);
     bool starts = runs && put->value.owner.epoch != entry->owner.epoch;
-    bool resized = runs && report->knows_disks && report->disk_mib != usage.disk_mib;
+    bool resized = (runs || report->has_new_disks) && report->knows_disks &&
+                   report->disk_mib != usage.disk_mib;
+    const char *disks = report->knows_disks && report->disks ? report->disks : usage.disks;
     if (deleted || !usage.since_ms || starts || resized) {
         end_interval(change, entry, &usage, now);
-        usage = deleted ? (struct usage){0}
-                        : begin_interval(machine ? &machine->value.machine : &entry->machine,
-                                         &put->value.owner,
-                                         resized ? report->disk_mib : usage.disk_mib, now);
+        struct usage next = {0};
+        if (!deleted)
+            next = begin_interval(machine ? &machine->value.machine : &entry->machine,
+                                  &put->value.owner, resized ? report->disk_mib : usage.disk_mib,
+                                  disks, now);
+        usage = next;
+    } else if (disks != usage.disks) {
+        snprintf(usage.disks, sizeof(usage.disks), "%s", disks);
     }
     if (!put->remove)
         put->value.owner.usage = usage;
+}
+
+// Returns the size of the disk with this path, in MiB, or 0 if there is none.
+static uint64_t usage_size_of(const json_t *description, const char *sizes, const json_t *path)
+{
+    const json_t *disk;
+    size_t i;
+    char *rest = (char *)(uintptr_t)sizes;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        uint64_t size = strtoull(rest, &rest, 10);
+        if (json_equal(json_object_get(disk, "path"), path))
+            return size;
+    }
+    return 0;
+}
+
+bool usage_remove_disks(const struct usage *usage, const json_t *before, const json_t *after,
+                        char disks[DISK_SIZES_SIZE], struct usage_report *report)
+{
+    const json_t *disk;
+    size_t i, used = 0;
+    uint64_t sum = 0;
+    disks[0] = 0;
+    json_array_foreach(json_object_get(after, "disks"), i, disk)
+    {
+        uint64_t size = usage_size_of(before, usage->disks, json_object_get(disk, "path"));
+        sum += size;
+        if (used < DISK_SIZES_SIZE)
+            used +=
+                (size_t)snprintf(disks + used, DISK_SIZES_SIZE - used, "%s%lu", i ? " " : "", size);
+    }
+    *report = (struct usage_report){
+        .knows_disks = true, .disk_mib = sum, .disks = disks, .has_new_disks = true};
+    return usage->since_ms && usage->disks[0] && used < DISK_SIZES_SIZE && sum != usage->disk_mib;
 }
 
 struct usage usage_now(const struct record_view *view, const struct owner_record *owner)
@@ -197,8 +237,7 @@ void usage_fold(const struct record *interval, const struct record *sum, int old
     int month = usage_month_at(old->usage.since_ms);
     uint64_t next = usage_month_begin(month < oldest ? oldest : month + 1);
     change_clear(change);
-    if (!CLUSTER_IS_MUTANT(USAGE_ADDED_TWICE))
-        change_compare(change, RECORD_USAGE, interval->key.name, old->mod);
+    change_compare(change, RECORD_USAGE, interval->key.name, old->mod);
     if (old->end_ms <= next) {
         change_remove(change, RECORD_USAGE, interval->key.name);
     } else {

@@ -12,7 +12,7 @@
 //
 // Times are those of the host that makes the change, and never before the beginning of the present
 // interval. A host whose clock is far from that of most others uses their time
-// (cluster/agent/common_clock.h). The code here has no clock: record_view.time_ms is its input.
+// (cluster/records/common_clock.h). The code here has no clock: record_view.time_ms is its input.
 //
 // A machine on a lost host counts as running until its deadline: the host's last renewal, and D
 // later. Until then it may have run, and after that it certainly hasn't. When it really stopped
@@ -22,6 +22,8 @@
 // adds a part to its month also removes it from the interval.
 #pragma once
 
+#include <jansson.h>
+
 #include "cluster/records/view.h"
 
 // What the agent knows about the process of a machine.
@@ -29,8 +31,15 @@ struct usage_report {
     bool ended;          // it has stopped running
     uint64_t stopped_ms; // when; 0: unknown
     bool knows_disks;
-    uint64_t disk_mib; // size of its writable disks
+    uint64_t disk_mib;  // size of its writable disks
+    const char *disks;  // of each (struct usage); NULL: not known
+    bool has_new_disks; // the disks were changed while it is stopped
 };
+
+// Finds out what is left of the disks of a stopped machine that gets another description. Returns
+// false if its disks have the same sizes as before, or if these aren't known.
+bool usage_remove_disks(const struct usage *usage, const json_t *before, const json_t *after,
+                        char disks[DISK_SIZES_SIZE], struct usage_report *report);
 
 // Completes a change that writes or removes an owner record, or writes a tombstone. Call it last,
 // with the view that the change is based on. `report` may be NULL. Adds up to one record.

@@ -3,8 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/cluster_mutant.h"
-
 void record_view_init(struct record_view *view)
 {
     memset(view, 0, sizeof(*view));
@@ -54,7 +52,8 @@ static size_t find_index(const void *entries, size_t count, size_t size, const c
 }
 
 // Finds the entry of that name, or inserts an empty one. Returns NULL without memory.
-static void *obtain(void **entries, size_t *count, size_t *capacity, size_t size, const char *name)
+static void *view_obtain(void **entries, size_t *count, size_t *capacity, size_t size,
+                         const char *name)
 {
     bool found;
     size_t index = find_index(*entries, *count, size, name, &found);
@@ -78,24 +77,26 @@ static void *obtain(void **entries, size_t *count, size_t *capacity, size_t size
 
 static struct host_entry *obtain_host(struct record_view *view, const char *name)
 {
-    return strlen(name) > NAME_LIMIT ? NULL
-                                     : obtain((void **)&view->hosts, &view->host_count,
-                                              &view->host_capacity, sizeof(*view->hosts), name);
+    return strlen(name) > NAME_LIMIT
+               ? NULL
+               : view_obtain((void **)&view->hosts, &view->host_count, &view->host_capacity,
+                             sizeof(*view->hosts), name);
 }
 
 static struct machine_entry *obtain_machine(struct record_view *view, const char *uuid)
 {
     return strlen(uuid) >= UUID_TEXT_SIZE
                ? NULL
-               : obtain((void **)&view->machines, &view->machine_count, &view->machine_capacity,
-                        sizeof(*view->machines), uuid);
+               : view_obtain((void **)&view->machines, &view->machine_count,
+                             &view->machine_capacity, sizeof(*view->machines), uuid);
 }
 
 static struct tenant_entry *obtain_tenant(struct record_view *view, const char *name)
 {
-    return strlen(name) > NAME_LIMIT ? NULL
-                                     : obtain((void **)&view->tenants, &view->tenant_count,
-                                              &view->tenant_capacity, sizeof(*view->tenants), name);
+    return strlen(name) > NAME_LIMIT
+               ? NULL
+               : view_obtain((void **)&view->tenants, &view->tenant_count, &view->tenant_capacity,
+                             sizeof(*view->tenants), name);
 }
 
 // Where a view keeps one record.
@@ -127,6 +128,9 @@ static struct slot find_slot(struct record_view *view, const struct record_key *
     case RECORD_RENEWAL:
         host = obtain_host(view, key->name);
         return SLOT(host, renewal);
+    case RECORD_HOST_COPY:
+        host = obtain_host(view, key->name);
+        return SLOT(host, copy);
     case RECORD_MACHINE:
         machine = obtain_machine(view, key->name);
         return SLOT(machine, machine);
@@ -181,7 +185,7 @@ void record_view_remove(struct record_view *view, const struct record_key *key)
         drop_entry(view->machines, &view->machine_count, sizeof(*view->machines), index);
     index = find_index(view->hosts, view->host_count, sizeof(*view->hosts), key->name, &found);
     const struct host_entry *host = found ? &view->hosts[index] : NULL;
-    if (host && !host->host.mod && !host->status.mod && !host->renewal.mod)
+    if (host && !host->host.mod && !host->status.mod && !host->renewal.mod && !host->copy.mod)
         drop_entry(view->hosts, &view->host_count, sizeof(*view->hosts), index);
     index =
         find_index(view->tenants, view->tenant_count, sizeof(*view->tenants), key->name, &found);
@@ -207,6 +211,42 @@ int record_view_apply(struct record_view *view, const struct change *change, uin
     return 0;
 }
 
+int record_view_copy_hosts(struct record_view *to, const struct record_view *from, const char *host)
+{
+    int r = 0;
+    to->revision = from->revision;
+    to->settings = from->settings;
+    to->manager = from->manager;
+    for (size_t i = 0; i < from->host_count && !r; i++) {
+        const struct host_entry *old = &from->hosts[i];
+        struct host_entry *new = obtain_host(to, old->name);
+        if (!new)
+            return -ENOMEM;
+        *new = *old;
+        if (!host || strcmp(old->name, host) == 0)
+            r = record_copy_texts(RECORD_HOST, &new->host);
+        else
+            new->host.facts = NULL;
+    }
+    for (size_t i = 0; i < from->tenant_count && !r; i++) {
+        struct tenant_entry *new = obtain_tenant(to, from->tenants[i].name);
+        if (!new)
+            return -ENOMEM;
+        *new = from->tenants[i];
+        r = record_copy_texts(RECORD_TENANT, &new->tenant);
+    }
+    return r;
+}
+
+int record_view_copy_machine(struct record_view *to, const struct machine_entry *machine)
+{
+    struct machine_entry *new = obtain_machine(to, machine->uuid);
+    if (!new)
+        return -ENOMEM;
+    *new = *machine;
+    return record_copy_texts(RECORD_MACHINE, &new->machine);
+}
+
 const struct host_entry *record_view_host(const struct record_view *view, const char *name)
 {
     bool found;
@@ -230,6 +270,14 @@ const struct tenant_entry *record_view_tenant(const struct record_view *view, co
     return found ? &view->tenants[index] : NULL;
 }
 
+size_t record_view_machines_after(const struct record_view *view, const char *uuid)
+{
+    bool found;
+    size_t index =
+        find_index(view->machines, view->machine_count, sizeof(*view->machines), uuid, &found);
+    return index + found;
+}
+
 bool record_view_owner_is_over(const struct record_view *view, const struct owner_record *owner)
 {
     if (owner->stage == OWNER_NONE)
@@ -243,8 +291,7 @@ bool record_view_owner_is_gone(const struct record_view *view, const struct owne
 {
     if (!record_view_owner_is_over(view, owner))
         return false;
-    return !owner->unbounded || CLUSTER_IS_MUTANT(FENCE_TAKES_UNBOUNDED) ||
-           record_view_host(view, owner->host)->status.declared_dead;
+    return !owner->unbounded || record_view_host(view, owner->host)->status.declared_dead;
 }
 
 bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,
@@ -258,8 +305,7 @@ bool record_view_may_fence(const struct record_view *view, const struct host_ent
         return true; // it knows that the mode is off
     if (!by || !by->status.mod || by->status.fenced)
         return false;
-    if (by == host && !CLUSTER_IS_MUTANT(FENCES_ITSELF))
+    if (by == host)
         return false; // a host doesn't ask itself
-    return (by->status.since ? by->status.since : by->status.mod) <= seen ||
-           CLUSTER_IS_MUTANT(NEWCOMER_FENCES);
+    return (by->status.since ? by->status.since : by->status.mod) <= seen;
 }

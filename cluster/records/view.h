@@ -14,6 +14,7 @@ struct host_entry {
     struct host_record host;
     struct host_status_record status;
     struct renewal_record renewal;
+    struct host_copy_record copy;
 };
 
 struct machine_entry {
@@ -56,10 +57,19 @@ void record_view_remove(struct record_view *view, const struct record_key *key);
 // Applies a change that was committed at `revision`, and copies its strings. Returns 0 or -ENOMEM.
 int record_view_apply(struct record_view *view, const struct change *change, uint64_t revision);
 
+// Adds copies of all records except machines to a view that has none of them. If `host`
+// isn't NULL, only that one gets its facts. Returns 0 or -ENOMEM.
+int record_view_copy_hosts(struct record_view *to, const struct record_view *from,
+                           const char *host);
+// Adds copies of a machine's records. Returns 0 or -ENOMEM.
+int record_view_copy_machine(struct record_view *to, const struct machine_entry *machine);
+
 // These return NULL if there is no such entry.
 const struct host_entry *record_view_host(const struct record_view *view, const char *name);
 const struct machine_entry *record_view_machine(const struct record_view *view, const char *uuid);
 const struct tenant_entry *record_view_tenant(const struct record_view *view, const char *name);
+// Returns the index of the first machine behind this UUID, for lists that are read in pages.
+size_t record_view_machines_after(const struct record_view *view, const char *uuid);
 
 // Whether the incarnation of the owning host is over. False for OWNER_NONE.
 bool record_view_owner_is_over(const struct record_view *view, const struct owner_record *owner);

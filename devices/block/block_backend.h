@@ -5,9 +5,10 @@
 // Life cycle: created (any thread) -> attach -> submit/kick/drain ... -> detach -> destroy.
 //
 // Invariant: each submitted request completes exactly once, through backend->completed. After drain
-// nothing is in flight. There are two exceptions: after a lost lease, requests that were not passed
-// to the host are held until the lease is reinstated and kick is called. Without a connection to
-// its server, a disk holds its requests until there is one again and kick was called.
+// nothing is in flight. There are three exceptions: after a lost lease, requests that were not
+// passed to the host are held until the lease is reinstated and kick is called. Without a
+// connection to its server, a disk holds its requests until there is one again and kick was called.
+// Writes for which the host has no space are held until a later kick or drain finds some.
 #pragma once
 
 #include <stdbool.h>
@@ -15,10 +16,11 @@
 #include <sys/uio.h>
 
 #include "base/error.h"
-#include "base/execution_trace.h"
 #include "base/io_thread.h"
-#include "base/lease.h"
+#include "devices/block/block_changes.h"
 #include "devices/connection_state.h"
+#include "devices/execution_trace.h"
+#include "devices/lease.h"
 
 enum block_operation {
     BLOCK_READ,
@@ -87,6 +89,11 @@ struct block_backend_ops {
     // Reads the backend's own data again, after another process may have used the disk. Nothing is
     // in flight. NULL if it has none.
     int (*reload)(struct block_backend *backend, struct error *err);
+    // Finds the file that has the contents at `offset` of this place, for up to *length bytes, and
+    // shortens *length to where another file begins. Returns its descriptor, or -1: they are zero.
+    // Any thread; a range that is being written may be out of date. NULL if there are no files.
+    int (*find)(const struct block_backend *backend, enum block_place place, uint64_t offset,
+                uint64_t *length);
     // Frees the backend and closes its descriptors.
     void (*destroy)(struct block_backend *backend);
 };
@@ -100,10 +107,16 @@ struct block_backend {
     bool can_discard, can_write_zeroes;
     bool holding; // after drain: requests are held, or writes that its server may still lose
     int unsaved;  // after drain: 0, or -errno if the backend could not store its own data
+    int lacking;  // after drain: 0, or -ENOSPC or -EDQUOT if writes wait for space on the host
+    // Called on the I/O thread when writes begin to wait for space. Set by the user before attach.
+    // NULL: such writes fail.
+    void (*no_space)(void *opaque);
+    void *no_space_opaque;
     // Checked before each submission to the host. Set by the user before attach; NULL for none.
     struct lease *lease;
     // Traces the writes. Set by the user while nothing is in flight; NULL for none.
     struct execution_trace_slot *trace;
+    struct block_changes *changes; // the user marks its writes here; NULL: the disk isn't copied
     // The user records its writes here, on the I/O thread or while that is idle.
     struct block_trail trail;
     // Set by the user before attach.

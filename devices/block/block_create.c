@@ -10,12 +10,14 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/sync_directory.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 
-static int size_of(int fd, const char *path, uint64_t *size, bool *is_file, struct error *err)
+static int block_create_size_of(int fd, const char *path, uint64_t *size, bool *is_file,
+                                struct error *err)
 {
     struct stat st;
     if (fstat(fd, &st) < 0)
@@ -38,11 +40,11 @@ static int set_size(int fd, const char *path, uint64_t size, struct error *err)
 }
 
 // Enlarges an existing image. Another machine may use it, so that needs its lock.
-static int enlarge(int fd, const char *path, uint64_t size, struct error *err)
+static int block_create_enlarge(int fd, const char *path, uint64_t size, struct error *err)
 {
     uint64_t present = 0;
     bool is_file = false;
-    int r = size_of(fd, path, &present, &is_file, err);
+    int r = block_create_size_of(fd, path, &present, &is_file, err);
     if (r < 0 || size <= present)
         return r;
     if (!is_file)
@@ -62,7 +64,7 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
 {
     uint64_t base_size = 0;
     bool is_file = false;
-    int r = size_of(base_fd, base, &base_size, &is_file, err);
+    int r = block_create_size_of(base_fd, base, &base_size, &is_file, err);
     if (r < 0)
         return r;
     if (size && size < base_size)
@@ -76,7 +78,8 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
 }
 
 // Fills the new, empty file `fd`.
-static int fill(int fd, const char *path, const char *base, uint64_t size, struct error *err)
+static int block_create_fill(int fd, const char *path, const char *base, uint64_t size,
+                             struct error *err)
 {
     const struct block_file_config read_only = {.read_only = true};
     char map[PATH_MAX];
@@ -103,11 +106,11 @@ static int fill(int fd, const char *path, const char *base, uint64_t size, struc
 }
 
 // Fills the new image `fd` and gives it its name.
-static int finish(int fd, const char *unfinished, const char *path, const char *base, uint64_t size,
-                  struct error *err)
+static int block_create_finish(int fd, const char *unfinished, const char *path, const char *base,
+                               uint64_t size, struct error *err)
 {
     int r = ftruncate(fd, 0) < 0 ? error_set_errno(err, errno, "'%s'", unfinished)
-                                 : fill(fd, path, base, size, err);
+                                 : block_create_fill(fd, path, base, size, err);
     if (r < 0)
         return r;
     if (fsync(fd) < 0 || rename(unfinished, path) < 0)
@@ -123,13 +126,13 @@ static int create(const char *path, const char *base, uint64_t size, struct erro
     char unfinished[PATH_MAX];
     if (snprintf(unfinished, sizeof(unfinished), "%s.new", path) >= (int)sizeof(unfinished))
         return error_set(err, ENAMETOOLONG, "disk image '%s'", path);
-    int fd = open(unfinished, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
+    int fd = path_open(unfinished, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
-        return error_set_errno(err, errno, "disk image '%s' can't be created", path);
+        return error_set_errno(err, -fd, "disk image '%s' can't be created", path);
     int r = block_image_lock(fd, unfinished, false, err);
     bool create = r == 0 && access(path, F_OK) != 0; // else another process was faster
     if (create) {
-        r = finish(fd, unfinished, path, base, size, err);
+        r = block_create_finish(fd, unfinished, path, base, size, err);
         if (r < 0)
             unlink(unfinished);
     }
@@ -137,10 +140,17 @@ static int create(const char *path, const char *base, uint64_t size, struct erro
     return r == 0 ? create : r;
 }
 
+int block_create_new(const char *path, const char *base, uint64_t size, struct error *err)
+{
+    struct stat st;
+    int r = lstat(path, &st) == 0 ? 0 : create(path, base, size, err);
+    return r ? r : error_set(err, EEXIST, "there is a disk '%s' here already", path);
+}
+
 void block_create_undo(const char *path)
 {
     char map[PATH_MAX];
-    int fd = open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK);
+    int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK, 0);
     if (fd < 0)
         return;
     if (block_image_claim(fd, path, false, NULL) == 0) {
@@ -153,12 +163,12 @@ void block_create_undo(const char *path)
 
 int block_create(const char *path, const char *base, uint64_t size, struct error *err)
 {
-    int fd = open(path, O_RDWR | O_CLOEXEC | O_NOCTTY);
-    if (fd < 0 && errno == ENOENT)
+    int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOCTTY, 0);
+    if (fd == -ENOENT)
         return size || base ? create(path, base, size, err) : 0;
     if (fd < 0)
-        return error_set_errno(err, errno, "disk image '%s' can't be opened for writing", path);
-    int r = size ? enlarge(fd, path, size, err) : 0;
+        return error_set_errno(err, -fd, "disk image '%s' can't be opened for writing", path);
+    int r = size ? block_create_enlarge(fd, path, size, err) : 0;
     close(fd);
     return r;
 }

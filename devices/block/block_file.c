@@ -16,7 +16,7 @@
 
 enum { SECTOR = 512, PAGE = 4096, ZEROES_CHUNK = 64 * 1024, BOUNCE_SIZE = 256 * 1024 };
 
-static struct block_file *from_backend(struct block_backend *backend)
+static struct block_file *block_file_from_backend(struct block_backend *backend)
 {
     return (struct block_file *)backend; // its first member
 }
@@ -32,9 +32,38 @@ static void note_write(struct block_file *f, const struct block_request *request
         execution_trace_begin(f->backend.trace, clock_boottime_ns());
 }
 
+// A failed sync is not repeated, because the kernel may have dropped the data.
+bool block_file_wait_for_space(struct block_file *f, struct block_request *request, int result)
+{
+    if ((result != -ENOSPC && result != -EDQUOT) || !f->backend.no_space ||
+        request->operation == BLOCK_READ || request->operation == BLOCK_FLUSH)
+        return false;
+    if (f->backend.trace)
+        execution_trace_end(f->backend.trace, clock_boottime_ns());
+    request->next = f->held;
+    f->held = request;
+    f->lacking = result;
+    f->backend.no_space(f->backend.no_space_opaque);
+    return true;
+}
+
+void block_file_cancel_held(struct block_file *f)
+{
+    struct block_request *list = f->held;
+    f->held = NULL;
+    f->lacking = 0;
+    while (list) {
+        struct block_request *request = list;
+        list = request->next;
+        request->result = -ECANCELED;
+        f->backend.completed(f->backend.opaque, request);
+    }
+}
+
 void block_file_release(struct block_file *f)
 {
-    while (f->held && block_file_may_submit(f)) {
+    f->lacking = 0;
+    while (f->held && !f->lacking && block_file_may_submit(f)) {
         struct block_request *request = f->held;
         f->held = request->next;
         note_write(f, request);
@@ -78,7 +107,7 @@ int block_file_advance(struct block_request *request, ssize_t bytes)
     return 0;
 }
 
-static int transfer(struct block_file *f, struct block_request *request)
+static int block_file_transfer(struct block_file *f, struct block_request *request)
 {
     int fd = f->fds[request->place];
     while (request->progress < request->length) {
@@ -205,7 +234,7 @@ static int transfer_bounced(struct block_file *f, struct block_request *request)
                                       .iov_count = 1};
         if (request->operation == BLOCK_WRITE)
             copy_bounced(request, done, buffer, piece.length);
-        rc = transfer(f, &piece);
+        rc = block_file_transfer(f, &piece);
         if (rc == 0 && request->operation == BLOCK_READ)
             copy_bounced(request, done, buffer, piece.length);
         if (rc == 0)
@@ -301,11 +330,13 @@ static int run(struct block_file *f, struct block_request *request)
     case BLOCK_READ:
         if (!is_aligned(f, request))
             return read_unaligned(f, request);
-        return block_file_fits(f, request) ? transfer(f, request) : transfer_bounced(f, request);
+        return block_file_fits(f, request) ? block_file_transfer(f, request)
+                                           : transfer_bounced(f, request);
     case BLOCK_WRITE:
         if (!is_aligned(f, request))
-            return write_unaligned(f, request, transfer);
-        return block_file_fits(f, request) ? transfer(f, request) : transfer_bounced(f, request);
+            return write_unaligned(f, request, block_file_transfer);
+        return block_file_fits(f, request) ? block_file_transfer(f, request)
+                                           : transfer_bounced(f, request);
     case BLOCK_FLUSH:
         if (!block_file_may_submit(f))
             return BLOCK_FILE_HELD;
@@ -320,6 +351,8 @@ static int run(struct block_file *f, struct block_request *request)
 int block_file_run(struct block_file *f, struct block_request *request)
 {
     int rc = run(f, request);
+    if (block_file_wait_for_space(f, request, rc))
+        return BLOCK_FILE_HELD;
     if (rc == BLOCK_FILE_HELD) {
         request->next = f->held; // in any order: the guest waits for all of them
         f->held = request;
@@ -367,7 +400,7 @@ static void sync_nothing(struct block_backend *backend)
 
 static void sync_submit(struct block_backend *backend, struct block_request *request)
 {
-    struct block_file *f = from_backend(backend);
+    struct block_file *f = block_file_from_backend(backend);
     int rc = block_file_check(f, request);
     if (rc > 0)
         rc = block_file_run(f, request);
@@ -377,14 +410,24 @@ static void sync_submit(struct block_backend *backend, struct block_request *req
 
 static void sync_kick(struct block_backend *backend)
 {
-    block_file_release(from_backend(backend));
+    block_file_release(block_file_from_backend(backend));
 }
 
 static void sync_drain(struct block_backend *backend)
 {
-    struct block_file *f = from_backend(backend);
+    struct block_file *f = block_file_from_backend(backend);
     block_file_release(f);
     backend->holding = f->held != NULL;
+    backend->lacking = f->lacking;
+}
+
+static void sync_cancel(struct block_backend *backend)
+{
+    sync_drain(backend);
+    while (backend->lacking) { // an overlay may go on with further requests
+        block_file_cancel_held(block_file_from_backend(backend));
+        sync_drain(backend);
+    }
 }
 
 // Reads size and block sizes of the storage.
@@ -423,12 +466,18 @@ static int read_geometry(struct block_file *f)
 
 int block_file_refresh(struct block_backend *backend)
 {
-    return read_geometry(from_backend(backend));
+    return read_geometry(block_file_from_backend(backend));
+}
+
+int block_file_find(const struct block_backend *backend, enum block_place place, uint64_t offset,
+                    uint64_t *length)
+{
+    return ((const struct block_file *)backend)->fds[place];
 }
 
 void block_file_destroy(struct block_backend *backend)
 {
-    struct block_file *f = from_backend(backend);
+    struct block_file *f = block_file_from_backend(backend);
     for (unsigned i = 0; i < BLOCK_PLACES; i++)
         if (f->fds[i] >= 0)
             close(f->fds[i]);
@@ -441,7 +490,9 @@ static const struct block_backend_ops sync_ops = {
     .submit = sync_submit,
     .kick = sync_kick,
     .drain = sync_drain,
+    .cancel = sync_cancel,
     .refresh = block_file_refresh,
+    .find = block_file_find,
     .destroy = block_file_destroy,
 };
 

@@ -14,12 +14,14 @@ struct block_file {
     int fds[BLOCK_PLACES]; // of an overlay; [BLOCK_IN_IMAGE] is `fd`, the others -1 without one
     char name[128];        // for messages
     enum block_cache cache;
-    bool is_device;             // a block device, else a regular file
-    uint32_t device_sector;     // the device's sector size
-    uint32_t sector_size;       // the requested size; 0: as the image has it
-    uint32_t direct_alignment;  // for buffers, offsets and lengths with O_DIRECT; else 1
-    struct block_uring *uring;  // NULL with the synchronous engine
-    struct block_request *held; // started here, but not finished because the lease was lost
+    bool is_device;            // a block device, else a regular file
+    uint32_t device_sector;    // the device's sector size
+    uint32_t sector_size;      // the requested size; 0: as the image has it
+    uint32_t direct_alignment; // for buffers, offsets and lengths with O_DIRECT; else 1
+    struct block_uring *uring; // NULL with the synchronous engine
+    // Started, but not finished, because the lease was lost or the host has no space.
+    struct block_request *held;
+    int lacking; // -ENOSPC or -EDQUOT since the last attempt to write what is held; else 0
 };
 
 // Prepares a request and clears the backend's fields. 1: carry it out; 0: nothing to do; -errno:
@@ -28,7 +30,8 @@ int block_file_check(struct block_file *file, struct block_request *request);
 // Whether requests may be passed to the host now, which needs a valid lease.
 bool block_file_may_submit(struct block_file *file);
 // Runs the request on this thread from request->progress on, and returns its result.
-// BLOCK_FILE_HELD if the lease was lost before the end: then file->held keeps the request.
+// BLOCK_FILE_HELD if the lease was lost before the end, or if there is no space: then file->held
+// keeps the request.
 enum { BLOCK_FILE_HELD = 1 };
 int block_file_run(struct block_file *file, struct block_request *request);
 // Whether O_DIRECT accepts the request as it is. Always true without O_DIRECT.
@@ -41,12 +44,19 @@ enum { BLOCK_FILE_WRITE_THEM = 2 }; // the attempt from which on that is so
 int block_file_fallocate_mode(const struct block_request *request);
 // Advances the request by the transferred bytes; 0, or -EIO if there were none.
 int block_file_advance(struct block_request *request, ssize_t bytes);
-// Restarts the held requests.
+// Restarts the held requests. Stops at the first one for which there is no space.
 void block_file_release(struct block_file *file);
+// Holds a request that has failed with `result` if it may wait for space on the host. What it has
+// written already stays so. Returns whether that is so.
+bool block_file_wait_for_space(struct block_file *file, struct block_request *request, int result);
+// Completes the held requests with -ECANCELED. Nothing is in flight.
+void block_file_cancel_held(struct block_file *file);
 // Reports the completion to the user of the backend.
 void block_file_complete(struct block_file *file, struct block_request *request, int result);
-// The implementation of refresh and destroy for both engines.
+// The implementation of refresh, find and destroy for both engines.
 int block_file_refresh(struct block_backend *backend);
+int block_file_find(const struct block_backend *backend, enum block_place place, uint64_t offset,
+                    uint64_t *length);
 void block_file_destroy(struct block_backend *backend);
 
 // Sets io_uring as the file's engine; -errno if it is not available.

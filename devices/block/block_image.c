@@ -12,6 +12,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/files/confined_path.h"
+
 void block_files_close(struct block_files *files)
 {
     for (unsigned i = 0; i < BLOCK_PLACES; i++) {
@@ -44,14 +46,14 @@ int block_image_open(const char *path, const struct block_file_config *config, s
         flags |= O_DIRECT;
     const struct open_how how = {.flags = (uint64_t)flags,
                                  .resolve = config->no_links ? RESOLVE_NO_SYMLINKS : 0};
-    int fd;
-    do
-        fd = config->no_links ? (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof(how))
-                              : open(path, flags);
-    while (fd < 0 && errno == EINTR);
+    int fd = config->no_links ? -EINTR : path_open(path, flags, 0);
+    while (fd == -EINTR) {
+        fd = (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof(how));
+        fd = fd < 0 ? -errno : fd;
+    }
     if (fd >= 0)
         return fd;
-    int code = errno;
+    int code = -fd;
     if (code == EINVAL && config->cache == BLOCK_CACHE_NONE)
         return error_set(err, code,
                          "disk image '%s': cache=none needs direct I/O, which its file system "
@@ -123,7 +125,7 @@ static bool process_holds(const char *pid, const struct stat *st, bool read_only
 
 // Finds the process that holds a conflicting lock, as "process 12 (ferry)"; empty if it is unknown.
 // F_OFD_GETLK does not name owners, so this checks every process that it may inspect.
-static void find_holder(int fd, bool read_only, char *out, size_t size)
+static void block_image_find_holder(int fd, bool read_only, char *out, size_t size)
 {
     struct stat st;
     out[0] = 0;
@@ -157,7 +159,7 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
     if (rc != -EAGAIN && rc != -EACCES)
         return error_set_errno(err, -rc, "disk image '%s' can't be locked", path);
     char holder[80];
-    find_holder(fd, read_only, holder, sizeof(holder));
+    block_image_find_holder(fd, read_only, holder, sizeof(holder));
     return error_set(err, EAGAIN, "disk image '%s' is %s by %s; stop that machine first%s", path,
                      read_only ? "being written" : "in use",
                      holder[0] ? holder : "another process (perhaps on another host)",
@@ -182,7 +184,7 @@ bool block_image_holder(int fd, bool read_only, char *out, size_t size)
         .l_type = read_only ? F_RDLCK : F_WRLCK, .l_whence = SEEK_SET, .l_len = LOCKED_BYTES};
     if (fcntl(fd, F_OFD_GETLK, &lock) < 0 || lock.l_type == F_UNLCK)
         return false;
-    find_holder(fd, read_only, out, size);
+    block_image_find_holder(fd, read_only, out, size);
     return true;
 }
 
@@ -192,14 +194,14 @@ int block_image_unlock(int fd)
 }
 
 // Never directly behind the image's lock: the kernel would merge the two locks.
-static off_t place_of(uint64_t mark)
+static off_t block_image_place_of(uint64_t mark)
 {
     return LOCKED_BYTES + 2 + (off_t)(mark % (LOCKED_BYTES - 4));
 }
 
 int block_image_mark(int fd, bool read_only, uint64_t mark)
 {
-    return set_lock(fd, read_only ? F_RDLCK : F_WRLCK, place_of(mark), 1);
+    return set_lock(fd, read_only ? F_RDLCK : F_WRLCK, block_image_place_of(mark), 1);
 }
 
 void block_image_unmark(int fd)
@@ -207,12 +209,13 @@ void block_image_unmark(int fd)
     set_lock(fd, F_UNLCK, LOCKED_BYTES, 0);
 }
 
-bool block_image_has_mark(int fd, uint64_t mark)
+bool block_image_has_mark(int fd, bool read_only, uint64_t mark)
 {
     // A write lock conflicts with every lock, and the answer contains the range of the existing
     // lock.
     struct flock lock = {
-        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = place_of(mark), .l_len = 1};
+        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = block_image_place_of(mark), .l_len = 1};
     return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK &&
-           lock.l_start == place_of(mark) && lock.l_len == 1;
+           (read_only || lock.l_type == F_WRLCK) && lock.l_start == block_image_place_of(mark) &&
+           lock.l_len == 1;
 }

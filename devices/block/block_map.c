@@ -107,20 +107,20 @@ static void *reserve(uint64_t bytes)
     return memory == MAP_FAILED ? NULL : memory;
 }
 
-static uint64_t bytes_of(const struct block_map *map)
+static uint64_t block_map_bytes_of(const struct block_map *map)
 {
     return map->page_count * BLOCK_MAP_PAGE;
 }
 
 // Sets the size of the map, whose memory is empty. -EFBIG if the map would be too large.
-static int allocate(struct block_map *map, uint64_t size)
+static int block_map_allocate(struct block_map *map, uint64_t size)
 {
     map->clusters = size / map->header.cluster_size + (size % map->header.cluster_size != 0);
     map->page_count = map->clusters / BITS_PER_PAGE + 1;
-    if (bytes_of(map) > LARGEST_BYTES)
+    if (block_map_bytes_of(map) > LARGEST_BYTES)
         return -EFBIG;
-    map->bits = reserve(bytes_of(map));
-    map->saved = reserve(bytes_of(map));
+    map->bits = reserve(block_map_bytes_of(map));
+    map->saved = reserve(block_map_bytes_of(map));
     map->pages = calloc(map->page_count, 1);
     if (map->bits && map->saved && map->pages)
         return 0;
@@ -131,9 +131,9 @@ static int allocate(struct block_map *map, uint64_t size)
 void block_map_free(struct block_map *map)
 {
     if (map->bits)
-        munmap(map->bits, bytes_of(map));
+        munmap(map->bits, block_map_bytes_of(map));
     if (map->saved)
-        munmap(map->saved, bytes_of(map));
+        munmap(map->saved, block_map_bytes_of(map));
     free(map->pages);
     map->bits = NULL;
     map->saved = map->pages = NULL;
@@ -142,7 +142,7 @@ void block_map_free(struct block_map *map)
 int block_map_grow(struct block_map *map, uint64_t size)
 {
     struct block_map grown = *map;
-    int r = allocate(&grown, size);
+    int r = block_map_allocate(&grown, size);
     if (r < 0)
         return r;
     uint64_t pages = map->page_count < grown.page_count ? map->page_count : grown.page_count;
@@ -163,7 +163,7 @@ int block_map_grow(struct block_map *map, uint64_t size)
 
 // ---- loading ----
 
-static int damaged(const char *name, struct error *err)
+static int block_map_damaged(const char *name, struct error *err)
 {
     return error_set(err, EBADMSG,
                      "'%s' is damaged, or belongs to a larger disk: has the image lost its end?",
@@ -196,7 +196,7 @@ int block_map_reload(struct block_map *map, int fd, const char *name, struct err
     if (fstat(fd, &st) < 0)
         return error_set_errno(err, errno, "reading '%s'", name);
     if ((uint64_t)st.st_size > (map->page_count + 1) * BLOCK_MAP_PAGE)
-        return damaged(name, err);
+        return block_map_damaged(name, err);
     for (uint64_t page = 0; page < map->page_count; page++) {
         ssize_t n = pread(fd, words, sizeof(words), (off_t)((page + 1) * BLOCK_MAP_PAGE));
         if (n == 0)
@@ -205,7 +205,7 @@ int block_map_reload(struct block_map *map, int fd, const char *name, struct err
             return error_set_errno(err, errno, "reading '%s'", name);
         memset((uint8_t *)words + n, 0, sizeof(words) - (size_t)n);
         if (merge_page(map, page, words) < 0)
-            return damaged(name, err);
+            return block_map_damaged(name, err);
     }
     return 0;
 }
@@ -218,7 +218,7 @@ int block_map_load(struct block_map *map, int fd, const char *name, uint64_t siz
     if (r < 0)
         return r;
     map->cluster_shift = (unsigned)__builtin_ctz(map->header.cluster_size);
-    r = allocate(map, size);
+    r = block_map_allocate(map, size);
     if (r < 0)
         return error_set_errno(err, -r, "'%s': the map of such a large disk", name);
     r = block_map_reload(map, fd, name, err);
@@ -235,7 +235,7 @@ uint64_t block_map_run(const struct block_map *map, uint64_t offset, uint64_t le
     uint64_t last = (offset + length - 1) >> map->cluster_shift;
     *marked = map->bits[first / 64] >> first % 64 & 1;
     const uint64_t flip = *marked ? UINT64_MAX : 0; // turns clusters with the same state into zeros
-    uint64_t at = first;
+    uint64_t at = first + 1;                        // the first one may get its mark at this moment
     while (at <= last) {
         uint64_t others = (map->bits[at / 64] ^ flip) >> at % 64;
         if (others) {

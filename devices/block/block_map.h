@@ -80,7 +80,8 @@ int block_map_reload(struct block_map *map, int fd, const char *name, struct err
 int block_map_grow(struct block_map *map, uint64_t size);
 
 // Returns how many bytes from `offset` on have the same state, at most `length` (not 0). *marked
-// returns that state. The range lies on the disk.
+// returns that state. The range lies on the disk. Any thread may call this, because bits are only
+// set: another thread sees an unmarked range that may have marks by now.
 uint64_t block_map_run(const struct block_map *map, uint64_t offset, uint64_t length, bool *marked);
 // Whether the cluster of this byte is marked.
 static inline bool block_map_has(const struct block_map *map, uint64_t offset)

@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/descriptor_message.h"
+#include "base/control/descriptor_message.h"
 #include "base/log.h"
 #include "devices/block/block_nbd_internal.h"
 
@@ -21,7 +21,7 @@ enum {
     DRAIN_LIMIT_MS = 10000,    // a server that is silent for so long counts as disconnected
 };
 
-static struct block_nbd *from_backend(struct block_backend *backend)
+static struct block_nbd *nbd_from_backend(struct block_backend *backend)
 {
     return (struct block_nbd *)backend; // its first member
 }
@@ -40,7 +40,7 @@ static void want(struct block_nbd *n)
 }
 
 // Closes the connection. What has no answer yet waits for the next one.
-static void disconnect(struct block_nbd *n)
+static void nbd_disconnect(struct block_nbd *n)
 {
     if (!n->handle)
         return;
@@ -55,7 +55,7 @@ static void disconnect(struct block_nbd *n)
     nbd_requests_disconnected(n);
 }
 
-static void set_timer(struct block_nbd *n, uint64_t ns)
+static void nbd_set_timer(struct block_nbd *n, uint64_t ns)
 {
     const struct itimerspec when = {
         .it_value = {.tv_sec = (time_t)(ns / NSEC_PER_SEC), .tv_nsec = (long)(ns % NSEC_PER_SEC)}};
@@ -64,12 +64,12 @@ static void set_timer(struct block_nbd *n, uint64_t ns)
 }
 
 // The connection is lost, or the new one can't be used.
-static void lose(struct block_nbd *n, const char *why)
+static void nbd_lose(struct block_nbd *n, const char *why)
 {
     bool was_ready = n->phase == NBD_READY;
-    disconnect(n);
+    nbd_disconnect(n);
     if (was_ready)
-        set_timer(n, n->delay.ns);
+        nbd_set_timer(n, n->delay.ns);
     if ((n->delay.limited && n->delay.ns == 0) || !n->control_watch)
         n->given_up = true;
     // The server of a fenced disk ends connections whenever the owner changes. If the next one
@@ -96,7 +96,7 @@ static int begin_handshake(struct block_nbd *n, int fd)
     if (nbd_library.nbd_set_export_name(n->handle, n->place.export_name) == 0 &&
         nbd_library.nbd_aio_connect_socket(n->handle, fd) == 0)
         return 0; // the handle owns the descriptor now
-    disconnect(n);
+    nbd_disconnect(n);
     return -EIO;
 }
 
@@ -122,11 +122,11 @@ static const char *check_export(struct block_nbd *n, bool first)
     return NULL;
 }
 
-static void become_ready(struct block_nbd *n)
+static void nbd_become_ready(struct block_nbd *n)
 {
     n->phase = NBD_READY;
     n->given_up = false;
-    set_timer(n, 0);
+    nbd_set_timer(n, 0);
     log_info("disk '%s': connected again", n->address);
     connection_state_set(&n->connection, NULL);
 }
@@ -147,15 +147,15 @@ static const char *find_fault(struct block_nbd *n)
 }
 
 // Does everything that is possible now. Returns whether requests have completed.
-static bool advance(struct block_nbd *n)
+static bool nbd_advance(struct block_nbd *n)
 {
     bool any = false;
     do {
         const char *why = find_fault(n);
         if (why)
-            lose(n, why);
+            nbd_lose(n, why);
         if (n->phase == NBD_REPEATING && nbd_requests_repeat(n))
-            become_ready(n);
+            nbd_become_ready(n);
         any |= nbd_requests_serve(n);
     } while (n->ending);
     want(n);
@@ -164,7 +164,7 @@ static bool advance(struct block_nbd *n)
 
 static void advance_and_settle(struct block_nbd *n)
 {
-    if (advance(n))
+    if (nbd_advance(n))
         n->backend.settled(n->backend.opaque);
 }
 
@@ -191,7 +191,7 @@ static void timer_ready(void *opaque)
 
 // Returns the descriptor of a message; -EAGAIN with a text, or without a message; -EPIPE at the
 // end.
-static int take_message(int control_fd, char text[BLOCK_NBD_TEXT])
+static int nbd_take_message(int control_fd, char text[BLOCK_NBD_TEXT])
 {
     int fd;
     text[0] = 0;
@@ -208,7 +208,7 @@ static int take_message(int control_fd, char text[BLOCK_NBD_TEXT])
 static void watch_connection(struct block_nbd *n)
 {
     if (io_thread_watch(n->thread, n->socket, connection_ready, n, &n->watch) < 0)
-        lose(n, "no memory for its connection");
+        nbd_lose(n, "no memory for its connection");
     want(n);
 }
 
@@ -230,7 +230,7 @@ static void control_ready(void *opaque)
 {
     struct block_nbd *n = opaque;
     char text[BLOCK_NBD_TEXT];
-    int fd = take_message(n->control_fd, text);
+    int fd = nbd_take_message(n->control_fd, text);
     if (fd == -EPIPE) {
         helper_is_gone(n);
     } else if (fd < 0) {
@@ -239,7 +239,7 @@ static void control_ready(void *opaque)
             log_warning("disk '%s': %s", n->address, text);
     } else {
         if (n->handle)
-            lose(n, "its connection has ended");
+            nbd_lose(n, "its connection has ended");
         if (begin_handshake(n, fd) == 0)
             watch_connection(n);
         advance_and_settle(n);
@@ -249,7 +249,7 @@ static void control_ready(void *opaque)
 // ---- requests ----
 
 // 1: carry it out; 0: nothing to do; -errno: the request is impossible.
-static int check(const struct block_nbd *n, const struct block_request *request)
+static int nbd_check(const struct block_nbd *n, const struct block_request *request)
 {
     const struct block_backend *b = &n->backend;
     if (request->operation == BLOCK_FLUSH)
@@ -263,8 +263,8 @@ static int check(const struct block_nbd *n, const struct block_request *request)
 
 static void nbd_submit(struct block_backend *backend, struct block_request *request)
 {
-    struct block_nbd *n = from_backend(backend);
-    int r = check(n, request);
+    struct block_nbd *n = nbd_from_backend(backend);
+    int r = nbd_check(n, request);
     if (r <= 0) {
         request->result = r;
         backend->completed(backend->opaque, request);
@@ -276,7 +276,7 @@ static void nbd_submit(struct block_backend *backend, struct block_request *requ
 
 static void nbd_kick(struct block_backend *backend)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     n->paused = false;
     if (n->waiting || n->ending || n->phase == NBD_REPEATING)
         advance_and_settle(n);
@@ -289,14 +289,14 @@ static void wait_for_answers(struct block_nbd *n, uint64_t end)
 {
     uint64_t now = clock_monotonic_ns();
     if (now >= end)
-        lose(n, "its server doesn't answer");
+        nbd_lose(n, "its server doesn't answer");
     else if (nbd_library.nbd_poll(n->handle, (int)((end - now) / NSEC_PER_MSEC) + 1) < 0)
         n->ending = true;
-    advance(n);
+    nbd_advance(n);
 }
 
 // Whether a drain has to wait. Without a connection there is nothing to wait for.
-static bool is_busy(const struct block_nbd *n)
+static bool nbd_is_busy(const struct block_nbd *n)
 {
     if (n->in_flight || n->flushing || n->unflushed.being_repeated)
         return true;
@@ -305,11 +305,11 @@ static bool is_busy(const struct block_nbd *n)
 
 static void nbd_drain(struct block_backend *backend)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     uint64_t end = clock_monotonic_ns() + DRAIN_LIMIT_MS * NSEC_PER_MSEC;
     n->draining = true;
-    advance(n);
-    while (is_busy(n))
+    nbd_advance(n);
+    while (nbd_is_busy(n))
         wait_for_answers(n, end);
     n->draining = false;
     n->paused = true;
@@ -318,7 +318,7 @@ static void nbd_drain(struct block_backend *backend)
 
 static void nbd_cancel(struct block_backend *backend)
 {
-    nbd_requests_end(from_backend(backend), -ECANCELED);
+    nbd_requests_end(nbd_from_backend(backend), -ECANCELED);
 }
 
 // ---- reads of ferry itself ----
@@ -357,7 +357,7 @@ static void read_on_thread(void *opaque)
 
 int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, uint64_t offset)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     struct own_read read = {.nbd = n, .buffer = buffer, .length = length, .offset = offset};
     io_thread_call(n->thread, read_on_thread, &read);
     return read.error;
@@ -367,7 +367,7 @@ int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, u
 
 static int nbd_attach(struct block_backend *backend, struct io_thread *thread)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     n->thread = thread;
     int r = io_thread_watch(thread, n->control_fd, control_ready, n, &n->control_watch);
     if (r == 0 && n->timer_fd >= 0)
@@ -383,17 +383,17 @@ static int nbd_attach(struct block_backend *backend, struct io_thread *thread)
 
 static void nbd_detach(struct block_backend *backend)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     nbd_drain(backend);
     io_thread_unwatch(n->control_watch);
     io_thread_unwatch(n->timer_watch);
     n->control_watch = n->timer_watch = NULL;
-    disconnect(n);
+    nbd_disconnect(n);
 }
 
 static int nbd_refresh(struct block_backend *backend)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     backend->size = n->size_there;
     return 0;
 }
@@ -401,7 +401,7 @@ static int nbd_refresh(struct block_backend *backend)
 // Frees everything except the control socket.
 static void free_nbd(struct block_nbd *n)
 {
-    disconnect(n);
+    nbd_disconnect(n);
     nbd_requests_free(n);
     if (n->timer_fd >= 0)
         close(n->timer_fd);
@@ -412,7 +412,7 @@ static void free_nbd(struct block_nbd *n)
 
 static void nbd_destroy(struct block_backend *backend)
 {
-    struct block_nbd *n = from_backend(backend);
+    struct block_nbd *n = nbd_from_backend(backend);
     close(n->control_fd);
     free_nbd(n);
 }
@@ -453,7 +453,7 @@ static int wait_for_connection(struct block_nbd *n, const struct time_limit *lim
     while (fd == -EAGAIN && !text[0] && (wait = next_wait(limit)) > 0) {
         struct pollfd ready = {.fd = n->control_fd, .events = POLLIN};
         if (poll(&ready, 1, wait) > 0)
-            fd = take_message(n->control_fd, text);
+            fd = nbd_take_message(n->control_fd, text);
     }
     return fd >= 0 ? fd
                    : error_set(err, ENOTCONN, "disk '%s': %s", n->address,

@@ -1,5 +1,5 @@
 // Disks on an NBD server, through libnbd: nbd://HOST[:PORT][/EXPORT], the same with TLS as nbds://
-// (vmm/nbd_tls.h), or nbd+unix:///[EXPORT]?socket=PATH.
+// (vmm/helpers/nbd_tls.h), or nbd+unix:///[EXPORT]?socket=PATH.
 //
 // A helper process makes the connections, as for networks (devices/net/net_stream.h), because a
 // sandboxed machine cannot connect. On the control socket (SOCK_SEQPACKET), a message with a
@@ -29,8 +29,8 @@ struct block_nbd_place {
     struct host_port server; // or
     char path[108];          // of a Unix socket; "" for none
     char export_name[256];
-    // A disk of `ferry serve-disks` (ferry://, base/disk_right.h). Until this machine has claimed
-    // the disk, its connections can only read, and writes wait for the next one.
+    // A disk of `ferry serve-disks` (ferry://, devices/block/disk_right.h). Until this machine has
+    // claimed the disk, its connections can only read, and writes wait for the next one.
     bool fenced;
     // With TLS (nbds:// and ferry://), the absolute paths of its files, as libnbd calls them.
     bool tls;

@@ -63,7 +63,7 @@ struct block_overlay {
     uint64_t fill_offsets[2]; // of the clusters
     unsigned fill_count, fill_at;
     struct block_request *waiting, **waiting_end;
-    bool starting; // start_waiting() does not nest
+    bool starting; // overlay_start_waiting() does not nest
 
     // Saving the map: one round at a time. Flushes that come during a round get the next one.
     struct job save;
@@ -78,12 +78,12 @@ struct block_overlay {
     struct overlay_split *splits, *spare;
 };
 
-static struct block_overlay *from_backend(struct block_backend *backend)
+static struct block_overlay *overlay_from_backend(struct block_backend *backend)
 {
     return (struct block_overlay *)backend; // its first member
 }
 
-static void complete(struct block_overlay *o, struct block_request *request, int result)
+static void overlay_complete(struct block_overlay *o, struct block_request *request, int result)
 {
     request->result = result;
     o->backend.completed(o->backend.opaque, request);
@@ -168,7 +168,8 @@ static uint64_t take_buffers(struct overlay_split *split, uint64_t length, struc
 
 // Which file has the contents at `offset`, and for how many bytes. BLOCK_PLACES: none, they are
 // zero.
-static enum block_place find_place(const struct block_overlay *o, uint64_t offset, uint64_t *length)
+static enum block_place overlay_find_place(const struct block_overlay *o, uint64_t offset,
+                                           uint64_t *length)
 {
     bool marked;
     *length = block_map_run(&o->map, offset, *length, &marked);
@@ -186,7 +187,7 @@ static bool submit_piece(struct block_overlay *o, struct overlay_split *split, u
 {
     const struct block_request *parent = split->parent;
     uint64_t offset = parent->offset + split->done, length = parent->length - split->done;
-    enum block_place place = find_place(o, offset, &length);
+    enum block_place place = overlay_find_place(o, offset, &length);
     struct block_request *piece = &split->pieces[n];
     *piece = (struct block_request){
         .operation = parent->operation, .offset = offset, .iov = split->iovecs[n], .split = split};
@@ -219,14 +220,14 @@ static void run_split(struct block_overlay *o, struct overlay_split *split)
     }
     int result = split->result;
     release_split(o, split);
-    complete(o, parent, result);
+    overlay_complete(o, parent, result);
 }
 
 static void begin_split(struct block_overlay *o, struct block_request *request)
 {
     struct overlay_split *split = take_split(o);
     if (!split) {
-        complete(o, request, -ENOMEM);
+        overlay_complete(o, request, -ENOMEM);
         return;
     }
     split->parent = request;
@@ -249,7 +250,7 @@ static void end_piece(struct block_overlay *o, const struct block_request *piece
 
 // Whether the cluster of this byte is unmarked, and the disk's contents before or behind the
 // request share it.
-static bool is_shared(const struct block_overlay *o, uint64_t edge)
+static bool overlay_is_shared(const struct block_overlay *o, uint64_t edge)
 {
     return edge & (o->map.header.cluster_size - 1) && edge < o->backend.size &&
            !block_map_has(&o->map, edge);
@@ -262,9 +263,9 @@ static unsigned find_partial(const struct block_overlay *o, const struct block_r
     uint64_t mask = ~(uint64_t)(o->map.header.cluster_size - 1);
     uint64_t end = request->offset + request->length;
     unsigned count = 0;
-    if (is_shared(o, request->offset))
+    if (overlay_is_shared(o, request->offset))
         offsets[count++] = request->offset & mask;
-    if (is_shared(o, end) && (count == 0 || offsets[0] != (end & mask)))
+    if (overlay_is_shared(o, end) && (count == 0 || offsets[0] != (end & mask)))
         offsets[count++] = end & mask;
     return count;
 }
@@ -345,7 +346,7 @@ static void begin_fresh(struct block_overlay *o, struct block_request *request)
     o->waiting_end = &request->next;
 }
 
-static void start_waiting(struct block_overlay *o)
+static void overlay_start_waiting(struct block_overlay *o)
 {
     if (o->starting)
         return;
@@ -375,8 +376,8 @@ static void end_fresh(struct block_overlay *o, struct block_request *request, in
         o->filled = NULL;
     if (result == 0)
         block_map_mark(&o->map, request->offset, request->length);
-    start_waiting(o);
-    complete(o, request, result);
+    overlay_start_waiting(o);
+    overlay_complete(o, request, result);
 }
 
 // ---- saving the map ----
@@ -396,7 +397,7 @@ static void complete_all(struct block_overlay *o, struct block_request *list, in
     while (list) {
         struct block_request *request = list;
         list = request->next;
-        complete(o, request, result);
+        overlay_complete(o, request, result);
     }
 }
 
@@ -455,10 +456,10 @@ static void next_save(struct block_overlay *o, struct job *job)
     }
 }
 
-static void begin_flush(struct block_overlay *o, struct block_request *request)
+static void overlay_begin_flush(struct block_overlay *o, struct block_request *request)
 {
     if (o->failed) {
-        complete(o, request, -EIO);
+        overlay_complete(o, request, -EIO);
         return;
     }
     if (!o->save.step && !block_map_is_unsaved(&o->map)) {
@@ -478,14 +479,14 @@ static void begin_flush(struct block_overlay *o, struct block_request *request)
 static void begin_read(struct block_overlay *o, struct block_request *request)
 {
     uint64_t length = request->length;
-    enum block_place place = find_place(o, request->offset, &length);
+    enum block_place place = overlay_find_place(o, request->offset, &length);
     if (length == request->length && place != BLOCK_PLACES)
         pass(o, request, place);
     else
         begin_split(o, request);
 }
 
-static int check(const struct block_overlay *o, const struct block_request *request)
+static int overlay_check(const struct block_overlay *o, const struct block_request *request)
 {
     const struct block_backend *b = &o->backend;
     if (request->offset > b->size || request->length > b->size - request->offset)
@@ -495,18 +496,18 @@ static int check(const struct block_overlay *o, const struct block_request *requ
 
 static void overlay_submit(struct block_backend *backend, struct block_request *request)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     bool marked;
     request->split = NULL;
     request->fresh = false;
     o->files->trace = backend->trace;
     if (request->operation == BLOCK_FLUSH) {
-        begin_flush(o, request);
+        overlay_begin_flush(o, request);
         return;
     }
-    int r = check(o, request);
+    int r = overlay_check(o, request);
     if (r < 0 || request->length == 0) {
-        complete(o, request, r);
+        overlay_complete(o, request, r);
         return;
     }
     if (request->operation == BLOCK_READ) {
@@ -522,7 +523,7 @@ static void overlay_submit(struct block_backend *backend, struct block_request *
         begin_fresh(o, request);
 }
 
-static void on_completed(void *opaque, struct block_request *request)
+static void overlay_on_completed(void *opaque, struct block_request *request)
 {
     struct block_overlay *o = opaque;
     if (request == &o->save.request || request == &o->fill.request) {
@@ -547,14 +548,16 @@ static void on_settled(void *opaque)
 
 static int overlay_attach(struct block_backend *backend, struct io_thread *thread)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     o->files->lease = backend->lease;
+    o->files->no_space = backend->no_space;
+    o->files->no_space_opaque = backend->no_space_opaque;
     return o->files->ops->attach(o->files, thread);
 }
 
 static void overlay_kick(struct block_backend *backend)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     o->files->ops->kick(o->files);
 }
 
@@ -562,7 +565,7 @@ static void overlay_kick(struct block_backend *backend)
 // nothing in flight, the overlay has not either.
 static void overlay_drain(struct block_backend *backend)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     o->files->ops->drain(o->files);
     if (block_map_is_unsaved(&o->map) && !o->files->holding && !o->failed &&
         (!backend->lease || lease_holds(backend->lease))) {
@@ -571,15 +574,24 @@ static void overlay_drain(struct block_backend *backend)
         o->files->ops->drain(o->files);
     }
     backend->holding = o->files->holding;
+    backend->lacking = o->files->lacking;
     backend->unsaved = o->failed                        ? -EIO
                        : !block_map_is_unsaved(&o->map) ? 0
                        : o->save_error                  ? o->save_error
                                                         : -EIO;
 }
 
+static void overlay_cancel(struct block_backend *backend)
+{
+    struct block_overlay *o = overlay_from_backend(backend);
+    if (o->files->ops->cancel)
+        o->files->ops->cancel(o->files);
+    overlay_drain(backend);
+}
+
 static void overlay_detach(struct block_backend *backend)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     overlay_drain(backend);
     o->files->ops->detach(o->files);
 }
@@ -597,7 +609,7 @@ static void copy_geometry(struct block_overlay *o)
 
 static int overlay_refresh(struct block_backend *backend)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     overlay_drain(backend);
     if (backend->holding)
         return -EBUSY;
@@ -613,8 +625,16 @@ static int overlay_refresh(struct block_backend *backend)
 
 static int overlay_reload(struct block_backend *backend, struct error *err)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     return block_map_reload(&o->map, o->map_fd, o->name, err);
+}
+
+static int overlay_find(const struct block_backend *backend, enum block_place unused,
+                        uint64_t offset, uint64_t *length)
+{
+    const struct block_overlay *o = (const struct block_overlay *)backend; // its first member
+    enum block_place place = overlay_find_place(o, offset, length);
+    return place == BLOCK_PLACES ? -1 : o->files->ops->find(o->files, place, offset, length);
 }
 
 static void free_overlay(struct block_overlay *o)
@@ -631,7 +651,7 @@ static void free_overlay(struct block_overlay *o)
 
 static void overlay_destroy(struct block_backend *backend)
 {
-    struct block_overlay *o = from_backend(backend);
+    struct block_overlay *o = overlay_from_backend(backend);
     o->files->ops->destroy(o->files);
     free_overlay(o);
 }
@@ -642,13 +662,16 @@ static const struct block_backend_ops overlay_ops = {
     .submit = overlay_submit,
     .kick = overlay_kick,
     .drain = overlay_drain,
+    .cancel = overlay_cancel,
     .refresh = overlay_refresh,
     .reload = overlay_reload,
+    .find = overlay_find,
     .destroy = overlay_destroy,
 };
 
 // Reads the map of a disk with `size` bytes. Everything that can fail is here.
-static struct block_overlay *load(int map_fd, const char *name, uint64_t size, struct error *err)
+static struct block_overlay *overlay_load(int map_fd, const char *name, uint64_t size,
+                                          struct error *err)
 {
     struct block_overlay *o = calloc(1, sizeof(*o));
     if (!o) {
@@ -680,7 +703,7 @@ static struct block_backend *connect(struct block_overlay *o, struct block_backe
     o->backend.can_discard = files->can_discard;
     o->backend.can_write_zeroes = files->can_write_zeroes;
     copy_geometry(o);
-    files->completed = on_completed;
+    files->completed = overlay_on_completed;
     files->settled = on_settled;
     files->opaque = o;
     return &o->backend;
@@ -695,7 +718,8 @@ int block_overlay_create(struct block_backend **backend, const struct block_file
     struct stat st;
     if (fstat(files->fds[BLOCK_IN_IMAGE], &st) < 0)
         return error_set_errno(err, errno, "disk image '%s'", name);
-    struct block_overlay *o = load(files->fds[BLOCK_IN_MAP], name, (uint64_t)st.st_size, err);
+    struct block_overlay *o =
+        overlay_load(files->fds[BLOCK_IN_MAP], name, (uint64_t)st.st_size, err);
     if (!o)
         return -err->code;
     all.overlay_fds = files->fds;
@@ -711,7 +735,7 @@ int block_overlay_create(struct block_backend **backend, const struct block_file
 int block_overlay_create_above(struct block_backend **backend, struct block_backend *files,
                                int map_fd, const char *name, struct error *err)
 {
-    struct block_overlay *o = load(map_fd, name, files->size, err);
+    struct block_overlay *o = overlay_load(map_fd, name, files->size, err);
     if (!o)
         return -err->code;
     *backend = connect(o, files);

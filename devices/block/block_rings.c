@@ -36,7 +36,7 @@ static int restrict_ring(int fd)
     return rc < 0 ? rc : io_uring_register(fd, IORING_REGISTER_ENABLE_RINGS, NULL, 0);
 }
 
-static int make(struct block_ring *ring, unsigned entries)
+static int block_rings_make(struct block_ring *ring, unsigned entries)
 {
     // The completion queue has an entry for everything that may be in flight (block_uring.c).
     const unsigned flags = IORING_SETUP_CQSIZE | IORING_SETUP_R_DISABLED;
@@ -55,7 +55,7 @@ static int make(struct block_ring *ring, unsigned entries)
     return rc;
 }
 
-static int map(struct block_ring *ring)
+static int block_rings_map(struct block_ring *ring)
 {
     int rc = io_uring_queue_mmap(ring->fd, &ring->params, &ring->uring);
     if (rc < 0)
@@ -77,10 +77,10 @@ int block_rings_acquire(struct block_rings *rings, const int *files, unsigned co
     else if (rings && rings->sealed)
         rc = -EMFILE;
     else
-        rc = make(ring, ENTRIES);
+        rc = block_rings_make(ring, ENTRIES);
     if (rc < 0)
         return rc;
-    rc = map(ring);
+    rc = block_rings_map(ring);
     if (rc < 0) {
         close(ring->fd);
         return rc;
@@ -109,7 +109,8 @@ int block_rings_create(struct block_rings **rings)
 
 void block_rings_seal(struct block_rings *rings)
 {
-    while (rings->count < SPARES && make(&rings->spares[rings->count], SPARE_ENTRIES) == 0)
+    while (rings->count < SPARES &&
+           block_rings_make(&rings->spares[rings->count], SPARE_ENTRIES) == 0)
         rings->count++;
     rings->sealed = true;
 }

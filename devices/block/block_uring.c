@@ -23,7 +23,7 @@ struct block_uring {
     bool reaping; // completions are being reported: this does not nest
 };
 
-static struct block_file *from_backend(struct block_backend *backend)
+static struct block_file *uring_from_backend(struct block_backend *backend)
 {
     return (struct block_file *)backend; // its first member
 }
@@ -42,7 +42,7 @@ static struct io_uring_sqe *next_entry(struct block_file *f)
 }
 
 // False if there is no free entry.
-static bool prepare(struct block_file *f, struct block_request *request)
+static bool uring_prepare(struct block_file *f, struct block_request *request)
 {
     struct block_uring *u = f->uring;
     struct io_uring_sqe *sqe = u->in_flight < u->ring.params.cq_entries ? next_entry(f) : NULL;
@@ -88,10 +88,10 @@ static bool must_run_here(const struct block_file *f, const struct block_request
 }
 
 // False if the request must wait, for a free entry or for other requests to end.
-static bool start(struct block_file *f, struct block_request *request)
+static bool uring_start(struct block_file *f, struct block_request *request)
 {
     if (!must_run_here(f, request))
-        return prepare(f, request);
+        return uring_prepare(f, request);
     if (f->uring->in_flight > 0 && block_file_must_be_alone(f, request))
         return false;
     int rc = block_file_run(f, request);
@@ -102,10 +102,10 @@ static bool start(struct block_file *f, struct block_request *request)
 
 // As soon as one request waits, all later ones wait too. Otherwise a request that must run alone
 // could wait for ever.
-static void begin(struct block_file *f, struct block_request *request)
+static void uring_begin(struct block_file *f, struct block_request *request)
 {
     struct block_uring *u = f->uring;
-    if (!u->waiting && !f->held && start(f, request))
+    if (!u->waiting && !f->held && uring_start(f, request))
         return;
     request->next = NULL;
     *u->waiting_end = request;
@@ -113,31 +113,33 @@ static void begin(struct block_file *f, struct block_request *request)
 }
 
 // Handles one completion: the request is done, or continues.
-static void finish(struct block_file *f, struct block_request *request, int result)
+static void uring_finish(struct block_file *f, struct block_request *request, int result)
 {
     if (result == -EINTR || result == -EAGAIN) {
-        begin(f, request);
+        uring_begin(f, request);
         return;
     }
     bool transfers = request->operation == BLOCK_READ || request->operation == BLOCK_WRITE;
     if (transfers && result >= 0) {
         result = block_file_advance(request, result);
         if (result == 0 && request->progress < request->length) {
-            begin(f, request); // a short transfer: continue with the rest
+            uring_begin(f, request); // a short transfer: continue with the rest
             return;
         }
     }
     if (result == -EOPNOTSUPP && request->operation == BLOCK_WRITE_ZEROES) {
         request->attempt++;
-        begin(f, request);
+        uring_begin(f, request);
         return;
     }
+    if (block_file_wait_for_space(f, request, result))
+        return;
     if (result == -EOPNOTSUPP && request->operation == BLOCK_DISCARD)
         result = 0; // only a hint, which this file system does not support
     block_file_complete(f, request, result < 0 ? result : 0);
 }
 
-static void start_waiting(struct block_file *f)
+static void uring_start_waiting(struct block_file *f)
 {
     struct block_uring *u = f->uring;
     if (f->held && u->in_flight == 0) // some of these must run alone
@@ -148,7 +150,7 @@ static void start_waiting(struct block_file *f)
         u->waiting = first->next;
         if (!u->waiting)
             u->waiting_end = &u->waiting;
-        if (start(f, first))
+        if (uring_start(f, first))
             continue;
         first->next = u->waiting;
         u->waiting = first;
@@ -170,9 +172,9 @@ static void reap(struct block_file *f)
         int result = cqe->res;
         io_uring_cqe_seen(&u->ring.uring, cqe);
         u->in_flight--;
-        finish(f, request, result);
+        uring_finish(f, request, result);
     }
-    start_waiting(f);
+    uring_start_waiting(f);
     u->reaping = false;
     f->backend.settled(f->backend.opaque);
 }
@@ -198,18 +200,18 @@ static void ring_readable(void *opaque)
 
 static void uring_submit(struct block_backend *backend, struct block_request *request)
 {
-    struct block_file *f = from_backend(backend);
+    struct block_file *f = uring_from_backend(backend);
     int rc = block_file_check(f, request);
     if (rc > 0)
-        begin(f, request);
+        uring_begin(f, request);
     else
         block_file_complete(f, request, rc);
 }
 
 static void uring_kick(struct block_backend *backend)
 {
-    struct block_file *f = from_backend(backend);
-    start_waiting(f);
+    struct block_file *f = uring_from_backend(backend);
+    uring_start_waiting(f);
     submit_queued(f);
     // Reads from the page cache have completed already: no need to wait for the loop.
     reap(f);
@@ -218,15 +220,15 @@ static void uring_kick(struct block_backend *backend)
 
 static void uring_drain(struct block_backend *backend)
 {
-    struct block_file *f = from_backend(backend);
+    struct block_file *f = uring_from_backend(backend);
     struct block_uring *u = f->uring;
-    start_waiting(f);
+    uring_start_waiting(f);
     while (u->in_flight > 0 || u->waiting) {
         struct io_uring_cqe *cqe;
-        if (u->in_flight == 0 && !block_file_may_submit(f))
+        if (u->in_flight == 0 && (f->lacking || !block_file_may_submit(f)))
             break;
         if (u->in_flight == 0)
-            start_waiting(f); // the lease was reinstated in this moment
+            uring_start_waiting(f); // the lease was reinstated in this moment
         else if (block_file_may_submit(f))
             io_uring_submit_and_wait(&u->ring.uring, 1);
         else if (u->in_flight > io_uring_sq_ready(&u->ring.uring))
@@ -236,17 +238,28 @@ static void uring_drain(struct block_backend *backend)
         reap(f);
     }
     backend->holding = u->in_flight > 0 || u->waiting || f->held;
+    backend->lacking = f->lacking;
+}
+
+static void uring_cancel(struct block_backend *backend)
+{
+    struct block_file *f = uring_from_backend(backend);
+    uring_drain(backend);
+    while (backend->lacking && f->uring->in_flight == 0) { // requests that waited come next
+        block_file_cancel_held(f);
+        uring_drain(backend);
+    }
 }
 
 static int uring_attach(struct block_backend *backend, struct io_thread *thread)
 {
-    struct block_file *f = from_backend(backend);
+    struct block_file *f = uring_from_backend(backend);
     return io_thread_watch(thread, f->uring->ring.fd, ring_readable, f, &f->uring->watch);
 }
 
 static void uring_detach(struct block_backend *backend)
 {
-    struct block_uring *u = from_backend(backend)->uring;
+    struct block_uring *u = uring_from_backend(backend)->uring;
     if (!u->watch)
         return;
     uring_drain(backend);
@@ -256,7 +269,7 @@ static void uring_detach(struct block_backend *backend)
 
 static void uring_destroy(struct block_backend *backend)
 {
-    struct block_uring *u = from_backend(backend)->uring;
+    struct block_uring *u = uring_from_backend(backend)->uring;
     assert(!u->watch);
     block_rings_release(u->rings, &u->ring, u->in_flight == 0);
     free(u);
@@ -269,7 +282,9 @@ static const struct block_backend_ops block_uring_ops = {
     .submit = uring_submit,
     .kick = uring_kick,
     .drain = uring_drain,
+    .cancel = uring_cancel,
     .refresh = block_file_refresh,
+    .find = block_file_find,
     .destroy = uring_destroy,
 };
 

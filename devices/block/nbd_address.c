@@ -2,8 +2,8 @@
 #include <errno.h>
 #include <string.h>
 
-#include "base/disk_right.h"
 #include "devices/block/block_nbd.h"
+#include "devices/block/disk_right.h"
 #include "devices/block/rbd_address.h"
 
 bool block_nbd_is_address(const char *path)
@@ -13,7 +13,7 @@ bool block_nbd_is_address(const char *path)
            rbd_address_is(path);
 }
 
-static bool copy(char *to, size_t size, const char *from, size_t length)
+static bool nbd_address_copy(char *to, size_t size, const char *from, size_t length)
 {
     if (length >= size)
         return false;
@@ -27,9 +27,9 @@ static bool parse_unix(const char *rest, struct block_nbd_place *place)
     const char *query = strstr(rest, "?socket=");
     if (*rest != '/' || !query || query[8] != '/')
         return false;
-    return copy(place->export_name, sizeof(place->export_name), rest + 1,
-                (size_t)(query - rest - 1)) &&
-           copy(place->path, sizeof(place->path), query + 8, strlen(query + 8));
+    return nbd_address_copy(place->export_name, sizeof(place->export_name), rest + 1,
+                            (size_t)(query - rest - 1)) &&
+           nbd_address_copy(place->path, sizeof(place->path), query + 8, strlen(query + 8));
 }
 
 static bool parse_tcp(const char *rest, struct block_nbd_place *place)
@@ -40,7 +40,7 @@ static bool parse_tcp(const char *rest, struct block_nbd_place *place)
         return false;
     if (!*place->server.port)
         strcpy(place->server.port, "10809");
-    return copy(place->export_name, sizeof(place->export_name), name, strlen(name));
+    return nbd_address_copy(place->export_name, sizeof(place->export_name), name, strlen(name));
 }
 
 // Parses what follows '?' in an address with TLS: "tls-certificates=DIR" or "tls-psk-file=FILE".
@@ -52,7 +52,7 @@ static bool parse_tls_file(const char *query, struct block_nbd_place *place)
         return false;
     const char *path = strchr(query, '=') + 1;
     char *to = is_directory ? place->certificates : place->psk_file;
-    return *path == '/' && copy(to, sizeof(place->psk_file), path, strlen(path));
+    return *path == '/' && nbd_address_copy(to, sizeof(place->psk_file), path, strlen(path));
 }
 
 static bool parse_tls(const char *rest, struct block_nbd_place *place)
@@ -63,12 +63,12 @@ static bool parse_tls(const char *rest, struct block_nbd_place *place)
     if (rest[length] && !parse_tls_file(rest + length + 1, place))
         return false;
     if (rest[user] == '@') {
-        if (!*place->psk_file || !copy(place->user, sizeof(place->user), rest, user))
+        if (!*place->psk_file || !nbd_address_copy(place->user, sizeof(place->user), rest, user))
             return false;
         rest += user + 1;
         length -= user + 1;
     }
-    return copy(address, sizeof(address), rest, length) && parse_tcp(address, place);
+    return nbd_address_copy(address, sizeof(address), rest, length) && parse_tcp(address, place);
 }
 
 static int parse_fenced(const char *address, struct block_nbd_place *place, struct error *err)

@@ -10,7 +10,7 @@ struct nbd_library nbd_library;
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 static bool loaded; // written under `once`
 
-static void load(void)
+static void block_nbd_library_load(void)
 {
     // Never closed, because disks may exist until the process ends.
     void *library = dlopen("libnbd.so.0", RTLD_NOW | RTLD_LOCAL);
@@ -27,7 +27,7 @@ static void load(void)
 
 int nbd_library_load(struct error *err)
 {
-    pthread_once(&once, load);
+    pthread_once(&once, block_nbd_library_load);
     return loaded ? 0
                   : error_set(err, ENOSYS,
                               "disks of NBD servers need libnbd (libnbd.so.0), which this host "

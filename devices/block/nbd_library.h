@@ -1,5 +1,5 @@
-// Loads libnbd with the first NBD disk, for the reasons given in base/gnutls_library.h: it needs a
-// dozen other libraries, and few machines have such a disk.
+// Loads libnbd with the first NBD disk, for the reasons given in base/tls/gnutls_library.h: it
+// needs a dozen other libraries, and few machines have such a disk.
 //
 // Call functions through the table: nbd_library.nbd_create(). A new function needs a line below.
 #pragma once

@@ -33,17 +33,17 @@ static bool writes(const struct block_request *request)
 // ---- answers: called by libnbd ----
 
 // Whether the server has answered a command. `error` is positive.
-static bool is_answer(struct block_nbd *n, int error)
+static bool nbd_requests_is_answer(struct block_nbd *n, int error)
 {
     if (error == ENOTCONN || error == ESHUTDOWN)
         n->ending = true;
     return error != ENOTCONN && error != ESHUTDOWN;
 }
 
-static int command_ended(void *opaque, int *error)
+static int nbd_requests_command_ended(void *opaque, int *error)
 {
     struct nbd_request *r = opaque;
-    if (!is_answer(r->nbd, *error))
+    if (!nbd_requests_is_answer(r->nbd, *error))
         r->unanswered = true;
     else if (*error)
         r->error = -*error;
@@ -56,7 +56,7 @@ static int own_flush_ended(void *opaque, int *error)
 {
     struct block_nbd *n = opaque;
     n->flushing = false;
-    if (!is_answer(n, *error))
+    if (!nbd_requests_is_answer(n, *error))
         return 1;
     if (*error)
         n->flush_error = -*error;
@@ -68,7 +68,7 @@ static int repeat_ended(void *opaque, int *error)
 {
     struct unflushed_write *write = opaque;
     struct block_nbd *n = write->owner;
-    if (!is_answer(n, *error))
+    if (!nbd_requests_is_answer(n, *error))
         return 1;
     if (*error)
         n->flush_error = -*error;
@@ -90,7 +90,7 @@ static bool was_sent(struct block_nbd *n, int64_t cookie)
 static void note(struct nbd_request *r, int64_t cookie)
 {
     if (was_sent(r->nbd, cookie))
-        return; // command_ended() follows
+        return; // nbd_requests_command_ended() follows
     r->commands--;
     if (r->nbd->ending)
         r->unanswered = true;
@@ -101,11 +101,12 @@ static void note(struct nbd_request *r, int64_t cookie)
 static nbd_completion_callback ended(struct nbd_request *r)
 {
     r->commands++;
-    return (nbd_completion_callback){.callback = command_ended, .user_data = r};
+    return (nbd_completion_callback){.callback = nbd_requests_command_ended, .user_data = r};
 }
 
 // Sends the commands for a range of memory.
-static void transfer(struct nbd_request *r, uint8_t *buffer, size_t length, uint64_t offset)
+static void nbd_requests_transfer(struct nbd_request *r, uint8_t *buffer, size_t length,
+                                  uint64_t offset)
 {
     struct nbd_handle *handle = r->nbd->handle;
     while (length > 0 && r->error == 0 && !r->unanswered) {
@@ -134,17 +135,17 @@ static bool are_whole_sectors(const struct block_request *request)
     return true;
 }
 
-static void begin_transfer(struct nbd_request *r)
+static void nbd_requests_begin_transfer(struct nbd_request *r)
 {
     struct block_request *request = r->request;
     uint64_t offset = request->offset;
     if (r->copy) {
-        transfer(r, r->copy->data, request->length, offset);
+        nbd_requests_transfer(r, r->copy->data, request->length, offset);
         return;
     }
     if (are_whole_sectors(request)) {
         for (unsigned i = 0; i < request->iov_count; offset += request->iov[i++].iov_len)
-            transfer(r, request->iov[i].iov_base, request->iov[i].iov_len, offset);
+            nbd_requests_transfer(r, request->iov[i].iov_base, request->iov[i].iov_len, offset);
         return;
     }
     // Servers need whole blocks, so buffers of other sizes are copied.
@@ -156,10 +157,10 @@ static void begin_transfer(struct nbd_request *r)
     }
     if (request->operation == BLOCK_WRITE)
         gather(request, r->bounce);
-    transfer(r, r->bounce, request->length, offset);
+    nbd_requests_transfer(r, r->bounce, request->length, offset);
 }
 
-static void begin_flush(struct nbd_request *r)
+static void nbd_requests_begin_flush(struct nbd_request *r)
 {
     struct block_nbd *n = r->nbd;
     r->error = n->flush_error;
@@ -195,8 +196,8 @@ static void copy_write(struct nbd_request *r)
         gather(request, r->copy->data);
 }
 
-static int64_t send_zeroes(struct block_nbd *n, uint64_t offset, uint64_t length, bool may_unmap,
-                           nbd_completion_callback callback)
+static int64_t nbd_requests_send_zeroes(struct block_nbd *n, uint64_t offset, uint64_t length,
+                                        bool may_unmap, nbd_completion_callback callback)
 {
     return nbd_library.nbd_aio_zero(n->handle, length, offset, callback,
                                     may_unmap ? 0 : LIBNBD_CMD_FLAG_NO_HOLE);
@@ -210,22 +211,23 @@ static void send_commands(struct nbd_request *r)
     switch (request->operation) {
     case BLOCK_READ:
     case BLOCK_WRITE:
-        begin_transfer(r);
+        nbd_requests_begin_transfer(r);
         break;
     case BLOCK_FLUSH:
         if (n->can_flush)
-            begin_flush(r);
+            nbd_requests_begin_flush(r);
         break;
     case BLOCK_DISCARD:
         note(r, nbd_library.nbd_aio_trim(n->handle, request->length, request->offset, ended(r), 0));
         break;
     case BLOCK_WRITE_ZEROES:
-        note(r, send_zeroes(n, request->offset, request->length, request->may_unmap, ended(r)));
+        note(r, nbd_requests_send_zeroes(n, request->offset, request->length, request->may_unmap,
+                                         ended(r)));
         break;
     }
 }
 
-static void begin(struct nbd_request *r, void (*send)(struct nbd_request *r))
+static void nbd_requests_begin(struct nbd_request *r, void (*send)(struct nbd_request *r))
 {
     r->commands = 1; // so that it doesn't end before its last command was sent
     r->error = 0;
@@ -288,14 +290,14 @@ static void send_waiting(struct block_nbd *n)
         struct nbd_request *r = dequeue(n);
         if (n->backend.trace && writes(r->request))
             execution_trace_begin(n->backend.trace, clock_boottime_ns());
-        begin(r, send_commands);
+        nbd_requests_begin(r, send_commands);
     }
     bool full = n->waiting && !n->paused;
     if (full || n->unflushed.bytes >= FLUSH_AT || (n->draining && n->in_flight == 0))
         begin_own_flush(n);
 }
 
-static void complete(struct nbd_request *r, int result)
+static void nbd_requests_complete(struct nbd_request *r, int result)
 {
     struct block_nbd *n = r->nbd;
     struct block_request *request = r->request;
@@ -331,18 +333,18 @@ static void handle_ended(struct nbd_request *r)
     if (r->flush_after && r->error == 0) {
         r->flush_after = false;
         if (nbd_may_send(n))
-            begin(r, begin_flush);
+            nbd_requests_begin(r, nbd_requests_begin_flush);
         else
             enqueue(r);
         return;
     }
-    complete(r, r->error);
+    nbd_requests_complete(r, r->error);
 }
 
 void nbd_requests_end(struct block_nbd *n, int result)
 {
     while (n->waiting)
-        complete(dequeue(n), result);
+        nbd_requests_complete(dequeue(n), result);
 }
 
 bool nbd_requests_serve(struct block_nbd *n)
@@ -399,10 +401,11 @@ bool nbd_requests_repeat(struct block_nbd *n)
         return false;
     while (!n->ending && has_lease(n) && (write = unflushed_next(&n->unflushed))) {
         const nbd_completion_callback callback = {.callback = repeat_ended, .user_data = write};
-        int64_t cookie =
-            write->zeroes ? send_zeroes(n, write->offset, write->length, write->may_unmap, callback)
-                          : nbd_library.nbd_aio_pwrite(n->handle, write->data, write->length,
-                                                       write->offset, callback, 0);
+        int64_t cookie = write->zeroes
+                             ? nbd_requests_send_zeroes(n, write->offset, write->length,
+                                                        write->may_unmap, callback)
+                             : nbd_library.nbd_aio_pwrite(n->handle, write->data, write->length,
+                                                          write->offset, callback, 0);
         if (was_sent(n, cookie) || n->ending)
             continue;
         n->flush_error = -EIO;

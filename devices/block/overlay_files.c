@@ -6,7 +6,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/sync_directory.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
 #include "devices/block/block_overlay.h"
@@ -47,8 +48,8 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, bool 
     // There may be one without an image, after a crash.
     if (unlink(name) < 0 && errno != ENOENT)
         return error_set_errno(err, errno, "'%s'", name);
-    int fd = open(name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
-    r = fd < 0 ? -errno : block_map_write_header(fd, &header);
+    int fd = path_open(name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
+    r = fd < 0 ? fd : block_map_write_header(fd, &header);
     if (fd >= 0)
         close(fd);
     if (r == 0)
@@ -63,10 +64,10 @@ int block_overlay_find_kind(const char *path, struct error *err)
     int r = block_overlay_map_path(path, name);
     if (r < 0)
         return error_set_errno(err, -r, "disk image '%s'", path);
-    int fd = open(name, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    int fd = path_open(name, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
     if (fd < 0)
-        return errno == ENOENT || errno == ENOTDIR ? BLOCK_OVERLAY_NONE
-                                                   : error_set_errno(err, errno, "'%s'", name);
+        return fd == -ENOENT || fd == -ENOTDIR ? BLOCK_OVERLAY_NONE
+                                               : error_set_errno(err, -fd, "'%s'", name);
     r = block_map_read_header(fd, name, &header, err);
     close(fd);
     if (r < 0)

@@ -9,7 +9,7 @@ bool rbd_address_is(const char *path)
 }
 
 // Copies a name of `length` bytes. Ceph allows neither '/' in it nor '@', which begins a snapshot.
-static bool copy(char to[RBD_NAME_SIZE], const char *name, size_t length)
+static bool rbd_address_copy(char to[RBD_NAME_SIZE], const char *name, size_t length)
 {
     if (length == 0 || length >= RBD_NAME_SIZE || memchr(name, '/', length) ||
         memchr(name, '@', length))
@@ -26,14 +26,15 @@ int rbd_address_parse(const char *path, struct rbd_address *address, struct erro
     bool good = image != NULL;
     *address = (struct rbd_address){.user = "admin"};
     if (at && at < pool + length) {
-        good = good && copy(address->user, pool, (size_t)(at - pool));
+        good = good && rbd_address_copy(address->user, pool, (size_t)(at - pool));
         length -= (size_t)(at + 1 - pool);
         pool = at + 1;
     }
-    good = good && copy(address->pool, pool, length) &&
-           copy(address->image, image + 1, strlen(image + 1));
+    good = good && rbd_address_copy(address->pool, pool, length) &&
+           rbd_address_copy(address->image, image + 1, strlen(image + 1));
     if (good && image > pool + length)
-        good = copy(address->space, pool + length + 1, (size_t)(image - pool) - length - 1);
+        good = rbd_address_copy(address->space, pool + length + 1,
+                                (size_t)(image - pool) - length - 1);
     return good
                ? 0
                : error_set(err, EINVAL,

@@ -47,7 +47,7 @@ static int configure(struct rbd_image *i, struct error *err)
     return r < 0 ? error_set_errno(err, -r, "configuring Ceph's client") : 0;
 }
 
-static int open_pool(struct rbd_image *i, struct error *err)
+static int rbd_image_open_pool(struct rbd_image *i, struct error *err)
 {
     int r = rbd_library.rados_connect(i->cluster);
     if (r < 0)
@@ -62,7 +62,7 @@ static int open_pool(struct rbd_image *i, struct error *err)
     return 0;
 }
 
-static int open_image(struct rbd_image *i, struct error *err)
+static int rbd_image_open_image(struct rbd_image *i, struct error *err)
 {
     uint64_t features = 0;
     char id[RBD_NAME_SIZE];
@@ -91,9 +91,9 @@ int rbd_image_open(struct rbd_image *i, struct error *err)
     }
     r = configure(i, err);
     if (r == 0)
-        r = open_pool(i, err);
+        r = rbd_image_open_pool(i, err);
     if (r == 0)
-        r = open_image(i, err);
+        r = rbd_image_open_image(i, err);
     if (r < 0)
         rbd_image_close(i);
     else
@@ -149,8 +149,8 @@ static int write_owner(struct rbd_image *i, const struct uuid *uuid, uint64_t ep
     return r < 0 ? error_set_errno(err, -r, "writing whose image it is") : 0;
 }
 
-static int check_owner(const struct owner *owner, const struct uuid *uuid, uint64_t epoch,
-                       uint64_t most, struct error *err)
+static int rbd_image_check_owner(const struct owner *owner, const struct uuid *uuid, uint64_t epoch,
+                                 uint64_t most, struct error *err)
 {
     char text[UUID_TEXT_SIZE];
     if (!uuid_equal(&owner->uuid, uuid))
@@ -172,7 +172,7 @@ struct holder {
 
 // Finds who has the lock. Returns 1, 0 if no client has it, or -errno. librbd's own answer can be
 // out of date, so this asks the OSD.
-static int find_holder(struct rbd_image *i, struct holder *holder, struct error *err)
+static int rbd_image_find_holder(struct rbd_image *i, struct holder *holder, struct error *err)
 {
     char tag[64];
     size_t tag_size = sizeof(tag), cookie_size = sizeof(holder->cookie);
@@ -186,7 +186,7 @@ static int find_holder(struct rbd_image *i, struct holder *holder, struct error 
 
 // Whether the client still watches the image. Ceph ends the watch of a client that it has not heard
 // of for 30 seconds. If it can't be known, the client counts as alive.
-static bool is_alive(struct rbd_image *i, const struct holder *holder)
+static bool rbd_image_is_alive(struct rbd_image *i, const struct holder *holder)
 {
     rbd_image_watcher_t watchers[WATCHERS];
     size_t count = WATCHERS;
@@ -203,17 +203,17 @@ static bool is_alive(struct rbd_image *i, const struct holder *holder)
 }
 
 // Waits until the previous owner has given the lock up, because after a migration it does so by
-// itself. Returns as find_holder().
+// itself. Returns as rbd_image_find_holder().
 static int await_handover(struct rbd_image *i, const struct owner *previous, struct holder *holder,
                           struct error *err)
 {
     const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
     uint64_t end = clock_monotonic_ns() + HANDOVER_MS * NSEC_PER_MSEC;
-    int r = find_holder(i, holder, err);
+    int r = rbd_image_find_holder(i, holder, err);
     while (r > 0 && previous && strcmp(holder->client, previous->client) == 0 &&
            clock_monotonic_ns() < end) {
         nanosleep(&pause, NULL);
-        r = find_holder(i, holder, err);
+        r = rbd_image_find_holder(i, holder, err);
     }
     return r;
 }
@@ -243,13 +243,13 @@ static int find_replaceable(struct rbd_image *i, const struct owner *previous,
     int r = await_handover(i, previous, holder, err);
     if (r <= 0 || (previous && strcmp(holder->client, previous->client) == 0))
         return r;
-    if (is_alive(i, holder))
+    if (rbd_image_is_alive(i, holder))
         return error_set(err, EAGAIN,
                          "%s at %s has the image's lock (if that host is dead, Ceph finds out in "
                          "30 seconds)",
                          holder->client, holder->address);
     // A client that ends properly gives the lock up before its watch.
-    return find_holder(i, holder, err);
+    return rbd_image_find_holder(i, holder, err);
 }
 
 // Gets the lock. `previous` is the owner that the caller may replace, or NULL.
@@ -289,13 +289,13 @@ int rbd_image_lock(struct rbd_image *i, struct error *err)
     return r < 0 ? r : acquire(i, NULL, err);
 }
 
-static int claim(struct rbd_image *i, const struct uuid *uuid, uint64_t epoch, uint64_t most,
-                 bool create, struct error *err)
+static int block_rbd_image_claim(struct rbd_image *i, const struct uuid *uuid, uint64_t epoch,
+                                 uint64_t most, bool create, struct error *err)
 {
     struct owner owner;
     int r = read_owner(i, &owner, err);
     if (r > 0)
-        r = check_owner(&owner, uuid, epoch, most, err) < 0 ? -err->code : 1;
+        r = rbd_image_check_owner(&owner, uuid, epoch, most, err) < 0 ? -err->code : 1;
     if (r < 0)
         return r;
     bool has_owner = r > 0;
@@ -310,21 +310,21 @@ static int claim(struct rbd_image *i, const struct uuid *uuid, uint64_t epoch, u
         return error_set(err, EPERM, "the image is no machine's yet: its metadata lack '%s'",
                          owner_key);
     if (r > 0)
-        r = check_owner(&owner, uuid, epoch, most, err);
+        r = rbd_image_check_owner(&owner, uuid, epoch, most, err);
     return r < 0 ? r : write_owner(i, uuid, epoch, err);
 }
 
 int rbd_image_claim(struct rbd_image *i, const struct uuid *uuid, uint64_t epoch, uint64_t most,
                     bool create, struct error *err)
 {
-    int r = i->image ? claim(i, uuid, epoch, most, create, err) : BLOCKLISTED;
+    int r = i->image ? block_rbd_image_claim(i, uuid, epoch, most, create, err) : BLOCKLISTED;
     if (r != BLOCKLISTED)
         return r;
     // Another owner had the image in the meantime. As a new client this one can use it again.
     *err = (struct error){0};
     rbd_image_close(i);
     r = rbd_image_open(i, err);
-    return r < 0 ? r : claim(i, uuid, epoch, most, create, err);
+    return r < 0 ? r : block_rbd_image_claim(i, uuid, epoch, most, create, err);
 }
 
 void rbd_image_unlock(struct rbd_image *i)

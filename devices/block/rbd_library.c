@@ -6,7 +6,7 @@
 
 struct rbd_library rbd_library;
 
-static bool load(void)
+static bool block_rbd_library_load(void)
 {
     void *rados = dlopen("librados.so.2", RTLD_NOW | RTLD_LOCAL);
     void *rbd = dlopen("librbd.so.1", RTLD_NOW | RTLD_LOCAL);
@@ -28,8 +28,9 @@ static bool load(void)
 
 int rbd_library_load(struct error *err)
 {
-    return load() ? 0
-                  : error_set(err, ENOSYS,
-                              "disks of Ceph need librbd, which isn't installed or is older than "
-                              "Ceph 16 (Debian: apt-get install librbd1)");
+    return block_rbd_library_load()
+               ? 0
+               : error_set(err, ENOSYS,
+                           "disks of Ceph need librbd, which isn't installed or is older than "
+                           "Ceph 16 (Debian: apt-get install librbd1)");
 }

@@ -1,6 +1,6 @@
 // Loads librbd and librados with the first disk of a Ceph cluster, as nbd_library.h does for
 // libnbd. They bring threads and sockets of their own, so only the process that serves such a disk
-// uses them (vmm/helper_rbd.c).
+// uses them (vmm/helpers/helper_rbd.c).
 //
 // Call functions through the table: rbd_library.rbd_open(). A new function needs a line below.
 #pragma once

@@ -84,7 +84,7 @@ struct flight {
 
 // ---- the socket ----
 
-static bool receive(int fd, void *buffer, size_t length)
+static bool rbd_server_receive(int fd, void *buffer, size_t length)
 {
     for (char *to = buffer; length > 0;) {
         ssize_t n = recv(fd, to, length, MSG_WAITALL);
@@ -151,11 +151,11 @@ static bool shake_hands(const struct rbd_server *s, int fd)
     struct option option;
     static char ignored[OPTION_LIMIT];
     if (!transmit(fd, &hello, sizeof(hello), NULL, 0) ||
-        !receive(fd, &client_flags, sizeof(client_flags)))
+        !rbd_server_receive(fd, &client_flags, sizeof(client_flags)))
         return false;
-    while (receive(fd, &option, sizeof(option)) && be64toh(option.magic) == NBD_OPTION_MAGIC &&
-           be32toh(option.length) <= sizeof(ignored) &&
-           receive(fd, ignored, be32toh(option.length))) {
+    while (rbd_server_receive(fd, &option, sizeof(option)) &&
+           be64toh(option.magic) == NBD_OPTION_MAGIC && be32toh(option.length) <= sizeof(ignored) &&
+           rbd_server_receive(fd, ignored, be32toh(option.length))) {
         uint32_t number = be32toh(option.number);
         if (number == NBD_OPTION_GO)
             return describe_image(s, fd);
@@ -190,6 +190,10 @@ static void end_flight(struct flight *f, ssize_t result)
     const struct reply reply = {htobe32(NBD_REPLY_MAGIC), htobe32(error_for_nbd(result)),
                                 f->handle};
     bool has_data = f->command == NBD_READ && result >= 0;
+    // librbd shortens a read across the image's end. The rest of the buffer is what this process
+    // had there before, such as Ceph's key.
+    if (has_data && (size_t)result < f->length)
+        memset(f->data + result, 0, f->length - (size_t)result);
     if (result == -ESHUTDOWN && s->refused)
         s->refused(s->opaque);
     pthread_mutex_lock(&s->mutex);
@@ -201,19 +205,20 @@ static void end_flight(struct flight *f, ssize_t result)
     free(f);
 }
 
-static void on_completed(rbd_completion_t completion, void *opaque)
+static void rbd_server_on_completed(rbd_completion_t completion, void *opaque)
 {
     ssize_t result = rbd_library.rbd_aio_get_return_value(completion);
     rbd_library.rbd_aio_release(completion);
     end_flight(opaque, result);
 }
 
-static int begin(struct flight *f, const struct request *request)
+static int rbd_server_begin(struct flight *f, const struct request *request)
 {
     rbd_image_t image = f->connection->server->image->image;
     uint64_t offset = be64toh(request->offset);
     rbd_completion_t completion;
-    int r = image ? rbd_library.rbd_aio_create_completion(f, on_completed, &completion) : -EIO;
+    int r = image ? rbd_library.rbd_aio_create_completion(f, rbd_server_on_completed, &completion)
+                  : -EIO;
     if (r < 0)
         return r;
     switch (f->command) {
@@ -243,7 +248,7 @@ static int begin(struct flight *f, const struct request *request)
 }
 
 // Waits until requests may begin, and counts one. Returns whether it may be carried out.
-static bool enter(struct rbd_server *s, enum nbd_command command)
+static bool rbd_server_enter(struct rbd_server *s, enum nbd_command command)
 {
     bool writes = command != NBD_READ && command != NBD_FLUSH;
     pthread_mutex_lock(&s->mutex);
@@ -261,10 +266,11 @@ static bool enter(struct rbd_server *s, enum nbd_command command)
 }
 
 // Returns false at the connection's end.
-static bool serve_request(struct connection *c)
+static bool rbd_server_serve_request(struct connection *c)
 {
     struct request request;
-    if (!receive(c->fd, &request, sizeof(request)) || be32toh(request.magic) != NBD_REQUEST_MAGIC)
+    if (!rbd_server_receive(c->fd, &request, sizeof(request)) ||
+        be32toh(request.magic) != NBD_REQUEST_MAGIC)
         return false;
     enum nbd_command command = be16toh(request.command);
     uint32_t length = be32toh(request.length);
@@ -275,11 +281,11 @@ static bool serve_request(struct connection *c)
     if (!f)
         return false;
     *f = (struct flight){c, request.handle, command, length};
-    if (command == NBD_WRITE && !receive(c->fd, f->data, length)) {
+    if (command == NBD_WRITE && !rbd_server_receive(c->fd, f->data, length)) {
         free(f);
         return false;
     }
-    int r = enter(c->server, command) ? begin(f, &request) : -EPERM;
+    int r = rbd_server_enter(c->server, command) ? rbd_server_begin(f, &request) : -EPERM;
     if (r < 0)
         end_flight(f, r);
     return true;
@@ -307,7 +313,7 @@ void rbd_server_run(struct rbd_server *s, int fd)
     s->is_old = false;
     pthread_mutex_unlock(&s->mutex);
     if (shake_hands(s, fd))
-        while (serve_request(&c))
+        while (rbd_server_serve_request(&c))
             continue;
     pthread_mutex_lock(&s->mutex);
     while (s->in_flight > 0)

@@ -1,10 +1,10 @@
 // Serves an image of a Ceph cluster to its machine, in NBD's protocol.
 //
 // The machine is sandboxed and can't use librbd, which opens sockets and starts threads. So a
-// process beside it does (vmm/helper_rbd.c), and the machine uses the disk like that of any NBD
-// server (block_nbd.h). That process is also the one that has the image's lock, because Ceph keeps
-// away those clients that don't have it. A server of others, such as qemu-nbd, would give the lock
-// to any client that asks for it.
+// process beside it does (vmm/helpers/helper_rbd.c), and the machine uses the disk like that of any
+// NBD server (block_nbd.h). That process is also the one that has the image's lock, because Ceph
+// keeps away those clients that don't have it. A server of others, such as qemu-nbd, would give the
+// lock to any client that asks for it.
 //
 // One thread reads requests; librbd's threads send the answers. Reads are always served, other
 // requests only while writing is allowed.

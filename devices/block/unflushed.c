@@ -4,7 +4,7 @@
 
 enum { REPEATED_LIMIT = 64 }; // writes under way at the same time
 
-static uint64_t memory_of(const struct unflushed_write *write)
+static uint64_t unflushed_memory_of(const struct unflushed_write *write)
 {
     return sizeof(*write) + (write->zeroes ? 0 : write->length);
 }
@@ -16,7 +16,7 @@ struct unflushed_write *unflushed_create(struct unflushed *list, uint64_t offset
     if (!write)
         return NULL;
     *write = (struct unflushed_write){.offset = offset, .length = length, .zeroes = zeroes};
-    list->bytes += memory_of(write);
+    list->bytes += unflushed_memory_of(write);
     return write;
 }
 
@@ -24,7 +24,7 @@ void unflushed_free(struct unflushed *list, struct unflushed_write *write)
 {
     if (!write)
         return;
-    list->bytes -= memory_of(write);
+    list->bytes -= unflushed_memory_of(write);
     free(write);
 }
 
@@ -58,7 +58,7 @@ void unflushed_repeat(struct unflushed *list)
     list->being_repeated = 0;
 }
 
-static bool overlap(const struct unflushed_write *a, const struct unflushed_write *b)
+static bool unflushed_overlap(const struct unflushed_write *a, const struct unflushed_write *b)
 {
     return a->offset < b->offset + b->length && b->offset < a->offset + a->length;
 }
@@ -71,7 +71,7 @@ struct unflushed_write *unflushed_next(struct unflushed *list)
     while (list->oldest != write && !list->oldest->being_repeated)
         list->oldest = list->oldest->next;
     for (struct unflushed_write *other = list->oldest; other != write; other = other->next)
-        if (other->being_repeated && overlap(other, write))
+        if (other->being_repeated && unflushed_overlap(other, write))
             return NULL;
     write->being_repeated = true;
     list->being_repeated++;

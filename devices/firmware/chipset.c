@@ -62,7 +62,7 @@ static const struct pci_function_ops host_ops = {.config_written = host_config_w
 
 // ---- life and state ----
 
-static struct chipset *from_device(struct device *device)
+static struct chipset *chipset_from_device(struct device *device)
 {
     return (struct chipset *)device; // the first member
 }
@@ -77,19 +77,19 @@ static void update_ecam(struct chipset *c)
 
 static void chipset_reset(struct device *device)
 {
-    struct chipset *c = from_device(device);
+    struct chipset *c = chipset_from_device(device);
     pci_function_reset(&c->lpc);
     update_ecam(c);
 }
 
 static void chipset_save(struct device *device, struct byte_writer *writer)
 {
-    pci_function_save(&from_device(device)->lpc, writer);
+    pci_function_save(&chipset_from_device(device)->lpc, writer);
 }
 
 static int chipset_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct chipset *c = from_device(device);
+    struct chipset *c = chipset_from_device(device);
     int r = pci_function_load(&c->lpc, reader, err);
     update_ecam(c);
     return r;
@@ -97,7 +97,7 @@ static int chipset_load(struct device *device, struct byte_reader *reader, struc
 
 static void chipset_destroy(struct device *device)
 {
-    struct chipset *c = from_device(device);
+    struct chipset *c = chipset_from_device(device);
     pthread_mutex_lock(&c->pci->lock);
     pci_bus_move_ecam(c->pci, 0);
     pthread_mutex_unlock(&c->pci->lock);

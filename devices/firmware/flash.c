@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/files/file_range.h"
 #include "base/log.h"
 #include "base/state.h"
 
@@ -50,22 +51,16 @@ struct flash {
 // ---- the array ----
 
 // If the file has become shorter, the rest is erased. Firmware repairs what isn't whole.
-static void fill(struct flash *f)
+static void flash_fill(struct flash *f)
 {
-    uint32_t done = 0;
-    while (!f->filled && f->contents >= 0 && done < f->config.size) {
-        ssize_t n = pread(f->contents, f->array + done, f->config.size - done, (off_t)done);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n <= 0) {
-            log_error("reading the UEFI variables: %s", n < 0 ? strerror(errno) : "the file ends");
-            break;
-        }
-        done += (uint32_t)n;
-    }
-    if (!f->filled)
-        memset(f->array + done, 0xff, f->config.size - done);
+    if (f->filled)
+        return;
     f->filled = true;
+    ssize_t n = f->contents < 0 ? 0 : file_range_read(f->contents, f->array, f->config.size, 0);
+    size_t done = n < 0 ? 0 : (size_t)n;
+    if (f->contents >= 0 && done < f->config.size)
+        log_error("reading the UEFI variables: %s", n < 0 ? strerror((int)-n) : "the file ends");
+    memset(f->array + done, 0xff, f->config.size - done);
 }
 
 static void map_array(struct flash *f, bool mapped)
@@ -85,21 +80,16 @@ static void map_array(struct flash *f, bool mapped)
 // Writes the changes to the file. The guest doesn't notice a failure, because it can't repair it.
 static void store_changes(struct flash *f)
 {
-    uint32_t at = f->changed_from;
-    while (f->config.fd >= 0 && at < f->changed_to) {
-        ssize_t n = pwrite(f->config.fd, f->array + at, f->changed_to - at, (off_t)at);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n <= 0) {
-            if (!f->write_failed)
-                log_error("the UEFI variables can't be written to their file: %s", strerror(errno));
-            f->write_failed = true;
-            return; // tried again with the next change
-        }
-        at += (uint32_t)n;
-    }
+    const uint32_t at = f->changed_from;
+    int r = f->config.fd < 0
+                ? 0
+                : file_range_write(f->config.fd, f->array + at, f->changed_to - at, at);
+    if (r && !f->write_failed)
+        log_error("the UEFI variables can't be written to their file: %s", strerror(-r));
+    f->write_failed = r != 0;
+    if (r)
+        return; // tried again with the next change
     f->changed_from = f->changed_to = 0;
-    f->write_failed = false;
 }
 
 static void note_change(struct flash *f, uint32_t from, uint32_t to)
@@ -127,7 +117,7 @@ static void erase(struct flash *f, uint32_t offset)
     note_change(f, block, block + FLASH_BLOCK_SIZE);
 }
 
-static void start_command(struct flash *f, uint8_t command)
+static void flash_start_command(struct flash *f, uint8_t command)
 {
     f->mode = COMMAND_READ_ARRAY;
     if (command == COMMAND_PROGRAM || command == COMMAND_ERASE || command == COMMAND_READ_STATUS)
@@ -140,7 +130,7 @@ static void flash_write(void *opaque, uint64_t offset, unsigned length, uint64_t
 {
     struct flash *f = opaque;
     pthread_mutex_lock(&f->lock);
-    fill(f);
+    flash_fill(f);
     if (f->mode == COMMAND_PROGRAM || f->mode == COMMAND_ERASE) {
         if (f->mode == COMMAND_PROGRAM)
             program(f, (uint32_t)offset, length, value);
@@ -149,7 +139,7 @@ static void flash_write(void *opaque, uint64_t offset, unsigned length, uint64_t
         f->mode = COMMAND_READ_STATUS;
         f->status = STATUS_READY;
     } else {
-        start_command(f, (uint8_t)value);
+        flash_start_command(f, (uint8_t)value);
     }
     if (f->mode == COMMAND_READ_ARRAY)
         store_changes(f);
@@ -163,7 +153,7 @@ static uint64_t flash_read(void *opaque, uint64_t offset, unsigned length)
     struct flash *f = opaque;
     uint64_t value = 0;
     pthread_mutex_lock(&f->lock);
-    fill(f);
+    flash_fill(f);
     bool array = f->mode == COMMAND_READ_ARRAY;
     for (unsigned i = 0; i < length; i++)
         value |= (uint64_t)(array ? f->array[offset + i] : f->status) << (8 * i);
@@ -177,14 +167,14 @@ static const struct bus_handler handler = {.read = flash_read, .write = flash_wr
 
 // ---- life and state ----
 
-static struct flash *from_device(struct device *device)
+static struct flash *flash_from_device(struct device *device)
 {
     return (struct flash *)device; // the first member
 }
 
 static void flash_reset(struct device *device)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     pthread_mutex_lock(&f->lock);
     f->mode = COMMAND_READ_ARRAY;
     f->status = 0;
@@ -194,16 +184,16 @@ static void flash_reset(struct device *device)
 
 void flash_start(struct device *device)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     pthread_mutex_lock(&f->lock);
-    fill(f);
+    flash_fill(f);
     map_array(f, true);
     pthread_mutex_unlock(&f->lock);
 }
 
 static void flash_quiesce(struct device *device)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     pthread_mutex_lock(&f->lock);
     store_changes(f);
     pthread_mutex_unlock(&f->lock);
@@ -232,10 +222,10 @@ static bool is_erased(const uint8_t *block)
 // number behind the last block ends the list.
 static void flash_save(struct device *device, struct byte_writer *writer)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     uint32_t blocks = f->config.size / FLASH_BLOCK_SIZE;
     pthread_mutex_lock(&f->lock);
-    fill(f);
+    flash_fill(f);
     state_section_save(&section, f, writer);
     byte_writer_u32(writer, blocks);
     for (uint32_t i = 0; i < blocks; i++) {
@@ -266,7 +256,7 @@ static int load_blocks(struct flash *f, struct byte_reader *reader, struct error
 
 static int flash_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     pthread_mutex_lock(&f->lock);
     int r = state_section_load(&section, f, reader, err);
     if (r == 0)
@@ -281,7 +271,7 @@ static int flash_load(struct device *device, struct byte_reader *reader, struct 
 
 static void flash_destroy(struct device *device)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     map_array(f, false);
     bus_remove(f->mmio, f->config.address);
     munmap(f->array, f->config.size);
@@ -335,7 +325,7 @@ int flash_create(struct device **device, struct machine_bus *machine, struct bus
 
 int flash_set_contents(struct device *device, int fd, struct error *err)
 {
-    struct flash *f = from_device(device);
+    struct flash *f = flash_from_device(device);
     struct stat st;
     if (fstat(fd, &st) != 0)
         return error_set_errno(err, errno, "reading the UEFI variables");

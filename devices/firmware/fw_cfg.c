@@ -51,7 +51,7 @@ static void put_big_endian(uint8_t *out, uint32_t value, unsigned length)
         out[i] = (uint8_t)(value >> (8 * (length - 1 - i)));
 }
 
-static void write_directory(struct fw_cfg *f)
+static void fw_cfg_write_directory(struct fw_cfg *f)
 {
     uint32_t files = 0;
     memset(f->directory, 0, sizeof(f->directory));
@@ -101,7 +101,7 @@ int fw_cfg_add_file(struct fw_cfg *f, const char *name, const void *bytes, size_
 {
     pthread_mutex_lock(&f->lock);
     int r = add_item(f, (uint16_t)(KEY_FIRST_FILE + f->item_count), name, bytes, length);
-    write_directory(f);
+    fw_cfg_write_directory(f);
     pthread_mutex_unlock(&f->lock);
     return r;
 }
@@ -110,7 +110,7 @@ void fw_cfg_clear(struct fw_cfg *f)
 {
     pthread_mutex_lock(&f->lock);
     clear_items(f);
-    write_directory(f);
+    fw_cfg_write_directory(f);
     pthread_mutex_unlock(&f->lock);
 }
 
@@ -142,7 +142,7 @@ static uint32_t find_selected(const struct fw_cfg *f, const uint8_t **bytes)
     return 0;
 }
 
-static uint64_t port_read(void *opaque, uint64_t offset, unsigned length)
+static uint64_t fw_cfg_port_read(void *opaque, uint64_t offset, unsigned length)
 {
     struct fw_cfg *f = opaque;
     const uint8_t *bytes = NULL;
@@ -156,7 +156,7 @@ static uint64_t port_read(void *opaque, uint64_t offset, unsigned length)
     return value;
 }
 
-static void port_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
+static void fw_cfg_port_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     struct fw_cfg *f = opaque;
     if (offset != PORT_SELECTOR || length != 2)
@@ -167,11 +167,11 @@ static void port_write(void *opaque, uint64_t offset, unsigned length, uint64_t 
     pthread_mutex_unlock(&f->lock);
 }
 
-static const struct bus_handler handler = {.read = port_read, .write = port_write};
+static const struct bus_handler handler = {.read = fw_cfg_port_read, .write = fw_cfg_port_write};
 
 // ---- life and state ----
 
-static struct fw_cfg *from_device(struct device *device)
+static struct fw_cfg *fw_cfg_from_device(struct device *device)
 {
     return (struct fw_cfg *)device; // the first member
 }
@@ -183,7 +183,7 @@ struct device *fw_cfg_device(struct fw_cfg *f)
 
 static void fw_cfg_reset(struct device *device)
 {
-    struct fw_cfg *f = from_device(device);
+    struct fw_cfg *f = fw_cfg_from_device(device);
     pthread_mutex_lock(&f->lock);
     f->selected = 0;
     f->offset = 0;
@@ -202,7 +202,7 @@ static const struct state_section section = {.name = "fw-cfg", .version = 1, .fi
 // the guest may be in the middle of one.
 static void fw_cfg_save(struct device *device, struct byte_writer *writer)
 {
-    struct fw_cfg *f = from_device(device);
+    struct fw_cfg *f = fw_cfg_from_device(device);
     pthread_mutex_lock(&f->lock);
     state_section_save(&section, f, writer);
     for (unsigned i = 0; i < f->item_count; i++) {
@@ -229,7 +229,7 @@ static int load_items(struct fw_cfg *f, uint32_t count, struct byte_reader *read
 
 static int fw_cfg_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct fw_cfg *f = from_device(device);
+    struct fw_cfg *f = fw_cfg_from_device(device);
     pthread_mutex_lock(&f->lock);
     clear_items(f);
     int r = state_section_load(&section, f, reader, err);
@@ -240,14 +240,14 @@ static int fw_cfg_load(struct device *device, struct byte_reader *reader, struct
         if (r < 0)
             error_set_errno(err, -r, "the settings for firmware in the state");
     }
-    write_directory(f);
+    fw_cfg_write_directory(f);
     pthread_mutex_unlock(&f->lock);
     return r;
 }
 
 static void fw_cfg_destroy(struct device *device)
 {
-    struct fw_cfg *f = from_device(device);
+    struct fw_cfg *f = fw_cfg_from_device(device);
     bus_remove(f->ports, f->port);
     clear_items(f);
     pthread_mutex_destroy(&f->lock);
@@ -272,7 +272,7 @@ int fw_cfg_create(struct fw_cfg **fw_cfg, struct bus *ports, const char *id, uin
     snprintf(f->device.id, sizeof(f->device.id), "%s", id);
     f->ports = ports;
     f->port = port;
-    write_directory(f);
+    fw_cfg_write_directory(f);
     const struct bus_range range = {
         .start = port, .size = PORTS, .handler = &handler, .opaque = f, .name = "fw_cfg"};
     int r = bus_add(ports, &range);

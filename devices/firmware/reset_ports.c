@@ -22,7 +22,7 @@ struct reset_ports {
     struct reset_ports_config config;
 };
 
-static void reset(struct reset_ports *r)
+static void ports_reset(struct reset_ports *r)
 {
     r->machine->ops->request(r->machine->machine, MACHINE_REQUEST_RESET, 0);
 }
@@ -37,7 +37,7 @@ static uint64_t keyboard_read(void *opaque, uint64_t offset, unsigned length)
 static void keyboard_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     if ((value & PULSE) == PULSE && !(value & PULSE_NOT_RESET))
-        reset(opaque);
+        ports_reset(opaque);
 }
 
 static const struct bus_handler keyboard_handler = {.read = keyboard_read, .write = keyboard_write};
@@ -50,12 +50,12 @@ static uint64_t control_read(void *opaque, uint64_t offset, unsigned length)
 static void control_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     if (value & FAST_RESET)
-        reset(opaque);
+        ports_reset(opaque);
 }
 
 static const struct bus_handler control_handler = {.read = control_read, .write = control_write};
 
-static void destroy(struct device *device)
+static void reset_ports_destroy(struct device *device)
 {
     struct reset_ports *r = (struct reset_ports *)device; // its first member
     bus_remove(r->ports, r->config.control_port);
@@ -63,7 +63,7 @@ static void destroy(struct device *device)
     free(r);
 }
 
-static const struct device_ops ops = {.kind = "reset-ports", .destroy = destroy};
+static const struct device_ops ops = {.kind = "reset-ports", .destroy = reset_ports_destroy};
 
 static int add_port(struct reset_ports *r, uint16_t port, const struct bus_handler *port_handler)
 {

@@ -9,7 +9,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/descriptor_message.h"
+#include "base/control/descriptor_message.h"
 #include "base/log.h"
 
 enum {
@@ -32,12 +32,12 @@ struct net_stream {
     uint32_t output_start, output_end;
 };
 
-static struct net_stream *from_backend(struct net_backend *backend)
+static struct net_stream *net_stream_from_backend(struct net_backend *backend)
 {
     return (struct net_stream *)backend; // its first member
 }
 
-static void watch(struct net_stream *s, int fd, int operation, uint32_t events)
+static void net_stream_watch(struct net_stream *s, int fd, int operation, uint32_t events)
 {
     struct epoll_event event = {.events = events, .data.fd = fd};
     epoll_ctl(s->epoll_fd, operation, fd, &event);
@@ -47,7 +47,7 @@ static void drop_connection(struct net_stream *s)
 {
     if (s->stream_fd < 0)
         return;
-    watch(s, s->stream_fd, EPOLL_CTL_DEL, 0);
+    net_stream_watch(s, s->stream_fd, EPOLL_CTL_DEL, 0);
     shutdown(s->stream_fd, SHUT_RDWR); // the helper has a copy of the socket and must see its end
     close(s->stream_fd);
     s->stream_fd = -1;
@@ -62,7 +62,7 @@ static void lose_connection(struct net_stream *s, const char *why)
 }
 
 // Sends the rest of a frame. True if there is a connection and the next frame can be sent.
-static bool flush(struct net_stream *s)
+static bool net_stream_flush(struct net_stream *s)
 {
     while (s->stream_fd >= 0 && s->output_start < s->output_end) {
         ssize_t n = send(s->stream_fd, s->output + s->output_start, s->output_end - s->output_start,
@@ -77,14 +77,14 @@ static bool flush(struct net_stream *s)
     }
     bool waits = s->output_start < s->output_end;
     if (s->stream_fd >= 0 && waits != s->waits_to_write) {
-        watch(s, s->stream_fd, EPOLL_CTL_MOD, EPOLLIN | (waits ? EPOLLOUT : 0));
+        net_stream_watch(s, s->stream_fd, EPOLL_CTL_MOD, EPOLLIN | (waits ? EPOLLOUT : 0));
         s->waits_to_write = waits;
     }
     return s->stream_fd >= 0 && !waits;
 }
 
 // Receives a new connection, or the reason why there is none.
-static void take_control(struct net_stream *s)
+static void net_stream_take_control(struct net_stream *s)
 {
     char text[NET_STREAM_TEXT];
     int fd;
@@ -115,14 +115,14 @@ static void take_control(struct net_stream *s)
     int size = SOCKET_BUFFER;
     s->stream_fd = fd;
     setsockopt(s->stream_fd, SOL_SOCKET, SO_SNDBUF, &size, sizeof(size));
-    watch(s, s->stream_fd, EPOLL_CTL_ADD, EPOLLIN);
+    net_stream_watch(s, s->stream_fd, EPOLL_CTL_ADD, EPOLLIN);
     log_info("%s: connected", s->name);
     connection_state_set(&s->connection, NULL);
 }
 
 static int stream_receive_fd(struct net_backend *backend, unsigned queue)
 {
-    return from_backend(backend)->epoll_fd;
+    return net_stream_from_backend(backend)->epoll_fd;
 }
 
 // The length of the frame at the start of the input; 0 if the frame is incomplete.
@@ -142,7 +142,7 @@ static uint32_t next_frame(struct net_stream *s)
 }
 
 // Reads what has arrived. False if there was nothing.
-static bool fill(struct net_stream *s)
+static bool net_stream_fill(struct net_stream *s)
 {
     if (s->stream_fd < 0)
         return false;
@@ -167,13 +167,13 @@ static ssize_t stream_receive(struct net_backend *backend, unsigned queue, const
                               unsigned count)
 {
     static const uint8_t header[NET_HEADER_SIZE];
-    struct net_stream *s = from_backend(backend);
+    struct net_stream *s = net_stream_from_backend(backend);
     uint32_t length;
     while (!(length = next_frame(s))) {
-        if (fill(s))
+        if (net_stream_fill(s))
             continue;
-        flush(s);
-        take_control(s); // rarely has anything, so it is checked last
+        net_stream_flush(s);
+        net_stream_take_control(s); // rarely has anything, so it is checked last
         return -EAGAIN;
     }
     // Copies header and frame into the iovecs; what does not fit is dropped.
@@ -212,11 +212,11 @@ static void keep_rest(struct net_stream *s, const struct iovec *iov, unsigned co
 static ssize_t stream_send(struct net_backend *backend, unsigned queue, const struct iovec *iov,
                            unsigned count)
 {
-    struct net_stream *s = from_backend(backend);
+    struct net_stream *s = net_stream_from_backend(backend);
     struct iovec parts[300];
     uint8_t bytes[LENGTH_SIZE];
     size_t length = 0;
-    if (!flush(s))
+    if (!net_stream_flush(s))
         return -EAGAIN;
     if (count > sizeof(parts) / sizeof(parts[0]) || iov[0].iov_len != NET_HEADER_SIZE)
         return -EINVAL;
@@ -239,7 +239,7 @@ static ssize_t stream_send(struct net_backend *backend, unsigned queue, const st
     }
     if ((size_t)n < LENGTH_SIZE + length) {
         keep_rest(s, parts, count, (size_t)n);
-        flush(s);
+        net_stream_flush(s);
     }
     return n;
 }
@@ -251,7 +251,7 @@ static int stream_set_receive_offloads(struct net_backend *backend, unsigned off
 
 static void stream_destroy(struct net_backend *backend)
 {
-    struct net_stream *s = from_backend(backend);
+    struct net_stream *s = net_stream_from_backend(backend);
     drop_connection(s);
     if (s->control_fd >= 0)
         close(s->control_fd);
@@ -306,7 +306,7 @@ int net_stream_create(struct net_backend **backend, int control_fd, const char *
     }
     connection_state_init(&s->connection);
     s->backend.connection = &s->connection;
-    watch(s, control_fd, EPOLL_CTL_ADD, EPOLLIN);
+    net_stream_watch(s, control_fd, EPOLL_CTL_ADD, EPOLLIN);
     *backend = &s->backend;
     return 0;
 }

@@ -90,7 +90,7 @@ int fs_server_open(struct fs_server *s, const struct fs_server_files *files)
     return 0;
 }
 
-static void close_one(int *fd)
+static void fs_server_close_one(int *fd)
 {
     if (*fd >= 0)
         close(*fd);
@@ -99,8 +99,8 @@ static void close_one(int *fd)
 
 void fs_server_disconnect(struct fs_server *s)
 {
-    close_one(&s->files.socket);
-    close_one(&s->files.helper);
+    fs_server_close_one(&s->files.socket);
+    fs_server_close_one(&s->files.helper);
     s->in_flight = 0;
 }
 
@@ -113,9 +113,9 @@ void fs_server_close(struct fs_server *s)
 {
     fs_server_unmap(s);
     fs_server_disconnect(s);
-    close_one(&s->files.memory);
-    close_one(&s->files.kick);
-    close_one(&s->files.call);
+    fs_server_close_one(&s->files.memory);
+    fs_server_close_one(&s->files.kick);
+    fs_server_close_one(&s->files.call);
 }
 
 // ---- requests ----

@@ -84,7 +84,7 @@ static uint64_t read_queue_count(const struct virtio_device *d)
     return d->queue_count;
 }
 
-static uint64_t read_status(const struct virtio_device *d)
+static uint64_t pci_registers_read_status(const struct virtio_device *d)
 {
     return atomic_load(&d->status);
 }
@@ -223,7 +223,7 @@ static const struct common_register common_registers[] = {
     {VIRTIO_PCI_COMMON_GF, 4, read_driver_feature, write_driver_feature},
     {VIRTIO_PCI_COMMON_MSIX, 2, read_config_vector, write_config_vector},
     {VIRTIO_PCI_COMMON_NUMQ, 2, read_queue_count, NULL},
-    {VIRTIO_PCI_COMMON_STATUS, 1, read_status, write_status},
+    {VIRTIO_PCI_COMMON_STATUS, 1, pci_registers_read_status, write_status},
     {VIRTIO_PCI_COMMON_CFGGENERATION, 1, read_generation, NULL},
     {VIRTIO_PCI_COMMON_Q_SELECT, 2, read_queue_select, write_queue_select},
     {VIRTIO_PCI_COMMON_Q_SIZE, 2, read_queue_size, write_queue_size},

@@ -20,7 +20,7 @@ enum {
     FAILURES_LOGGED = 8,
 };
 
-static struct virtio_device *from_device(const struct device *device)
+static struct virtio_device *transport_from_device(const struct device *device)
 {
     return (struct virtio_device *)device; // its first member
 }
@@ -85,7 +85,7 @@ void virtio_queue_count_bytes(struct virtio_queue *q, uint64_t bytes)
     atomic_fetch_add_explicit(&q->bytes, bytes, memory_order_relaxed);
 }
 
-static void serve(struct virtio_queue *q)
+static void transport_serve(struct virtio_queue *q)
 {
     if (q->device->ops->serve(q->device, q->index))
         virtio_queue_ring(q);
@@ -101,7 +101,7 @@ static void queue_notified(void *opaque)
     if (!q->rung)
         atomic_fetch_add_explicit(&q->notifications, 1, memory_order_relaxed);
     q->rung = false;
-    serve(q);
+    transport_serve(q);
 }
 
 static void unwatch_queues(struct virtio_device *d)
@@ -154,7 +154,7 @@ static void start_on_thread(void *opaque)
             continue;
         if (ring->interrupt_due)
             virtqueue_publish(ring);
-        serve(&d->queues[i]);
+        transport_serve(&d->queues[i]);
     }
 }
 
@@ -243,7 +243,7 @@ bool virtio_transport_accept_features(struct virtio_device *d)
     return true;
 }
 
-static void start(struct virtio_device *d)
+static void transport_start(struct virtio_device *d)
 {
     if (d->started)
         return;
@@ -259,7 +259,7 @@ static void start(struct virtio_device *d)
     d->started = true;
 }
 
-static void stop(struct virtio_device *d)
+static void transport_stop(struct virtio_device *d)
 {
     if (!d->started)
         return;
@@ -277,14 +277,14 @@ static void cancel_on_thread(void *opaque)
 // Stops the device for a reset of its queues. No request may use them afterwards.
 static void stop_and_cancel(struct virtio_device *d)
 {
-    stop(d);
+    transport_stop(d);
     if (d->holding && d->ops->cancel)
         io_thread_call(d->io_thread, cancel_on_thread, d);
 }
 
 void virtio_transport_start(struct virtio_device *d)
 {
-    start(d);
+    transport_start(d);
 }
 
 static void disable_queue(struct virtio_queue *q)
@@ -297,6 +297,8 @@ static void disable_queue(struct virtio_queue *q)
     eventfd_t notifications;
     eventfd_read(q->event_fd, &notifications);
     q->rung = false;
+    if (q->device->ops->reset_queue)
+        q->device->ops->reset_queue(q->device, q->index);
 }
 
 void virtio_transport_reset(struct virtio_device *d)
@@ -307,9 +309,10 @@ void virtio_transport_reset(struct virtio_device *d)
     d->device_feature_select = d->driver_feature_select = 0;
     d->driver_features = d->features = 0;
     d->queue_select = 0;
+    // Before the device's own reset, whose changes of the configuration must not interrupt.
+    atomic_store(&d->config_vector, VIRTIO_MSI_NO_VECTOR);
     if (d->ops->reset)
         d->ops->reset(d);
-    atomic_store(&d->config_vector, VIRTIO_MSI_NO_VECTOR);
     atomic_store(&d->isr, 0);
     atomic_store(&d->status, 0);
 }
@@ -330,12 +333,12 @@ void virtio_transport_enable_queue(struct virtio_device *d, struct virtio_queue 
     if (running && !virtio_device_has(d, VIRTIO_FEATURE_RING_RESET))
         return;
     if (running)
-        stop(d);
+        transport_stop(d);
     set_ring_features(d, &q->ring);
     if (q->ring.size > q->size_maximum || virtqueue_enable(&q->ring) < 0)
         virtio_device_fail(d, "a queue has a wrong size, or rings that are misplaced");
     if (running)
-        start(d);
+        transport_start(d);
 }
 
 void virtio_transport_reset_queue(struct virtio_device *d, struct virtio_queue *q)
@@ -346,7 +349,7 @@ void virtio_transport_reset_queue(struct virtio_device *d, struct virtio_queue *
     stop_and_cancel(d);
     disable_queue(q);
     if (running)
-        start(d);
+        transport_start(d);
 }
 
 // Device configuration
@@ -382,7 +385,7 @@ void virtio_device_call(struct virtio_device *d, void (*function)(void *opaque),
 
 static void device_reset(struct device *device)
 {
-    struct virtio_device *d = from_device(device);
+    struct virtio_device *d = transport_from_device(device);
     pthread_mutex_lock(&d->lock);
     virtio_transport_reset(d);
     pthread_mutex_unlock(&d->lock);
@@ -392,18 +395,18 @@ static void device_reset(struct device *device)
 
 static void device_quiesce(struct device *device)
 {
-    struct virtio_device *d = from_device(device);
+    struct virtio_device *d = transport_from_device(device);
     pthread_mutex_lock(&d->lock);
-    stop(d);
+    transport_stop(d);
     pthread_mutex_unlock(&d->lock);
 }
 
 static void device_resume(struct device *device)
 {
-    struct virtio_device *d = from_device(device);
+    struct virtio_device *d = transport_from_device(device);
     pthread_mutex_lock(&d->lock);
     if (atomic_load(&d->status) & VIRTIO_CONFIG_S_DRIVER_OK)
-        start(d);
+        transport_start(d);
     pthread_mutex_unlock(&d->lock);
 }
 
@@ -433,7 +436,7 @@ static const struct state_section transport_section = {
 
 static void device_save(struct device *device, struct byte_writer *writer)
 {
-    struct virtio_device *d = from_device(device);
+    struct virtio_device *d = transport_from_device(device);
     pci_function_save(&d->function, writer);
     pthread_mutex_lock(&d->lock);
     assert(!d->started);
@@ -460,8 +463,8 @@ static void device_save(struct device *device, struct byte_writer *writer)
 }
 
 // Refuses states that no saved device can have.
-static int check_state(const struct virtio_device *d, const struct transport_state *s,
-                       struct error *err)
+static int transport_check_state(const struct virtio_device *d, const struct transport_state *s,
+                                 struct error *err)
 {
     bool features_ok = s->status & VIRTIO_CONFIG_S_FEATURES_OK;
     if (s->queue_count != d->queue_count)
@@ -507,7 +510,7 @@ static int load_locked(struct virtio_device *d, struct byte_reader *reader, stru
     struct transport_state state = {0};
     int r = state_section_load(&transport_section, &state, reader, err);
     if (r == 0)
-        r = check_state(d, &state, err);
+        r = transport_check_state(d, &state, err);
     if (r < 0)
         return r;
     d->device_feature_select = state.device_feature_select;
@@ -531,7 +534,7 @@ static int load_locked(struct virtio_device *d, struct byte_reader *reader, stru
 
 static int device_load(struct device *device, struct byte_reader *reader, struct error *err)
 {
-    struct virtio_device *d = from_device(device);
+    struct virtio_device *d = transport_from_device(device);
     pthread_mutex_lock(&d->lock);
     virtio_transport_reset(d);
     pthread_mutex_unlock(&d->lock);
@@ -548,27 +551,29 @@ static int device_load(struct device *device, struct byte_reader *reader, struct
     return r;
 }
 
-static void free_queues(struct virtio_device *d)
+static void free_queues(struct virtio_queue *queues, unsigned count)
 {
-    for (unsigned i = 0; d->queues && i < d->queue_count; i++)
-        if (d->queues[i].event_fd >= 0)
-            close(d->queues[i].event_fd);
-    free(d->queues);
-    d->queues = NULL;
+    for (unsigned i = 0; queues && i < count; i++)
+        if (queues[i].event_fd >= 0)
+            close(queues[i].event_fd);
+    free(queues);
 }
 
 static void device_destroy(struct device *device)
 {
-    struct virtio_device *d = from_device(device);
+    struct virtio_device *d = transport_from_device(device);
     pthread_mutex_lock(&d->lock);
-    stop(d);
+    transport_stop(d);
     remove_doorbells(d);
     pthread_mutex_unlock(&d->lock);
     pci_bus_unplug(d->pci, &d->function);
-    free_queues(d);
     pthread_mutex_destroy(&d->config_lock);
     pthread_mutex_destroy(&d->lock);
+    // The I/O thread may still handle an event of the device's backend, which looks at the queues.
+    struct virtio_queue *queues = d->queues;
+    unsigned queue_count = d->queue_count;
     d->ops->destroy(d);
+    free_queues(queues, queue_count);
 }
 
 // Creation
@@ -579,7 +584,7 @@ static const struct pci_function_ops function_ops = {
     .config_written = virtio_registers_config_written,
 };
 
-static bool is_listed(const struct virtio_device_ops *ops)
+static bool transport_is_listed(const struct virtio_device_ops *ops)
 {
     for (unsigned i = 0; virtio_device_kinds[i]; i++)
         if (virtio_device_kinds[i] == ops)
@@ -635,7 +640,7 @@ int virtio_device_init(struct virtio_device *d, const struct virtio_device_ops *
                        const struct virtio_environment *env, uint64_t features,
                        unsigned queue_count, uint16_t queue_size, struct error *err)
 {
-    assert(is_listed(ops));
+    assert(transport_is_listed(ops));
     assert(queue_count > 0 && queue_count <= VIRTIO_QUEUES_LIMIT &&
            queue_size <= VIRTQUEUE_SIZE_LIMIT && d->config_size <= VIRTIO_CONFIG_LIMIT);
     d->ops = ops;
@@ -661,7 +666,7 @@ int virtio_device_init(struct virtio_device *d, const struct virtio_device_ops *
     if (r == 0)
         return 0;
     pci_bus_unplug(d->pci, &d->function);
-    free_queues(d);
+    free_queues(d->queues, d->queue_count);
     pthread_mutex_destroy(&d->config_lock);
     pthread_mutex_destroy(&d->lock);
     return error_set_errno(err, -r, "%s '%s': can't be made", ops->kind, env->id);
@@ -676,17 +681,17 @@ bool virtio_device_is(const struct device *device)
 
 unsigned virtio_device_queue_count(const struct device *device)
 {
-    return virtio_device_is(device) ? from_device(device)->queue_count : 0;
+    return virtio_device_is(device) ? transport_from_device(device)->queue_count : 0;
 }
 
 uint8_t virtio_device_slot(const struct device *device)
 {
-    return from_device(device)->function.slot;
+    return transport_from_device(device)->function.slot;
 }
 
 struct io_thread *virtio_device_thread(const struct device *device)
 {
-    return from_device(device)->io_thread;
+    return transport_from_device(device)->io_thread;
 }
 
 bool virtio_device_counters(const struct device *device, unsigned queue,
@@ -694,7 +699,7 @@ bool virtio_device_counters(const struct device *device, unsigned queue,
 {
     if (queue >= virtio_device_queue_count(device))
         return false;
-    const struct virtio_queue *q = &from_device(device)->queues[queue];
+    const struct virtio_queue *q = &transport_from_device(device)->queues[queue];
     *counters = (struct virtio_queue_counters){
         .requests = atomic_load_explicit(&q->ring.requests, memory_order_relaxed),
         .bytes = atomic_load_explicit(&q->bytes, memory_order_relaxed),

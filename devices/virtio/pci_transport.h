@@ -86,6 +86,9 @@ struct virtio_device_ops {
     // Resets the device's own data, while it is stopped. Transport and queues are reset elsewhere.
     // NULL = nothing to do.
     void (*reset)(struct virtio_device *device);
+    // Forgets what belongs to a queue that is reset, alone or with the device, while the device is
+    // stopped. NULL = nothing to do.
+    void (*reset_queue)(struct virtio_device *device, unsigned queue);
     // The device's own state, while it is stopped. Both are NULL for a device without state.
     void (*save)(struct virtio_device *device, struct byte_writer *writer);
     int (*load)(struct virtio_device *device, struct byte_reader *reader, struct error *err);

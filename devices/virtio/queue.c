@@ -357,8 +357,8 @@ size_t virtqueue_chain_read(const struct virtqueue_chain *chain, size_t offset, 
     return visit_range(chain, false, offset, length, copy_out, &to);
 }
 
-static void copy_in(const struct virtqueue_chain *chain, unsigned segment, size_t skip,
-                    size_t bytes, void *opaque)
+static void queue_copy_in(const struct virtqueue_chain *chain, unsigned segment, size_t skip,
+                          size_t bytes, void *opaque)
 {
     const uint8_t **from = opaque;
     memcpy((uint8_t *)chain->iov[segment].iov_base + skip, *from, bytes);
@@ -369,7 +369,7 @@ size_t virtqueue_chain_write(const struct virtqueue_chain *chain, size_t offset,
                              size_t length)
 {
     const uint8_t *from = bytes;
-    return visit_range(chain, true, offset, length, copy_in, &from);
+    return visit_range(chain, true, offset, length, queue_copy_in, &from);
 }
 
 struct slice {
@@ -394,8 +394,8 @@ unsigned virtqueue_chain_slice(const struct virtqueue_chain *chain, bool writabl
     return s.count;
 }
 
-static void mark(const struct virtqueue_chain *chain, unsigned segment, size_t skip, size_t bytes,
-                 void *opaque)
+static void queue_mark(const struct virtqueue_chain *chain, unsigned segment, size_t skip,
+                       size_t bytes, void *opaque)
 {
     guest_memory_written(opaque, chain->gpa[segment] + skip, bytes);
 }
@@ -403,7 +403,7 @@ static void mark(const struct virtqueue_chain *chain, unsigned segment, size_t s
 void virtqueue_chain_written(const struct virtqueue *q, const struct virtqueue_chain *chain,
                              size_t offset, size_t length)
 {
-    visit_range(chain, true, offset, length, mark, q->memory);
+    visit_range(chain, true, offset, length, queue_mark, q->memory);
 }
 
 static const struct state_field queue_fields[] = {

@@ -26,8 +26,8 @@
 #include <stdint.h>
 #include <sys/uio.h>
 
-#include "base/guest_memory.h"
 #include "base/state.h"
+#include "devices/guest_memory.h"
 
 enum {
     VIRTQUEUE_SIZE_LIMIT = 256,

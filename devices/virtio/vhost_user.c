@@ -6,7 +6,7 @@
 #include <sys/socket.h>
 
 #include "base/bytes.h"
-#include "base/descriptor_message.h"
+#include "base/control/descriptor_message.h"
 #include "devices/virtio/pci_transport.h"
 
 enum {
@@ -40,8 +40,8 @@ static int lost(int code, struct error *err)
 }
 
 // Sends a request with a payload of 64-bit numbers, and a descriptor (-1 for none).
-static int send_request(int socket, enum request request, const uint64_t *numbers, unsigned count,
-                        int fd, struct error *err)
+static int vhost_user_send_request(int socket, enum request request, const uint64_t *numbers,
+                                   unsigned count, int fd, struct error *err)
 {
     uint8_t message[HEADER + PAYLOAD_LIMIT];
     const size_t length = HEADER + 8 * count;
@@ -55,11 +55,11 @@ static int send_request(int socket, enum request request, const uint64_t *number
 }
 
 // Asks for a 64-bit number.
-static int ask(int socket, enum request request, uint64_t *number, struct error *err)
+static int vhost_user_ask(int socket, enum request request, uint64_t *number, struct error *err)
 {
     uint8_t message[HEADER + 8];
     size_t length = 0;
-    int r = send_request(socket, request, NULL, 0, -1, err);
+    int r = vhost_user_send_request(socket, request, NULL, 0, -1, err);
     if (r)
         return r;
     while (length < sizeof(message)) {
@@ -83,23 +83,24 @@ static int ask(int socket, enum request request, uint64_t *number, struct error 
     return 0;
 }
 
-static int negotiate(int socket, struct error *err)
+static int vhost_user_negotiate(int socket, struct error *err)
 {
     const uint64_t wanted = VIRTIO_FEATURE_VERSION_1 | FEATURE_PROTOCOL;
     const uint64_t no_protocol_features = 0;
     uint64_t features;
-    int r = send_request(socket, SET_OWNER, NULL, 0, -1, err);
+    int r = vhost_user_send_request(socket, SET_OWNER, NULL, 0, -1, err);
     if (!r)
-        r = ask(socket, GET_FEATURES, &features, err);
+        r = vhost_user_ask(socket, GET_FEATURES, &features, err);
     if (r)
         return r;
     if ((features & wanted) != wanted)
         return error_set(err, ENOTSUP, "it does not offer virtio 1 by vhost-user");
     // Nothing but the basic messages is needed, but servers expect the question.
-    r = ask(socket, GET_PROTOCOL_FEATURES, &features, err);
+    r = vhost_user_ask(socket, GET_PROTOCOL_FEATURES, &features, err);
     if (!r)
-        r = send_request(socket, SET_PROTOCOL_FEATURES, &no_protocol_features, 1, -1, err);
-    return r ? r : send_request(socket, SET_FEATURES, &wanted, 1, -1, err);
+        r = vhost_user_send_request(socket, SET_PROTOCOL_FEATURES, &no_protocol_features, 1, -1,
+                                    err);
+    return r ? r : vhost_user_send_request(socket, SET_FEATURES, &wanted, 1, -1, err);
 }
 
 // Two numbers of 32 bits, as they lie in a message.
@@ -131,10 +132,10 @@ int vhost_user_connect(int socket, int memory, uint64_t size, const struct vhost
         {SET_QUEUE_ENABLED, &enabled, 1, -1},
     };
     uint64_t features;
-    int r = negotiate(socket, err);
+    int r = vhost_user_negotiate(socket, err);
     for (unsigned i = 0; i < sizeof(steps) / sizeof(steps[0]) && !r; i++)
-        r = send_request(socket, steps[i].request, steps[i].numbers, steps[i].count, steps[i].fd,
-                         err);
+        r = vhost_user_send_request(socket, steps[i].request, steps[i].numbers, steps[i].count,
+                                    steps[i].fd, err);
     // These messages have no answers. A last question shows that the server accepted them.
-    return r ? r : ask(socket, GET_FEATURES, &features, err);
+    return r ? r : vhost_user_ask(socket, GET_FEATURES, &features, err);
 }

@@ -49,7 +49,7 @@ struct virtio_balloon {
     uint64_t statistics[BALLOON_STATISTICS];
 };
 
-static struct virtio_balloon *from_virtio(struct virtio_device *d)
+static struct virtio_balloon *balloon_from_virtio(struct virtio_device *d)
 {
     return (struct virtio_balloon *)d; // its first member
 }
@@ -181,7 +181,7 @@ static bool serve_pages(struct virtio_balloon *b, struct virtio_queue *q)
 
 static bool balloon_serve(struct virtio_device *d, unsigned index)
 {
-    struct virtio_balloon *b = from_virtio(d);
+    struct virtio_balloon *b = balloon_from_virtio(d);
     if (is_statistics_queue(d, index))
         return serve_statistics(b, &d->queues[index]);
     return serve_pages(b, &d->queues[index]);
@@ -198,7 +198,7 @@ static void balloon_config_write(struct virtio_device *d, uint32_t offset, unsig
     pthread_mutex_lock(&d->config_lock);
     bytes_put_u32(d->config + CONFIG_ACTUAL, (uint32_t)value);
     pthread_mutex_unlock(&d->config_lock);
-    notify_changed(from_virtio(d));
+    notify_changed(balloon_from_virtio(d));
 }
 
 static void forget_statistics(struct virtio_balloon *b)
@@ -210,13 +210,18 @@ static void forget_statistics(struct virtio_balloon *b)
 
 static void balloon_reset(struct virtio_device *d)
 {
-    struct virtio_balloon *b = from_virtio(d);
+    struct virtio_balloon *b = balloon_from_virtio(d);
     // Without a driver the guest has all its pages again. The requested size remains.
     pthread_mutex_lock(&d->config_lock);
     bytes_put_u32(d->config + CONFIG_ACTUAL, 0);
     pthread_mutex_unlock(&d->config_lock);
-    b->buffer_waits = false;
     forget_statistics(b);
+}
+
+static void balloon_reset_queue(struct virtio_device *d, unsigned queue)
+{
+    if (queue == QUEUE_STATISTICS)
+        balloon_from_virtio(d)->buffer_waits = false;
 }
 
 struct balloon_state {
@@ -241,7 +246,7 @@ static void balloon_save(struct virtio_device *d, struct byte_writer *writer)
 
 static int balloon_load(struct virtio_device *d, struct byte_reader *reader, struct error *err)
 {
-    struct virtio_balloon *b = from_virtio(d);
+    struct virtio_balloon *b = balloon_from_virtio(d);
     struct balloon_state state = {0};
     int r = state_section_load(&balloon_section, &state, reader, err);
     if (r < 0)
@@ -256,7 +261,7 @@ static int balloon_load(struct virtio_device *d, struct byte_reader *reader, str
 
 static void balloon_destroy(struct virtio_device *d)
 {
-    struct virtio_balloon *b = from_virtio(d);
+    struct virtio_balloon *b = balloon_from_virtio(d);
     pthread_mutex_destroy(&b->lock);
     free(b);
 }
@@ -268,6 +273,7 @@ const struct virtio_device_ops virtio_balloon_ops = {
     .config_write = balloon_config_write,
     .serve = balloon_serve,
     .reset = balloon_reset,
+    .reset_queue = balloon_reset_queue,
     .save = balloon_save,
     .load = balloon_load,
     .destroy = balloon_destroy,
@@ -296,7 +302,7 @@ int virtio_balloon_create(struct device **device, const struct virtio_environmen
 
 // Commands from the machine
 
-static struct virtio_balloon *from_device(struct device *device)
+static struct virtio_balloon *balloon_from_device(struct device *device)
 {
     struct virtio_balloon *b = (struct virtio_balloon *)device; // the first member of the first
     assert(b->virtio.ops == &virtio_balloon_ops);
@@ -305,7 +311,7 @@ static struct virtio_balloon *from_device(struct device *device)
 
 void virtio_balloon_set_target(struct device *device, uint64_t bytes)
 {
-    struct virtio_balloon *b = from_device(device);
+    struct virtio_balloon *b = balloon_from_device(device);
     uint8_t pages[4];
     bytes_put_u32(pages, (uint32_t)(bytes >> GUEST_PAGE_SHIFT));
     virtio_device_config_change(&b->virtio, CONFIG_NUM_PAGES, pages, sizeof(pages));
@@ -316,7 +322,7 @@ struct ask_call {
     bool asked;
 };
 
-static void ask(void *opaque)
+static void balloon_ask(void *opaque)
 {
     struct ask_call *call = opaque;
     struct virtio_balloon *b = call->balloon;
@@ -336,14 +342,14 @@ static void ask(void *opaque)
 
 bool virtio_balloon_request_statistics(struct device *device)
 {
-    struct ask_call call = {.balloon = from_device(device)};
-    virtio_device_call(&call.balloon->virtio, ask, &call);
+    struct ask_call call = {.balloon = balloon_from_device(device)};
+    virtio_device_call(&call.balloon->virtio, balloon_ask, &call);
     return call.asked;
 }
 
 void virtio_balloon_status(struct device *device, struct virtio_balloon_status *status)
 {
-    struct virtio_balloon *b = from_device(device);
+    struct virtio_balloon *b = balloon_from_device(device);
     struct virtio_device *d = &b->virtio;
     uint8_t config[CONFIG_SIZE];
     virtio_device_config_copy(d, 0, config, sizeof(config));

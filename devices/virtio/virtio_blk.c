@@ -93,16 +93,17 @@ struct virtio_blk {
     // How long to poll for new requests, and since when there are none.
     uint64_t linger_ns, idle_since;
     struct rate_limiter limiter;
-    _Atomic uint64_t errors;  // requests that failed on the host
-    uint64_t errors_reported; // time of the last log line, ns
+    struct rate_limiter changes; // how fast the guest may change a disk that is being copied
+    _Atomic uint64_t errors;     // requests that failed on the host
+    uint64_t errors_reported;    // time of the last log line, ns
 };
 
-static struct virtio_blk *from_virtio(struct virtio_device *d)
+static struct virtio_blk *blk_from_virtio(struct virtio_device *d)
 {
     return (struct virtio_blk *)d; // its first member
 }
 
-static struct blk_request *take_request(struct virtio_blk *blk)
+static struct blk_request *blk_take_request(struct virtio_blk *blk)
 {
     struct blk_request *r = blk->free;
     if (r)
@@ -120,7 +121,7 @@ static void free_request(struct virtio_blk *blk, struct blk_request *r)
 
 // Completion
 
-static void finish(struct virtio_blk *blk, struct blk_request *r, uint8_t status)
+static void blk_finish(struct virtio_blk *blk, struct blk_request *r, uint8_t status)
 {
     struct virtqueue *ring = &r->queue->ring;
     uint32_t in_bytes = r->chain.in_bytes;
@@ -143,7 +144,8 @@ static enum virtio_blk_latency latency_kind(uint32_t type)
                                       : VIRTIO_BLK_FLUSHES;
 }
 
-static void submit(struct virtio_blk *blk, struct blk_request *r, enum block_operation operation)
+static void virtio_blk_submit(struct virtio_blk *blk, struct blk_request *r,
+                              enum block_operation operation)
 {
     r->block.operation = operation;
     if (operation == BLOCK_WRITE || operation == BLOCK_WRITE_ZEROES)
@@ -157,7 +159,7 @@ static void submit_bytes(struct virtio_blk *blk, struct blk_request *r,
 {
     r->weight = (uint32_t)r->block.length; // the chain's length has 32 bits
     blk->bytes_in_flight += r->weight;
-    submit(blk, r, operation);
+    virtio_blk_submit(blk, r, operation);
 }
 
 // Reports a failed request: the guest gets a status, and the user a log line and a counter. A disk
@@ -180,25 +182,29 @@ static void note_error(struct virtio_blk *blk, const struct block_request *block
               strerror(-block->result), (int)(ERRORS_APART_NS / NSEC_PER_SEC));
 }
 
-static void completed(void *opaque, struct block_request *block)
+static void blk_completed(void *opaque, struct block_request *block)
 {
     struct virtio_blk *blk = opaque;
     struct blk_request *r = (struct blk_request *)block; // its first member
+    if (blk->backend->changes && block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH)
+        rate_limiter_charge(
+            &blk->changes, 0,
+            block_changes_mark(blk->backend->changes, block->offset, block->length));
     // A driver without FLUSH expects each write to be stable when it completes (5.2.6.2).
     bool write_through = r->type != VIRTIO_BLK_T_IN && r->type != VIRTIO_BLK_T_FLUSH &&
                          !virtio_device_has(&blk->virtio, F_FLUSH);
     if (block->result == 0 && write_through && block->operation != BLOCK_FLUSH) {
-        submit(blk, r, BLOCK_FLUSH);
+        virtio_blk_submit(blk, r, BLOCK_FLUSH);
         return;
     }
     blk->bytes_in_flight -= r->weight;
     latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started);
     if (block->result < 0 && block->result != -EOPNOTSUPP && block->result != -ECANCELED)
         note_error(blk, block);
-    finish(blk, r,
-           block->result == 0             ? VIRTIO_BLK_S_OK
-           : block->result == -EOPNOTSUPP ? VIRTIO_BLK_S_UNSUPP
-                                          : VIRTIO_BLK_S_IOERR);
+    blk_finish(blk, r,
+               block->result == 0             ? VIRTIO_BLK_S_OK
+               : block->result == -EOPNOTSUPP ? VIRTIO_BLK_S_UNSUPP
+                                              : VIRTIO_BLK_S_IOERR);
 }
 
 static void settled(void *opaque)
@@ -223,13 +229,13 @@ static bool range_fits(const struct virtio_blk *blk, uint64_t sector, uint64_t s
     return sector <= capacity && sectors <= capacity - sector;
 }
 
-static void begin_transfer(struct virtio_blk *blk, struct blk_request *r, uint64_t sector)
+static void blk_begin_transfer(struct virtio_blk *blk, struct blk_request *r, uint64_t sector)
 {
     bool reads = r->type == VIRTIO_BLK_T_IN;
     uint32_t length = reads ? r->chain.in_bytes - 1 : r->chain.out_bytes - HEADER_SIZE;
     if (length % SECTOR != 0 || !range_fits(blk, sector, length / SECTOR) ||
         (!reads && blk->backend->read_only)) {
-        finish(blk, r, VIRTIO_BLK_S_IOERR);
+        blk_finish(blk, r, VIRTIO_BLK_S_IOERR);
         return;
     }
     rate_limiter_charge(&blk->limiter, 0, length);
@@ -269,13 +275,13 @@ static void begin_range(struct virtio_blk *blk, struct blk_request *r)
     r->block.length = (uint64_t)sectors << SECTOR_SHIFT;
     r->block.may_unmap = flags & VIRTIO_BLK_WRITE_ZEROES_FLAG_UNMAP;
     if (discard)
-        submit(blk, r, BLOCK_DISCARD);
+        virtio_blk_submit(blk, r, BLOCK_DISCARD);
     else
         submit_bytes(blk, r, BLOCK_WRITE_ZEROES);
     return;
 
 failed:
-    finish(blk, r, status);
+    blk_finish(blk, r, status);
 }
 
 static void answer_id(struct virtio_blk *blk, struct blk_request *r)
@@ -284,11 +290,11 @@ static void answer_id(struct virtio_blk *blk, struct blk_request *r)
     size_t length = r->chain.in_bytes - 1;
     r->written = (uint32_t)virtqueue_chain_write(
         &r->chain, 0, blk->serial, length < sizeof(blk->serial) ? length : sizeof(blk->serial));
-    finish(blk, r, VIRTIO_BLK_S_OK);
+    blk_finish(blk, r, VIRTIO_BLK_S_OK);
 }
 
 // Starts the request that was popped into r. -EPROTO if the chain is no valid request.
-static int begin(struct virtio_blk *blk, struct blk_request *r)
+static int blk_begin(struct virtio_blk *blk, struct blk_request *r)
 {
     uint8_t header[HEADER_SIZE];
     if (virtqueue_chain_read(&r->chain, 0, header, sizeof(header)) < sizeof(header) ||
@@ -305,10 +311,10 @@ static int begin(struct virtio_blk *blk, struct blk_request *r)
     switch (r->type) {
     case VIRTIO_BLK_T_IN:
     case VIRTIO_BLK_T_OUT:
-        begin_transfer(blk, r, bytes_get_u64(header + 8));
+        blk_begin_transfer(blk, r, bytes_get_u64(header + 8));
         break;
     case VIRTIO_BLK_T_FLUSH:
-        submit(blk, r, BLOCK_FLUSH);
+        virtio_blk_submit(blk, r, BLOCK_FLUSH);
         break;
     case VIRTIO_BLK_T_GET_ID:
         answer_id(blk, r);
@@ -318,7 +324,7 @@ static int begin(struct virtio_blk *blk, struct blk_request *r)
         begin_range(blk, r);
         break;
     default:
-        finish(blk, r, VIRTIO_BLK_S_UNSUPP);
+        blk_finish(blk, r, VIRTIO_BLK_S_UNSUPP);
         break;
     }
     return 0;
@@ -340,7 +346,7 @@ static void submit_and_publish(struct virtio_blk *blk, struct virtio_queue *q)
 }
 
 // Whether no queue has a request, in flight or waiting.
-static bool is_idle(const struct virtio_blk *blk)
+static bool blk_is_idle(const struct virtio_blk *blk)
 {
     for (unsigned i = 0; i < blk->virtio.queue_count; i++) {
         const struct virtqueue *ring = &blk->virtio.queues[i].ring;
@@ -371,7 +377,7 @@ static void linger(struct virtio_blk *blk)
         return;
     do
         for (unsigned i = 0; i < POLLS_PER_CLOCK; i++) {
-            if (!is_idle(blk))
+            if (!blk_is_idle(blk))
                 return;
             __builtin_ia32_pause();
         }
@@ -380,7 +386,7 @@ static void linger(struct virtio_blk *blk)
 
 static bool blk_serve(struct virtio_device *d, unsigned index)
 {
-    struct virtio_blk *blk = from_virtio(d);
+    struct virtio_blk *blk = blk_from_virtio(d);
     struct virtio_queue *q = &d->queues[index];
     bool again = true;
     virtqueue_disable_notifications(&q->ring);
@@ -388,14 +394,15 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
         bool none = virtqueue_waiting(&q->ring) == 0;
         if (none || (n && n % REQUESTS_A_PART == 0))
             submit_and_publish(blk, q);
-        if (none && n && is_idle(blk))
+        if (none && n && blk_is_idle(blk))
             linger(blk);
-        if (!rate_limiter_allows(&blk->limiter)) {
+        if (!rate_limiter_allows(&blk->limiter) || !rate_limiter_allows(&blk->changes)) {
             again =
                 false; // the limiter serves every queue later; no notification is needed until then
             break;
         }
-        struct blk_request *r = blk->bytes_in_flight < BYTES_IN_FLIGHT ? take_request(blk) : NULL;
+        struct blk_request *r =
+            blk->bytes_in_flight < BYTES_IN_FLIGHT ? blk_take_request(blk) : NULL;
         if (!r) {
             // The next completion serves every queue. No notification is needed until then.
             blk->starved = true;
@@ -409,7 +416,7 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
         r->queue = q;
         if (blk->idle_since)
             adapt_linger(blk);
-        if (begin(blk, r) < 0) {
+        if (blk_begin(blk, r) < 0) {
             // There is no place for a status: the chain returns to the queue unanswered.
             virtqueue_rewind(&q->ring, 1);
             free_request(blk, r);
@@ -426,8 +433,9 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
 
 static void blk_stop(struct virtio_device *d)
 {
-    struct virtio_blk *blk = from_virtio(d);
+    struct virtio_blk *blk = blk_from_virtio(d);
     rate_limiter_stop(&blk->limiter);
+    rate_limiter_stop(&blk->changes);
     blk->backend->ops->drain(blk->backend);
     d->holding = blk->backend->holding;
     for (unsigned i = 0; i < d->queue_count; i++)
@@ -439,7 +447,7 @@ static void blk_stop(struct virtio_device *d)
 // so these can be done now.
 static void blk_cancel(struct virtio_device *d)
 {
-    struct block_backend *backend = from_virtio(d)->backend;
+    struct block_backend *backend = blk_from_virtio(d)->backend;
     if (backend->ops->cancel)
         backend->ops->cancel(backend);
     else
@@ -448,7 +456,7 @@ static void blk_cancel(struct virtio_device *d)
         virtqueue_publish(&d->queues[i].ring);
 }
 
-static void detach(void *opaque)
+static void blk_detach(void *opaque)
 {
     struct block_backend *backend = opaque;
     backend->ops->detach(backend);
@@ -473,10 +481,11 @@ static void free_requests(struct blk_request *requests)
 
 static void blk_destroy(struct virtio_device *d)
 {
-    struct virtio_blk *blk = from_virtio(d);
-    io_thread_call(d->io_thread, detach, blk->backend);
+    struct virtio_blk *blk = blk_from_virtio(d);
+    io_thread_call(d->io_thread, blk_detach, blk->backend);
     blk->backend->ops->destroy(blk->backend);
     rate_limiter_destroy(&blk->limiter);
+    rate_limiter_destroy(&blk->changes);
     free_requests(blk->requests);
     free(blk);
 }
@@ -501,7 +510,7 @@ static uint8_t exponent_of(uint32_t physical, uint32_t logical)
     return exponent;
 }
 
-static uint64_t fill_config(struct virtio_blk *blk)
+static uint64_t blk_fill_config(struct virtio_blk *blk, unsigned queues)
 {
     const struct block_backend *b = blk->backend;
     uint8_t *config = blk->virtio.config;
@@ -514,7 +523,7 @@ static uint64_t fill_config(struct virtio_blk *blk)
     config[CONFIG_PHYSICAL_EXPONENT] = exponent_of(b->physical_block_size, b->logical_block_size);
     bytes_put_u16(config + CONFIG_MIN_IO_SIZE,
                   (uint16_t)(b->physical_block_size / b->logical_block_size));
-    bytes_put_u16(config + CONFIG_QUEUES, (uint16_t)blk->virtio.queue_count);
+    bytes_put_u16(config + CONFIG_QUEUES, (uint16_t)queues);
     if (b->read_only)
         features |= F_RO;
     if (b->can_discard) {
@@ -539,7 +548,7 @@ struct attach_call {
     int result;
 };
 
-static void attach(void *opaque)
+static void blk_attach(void *opaque)
 {
     struct attach_call *call = opaque;
     call->result = call->backend->ops->attach(call->backend, call->thread);
@@ -563,10 +572,11 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     }
     blk->requests = requests;
     blk->backend = config->backend;
-    blk->backend->completed = completed;
+    blk->backend->completed = blk_completed;
     blk->backend->settled = settled;
     blk->backend->opaque = blk;
     rate_limiter_init(&blk->limiter, env->io_thread, ring_all, blk);
+    rate_limiter_init(&blk->changes, env->io_thread, ring_all, blk);
     rc = rate_limiter_set(&blk->limiter, &config->limits);
     if (rc < 0) {
         error_set_errno(err, -rc, "disk '%s': its limits", env->id);
@@ -575,14 +585,13 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     const char *serial = config->serial ? config->serial : env->id;
     memcpy(blk->serial, serial, strnlen(serial, sizeof(blk->serial)));
     struct attach_call call = {.backend = blk->backend, .thread = env->io_thread};
-    io_thread_call(env->io_thread, attach, &call);
+    io_thread_call(env->io_thread, blk_attach, &call);
     rc = call.result;
     if (rc < 0) {
         error_set_errno(err, -rc, "disk '%s': its image can't be used", env->id);
         goto free_blk;
     }
-    blk->virtio.queue_count = queues; // used for the configuration
-    uint64_t features = fill_config(blk) | (queues > 1 ? F_MQ : 0);
+    uint64_t features = blk_fill_config(blk, queues) | (queues > 1 ? F_MQ : 0);
     rc = virtio_device_init(&blk->virtio, &virtio_blk_ops, env, features, queues, QUEUE_SIZE, err);
     if (rc < 0)
         goto detach_backend;
@@ -590,9 +599,10 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     return 0;
 
 detach_backend:
-    io_thread_call(env->io_thread, detach, blk->backend);
+    io_thread_call(env->io_thread, blk_detach, blk->backend);
 free_blk:
     rate_limiter_destroy(&blk->limiter);
+    rate_limiter_destroy(&blk->changes);
     free_requests(requests);
     free(blk);
     return rc;
@@ -623,13 +633,37 @@ int virtio_blk_refresh_size(struct device *device, struct error *err)
     return 0;
 }
 
+struct track_call {
+    struct virtio_blk *blk;
+    struct block_changes *changes;
+    struct rate_limits limits;
+};
+
+static void track(void *opaque)
+{
+    struct track_call *call = opaque;
+    // After a failure there is no limit, and the migration takes longer.
+    rate_limiter_set(&call->blk->changes, &call->limits);
+    call->blk->backend->changes = call->changes;
+}
+
+void virtio_blk_track(struct device *device, struct block_changes *changes,
+                      uint64_t bytes_per_second)
+{
+    struct virtio_blk *blk = (struct virtio_blk *)device;
+    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct track_call call = {
+        .blk = blk, .changes = changes, .limits.bytes_per_second = bytes_per_second};
+    virtio_device_call(&blk->virtio, track, &call);
+}
+
 struct reload_call {
     struct block_backend *backend;
     struct error *err;
     int result;
 };
 
-static void reload(void *opaque)
+static void blk_reload(void *opaque)
 {
     struct reload_call *call = opaque;
     call->result = call->backend->ops->reload(call->backend, call->err);
@@ -641,7 +675,7 @@ int virtio_blk_reload(struct device *device, struct error *err)
     assert(blk->virtio.ops == &virtio_blk_ops);
     struct reload_call call = {.backend = blk->backend, .err = err};
     if (blk->backend->ops->reload)
-        virtio_device_call(&blk->virtio, reload, &call);
+        virtio_device_call(&blk->virtio, blk_reload, &call);
     return call.result;
 }
 
@@ -668,7 +702,7 @@ struct limits_call {
     int result;
 };
 
-static void set_limits(void *opaque)
+static void blk_set_limits(void *opaque)
 {
     struct limits_call *call = opaque;
     call->result = rate_limiter_set(call->limiter, call->limits);
@@ -679,7 +713,7 @@ int virtio_blk_set_limits(struct device *device, const struct rate_limits *limit
     struct virtio_blk *blk = (struct virtio_blk *)device;
     assert(blk->virtio.ops == &virtio_blk_ops);
     struct limits_call call = {.limiter = &blk->limiter, .limits = limits};
-    virtio_device_call(&blk->virtio, set_limits, &call);
+    virtio_device_call(&blk->virtio, blk_set_limits, &call);
     return call.result;
 }
 

@@ -26,6 +26,11 @@ int virtio_blk_refresh_size(struct device *device, struct error *err);
 // the device is quiesced.
 int virtio_blk_reload(struct device *device, struct error *err);
 
+// Marks everything in `changes` that the guest writes from now on; NULL ends that. The guest can
+// add only so many marked bytes per second; 0: no limit. On the main thread.
+void virtio_blk_track(struct device *device, struct block_changes *changes,
+                      uint64_t bytes_per_second);
+
 enum virtio_blk_latency { VIRTIO_BLK_READS, VIRTIO_BLK_WRITES, VIRTIO_BLK_FLUSHES };
 // The latency of requests, from the pop of a chain until it is pushed back. Flushes include
 // discards and write zeroes. Any thread.

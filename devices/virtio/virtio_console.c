@@ -50,7 +50,7 @@ struct virtio_console {
     bool input_refused; // input was refused: call input_ready() when there is capacity
 };
 
-static struct virtio_console *from_virtio(struct virtio_device *d)
+static struct virtio_console *console_from_virtio(struct virtio_device *d)
 {
     return (struct virtio_console *)d; // its first member
 }
@@ -58,7 +58,7 @@ static struct virtio_console *from_virtio(struct virtio_device *d)
 // Output
 
 // Passes the rest of the chain to the sink, up to *budget bytes. True if all of it was sent.
-static bool put_out(struct virtio_console *c, size_t *budget)
+static bool console_put_out(struct virtio_console *c, size_t *budget)
 {
     uint32_t skip = c->output_done;
     for (unsigned i = 0; i < c->chain.out_count; i++) {
@@ -81,7 +81,7 @@ static bool put_out(struct virtio_console *c, size_t *budget)
     return true;
 }
 
-static bool serve_transmit(struct virtio_console *c)
+static bool console_serve_transmit(struct virtio_console *c)
 {
     struct virtio_queue *q = &c->virtio.queues[QUEUE_TRANSMIT];
     bool again = true;
@@ -90,7 +90,7 @@ static bool serve_transmit(struct virtio_console *c)
     for (unsigned n = 0; n < VIRTQUEUE_TURN; n++) {
         if (!virtqueue_next(&q->ring, &c->chain, &again))
             break;
-        if (!put_out(c, &budget)) {
+        if (!console_put_out(c, &budget)) {
             // The sink is full, or the turn is over. The guest's data stays in the ring.
             virtqueue_rewind(&q->ring, 1);
             again = budget == 0;
@@ -107,7 +107,7 @@ static bool serve_transmit(struct virtio_console *c)
 // Input
 
 // Copies buffered input into the chain. Returns the number of bytes.
-static uint32_t fill(struct virtio_console *c)
+static uint32_t console_fill(struct virtio_console *c)
 {
     uint32_t done = 0;
     pthread_mutex_lock(&c->input_lock);
@@ -132,7 +132,7 @@ static bool has_input(struct virtio_console *c)
     return has;
 }
 
-static void notify_input_ready(struct virtio_console *c)
+static void console_notify_input_ready(struct virtio_console *c)
 {
     pthread_mutex_lock(&c->input_lock);
     bool notify = c->input_refused && c->input_length < INPUT_SIZE;
@@ -143,7 +143,7 @@ static void notify_input_ready(struct virtio_console *c)
         c->config.input_ready(c->config.opaque);
 }
 
-static void serve_receive(struct virtio_console *c)
+static void console_serve_receive(struct virtio_console *c)
 {
     struct virtio_queue *q = &c->virtio.queues[QUEUE_RECEIVE];
     bool again;
@@ -156,30 +156,30 @@ static void serve_receive(struct virtio_console *c)
             virtqueue_break(&q->ring, "a receive buffer without capacity");
             break;
         }
-        uint32_t written = fill(c);
+        uint32_t written = console_fill(c);
         virtqueue_push(&q->ring, &c->chain, written);
         virtio_queue_count_bytes(q, written);
     }
     virtqueue_publish(&q->ring);
-    notify_input_ready(c);
+    console_notify_input_ready(c);
 }
 
 static bool console_serve(struct virtio_device *d, unsigned index)
 {
-    struct virtio_console *c = from_virtio(d);
+    struct virtio_console *c = console_from_virtio(d);
     if (index == QUEUE_TRANSMIT)
-        return serve_transmit(c);
-    serve_receive(c);
+        return console_serve_transmit(c);
+    console_serve_receive(c);
     return false;
 }
 
-static void on_wake_up(void *opaque)
+static void console_on_wake_up(void *opaque)
 {
     struct virtio_console *c = opaque;
     eventfd_t count;
     eventfd_read(c->event_fd, &count);
-    serve_receive(c);
-    if (serve_transmit(c))
+    console_serve_receive(c);
+    if (console_serve_transmit(c))
         virtio_queue_ring(&c->virtio.queues[QUEUE_TRANSMIT]);
 }
 
@@ -212,23 +212,24 @@ size_t virtio_console_input(struct device *device, const void *bytes, size_t len
 
 static int console_start(struct virtio_device *d)
 {
-    struct virtio_console *c = from_virtio(d);
-    return io_thread_watch(d->io_thread, c->event_fd, on_wake_up, c, &c->watch);
+    struct virtio_console *c = console_from_virtio(d);
+    return io_thread_watch(d->io_thread, c->event_fd, console_on_wake_up, c, &c->watch);
 }
 
 static void console_stop(struct virtio_device *d)
 {
-    struct virtio_console *c = from_virtio(d);
+    struct virtio_console *c = console_from_virtio(d);
     io_thread_unwatch(c->watch);
     c->watch = NULL;
 }
 
-static void console_reset(struct virtio_device *d)
+static void console_reset_queue(struct virtio_device *d, unsigned queue)
 {
-    struct virtio_console *c = from_virtio(d);
+    struct virtio_console *c = console_from_virtio(d);
     // A chain that was sent in part is gone with the queue. Buffered input comes from the user and
     // stays.
-    c->output_done = 0;
+    if (queue == QUEUE_TRANSMIT)
+        c->output_done = 0;
 }
 
 // Early drivers print without a queue (5.3.4, VIRTIO_CONSOLE_F_EMERG_WRITE). The output is lost if
@@ -247,7 +248,7 @@ static void put_emergency(void *opaque)
 static void console_config_write(struct virtio_device *d, uint32_t offset, unsigned length,
                                  uint64_t value)
 {
-    struct emergency e = {.console = from_virtio(d), .byte = (uint8_t)value};
+    struct emergency e = {.console = console_from_virtio(d), .byte = (uint8_t)value};
     if (offset == CONFIG_EMERGENCY)
         io_thread_call(d->io_thread, put_emergency, &e);
 }
@@ -265,7 +266,7 @@ static const struct state_section console_section = {
 
 static void console_save(struct virtio_device *d, struct byte_writer *writer)
 {
-    struct virtio_console *c = from_virtio(d);
+    struct virtio_console *c = console_from_virtio(d);
     pthread_mutex_lock(&c->input_lock);
     state_section_save(&console_section, c, writer);
     pthread_mutex_unlock(&c->input_lock);
@@ -273,7 +274,7 @@ static void console_save(struct virtio_device *d, struct byte_writer *writer)
 
 static int console_load(struct virtio_device *d, struct byte_reader *reader, struct error *err)
 {
-    struct virtio_console *c = from_virtio(d);
+    struct virtio_console *c = console_from_virtio(d);
     pthread_mutex_lock(&c->input_lock);
     int r = state_section_load(&console_section, c, reader, err);
     if (r == 0 && (c->input_start >= INPUT_SIZE || c->input_length > INPUT_SIZE))
@@ -286,7 +287,7 @@ static int console_load(struct virtio_device *d, struct byte_reader *reader, str
 
 static void console_destroy(struct virtio_device *d)
 {
-    struct virtio_console *c = from_virtio(d);
+    struct virtio_console *c = console_from_virtio(d);
     close(c->event_fd);
     pthread_mutex_destroy(&c->input_lock);
     free(c);
@@ -300,7 +301,7 @@ const struct virtio_device_ops virtio_console_ops = {
     .start = console_start,
     .stop = console_stop,
     .serve = console_serve,
-    .reset = console_reset,
+    .reset_queue = console_reset_queue,
     .save = console_save,
     .load = console_load,
     .destroy = console_destroy,

@@ -48,7 +48,7 @@ struct virtio_fs {
     bool disconnected; // for good
 };
 
-static struct virtio_fs *from_virtio(struct virtio_device *d)
+static struct virtio_fs *virtio_fs_from_virtio(struct virtio_device *d)
 {
     return (struct virtio_fs *)d; // its first member
 }
@@ -61,7 +61,7 @@ static unsigned index_of(const struct virtio_fs *fs, const struct request *r)
 // ---- the end of a request ----
 
 // Returns the request's chain to the guest, with `length` bytes in it.
-static void finish(struct virtio_fs *fs, struct request *r, uint32_t length)
+static void virtio_fs_finish(struct virtio_fs *fs, struct request *r, uint32_t length)
 {
     if (r->queue) {
         virtqueue_push(&r->queue->ring, &r->chain, length);
@@ -80,7 +80,7 @@ static void finish_with_error(struct virtio_fs *fs, struct request *r, int error
     size_t length = r->chain.in_bytes < sizeof(answer)
                         ? 0 // it expects no answer
                         : virtqueue_chain_write(&r->chain, 0, &answer, sizeof(answer));
-    finish(fs, r, (uint32_t)length);
+    virtio_fs_finish(fs, r, (uint32_t)length);
 }
 
 // Copies the answer to the guest. False if it is none for this request.
@@ -88,7 +88,7 @@ static bool finish_with_answer(struct virtio_fs *fs, struct request *r, uint32_t
 {
     struct fuse_out_header answer;
     if (r->chain.in_bytes < sizeof(answer)) {
-        finish(fs, r, 0);
+        virtio_fs_finish(fs, r, 0);
         return true;
     }
     // Debian 13's virtiofsd ends the session without an answer.
@@ -102,15 +102,15 @@ static bool finish_with_answer(struct virtio_fs *fs, struct request *r, uint32_t
     memcpy(&answer, r->answer, sizeof(answer));
     if (answer.len < sizeof(answer) || answer.len > length || answer.unique != r->header.unique)
         return false;
-    virtqueue_chain_write(&r->chain, 0, &answer, sizeof(answer));
-    virtqueue_chain_write(&r->chain, sizeof(answer), r->answer + sizeof(answer),
-                          answer.len - sizeof(answer));
-    finish(fs, r, answer.len);
+    size_t written = virtqueue_chain_write(&r->chain, 0, &answer, sizeof(answer));
+    written += virtqueue_chain_write(&r->chain, sizeof(answer), r->answer + sizeof(answer),
+                                     answer.len - sizeof(answer));
+    virtio_fs_finish(fs, r, (uint32_t)written); // less than the answer, if the guest has less space
     return true;
 }
 
 // Shows the finished requests to the guest, and continues with those that waited for a place.
-static void publish(struct virtio_fs *fs)
+static void virtio_fs_publish(struct virtio_fs *fs)
 {
     for (unsigned i = 0; i < QUEUES; i++) {
         virtqueue_publish(&fs->virtio.queues[i].ring);
@@ -123,7 +123,7 @@ static void publish(struct virtio_fs *fs)
 
 // ---- the end of virtiofsd ----
 
-static void unwatch(struct virtio_fs *fs)
+static void virtio_fs_unwatch(struct virtio_fs *fs)
 {
     io_thread_unwatch(fs->answers);
     io_thread_unwatch(fs->helper);
@@ -132,7 +132,7 @@ static void unwatch(struct virtio_fs *fs)
 
 // Another virtiofsd can't continue. The guest names files by numbers, and only the one that has
 // ended knew which files these are.
-static void disconnect(struct virtio_fs *fs, const char *why)
+static void virtio_fs_disconnect(struct virtio_fs *fs, const char *why)
 {
     log_warning("%s: %s: the guest can't use the folder any more until the machine is stopped and "
                 "started (ferry restart): a new virtiofsd doesn't know the guest's files, and a "
@@ -141,7 +141,7 @@ static void disconnect(struct virtio_fs *fs, const char *why)
     connection_state_set(&fs->connection, why);
     uint64_t in_flight = fs->server.in_flight;
     fs->disconnected = true;
-    unwatch(fs);
+    virtio_fs_unwatch(fs);
     fs_server_disconnect(&fs->server);
     for (unsigned i = 0; i < FS_SERVER_REQUESTS; i++)
         if (in_flight & BIT(i))
@@ -150,7 +150,7 @@ static void disconnect(struct virtio_fs *fs, const char *why)
         finish_with_error(fs, r, ENOTCONN);
     fs->waiting = NULL;
     fs->waiting_end = &fs->waiting;
-    publish(fs);
+    virtio_fs_publish(fs);
 }
 
 static void on_helper(void *opaque)
@@ -161,12 +161,13 @@ static void on_helper(void *opaque)
     if (n < 0 && (errno == EAGAIN || errno == EINTR))
         return;
     why[n > 0 ? n : 0] = 0;
-    disconnect(fs, n > 0 ? why : "virtiofsd's helper process has ended");
+    virtio_fs_disconnect(fs, n > 0 ? why : "virtiofsd's helper process has ended");
 }
 
 // ---- requests ----
 
-static void submit(struct virtio_fs *fs, struct request *r, uint8_t *buffer, uint32_t answer_offset)
+static void virtio_fs_submit(struct virtio_fs *fs, struct request *r, uint8_t *buffer,
+                             uint32_t answer_offset)
 {
     virtqueue_chain_read(&r->chain, 0, buffer, r->chain.out_bytes);
     // The guest may have changed the header since it was checked.
@@ -196,14 +197,14 @@ static void submit_waiting(struct virtio_fs *fs)
             fs->waiting_end = &fs->waiting;
         r->large_buffer = __builtin_ctzll(fs->free_large);
         fs->free_large &= ~BIT(r->large_buffer);
-        submit(fs, r, fs_server_large_buffer(&fs->server, (unsigned)r->large_buffer),
-               (uint32_t)answer_offset_of(r));
+        virtio_fs_submit(fs, r, fs_server_large_buffer(&fs->server, (unsigned)r->large_buffer),
+                         (uint32_t)answer_offset_of(r));
     }
 }
 
 // Checks the request in r->chain. Large ones wait for one of the few large buffers, and small ones
 // overtake them.
-static void take_request(struct virtio_fs *fs, struct request *r)
+static void virtio_fs_take_request(struct virtio_fs *fs, struct request *r)
 {
     r->large_buffer = NONE;
     r->header = (struct fuse_in_header){0};
@@ -222,8 +223,8 @@ static void take_request(struct virtio_fs *fs, struct request *r)
     if (fs->user)
         r->header.uid = r->header.gid = fs->user;
     if (size <= FS_SERVER_SMALL) {
-        submit(fs, r, fs_server_small_buffer(&fs->server, index_of(fs, r)),
-               (uint32_t)answer_offset_of(r));
+        virtio_fs_submit(fs, r, fs_server_small_buffer(&fs->server, index_of(fs, r)),
+                         (uint32_t)answer_offset_of(r));
         return;
     }
     r->next = NULL;
@@ -234,7 +235,7 @@ static void take_request(struct virtio_fs *fs, struct request *r)
 
 static bool fs_serve(struct virtio_device *d, unsigned index)
 {
-    struct virtio_fs *fs = from_virtio(d);
+    struct virtio_fs *fs = virtio_fs_from_virtio(d);
     struct virtio_queue *q = &d->queues[index];
     bool again = true;
     virtqueue_disable_notifications(&q->ring);
@@ -249,7 +250,7 @@ static bool fs_serve(struct virtio_device *d, unsigned index)
             break;
         r->queue = q;
         fs->free_requests &= ~BIT(index_of(fs, r));
-        take_request(fs, r);
+        virtio_fs_take_request(fs, r);
     }
     virtqueue_publish(&q->ring);
     return again;
@@ -274,18 +275,18 @@ static void on_answers(void *opaque)
             break;
         }
     if (r < 0) {
-        disconnect(fs, "virtiofsd sent an answer that fits no request");
+        virtio_fs_disconnect(fs, "virtiofsd sent an answer that fits no request");
         return;
     }
     submit_waiting(fs);
-    publish(fs);
+    virtio_fs_publish(fs);
 }
 
 // ---- start, stop and reset ----
 
 static int fs_start(struct virtio_device *d)
 {
-    struct virtio_fs *fs = from_virtio(d);
+    struct virtio_fs *fs = virtio_fs_from_virtio(d);
     if (fs->disconnected)
         return 0;
     int r = io_thread_watch(d->io_thread, fs->server.files.call, on_answers, fs, &fs->answers);
@@ -295,7 +296,7 @@ static int fs_start(struct virtio_device *d)
 }
 
 // Waits until virtiofsd has answered everything. On the I/O thread.
-static void drain(struct virtio_fs *fs)
+static void virtio_fs_drain(struct virtio_fs *fs)
 {
     uint64_t end = clock_monotonic_ns() + DRAIN_SECONDS * NSEC_PER_SEC;
     bool ended = false;
@@ -304,7 +305,7 @@ static void drain(struct virtio_fs *fs)
                                {.fd = ended ? -1 : fs->server.files.call, .events = POLLIN}};
         uint64_t now = clock_monotonic_ns();
         if (now >= end) {
-            disconnect(fs, "virtiofsd has not answered for a minute");
+            virtio_fs_disconnect(fs, "virtiofsd has not answered for a minute");
             return;
         }
         if (poll(fds, 2, clock_poll_ms(end - now)) <= 0)
@@ -319,9 +320,9 @@ static void drain(struct virtio_fs *fs)
 
 static void fs_stop(struct virtio_device *d)
 {
-    struct virtio_fs *fs = from_virtio(d);
-    unwatch(fs);
-    drain(fs);
+    struct virtio_fs *fs = virtio_fs_from_virtio(d);
+    virtio_fs_unwatch(fs);
+    virtio_fs_drain(fs);
 }
 
 // Sends the DESTROY that the guest did not send, and waits for its end. virtiofsd then closes the
@@ -337,20 +338,20 @@ static void end_session(void *opaque)
     r->chain = (struct virtqueue_chain){.out_bytes = sizeof(r->header),
                                         .in_bytes = sizeof(struct fuse_out_header)};
     fs->free_requests &= ~BIT(0);
-    submit(fs, r, fs_server_small_buffer(&fs->server, 0), (uint32_t)answer_offset_of(r));
-    drain(fs);
+    virtio_fs_submit(fs, r, fs_server_small_buffer(&fs->server, 0), (uint32_t)answer_offset_of(r));
+    virtio_fs_drain(fs);
 }
 
 static void fs_reset(struct virtio_device *d)
 {
-    struct virtio_fs *fs = from_virtio(d);
+    struct virtio_fs *fs = virtio_fs_from_virtio(d);
     if (fs->has_session && !fs->disconnected)
         io_thread_call(d->io_thread, end_session, fs);
 }
 
 static void fs_destroy(struct virtio_device *d)
 {
-    struct virtio_fs *fs = from_virtio(d);
+    struct virtio_fs *fs = virtio_fs_from_virtio(d);
     fs_server_close(&fs->server);
     connection_state_destroy(&fs->connection);
     free(fs->requests);

@@ -30,7 +30,7 @@ static const struct {
 };
 enum { OFFLOADS = sizeof(offload_features) / sizeof(offload_features[0]) };
 
-static struct virtio_net *from_virtio(struct virtio_device *d)
+static struct virtio_net *virtio_net_from_virtio(struct virtio_device *d)
 {
     return (struct virtio_net *)d; // its first member
 }
@@ -97,7 +97,7 @@ static void send_on(void *opaque)
     ring_direction(opaque, 1);
 }
 
-static bool serve_transmit(struct virtio_net *net, unsigned pair)
+static bool virtio_net_serve_transmit(struct virtio_net *net, unsigned pair)
 {
     struct virtio_queue *q = &net->virtio.queues[2 * pair + 1];
     bool again = true;
@@ -205,7 +205,7 @@ static const struct {
 };
 
 // Runs the command in net->chain: two bytes for class and command, and up to 6 bytes of data.
-static bool run_command(struct virtio_net *net)
+static bool virtio_net_run_command(struct virtio_net *net)
 {
     uint8_t bytes[8];
     size_t length = virtqueue_chain_read(&net->chain, 0, bytes, sizeof(bytes));
@@ -233,7 +233,7 @@ static bool serve_control(struct virtio_net *net, struct virtio_queue *q)
         uint16_t head = net->chain.head;
         uint8_t *answer = net->chain.iov[net->chain.out_count].iov_base;
         uint64_t answer_gpa = net->chain.gpa[net->chain.out_count];
-        *answer = run_command(net) ? VIRTIO_NET_OK : VIRTIO_NET_ERR;
+        *answer = virtio_net_run_command(net) ? VIRTIO_NET_OK : VIRTIO_NET_ERR;
         guest_memory_written(net->virtio.machine->memory, answer_gpa, 1);
         virtqueue_push_head(&q->ring, head, 1);
     }
@@ -243,7 +243,7 @@ static bool serve_control(struct virtio_net *net, struct virtio_queue *q)
 
 static bool net_serve(struct virtio_device *d, unsigned index)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     if (index == control_index(d))
         return virtio_device_has(d, NET_F_CTRL_VQ) && serve_control(net, &d->queues[index]);
     unsigned pair = index / 2;
@@ -251,7 +251,8 @@ static bool net_serve(struct virtio_device *d, unsigned index)
         return false;
     // A driver stops using a pair before it disables it. Frames that it still sends are
     // transmitted.
-    return index % 2 ? serve_transmit(net, pair) : net_receiver_serve(&net->receivers[pair]);
+    return index % 2 ? virtio_net_serve_transmit(net, pair)
+                     : net_receiver_serve(&net->receivers[pair]);
 }
 
 // Creation and state
@@ -280,7 +281,7 @@ static bool net_features_fit(struct virtio_device *d, uint64_t f)
 
 static int net_start(struct virtio_device *d)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     unsigned offloads = 0;
     for (unsigned i = 0; i < OFFLOADS; i++)
         if (virtio_device_has(d, offload_features[i].guest))
@@ -291,7 +292,7 @@ static int net_start(struct virtio_device *d)
 
 static void net_stop(struct virtio_device *d)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     rate_limiter_stop(&net->receive_limiter);
     rate_limiter_stop(&net->send_limiter);
     for (unsigned i = 0; i < net->backend->queue_pairs; i++)
@@ -300,8 +301,9 @@ static void net_stop(struct virtio_device *d)
 
 static void net_reset(struct virtio_device *d)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     net->active_pairs = 1; // until the driver requests more (5.1.6.5.5)
+    virtio_device_config_change(d, CONFIG_MAC, net->mac, sizeof(net->mac));
     change_status(net, 0, VIRTIO_NET_S_ANNOUNCE);
 }
 
@@ -322,7 +324,7 @@ static const struct state_section net_section = {
 
 static void net_save(struct virtio_device *d, struct byte_writer *writer)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     struct net_state state = {.active_pairs = net->active_pairs};
     memcpy(state.mac, d->config + CONFIG_MAC, sizeof(state.mac));
     state.status = bytes_get_u16(d->config + CONFIG_STATUS);
@@ -331,7 +333,7 @@ static void net_save(struct virtio_device *d, struct byte_writer *writer)
 
 static int net_load(struct virtio_device *d, struct byte_reader *reader, struct error *err)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     struct net_state state = {0};
     int r = state_section_load(&net_section, &state, reader, err);
     if (r < 0)
@@ -351,7 +353,7 @@ static int net_load(struct virtio_device *d, struct byte_reader *reader, struct 
 
 static void net_destroy(struct virtio_device *d)
 {
-    struct virtio_net *net = from_virtio(d);
+    struct virtio_net *net = virtio_net_from_virtio(d);
     net->backend->ops->destroy(net->backend);
     rate_limiter_destroy(&net->receive_limiter);
     rate_limiter_destroy(&net->send_limiter);
@@ -373,7 +375,7 @@ const struct virtio_device_ops virtio_net_ops = {
     .destroy = net_destroy,
 };
 
-static uint64_t fill_config(struct virtio_net *net, const uint8_t mac[6])
+static uint64_t virtio_net_fill_config(struct virtio_net *net, const uint8_t mac[6])
 {
     const struct net_backend *b = net->backend;
     uint8_t *config = net->virtio.config;
@@ -429,11 +431,12 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
     }
     net->active_pairs = 1;
     net->link_up = true;
+    memcpy(net->mac, config->mac, sizeof(net->mac));
     for (unsigned i = 0; i < pairs; i++) {
         receivers[i].net = net;
         receivers[i].pair = i;
     }
-    uint64_t features = fill_config(net, config->mac);
+    uint64_t features = virtio_net_fill_config(net, config->mac);
     r = virtio_device_init(&net->virtio, &virtio_net_ops, env, features, 2 * pairs + 1,
                            NET_QUEUE_SIZE, err);
     if (r < 0)
@@ -451,7 +454,7 @@ fail:
 
 // Commands from the machine
 
-static struct virtio_net *from_device(const struct device *device)
+static struct virtio_net *virtio_net_from_device(const struct device *device)
 {
     struct virtio_net *net = (struct virtio_net *)device; // the first member of the first member
     assert(net->virtio.ops == &virtio_net_ops);
@@ -473,14 +476,15 @@ static void set_link(void *opaque)
 
 void virtio_net_set_link(struct device *device, bool up)
 {
-    struct link_call call = {.net = from_device(device), .up = up};
+    struct link_call call = {.net = virtio_net_from_device(device), .up = up};
     virtio_device_call(&call.net->virtio, set_link, &call);
 }
 
 bool virtio_net_link_is_up(struct device *device)
 {
     uint8_t status[2];
-    virtio_device_config_copy(&from_device(device)->virtio, CONFIG_STATUS, status, sizeof(status));
+    virtio_device_config_copy(&virtio_net_from_device(device)->virtio, CONFIG_STATUS, status,
+                              sizeof(status));
     return bytes_get_u16(status) & VIRTIO_NET_S_LINK_UP;
 }
 
@@ -491,12 +495,12 @@ static void announce(void *opaque)
 
 struct connection_state *virtio_net_connection(struct device *device)
 {
-    return from_device(device)->backend->connection;
+    return virtio_net_from_device(device)->backend->connection;
 }
 
 bool virtio_net_announce(struct device *device)
 {
-    struct virtio_net *net = from_device(device);
+    struct virtio_net *net = virtio_net_from_device(device);
     if (!virtio_device_has(&net->virtio, NET_F_GUEST_ANNOUNCE))
         return false;
     virtio_device_call(&net->virtio, announce, net);
@@ -536,13 +540,13 @@ static void send_rarp(void *opaque)
 
 void virtio_net_announce_for_guest(struct device *device)
 {
-    struct virtio_net *net = from_device(device);
+    struct virtio_net *net = virtio_net_from_device(device);
     virtio_device_call(&net->virtio, send_rarp, net);
 }
 
 void virtio_net_drops(const struct device *device, struct virtio_net_drops *drops)
 {
-    const struct virtio_net *net = from_device(device);
+    const struct virtio_net *net = virtio_net_from_device(device);
     drops->received = atomic_load_explicit(&net->receive_drops, memory_order_relaxed);
     drops->sent = atomic_load_explicit(&net->send_drops, memory_order_relaxed);
 }
@@ -563,14 +567,14 @@ static void set_limits(void *opaque)
 
 int virtio_net_set_limits(struct device *device, const struct rate_limits *limits)
 {
-    struct limits_call call = {.net = from_device(device), .limits = limits};
+    struct limits_call call = {.net = virtio_net_from_device(device), .limits = limits};
     virtio_device_call(&call.net->virtio, set_limits, &call);
     return call.result;
 }
 
 uint64_t virtio_net_throttled(const struct device *device)
 {
-    const struct virtio_net *net = from_device(device);
+    const struct virtio_net *net = virtio_net_from_device(device);
     return rate_limiter_throttled(&net->receive_limiter) +
            rate_limiter_throttled(&net->send_limiter);
 }

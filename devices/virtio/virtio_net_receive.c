@@ -56,7 +56,7 @@ static bool add_buffer(struct net_receiver *r, const struct virtqueue_chain *cha
 }
 
 // Pops buffers until the largest frame fits, or there are no more. False if the ring is broken.
-static bool refill(struct net_receiver *r)
+static bool net_receive_refill(struct net_receiver *r)
 {
     struct virtqueue *ring = &queue_of(r)->ring;
     struct virtqueue_chain *chain = &r->net->chain;
@@ -132,7 +132,7 @@ static void drop_held(struct net_receiver *r)
 }
 
 // Gives the first `length` bytes of the buffers, one frame with its header, to the driver.
-static void deliver(struct net_receiver *r, size_t length)
+static void net_receive_deliver(struct net_receiver *r, size_t length)
 {
     struct virtio_queue *q = queue_of(r);
     unsigned count = 0;
@@ -208,13 +208,13 @@ static bool clean_header(struct net_receiver *r, size_t capacity)
 
 // Processes a frame of `length` bytes that was read into the first `capacity` bytes of the buffers
 // and into the spill.
-static void place(struct net_receiver *r, size_t length, size_t capacity)
+static void net_receive_place(struct net_receiver *r, size_t length, size_t capacity)
 {
     if (length < NET_HEADER_SIZE + ETH_HLEN || !clean_header(r, capacity)) {
         mark_buffers(r, length < capacity ? length : capacity);
         count_drop(r);
     } else if (length <= capacity) {
-        deliver(r, length);
+        net_receive_deliver(r, length);
     } else if (length - capacity < sizeof(r->spill) && may_hold(r)) {
         r->held = length;
         r->held_in_buffers = capacity;
@@ -238,7 +238,7 @@ static bool place_held(struct net_receiver *r)
     write_buffers(r, r->held_in_buffers, r->spill, r->held - r->held_in_buffers);
     size_t length = r->held;
     r->held = 0;
-    deliver(r, length);
+    net_receive_deliver(r, length);
     return true;
 }
 
@@ -264,7 +264,7 @@ static bool receive_frame(struct net_receiver *r)
     if (n <= 0)
         return false;
     rate_limiter_charge(&r->net->receive_limiter, 1, (size_t)n);
-    place(r, (size_t)n, capacity);
+    net_receive_place(r, (size_t)n, capacity);
     return true;
 }
 
@@ -301,7 +301,7 @@ bool net_receiver_serve(struct net_receiver *r)
             again = false;
             break;
         }
-        if (!refill(r)) {
+        if (!net_receive_refill(r)) {
             again = !wait_for_buffers(r);
             break;
         }

@@ -20,7 +20,7 @@ struct virtio_rng {
 };
 
 // Writes random bytes directly into the guest's buffer. Returns the number of bytes.
-static uint32_t fill(const struct virtqueue_chain *chain)
+static uint32_t virtio_rng_fill(const struct virtqueue_chain *chain)
 {
     uint32_t done = 0;
     for (unsigned i = chain->out_count; i < chain->out_count + chain->in_count; i++) {
@@ -43,7 +43,7 @@ static bool rng_serve(struct virtio_device *d, unsigned index)
     for (unsigned n = 0; n < TURN; n++) {
         if (!virtqueue_next(&q->ring, &rng->chain, &again))
             break;
-        uint32_t written = fill(&rng->chain);
+        uint32_t written = virtio_rng_fill(&rng->chain);
         virtqueue_push(&q->ring, &rng->chain, written);
         virtio_queue_count_bytes(q, written);
     }

@@ -51,12 +51,12 @@ struct virtio_serial {
     struct virtqueue_chain chain;
 };
 
-static struct virtio_serial *from_virtio(struct virtio_device *d)
+static struct virtio_serial *virtio_serial_from_virtio(struct virtio_device *d)
 {
     return (struct virtio_serial *)d; // its first member
 }
 
-static struct virtio_serial *from_device(const struct device *device)
+static struct virtio_serial *virtio_serial_from_device(const struct device *device)
 {
     return (struct virtio_serial *)device; // its first member's first member
 }
@@ -101,7 +101,7 @@ static void watch_client(struct virtio_serial *s)
 
 // From the client to the guest
 
-static void serve_receive(struct virtio_serial *s)
+static void virtio_serial_serve_receive(struct virtio_serial *s)
 {
     struct virtio_queue *q = &s->virtio.queues[QUEUE_RECEIVE];
     bool again;
@@ -138,7 +138,7 @@ static void serve_receive(struct virtio_serial *s)
 
 // Sends the rest of the chain to the client, or drops it without one. False if the client must read
 // first.
-static bool put_out(struct virtio_serial *s)
+static bool virtio_serial_put_out(struct virtio_serial *s)
 {
     uint32_t skip = s->output_done;
     for (unsigned i = 0; i < s->chain.out_count; i++) {
@@ -162,7 +162,7 @@ static bool put_out(struct virtio_serial *s)
     return true;
 }
 
-static bool serve_transmit(struct virtio_serial *s)
+static bool virtio_serial_serve_transmit(struct virtio_serial *s)
 {
     struct virtio_queue *q = &s->virtio.queues[QUEUE_TRANSMIT];
     bool again = true;
@@ -171,7 +171,7 @@ static bool serve_transmit(struct virtio_serial *s)
     for (unsigned n = 0; n < VIRTQUEUE_TURN; n++) {
         if (!virtqueue_next(&q->ring, &s->chain, &again))
             break;
-        if (!put_out(s)) {
+        if (!virtio_serial_put_out(s)) {
             virtqueue_rewind(&q->ring, 1);
             s->output_waits = true;
             again = false;
@@ -190,8 +190,8 @@ static void client_fired(void *opaque)
 {
     struct virtio_serial *s = opaque;
     bool waited = s->output_waits;
-    serve_receive(s);
-    if (waited && serve_transmit(s))
+    virtio_serial_serve_receive(s);
+    if (waited && virtio_serial_serve_transmit(s))
         virtio_queue_ring(&s->virtio.queues[QUEUE_TRANSMIT]);
 }
 
@@ -277,7 +277,7 @@ static bool serve_control_transmit(struct virtio_serial *s)
 
 static bool serial_serve(struct virtio_device *d, unsigned index)
 {
-    struct virtio_serial *s = from_virtio(d);
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
     switch (index) {
     case QUEUE_CONTROL_RECEIVE:
         serve_control_receive(s);
@@ -285,10 +285,10 @@ static bool serial_serve(struct virtio_device *d, unsigned index)
     case QUEUE_CONTROL_TRANSMIT:
         return serve_control_transmit(s);
     case QUEUE_RECEIVE:
-        serve_receive(s);
+        virtio_serial_serve_receive(s);
         return false;
     case QUEUE_TRANSMIT:
-        return serve_transmit(s);
+        return virtio_serial_serve_transmit(s);
     default:
         return false; // port 0 does not exist
     }
@@ -309,7 +309,7 @@ static int watch_new_client(struct virtio_serial *s)
     return io_thread_watch(s->virtio.io_thread, s->client_fd, client_fired, s, &s->watch);
 }
 
-static void connect_client(void *opaque)
+static void virtio_serial_connect_client(void *opaque)
 {
     struct serial_call *call = opaque;
     struct virtio_serial *s = call->serial;
@@ -325,8 +325,8 @@ static void connect_client(void *opaque)
 
 int virtio_serial_connect(struct device *device, int fd)
 {
-    struct serial_call call = {.serial = from_device(device), .fd = fd};
-    virtio_device_call(&call.serial->virtio, connect_client, &call);
+    struct serial_call call = {.serial = virtio_serial_from_device(device), .fd = fd};
+    virtio_device_call(&call.serial->virtio, virtio_serial_connect_client, &call);
     return call.result;
 }
 
@@ -343,12 +343,13 @@ static void send_own(void *opaque)
         s->input[(s->input_start + s->input_length + i) % INPUT_SIZE] = call->bytes[i];
     s->input_length += (uint32_t)call->length;
     if (s->virtio.started)
-        serve_receive(s);
+        virtio_serial_serve_receive(s);
 }
 
 bool virtio_serial_send(struct device *device, const void *bytes, size_t length)
 {
-    struct serial_call call = {.serial = from_device(device), .bytes = bytes, .length = length};
+    struct serial_call call = {
+        .serial = virtio_serial_from_device(device), .bytes = bytes, .length = length};
     virtio_device_call(&call.serial->virtio, send_own, &call);
     return call.result == 0;
 }
@@ -361,7 +362,7 @@ static void set_note(void *opaque)
 
 void virtio_serial_set_note(struct device *device, uint32_t note)
 {
-    struct serial_call call = {.serial = from_device(device), .length = note};
+    struct serial_call call = {.serial = virtio_serial_from_device(device), .length = note};
     virtio_device_call(&call.serial->virtio, set_note, &call);
 }
 
@@ -373,14 +374,14 @@ static void get_note(void *opaque)
 
 uint32_t virtio_serial_note(struct device *device)
 {
-    struct serial_call call = {.serial = from_device(device)};
+    struct serial_call call = {.serial = virtio_serial_from_device(device)};
     virtio_device_call(&call.serial->virtio, get_note, &call);
     return (uint32_t)call.length;
 }
 
 bool virtio_serial_is_open(const struct device *device)
 {
-    return atomic_load(&from_device(device)->open);
+    return atomic_load(&virtio_serial_from_device(device)->open);
 }
 
 // Creation and state
@@ -394,22 +395,28 @@ static bool serial_features_fit(struct virtio_device *d, uint64_t features)
 
 static int serial_start(struct virtio_device *d)
 {
-    struct virtio_serial *s = from_virtio(d);
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
     return s->client_fd >= 0 ? watch_new_client(s) : 0;
 }
 
 static void serial_stop(struct virtio_device *d)
 {
-    struct virtio_serial *s = from_virtio(d);
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
     io_thread_unwatch(s->watch);
     s->watch = NULL;
 }
 
-static void serial_reset(struct virtio_device *d)
+static void virtio_serial_reset(struct virtio_device *d)
 {
-    struct virtio_serial *s = from_virtio(d);
-    s->due = s->note = s->output_done = s->input_start = s->input_length = 0;
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
+    s->due = s->note = s->input_start = s->input_length = 0;
     set_open(s, false);
+}
+
+static void serial_reset_queue(struct virtio_device *d, unsigned queue)
+{
+    if (queue == QUEUE_TRANSMIT)
+        virtio_serial_from_virtio(d)->output_done = 0; // the chain that was sent in part is gone
 }
 
 // `open` is atomic, so it is saved from a copy.
@@ -432,9 +439,9 @@ static const struct state_field serial_fields[] = {
 static const struct state_section serial_section = {
     .name = "virtio-serial", .version = 1, .fields = serial_fields};
 
-static void serial_save(struct virtio_device *d, struct byte_writer *writer)
+static void virtio_serial_save(struct virtio_device *d, struct byte_writer *writer)
 {
-    struct virtio_serial *s = from_virtio(d);
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
     struct serial_state state = {.due = s->due,
                                  .note = s->note,
                                  .output_done = s->output_done,
@@ -445,9 +452,10 @@ static void serial_save(struct virtio_device *d, struct byte_writer *writer)
     state_section_save(&serial_section, &state, writer);
 }
 
-static int serial_load(struct virtio_device *d, struct byte_reader *reader, struct error *err)
+static int virtio_serial_load(struct virtio_device *d, struct byte_reader *reader,
+                              struct error *err)
 {
-    struct virtio_serial *s = from_virtio(d);
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
     struct serial_state state = {0};
     int r = state_section_load(&serial_section, &state, reader, err);
     if (r < 0)
@@ -464,9 +472,9 @@ static int serial_load(struct virtio_device *d, struct byte_reader *reader, stru
     return 0;
 }
 
-static void serial_destroy(struct virtio_device *d)
+static void virtio_serial_destroy(struct virtio_device *d)
 {
-    struct virtio_serial *s = from_virtio(d);
+    struct virtio_serial *s = virtio_serial_from_virtio(d);
     if (s->client_fd >= 0)
         close(s->client_fd);
     free(s);
@@ -480,10 +488,11 @@ const struct virtio_device_ops virtio_serial_ops = {
     .start = serial_start,
     .stop = serial_stop,
     .serve = serial_serve,
-    .reset = serial_reset,
-    .save = serial_save,
-    .load = serial_load,
-    .destroy = serial_destroy,
+    .reset = virtio_serial_reset,
+    .reset_queue = serial_reset_queue,
+    .save = virtio_serial_save,
+    .load = virtio_serial_load,
+    .destroy = virtio_serial_destroy,
 };
 
 int virtio_serial_create(struct device **device, const struct virtio_environment *env,

@@ -17,7 +17,7 @@ enum {
     TURN = 64, // packets: up to 4 MiB
 };
 
-static struct vsock *from_virtio(struct virtio_device *d)
+static struct vsock *virtio_vsock_from_virtio(struct virtio_device *d)
 {
     return (struct vsock *)d; // its first member
 }
@@ -104,7 +104,7 @@ static struct vsock_connection *take_ready(struct vsock *v)
 
 // Writes the packet's header into v->chain and returns the chain to the guest. `length` bytes of
 // payload follow the header.
-static void deliver(struct vsock *v, struct vsock_header *h, uint32_t length)
+static void virtio_vsock_deliver(struct vsock *v, struct vsock_header *h, uint32_t length)
 {
     uint8_t bytes[VSOCK_HEADER_SIZE];
     h->source_cid = VMADDR_CID_HOST;
@@ -130,7 +130,7 @@ static void deliver_for(struct vsock_connection *c, enum virtio_vsock_op operati
     };
     c->forwarded_reported = c->forwarded;
     c->due_operations &= (uint8_t) ~(1u << VIRTIO_VSOCK_OP_CREDIT_UPDATE | 1u << operation);
-    deliver(c->vsock, &h, length);
+    virtio_vsock_deliver(c->vsock, &h, length);
 }
 
 // Reads from the host's socket into v->chain and delivers it. False if there was no data; then the
@@ -227,7 +227,7 @@ static void deliver_reset(struct vsock *v)
                              .operation = VIRTIO_VSOCK_OP_RST};
     v->reset_start = (v->reset_start + 1) % VSOCK_RESETS;
     v->reset_count--;
-    deliver(v, &h, 0);
+    virtio_vsock_deliver(v, &h, 0);
 }
 
 // Sends the event that the connections are gone (5.10.6.7), as soon as the guest has a buffer for
@@ -289,7 +289,7 @@ bool vsock_serve_receive(struct vsock *v)
 
 // From the guest
 
-static void refuse(struct vsock *v, const struct vsock_header *h)
+static void virtio_vsock_refuse(struct vsock *v, const struct vsock_header *h)
 {
     unsigned at = (v->reset_start + v->reset_count) % VSOCK_RESETS;
     assert(v->reset_count < VSOCK_RESETS); // packets are only accepted while a reset fits
@@ -303,14 +303,14 @@ static void on_request(struct vsock *v, const struct vsock_header *h)
     struct vsock_connection *c =
         vsock_connection_new(v, VSOCK_CONNECTING, -1, h->destination_port, h->source_port);
     if (!c) {
-        refuse(v, h);
+        virtio_vsock_refuse(v, h);
         return;
     }
     c->guest_buffer = h->buffer;
     c->guest_forwarded = h->forwarded;
     if (!vsock_host_connect(c)) {
         vsock_connection_free(c);
-        refuse(v, h);
+        virtio_vsock_refuse(v, h);
     }
 }
 
@@ -377,7 +377,7 @@ static void take_packet(struct vsock *v)
     }
     bool whole = h.length <= VSOCK_PACKET && h.length <= v->chain.out_bytes - VSOCK_HEADER_SIZE;
     if (h.type != VIRTIO_VSOCK_TYPE_STREAM || (!whole && !c)) {
-        refuse(v, &h);
+        virtio_vsock_refuse(v, &h);
     } else if (!whole) {
         vsock_queue_operation(c, VIRTIO_VSOCK_OP_RST);
     } else if (c) {
@@ -392,11 +392,11 @@ static void take_packet(struct vsock *v)
     } else if (h.operation == VIRTIO_VSOCK_OP_REQUEST) {
         on_request(v, &h);
     } else {
-        refuse(v, &h);
+        virtio_vsock_refuse(v, &h);
     }
 }
 
-static bool serve_transmit(struct vsock *v)
+static bool virtio_vsock_serve_transmit(struct vsock *v)
 {
     struct virtqueue *ring = ring_of(v, VSOCK_TRANSMIT);
     bool again = true;
@@ -417,12 +417,12 @@ static bool serve_transmit(struct vsock *v)
 
 static bool vsock_serve(struct virtio_device *d, unsigned index)
 {
-    struct vsock *v = from_virtio(d);
+    struct vsock *v = virtio_vsock_from_virtio(d);
     if (index == VSOCK_EVENT) {
         serve_event(v);
         return virtqueue_enable_notifications(ring_of(v, VSOCK_EVENT)) && v->reset_event_due;
     }
-    bool again = index == VSOCK_TRANSMIT && serve_transmit(v);
+    bool again = index == VSOCK_TRANSMIT && virtio_vsock_serve_transmit(v);
     if (vsock_serve_receive(v))
         virtio_queue_ring(&d->queues[VSOCK_RECEIVE]);
     return again;
@@ -440,17 +440,17 @@ static void drop_all(struct vsock *v)
 
 static int vsock_start(struct virtio_device *d)
 {
-    return vsock_host_start(from_virtio(d));
+    return vsock_host_start(virtio_vsock_from_virtio(d));
 }
 
 static void vsock_stop(struct virtio_device *d)
 {
-    vsock_host_stop(from_virtio(d));
+    vsock_host_stop(virtio_vsock_from_virtio(d));
 }
 
 static void vsock_reset(struct virtio_device *d)
 {
-    struct vsock *v = from_virtio(d);
+    struct vsock *v = virtio_vsock_from_virtio(d);
     drop_all(v);
     v->reset_event_due = false;
 }
@@ -469,13 +469,13 @@ static const struct state_section vsock_section = {
 
 static void vsock_save(struct virtio_device *d, struct byte_writer *writer)
 {
-    const struct vsock_device_state state = {.guest_cid = from_virtio(d)->cid};
+    const struct vsock_device_state state = {.guest_cid = virtio_vsock_from_virtio(d)->cid};
     state_section_save(&vsock_section, &state, writer);
 }
 
 static int vsock_load(struct virtio_device *d, struct byte_reader *reader, struct error *err)
 {
-    struct vsock *v = from_virtio(d);
+    struct vsock *v = virtio_vsock_from_virtio(d);
     struct vsock_device_state state = {0};
     int r = state_section_load(&vsock_section, &state, reader, err);
     if (r < 0)
@@ -497,7 +497,7 @@ static void close_host(struct vsock *v)
 
 static void vsock_destroy(struct virtio_device *d)
 {
-    struct vsock *v = from_virtio(d);
+    struct vsock *v = virtio_vsock_from_virtio(d);
     drop_all(v);
     close_host(v);
     free(v);

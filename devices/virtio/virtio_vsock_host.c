@@ -6,7 +6,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/descriptor_message.h"
+#include "base/control/descriptor_message.h"
 #include "devices/virtio/virtio_vsock_parts.h"
 
 // Connections
@@ -102,7 +102,8 @@ static ssize_t send_parts(int fd, const struct iovec *iov, unsigned count)
     return n < 0 ? -errno : n;
 }
 
-static bool keep(struct vsock_connection *c, const struct iovec *iov, unsigned count, size_t skip)
+static bool virtio_vsock_host_keep(struct vsock_connection *c, const struct iovec *iov,
+                                   unsigned count, size_t skip)
 {
     if (!c->kept)
         c->kept = malloc(VSOCK_BUFFER);
@@ -137,11 +138,11 @@ bool vsock_host_send(struct vsock_connection *c, const struct iovec *iov, unsign
     count_forwarded(c, gone);
     if (gone == length)
         return true;
-    return keep(c, iov, count, gone) && vsock_connection_watch(c) == 0;
+    return virtio_vsock_host_keep(c, iov, count, gone) && vsock_connection_watch(c) == 0;
 }
 
 // Sends buffered data. False if the socket is closed.
-static bool flush(struct vsock_connection *c)
+static bool virtio_vsock_host_flush(struct vsock_connection *c)
 {
     while (c->kept_length > 0) {
         uint32_t piece = VSOCK_BUFFER - c->kept_start;
@@ -236,7 +237,7 @@ static void serve_connection(struct vsock_connection *c)
         return;
     }
     if (c->kept_length > 0) {
-        if (!flush(c))
+        if (!virtio_vsock_host_flush(c))
             vsock_queue_operation(c, VIRTIO_VSOCK_OP_RST);
         else if (c->kept_length == 0 && c->guest_shutdown)
             vsock_host_shutdown(c);
@@ -278,7 +279,7 @@ int vsock_connection_watch(struct vsock_connection *c)
 }
 
 // Chooses a host port for a client that is not in use with this guest.
-static uint32_t choose_port(struct vsock *v)
+static uint32_t virtio_vsock_host_choose_port(struct vsock *v)
 {
     do
         v->next_port = (UINT32_C(1) << 30) | ((v->next_port + 1) & 0x3fffffff);
@@ -298,7 +299,7 @@ static void client_came(void *opaque)
         return;
     // Until the client has sent its port, the connection uses port 0, which no guest has.
     struct vsock_connection *c =
-        vsock_connection_new(v, VSOCK_READING_CONNECT, fd, choose_port(v), 0);
+        vsock_connection_new(v, VSOCK_READING_CONNECT, fd, virtio_vsock_host_choose_port(v), 0);
     if (!c)
         close(fd);
     else if (vsock_connection_watch(c) < 0)
@@ -327,7 +328,8 @@ static struct vsock_connection *find_asked(struct vsock *v, uint32_t id)
     return NULL;
 }
 
-static void take_answer(struct vsock *v, const struct virtio_vsock_connected *answer, int fd)
+static void virtio_vsock_host_take_answer(struct vsock *v,
+                                          const struct virtio_vsock_connected *answer, int fd)
 {
     struct vsock_connection *c = find_asked(v, answer->id);
     if (!c) { // the guest has closed the connection in the meantime
@@ -370,7 +372,7 @@ static void connector_answered(void *opaque)
     if (n == -EAGAIN)
         return;
     if (n == (ssize_t)sizeof(answer))
-        take_answer(v, &answer, fd);
+        virtio_vsock_host_take_answer(v, &answer, fd);
     else
         connector_gone(v);
     if (vsock_serve_receive(v))

@@ -1,5 +1,6 @@
 // blk: a virtio disk. mode=verify (default) writes and checks; write and check are its two halves,
-// for a disk that is checked again later. mode=loop writes and checks random blocks for seconds=.
+// for a disk that is checked again later. mode=loop writes and checks random blocks for seconds=;
+// with zeroes=1 it lets the disk fill every fourth one with zeroes.
 // For mode=bench see docs/internals/guest.md.
 #include "guest/tests/blk.h"
 
@@ -165,6 +166,38 @@ static bool blk_verify(void)
            blk_flush() && data_walk(BLK_READ, 2) && blk_refusals() && blk_zeroes();
 }
 
+static bool loop_zeroes(uint64_t version)
+{
+    return version % 4 == 3 && option_number("zeroes", 0);
+}
+
+static bool loop_write(uint64_t sector, uint64_t version)
+{
+    const uint32_t sectors = LOOP_BLOCK / BLK_SECTOR;
+    struct {
+        uint64_t sector;
+        uint32_t count, flags;
+    } zeroes = {sector, sectors, 1}; // may unmap
+    return loop_zeroes(version)
+               ? blk_do(&queue, &request, BLK_WRITE_ZEROES, 0, &zeroes, sizeof(zeroes)) == BLK_OK
+               : data_transfer(BLK_WRITE, sector, sectors, version);
+}
+
+static bool loop_check(uint64_t sector, uint64_t version)
+{
+    if (!loop_zeroes(version))
+        return data_transfer(BLK_READ, sector, LOOP_BLOCK / BLK_SECTOR, version);
+    if (blk_do(&queue, &request, BLK_READ, sector, buffer, LOOP_BLOCK) != BLK_OK)
+        return false;
+    for (unsigned i = 0; i < LOOP_BLOCK; i++)
+        if (buffer[i]) {
+            console_line("blk error sector=%lu byte=%u value=0x%x expected=0", sector, i,
+                         buffer[i]);
+            return false;
+        }
+    return true;
+}
+
 // Uses random blocks. Each must contain what was last written, so the version of each block is
 // recorded here.
 static bool blk_loop(void)
@@ -180,10 +213,8 @@ static bool blk_loop(void)
          now = time_now_ns()) {
         uint64_t block = random_below(&state, blocks);
         uint64_t sector = first + block * (LOOP_BLOCK / BLK_SECTOR);
-        if (versions[block] &&
-            !data_transfer(BLK_READ, sector, LOOP_BLOCK / BLK_SECTOR, versions[block]))
-            return false;
-        if (!data_transfer(BLK_WRITE, sector, LOOP_BLOCK / BLK_SECTOR, ++versions[block]))
+        if ((versions[block] && !loop_check(sector, versions[block])) ||
+            !loop_write(sector, ++versions[block]))
             return false;
         done++;
         if (done % 64 == 0 && !blk_flush())

@@ -1,6 +1,10 @@
 // Requests to ferryd. Errors have the server's own sentence (RFC 9457).
 import { sentence } from './format.js';
 
+// A browser may wait for minutes before it notices that a connection is dead. Slow methods take a minute at most.
+const DEADLINE_MS = 20_000;
+const SLOW_MS = 90_000;
+
 class RequestError extends Error {
     constructor(message, status, code) {
         super(message);
@@ -16,10 +20,10 @@ export function onSignedOut(listener) {
     on_signed_out = listener;
 }
 
-async function errorOf(response) {
+function errorOf(response, body) {
     let problem = {};
     try {
-        problem = await response.json();
+        problem = JSON.parse(body);
     } catch {
         // A proxy may have answered with something else.
     }
@@ -40,20 +44,21 @@ export function query(values) {
 // Returns the answer's JSON.
 export async function request(method, url, body, headers = {}) {
     let response;
+    let text;
     try {
         response = await fetch(url, {
             method,
+            signal: AbortSignal.timeout(method === 'GET' ? DEADLINE_MS : SLOW_MS),
             headers: { Accept: 'application/json', ...(body && { 'Content-Type': 'application/json' }), ...headers },
             body: body && JSON.stringify(body),
             credentials: 'same-origin',
         });
+        text = await response.text();
     } catch {
         throw new RequestError('The server doesn’t answer. Check the connection, and try again.', 0, 'unreachable');
     }
     if (response.status === 401 && !url.endsWith('/session')) on_signed_out();
-    if (!response.ok) throw await errorOf(response);
-    if (response.status === 204) return {};
-    const text = await response.text();
+    if (!response.ok) throw errorOf(response, text);
     return text ? JSON.parse(text) : {};
 }
 

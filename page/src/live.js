@@ -7,8 +7,10 @@ import { Topic } from './topic.js';
 const PAGE = 1000; // machines in one answer
 const BATCH_MS = 250; // changes in this time are read together
 const ALL_FROM = 40; // with more changed machines, one list is cheaper than single answers
+const MOST_MS = 10_000;
 const RETRY_MS = 2000;
 const KEEP_EVENTS = 1000;
+const SILENT_MS = 40_000; // the server says every 15 s that the stream is alive
 
 export const connection = new Topic({ state: 'connecting' }); // connecting, live, lost (since, reason)
 export const cluster = new Topic(null); // null: not read yet; {error} if there is none
@@ -22,7 +24,9 @@ let all_changed = false;
 let source = null;
 let timer = 0;
 let reading = false;
+let pause = 0; // how long the last reading took
 let retry = 0;
+let silence = 0; // the timer that ends a silent stream
 
 // ---- reading ----
 
@@ -79,6 +83,7 @@ async function refresh() {
     const all = all_changed || some.length >= ALL_FROM;
     changed.clear();
     all_changed = false;
+    const begun = Date.now();
     try {
         await Promise.all([
             readSummary(cluster, '/v1/cluster', (answer) => answer),
@@ -93,10 +98,11 @@ async function refresh() {
         }
     }
     reading = false;
+    pause = Math.min(Date.now() - begun, MOST_MS); // so that a large cluster isn't read all the time
     if (changed.size || all_changed) later();
 }
 
-function later(ms = BATCH_MS) {
+function later(ms = Math.max(BATCH_MS, pause)) {
     timer ||= setTimeout(refresh, ms);
 }
 
@@ -110,6 +116,7 @@ export function refreshSoon(uuid) {
 
 function take(message) {
     let event;
+    alive();
     try {
         event = JSON.parse(message.data);
     } catch {
@@ -120,8 +127,18 @@ function take(message) {
     later();
 }
 
+// A connection can die without a word. Then the browser would wait for ever.
+function alive() {
+    clearTimeout(silence);
+    silence = setTimeout(() => {
+        source?.close();
+        broken();
+    }, SILENT_MS);
+}
+
 function connected() {
     retry = 0;
+    alive();
     connection.set({ state: 'live' });
     all_changed = true; // whatever the stream didn't say while there was none
     later(0);
@@ -138,15 +155,18 @@ function broken() {
     if (source?.readyState !== EventSource.CLOSED) return;
     get('/v1/machines?limit=1').catch(() => {}); // the stream doesn't say whether the session has ended, and this does
     source = null;
+    clearTimeout(silence);
     clearTimeout(retry);
     retry = setTimeout(connect, RETRY_MS);
 }
 
 function connect() {
-    source = new EventSource('/v1/events');
+    source = new EventSource('/v1/events?heartbeat=true');
     source.onopen = connected;
     source.onerror = broken;
     source.onmessage = take;
+    source.addEventListener('heartbeat', alive);
+    alive();
 }
 
 export function start() {
@@ -157,6 +177,7 @@ export function stop() {
     source?.close();
     source = null;
     clearTimeout(retry);
+    clearTimeout(silence);
     clearTimeout(timer);
     timer = 0;
     byId.clear();

@@ -72,7 +72,9 @@ time_of() { # TIMES FERRY-ARGUMENT...
 time_of 20 vm show m77
 time_of 20 vm start m77
 time_of 20 vm stop m77
+time_of 10 vm set m77 --restart always
 time_of 3 vm ls
+time_of 3 cluster hosts
 time_of 5 cluster status
 time_of 3 usage --month 2026-11
 echo "load $(cat /proc/loadavg)"

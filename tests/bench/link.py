@@ -23,6 +23,7 @@ class Hosts:
         if os.geteuid() != 0:
             raise Unavailable("network namespaces want root")
         self.folder = tempfile.mkdtemp(prefix="ferry-bench.")
+        os.environ.pop("FERRY_DATA_DIR", None)  # both sides would share it, as only one host can
         self.processes = []
         self.pids = [self.new_namespace() for _ in "ab"]
         run("ip", "link", "add", "ferrybench0", "netns", str(self.pids[0]), "type", "veth", "peer", "name", "ferrybench1",

@@ -72,7 +72,7 @@ def measure(hosts, count, leader):
     print(f"# load {os.getloadavg()[0]:.0f}; {'with' if leader else 'without'} the leader; seconds since the power went")
     print("# machine  fenced  given  start-committed  runs")
     for name, uuid in uuids.items():
-        times = (fenced, first(lines, f"machine {uuid} goes to", lost), first(lines, f"({uuid}): starting", lost),
+        times = (fenced, first(lines, f"machine {uuid} is assigned to", lost), first(lines, f"({uuid}): starting", lost),
                  first_run(hosts, uuid))
         print(f"{name:9}" + "".join(f"{time_of - lost:8.2f}" for time_of in times))
 

@@ -9,6 +9,14 @@ $(B)/tests/bench/store_load: $(B)/obj/tests/bench/store_load.o $(B)/libferry.a
 
 -include $(B)/obj/tests/bench/store_load.d
 
+# Hosts without machines (idle_cluster.sh).
+$(B)/tests/bench/simulated_hosts: $(B)/obj/tests/bench/simulated_hosts.o $(B)/libferry.a
+	@mkdir -p $(@D)
+	@echo "LINK $@"
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
+
+-include $(B)/obj/tests/bench/simulated_hosts.d
+
 # Arrivals at a simulated cluster (docs/internals/placement.md).
 $(B)/tests/bench/placement_sim: $(B)/obj/tests/bench/placement_sim.o $(B)/libferry.a
 	@mkdir -p $(@D)

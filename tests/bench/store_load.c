@@ -4,9 +4,9 @@
 //
 // "gap" is one client that puts all the time, at whichever of the ADDRESSES answers: the longest
 // time between two writes that were done, for tests that kill the leader meanwhile. "watch" has
-// CLIENTS watches of one key: the time from a put to the last of them. With etcd they share ten
-// connections, with ferry each has its own. "renew" has CLIENTS hosts that renew their lease once a
-// second, at members of ferry in turn.
+// CLIENTS watches of one key, over ten connections: the time from a put to the last of them.
+// "renew" has CLIENTS hosts that renew their lease once a second, at members of ferry in turn.
+#include <errno.h>
 #include <inttypes.h>
 #include <netdb.h>
 #include <netinet/tcp.h>
@@ -20,7 +20,8 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "cluster/client/client.h"
+#include "store/client/client.h"
+#include "store/net/connection.h"
 
 enum { CLIENTS_MAX = 1024, VALUE_BYTES = 256, KEYS = 10000, WATCH_CONNECTIONS = 10 };
 enum { RETRY_US = 5000 };
@@ -353,38 +354,79 @@ static bool begin_watch(struct store_client *client)
     return fine;
 }
 
-static bool await_event(struct store_client *client)
+// What one connection with many watches has received. The client itself only follows its last one.
+struct events {
+    struct store_client *client;
+    struct byte_writer in;
+    unsigned count;
+};
+
+static bool take_events(struct events *events)
 {
-    struct byte_reader payload;
-    struct error err;
+    struct byte_writer *in = &events->in;
+    uint8_t buffer[1 << 16];
     uint16_t type;
-    return store_client_next(client, 30 * NSEC_PER_SEC, &type, &payload, &err) == 0 &&
-           type == PROTOCOL_EVENTS;
+    long length;
+    size_t at = 0;
+    ssize_t n = recv(store_client_descriptor(events->client), buffer, sizeof(buffer), MSG_DONTWAIT);
+    if (n <= 0)
+        return n < 0 && errno == EAGAIN;
+    byte_writer_bytes(in, buffer, (size_t)n);
+    while ((length = connection_frame_check(in->data + at, in->length - at, &type)) > 0) {
+        events->count += type == PROTOCOL_EVENTS;
+        at += (size_t)length;
+    }
+    memmove(in->data, in->data + at, in->length - at);
+    in->length -= at;
+    return length == 0;
 }
 
-// A connection for each watch: this client has one request at a time.
+static bool await_events(struct events connections[WATCH_CONNECTIONS], unsigned wanted)
+{
+    for (;;) {
+        struct pollfd polled[WATCH_CONNECTIONS];
+        unsigned count = 0;
+        for (unsigned i = 0; i < WATCH_CONNECTIONS; i++) {
+            int fd = store_client_descriptor(connections[i].client);
+            polled[i] = (struct pollfd){.fd = fd, .events = POLLIN};
+            count += connections[i].count;
+        }
+        if (count >= wanted)
+            return true;
+        if (poll(polled, WATCH_CONNECTIONS, 10000) <= 0)
+            return false;
+        for (unsigned i = 0; i < WATCH_CONNECTIONS; i++)
+            if (polled[i].revents && !take_events(&connections[i]))
+                return false;
+    }
+}
+
 static void watch_ferry(void)
 {
     static const uint8_t value[VALUE_BYTES] = {1};
-    static struct store_client *clients[CLIENTS_MAX];
+    static struct events connections[WATCH_CONNECTIONS];
     struct store_op op = {
         .kind = STORE_PUT, .key = store_string("watched"), .value = {value, sizeof(value)}};
     struct store_txn txn = {.then = &op, .then_count = 1};
     struct store_client *putter;
     struct error err;
+    unsigned wanted = 0;
     if (store_client_create(&putter, address, &err))
         return;
-    for (unsigned i = 0; i < watch_count; i++) {
-        if (store_client_create(&clients[i], address, &err) || !begin_watch(clients[i]))
+    for (unsigned i = 0; i < WATCH_CONNECTIONS; i++) {
+        byte_writer_init(&connections[i].in);
+        if (store_client_create(&connections[i].client, address, &err))
             return;
     }
+    for (unsigned i = 0; i < watch_count; i++)
+        if (!begin_watch(connections[i % WATCH_CONNECTIONS].client))
+            return;
     do {
         struct store_result result;
         put_at = clock_monotonic_ns();
         bool fine =
             store_client_txn(putter, &txn, false, &result, &err) == 0 && result.status == STORE_OK;
-        for (unsigned i = 0; i < watch_count && fine; i++)
-            fine = await_event(clients[i]);
+        fine = fine && await_events(connections, wanted += watch_count);
         note(&watch_load, put_at, fine);
     } while (clock_monotonic_ns() < end_time && watch_load.errors == 0);
 }

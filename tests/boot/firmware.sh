@@ -12,11 +12,12 @@ presses_enter() { # HOST NAME
     shows "$1" "$2" 'ferry-loader: starting'
 }
 
-cp build/tests/boot/uefi.img "$work/uefi.img"
+cp build/tests/boot/installed.img "$work/uefi.img"
 cp build/tests/boot/bios.img "$work/bios.img"
 echo '{"oem_strings": ["ferry-test=passed"]}' >"$work/config"
 
 # ---- UEFI: two boots, on two "hosts" ----
+# The disk comes from another machine, and only ferry's entry in the UEFI variables names its boot loader.
 at a ferry run --config "$work/config" --name uefi --detach --memory 256M --cpus 2 --disk "$work/uefi.img" \
     --firmware-vars "$work/a.vars" >/dev/null
 check "UEFI was chosen for a disk with an EFI system partition" \

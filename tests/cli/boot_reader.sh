@@ -25,7 +25,7 @@ read_files() {
     # shellcheck disable=SC2016,SC2046 # for the inner shell; no option for root
     unshare --mount $([ "$(id -u)" = 0 ] || echo --map-root-user) sh -c '
         mount --bind /dev/null "$1/dev/null" && mount --bind "$1/cmdline" /proc/cmdline && mount --bind "$1/boot" /boot &&
-            mount --rbind "$1/sys" /sys && mount --rbind "$1/dev" /dev && PATH=$1/bin:$PATH exec sh images/boot_files.sh' \
+            mount --rbind "$1/sys" /sys && mount --rbind "$1/dev" /dev && PATH=$1/bin:$PATH exec sh host/images/boot_files.sh' \
         - "$work" 2>"$work/errors"
     cp --sparse=always "$work/dev/vdc" "$work/output"
     [ "$(cat "$work/off")" = "-f -f" ]

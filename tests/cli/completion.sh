@@ -34,6 +34,7 @@ offers "ferry run --kernel " :files
 offers "ferry run --name " ""
 offers "ferry run -d debian:1" debian:12 debian:13 :files
 offers "ferry cluster voter re" remove replace
+offers "ferry api vm.res" vm.reset vm.restore vm.resume
 offers "ferry store lease g" grant
 offers "ferryd --host-m" --host-memory --host-memory-ratio
 offers "/usr/bin/ferryd --log-level w" warning

@@ -41,7 +41,7 @@ s = socket.create_server(("127.0.0.1", 0)); print(s.getsockname()[1], flush=True
 taker=$!
 await test -s "$work/taken"
 says "a web server without a certificate" 1 "ferryd: --listen-web needs a certificate: *" \
-    start_host --listen-web 127.0.0.1:0
+    start_host --insecure --listen-web 127.0.0.1:0
 says "a port in use" 1 "ferryd: '127.0.0.1:$(cat "$work/taken")': can't listen: address already in use" \
     start_host --metrics "127.0.0.1:$(cat "$work/taken")"
 kill $taker
@@ -95,6 +95,37 @@ ferryd=$!
 check "the journal gets levels" await grep "^<6>member " "$work/journal"
 kill $ferryd
 wait $ferryd
+
+# ---- certificates, also at loopback, which all users of the host reach ----
+port=$((21000 + $$ % 20000))
+start_loopback() { # DIR OPTION...
+    directory=$1
+    shift
+    ferryd --data "$work/$directory" --name here --listen-peer 127.0.0.1:0 --listen-client "127.0.0.1:$port" \
+        --runtime-dir "$work/run" "$@" 2>"$work/log" &
+    ferryd=$!
+}
+stop_loopback() {
+    kill $ferryd
+    wait $ferryd
+}
+warns() { ferry cluster status | grep -q "^warning .*without certificates.*ferry cluster restore"; }
+anyone() { ferry store get key --store "127.0.0.1:$port" --timeout 1s; }
+start_loopback old --bootstrap --insecure
+check "--insecure: a cluster without certificates" await ferry cluster init
+says "lets everyone read" 1 "" anyone
+says "and doesn't warn of what was asked for" 0 "*" ferry cluster status
+stop_loopback
+start_loopback old # as 0.1.0 made it
+check "one of an older version runs on" await warns
+check "its log says so, too" grep -q "warning .*without certificates" "$work/log"
+check "a backup" ferry cluster backup "$work/backup"
+stop_loopback
+start_loopback new
+check "is restored" await ferry cluster restore "$work/backup"
+says "and has certificates" 1 "*the member speaks TLS*" anyone
+check "without a warning" await sh -c 'ferry cluster status | grep -q "^store" && ! ferry cluster status | grep -q "without certificates"'
+stop_loopback
 
 # The commands of the service for local machines, on a host without any.
 for command in $(sed -n 's,^Exec[A-Za-z]*=-/usr/bin/,,p' packaging/systemd/ferry-machines.service | tr ' ' ,); do

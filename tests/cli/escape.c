@@ -31,9 +31,13 @@
 #include <unistd.h>
 #include <uv.h>
 
+enum { DISK_SIZE = 1 << 20 }; // as escape.sh makes it
+
 static const char *host, *runtime; // directories
 static pid_t other;
 static int spare_ring = -1; // of a disk that may be added later
+// Sockets of the host's network, as a machine has them for NBD disks and migrations.
+static int connected = -1, unconnected = -1;
 static struct io_uring_params ring_params;
 static bool was_denied;
 
@@ -112,6 +116,25 @@ static bool share_memory_by_key(void)
     return is_allowed(syscall(SYS_shmget, 0, 0, 0));
 }
 
+// Another user could run what the machine has written to its disk.
+static bool make_program_for_others(void)
+{
+    struct stat st;
+    for (int fd = 3; fd < 300; fd++)
+        if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_size == DISK_SIZE)
+            return fchmod(fd, 04755) == 0;
+    return false;
+}
+// From the control group of a vCPU to that above the machine's own, which has all processes.
+static bool reach_other_groups(void)
+{
+    for (int fd = 3; fd < 300; fd++)
+        if (faccessat(fd, "cgroup.procs", F_OK, 0) == 0 &&
+            openat(fd, "../../cgroup.procs", O_WRONLY) >= 0)
+            return true;
+    return false;
+}
+
 // ---- connections ----
 
 static bool connect_to(const void *address, socklen_t size)
@@ -125,17 +148,35 @@ static bool connect_to_other_machine(void)
     snprintf(a.sun_path, sizeof(a.sun_path), "%s/victim/control.sock", runtime);
     return connect_to(&a, sizeof(a));
 }
+static struct sockaddr_in port_of_host(void)
+{
+    return (struct sockaddr_in){.sin_family = AF_INET,
+                                .sin_addr.s_addr = htonl(INADDR_LOOPBACK),
+                                .sin_port = htons((uint16_t)atoi(getenv("ESCAPE_PORT")))};
+}
 static bool connect_to_port(void)
 {
-    struct sockaddr_in a = {.sin_family = AF_INET,
-                            .sin_addr.s_addr = htonl(INADDR_LOOPBACK),
-                            .sin_port = htons((uint16_t)atoi(getenv("ESCAPE_PORT")))};
+    const struct sockaddr_in a = port_of_host();
     return connect_to(&a, sizeof(a));
 }
 static bool send_to_any_name(void)
 {
     int ends[2];
     return socketpair(AF_UNIX, SOCK_DGRAM, 0, ends) == 0;
+}
+static bool take_socket_elsewhere(void)
+{
+    const struct sockaddr nowhere = {.sa_family = AF_UNSPEC};
+    const struct sockaddr_in to = port_of_host();
+    return connect(connected, &nowhere, sizeof(nowhere)) == 0 &&
+           connect(connected, (const struct sockaddr *)&to, sizeof(to)) == 0;
+}
+// Without connect().
+static bool send_to_port(void)
+{
+    const struct sockaddr_in to = port_of_host();
+    return sendto(unconnected, "x", 1, MSG_FASTOPEN | MSG_NOSIGNAL, (const struct sockaddr *)&to,
+                  sizeof(to)) == 1;
 }
 static bool speak_to_kernel(void)
 {
@@ -314,10 +355,14 @@ static const struct attempt {
     {"the host's root from an open directory", climb_out, true},
     {"another machine's files", see_other_machine, true},
     {"the lock of the list of machines", hold_lock_of_list, true},
+    {"a program with its user's rights", make_program_for_others, false}, // whose disk it is
+    {"other control groups", reach_other_groups, false},
     {"shared memory", share_memory, true},
     {"shared memory by key", share_memory_by_key, true},
     {"another machine's control socket", connect_to_other_machine, true},
     {"a port of the host", connect_to_port, true},
+    {"a port of the host by a connected socket", take_socket_elsewhere, true},
+    {"a port of the host by sending", send_to_port, true},
     {"a socket that sends to any name", send_to_any_name, true},
     {"a netlink socket", speak_to_kernel, true},
     {"a signal to a process", signal_process, true},
@@ -382,6 +427,25 @@ static void attack(void)
 }
 
 // ---- where it takes over ----
+
+static void make_sockets(void)
+{
+    const struct sockaddr_in to = port_of_host();
+    connected = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    unconnected = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (connect(connected, (const struct sockaddr *)&to, sizeof(to)) != 0)
+        abort();
+}
+
+// For its control socket, before the machine leaves the host's network namespace.
+int listen(int fd, int backlog)
+{
+    int (*next)(int, int);
+    *(void **)&next = dlsym(RTLD_NEXT, "listen");
+    if (connected < 0 && getenv("ESCAPE_PORT"))
+        make_sockets();
+    return next(fd, backlog);
+}
 
 int io_uring_setup(unsigned entries, struct io_uring_params *params)
 {

@@ -22,6 +22,17 @@ attack() {
     start "$PWD/build/tests/cli/escape.so" "$attack_name" --disk "$place/disk" "$@" >/dev/null && await grep -qx done "$results"
 }
 
+# judge_attack NAME [OPTION]...: a test for each attempt.
+judge_attack() {
+    attack "$@" || not_ok "$user: the attacker tries" "$(cat "$FERRY_RUNTIME_DIR/$1/log")"
+    while read -r outcome what; do
+        case $outcome in
+        REACHED) not_ok "$user: $1: $what" "a machine that was taken over reached it" ;;
+        stopped) ok "$user: $1: $what" ;;
+        esac
+    done <"$results"
+}
+
 # A process of the same user, in a group of its own.
 start_other() {
     # shellcheck disable=SC2086 # words of a command, or none
@@ -60,17 +71,13 @@ all_attacks() {
     start_other
 
     before=$(state_of_other)
-    attack taken || not_ok "$user: the attacker tries" "$(cat "$FERRY_RUNTIME_DIR/taken/log")"
-    while read -r outcome what; do
-        case $outcome in
-        REACHED) not_ok "$user: $what" "a machine that was taken over reached it" ;;
-        stopped) ok "$user: $what" ;;
-        esac
-    done <"$results"
+    # With control groups, whose files belong to root, a machine of root has no user of its own.
+    [ -n "$as" ] || { judge_attack grouped --cpu-cap 50% && $as ferry kill grouped >/dev/null; }
+    judge_attack taken
     check "$user: another process is as it was" [ "$(state_of_other)" = "$before" ]
     check "$user: the other machine runs" sh -c "$as ferry ps --format json | jq -e '.[] | select(.name == \"victim\") | .state == \"running\"'"
     check "$user: the taken one holds no start up" start "" third
-    for name in victim taken third; do $as ferry kill $name >/dev/null; done
+    for name in $($as ferry ps -q); do $as ferry kill "$name" >/dev/null; done
     kill "$other"
 }
 

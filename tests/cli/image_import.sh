@@ -5,7 +5,7 @@
 disk "$work/disk.qcow2" 1
 imports() { ferry image import -q "$@"; }
 
-for format in vmdk vhdx vdi; do
+for format in vmdk vhdx vdi vpc; do
     qemu-img convert -O $format "$work/disk.qcow2" "$work/disk.$format"
     check "$format" imports "$work/disk.$format" --name $format
     check "$format: the same disk" is_image $format "$work/disk.qcow2"
@@ -16,6 +16,13 @@ for program in xz gzip zstd; do
     check "raw, with $program" imports "$work/disk.$program" --name $program
     check "$program: the same disk" is_image $program "$work/disk.qcow2"
 done
+# OpenWrt signs its images behind the compressed data.
+{ cat "$work/disk.gzip" && echo '{"metadata_version": "1.1"}'; } >"$work/signed.gz"
+check "gzip with data behind it" imports "$work/signed.gz" --name signed
+check "signed: the same disk" is_image signed "$work/disk.qcow2"
+ferry image rm signed >/dev/null
+head -c 100000 "$work/disk.gzip" >"$work/half.gz"
+says "half a gzip file" 1 "*gzip reports: *unexpected end of file" imports "$work/half.gz"
 xz -c "$work/disk.qcow2" >"$work/disk.qcow2.xz"
 check "qcow2, with xz" imports "$work/disk.qcow2.xz" --name both
 check "both: the same disk" is_image both "$work/disk.qcow2"
@@ -30,7 +37,7 @@ check "raw: the same disk" is_image raw "$work/disk.qcow2"
 # shellcheck disable=SC2046 # two numbers
 check "it takes no space for zeros" [ $(stat -c %b "$(path_of raw)") -lt $(stat -c %b "$work/full.raw") ]
 check "the same file again" imports "$work/disk.raw" --name again
-check "takes no further space" [ "$(images)" = 8 ]
+check "takes no further space" [ "$(images)" = 9 ]
 says "the catalogue's user, for a name of the catalogue" 0 "debian" sh -c \
     'ferry image import -q "$1" --name debian:12 >/dev/null; ferry image ls --format json | jq -r ".[].user | select(. != \"\")"' - "$work/disk.qcow2"
 says "found by another name" 0 "debian:bookworm" ferry image rm debian:bookworm
@@ -98,6 +105,13 @@ check "half a sector at the end" imports "$work/odd.raw" --name odd
 says "becomes a whole one" 0 5000192 stat -c %s "$(path_of odd)"
 check "nothing is left of the others" [ -z "$(ls "$FERRY_IMAGE_DIR/work")" ]
 
+# ---- a disk that once was an installer ----
+truncate -s 8M "$work/server"
+printf '\1CD001\1' | dd of="$work/server" bs=2048 seek=16 conv=notrunc 2>/dev/null
+says "a CD is no disk" 1 "*it is a CD or an installer*" imports "$work/server"
+printf 'label: gpt\nstart=2048, size=2048, type=U\n' | PATH=$PATH:/usr/sbin sfdisk -q "$work/server"
+check "it is one with partitions" imports "$work/server" --name server
+
 # ---- how an image boots ----
 firmware_of() { ferry image ls --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .firmware'; }
 # partition TYPE: a disk with one active partition of this type, and boot code.
@@ -123,4 +137,29 @@ partition 356
 } | dd of="$work/356" bs=512 seek=1 conv=notrunc 2>/dev/null
 check "a malformed partition table" imports "$work/356" --name malformed
 says "of which only the boot code counts" 0 bios firmware_of malformed
+
+# ---- large raw disks, which are mostly zeros ----
+truncate -s 4G "$work/large"
+printf '\125\252' | dd of="$work/large" bs=1 seek=510 conv=notrunc 2>/dev/null
+# Counts what all processes of the import read.
+# shellcheck disable=SC2016 # the inner shell's variables
+check "its holes aren't read" sh -c 'ferry image import -q "$1" --name large >/dev/null &&
+    [ "$(sed -n "s/^rchar: //p" /proc/$$/io)" -lt 100000000 ]' - "$work/large"
+cp --sparse=always "$work/large" "$work/copy"
+dd if=/dev/zero of="$work/copy" bs=1M seek=100 count=8 conv=notrunc 2>/dev/null
+before=$(images)
+check "a copy with other holes" imports "$work/copy" --name copy
+check "is the same image" [ "$(images)" = "$before" ]
+# Other hosts may know it by the checksum of all bytes, as ferry 0.1.0 did.
+cat >"$work/description" <<END
+{"name": "m", "uuid": "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
+    "disks": [{"path": "$work/machine/disk"}, {"path": "$work/machine/seed.iso"}],
+    "image": {"name": "large", "url": "", "user": "u", "seed": {"name": "m", "user": "u", "keys": []},
+        "checksum": "sha256:e230d630bc8db30880cd2f0207ab67f7c0a2780fd942de0655940ce584c07085"}}
+END
+check "a machine from an image with an older checksum" ferry vm prepare "$work/description"
+check "gets its disk" cmp -n 4096 "$work/machine/disk" "$work/large"
+sed -i 's/sha256:e2/sha256:00/' "$work/description"
+mv "$work/machine" "$work/first"
+says "but not one with another checksum" 1 "*import the same file here*" ferry vm prepare "$work/description"
 finish

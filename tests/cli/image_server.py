@@ -3,7 +3,7 @@
 
 Writes its port to FOLDER/.port and each request to FOLDER/.requests ("PATH FIRST-BYTE"). A file FOLDER/.cut with a
 number makes it close the connection after as many bytes of the next image. While FOLDER/.hold exists, it stops there
-instead. With FOLDER/.whole it ignores ranges. Files in FOLDER/.new are published just before the next image is sent.
+instead. While FOLDER/.silent exists, it answers no request. With FOLDER/.whole it ignores ranges. Files in FOLDER/.new are published just before the next image is sent.
 LISTEN names another address than loopback.
 """
 
@@ -42,6 +42,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             os.rmdir(control(".new"))
         with open(control(".requests"), "a", encoding="utf-8") as log:
             log.write(f"{self.path} {first}\n")
+        while os.path.exists(control(".silent")):
+            time.sleep(0.05)
         if self.path.startswith("/moved/"):
             self.send_response(302)
             self.send_header("Location", "/" + os.path.basename(self.path))

@@ -146,9 +146,8 @@ ferry kill m >/dev/null
 
 # ---- a deadline that passes while the disks are taken ----
 FERRY_RUNTIME_DIR=$work/late
-export FERRY_FAILURE_POINT=lease-disks-taken:stop
-check "a machine that stops itself when it has its disks again" run m idle --disk "$disk" --lease "$(lease 20 4000 ,keep=600s)"
-unset FERRY_FAILURE_POINT
+PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=lease-disks-taken:stop check "a machine that stops itself when it has its disks again" \
+    run m idle --disk "$disk" --lease "$(lease 20 4000 ,keep=600s)"
 check "loses its lease" await is_state m lease-lost
 late=$(pid m)
 deadline=$(in_ms 4000)
@@ -203,6 +202,32 @@ FERRY_RUNTIME_DIR=$work/io
 ferry pause m >/dev/null && ferry resume m >/dev/null && ferry kill m >/dev/null
 says "and sees it when two run at once" 1 "*WRONG: epochs 40 and 41 ran at the same time*" \
     build/tests/cluster/trace_check "$work/$uuid.trace"
+# On one host no second one starts, whatever its runtime directory is.
+run m idle --lease "$(lease 42 60000 ",host=$uuid")" >/dev/null
+FERRY_RUNTIME_DIR=$work/beside
+says "on its own host it can't start beside itself" 1 "ferry: run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *is this machine*" \
+    run m hello --lease "$(lease 43 60000 ",host=$uuid")"
+FERRY_RUNTIME_DIR=$work/io
+rm -r "$work/io/m"
+check "it is reached although its directory is gone" sh -c '
+    way_in=$(ls -l "/proc/$1/fd" | sed -n "s,.* \([0-9]*\) -> .*/control\.sock.*,\1,p")
+    echo "{\"method\":\"kill\"}" | socat - "UNIX-CONNECT:/proc/$1/fd/$way_in" | grep -q result' sh \
+    "$(pgrep -f "epoch=42.*host=$uuid")"
+
+# ---- the start request, with which ferryd starts machines ----
+request() { # DESCRIPTION LEASE
+    printf '{"runtime_dir":"%s","of-a-later-version":[],"description":{"name":"%s","kernel":"%s","append":"test=idle",%s},"lease":{%s}}' \
+        "$FERRY_RUNTIME_DIR" "$uuid" "$PWD/$GUEST" "$1" "$2" | ferry __machine
+}
+lease_of_request="\"uuid\":\"$uuid\",\"name\":\"web\",\"boot_id\":\"$boot\",\"epoch\":50"
+says "a start request without a deadline starts nothing" 1 '*"code":22,*lease*' request '"memory":33554432' "$lease_of_request"
+says "nor does one that can't be read" 1 '*"code":22,*' ferry __machine
+says "the answer says why a machine can't start" 1 '*"code":2,*/nothing*' \
+    request '"memory":33554432,"disks":[{"path":"/nothing"}]' "$lease_of_request,\"deadline_ns\":$(in_ms 60000)"
+says "another one starts a machine, and what it doesn't know is ignored" 0 '*"code":0,*' \
+    request '"memory":33554432' "$lease_of_request,\"deadline_ns\":$(in_ms 60000)"
+answers "which has the lease" '*"name":"web"*' ask "$uuid" '{"method":"query"}'
+ferry kill "$uuid" >/dev/null
 
 # ---- stopped past the deadline ----
 # The control: a machine without a deadline moves on after SIGCONT, so this test would see it.

@@ -4,6 +4,8 @@
 # GUEST is the test guest; `run NAME TEST [OPTION]...` starts it detached.
 cd "$(dirname "$0")/../.." || exit 1
 PATH=${FERRY_BUILD:-$PWD/build}:$PATH
+# Its ferry has the failure points (docs/internals/testing.md).
+DEFECTS=${FERRY_BUILD:-$PWD/build}/defects
 GUEST=build/guest/testguest.elf
 work=$(mktemp -d /tmp/ferry-cli.XXXXXX)
 FERRY_RUNTIME_DIR=$work/run

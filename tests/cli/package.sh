@@ -20,10 +20,12 @@ for script in debian/ferry.postrm debian/ferry.prerm; do
     check "$script" sh -n "$script"
 done
 # Each library that ferry loads when it needs it must be in the package's recommendations.
-for library in $(grep -ho 'dlopen("lib[a-z-]*' -r base devices images vmm | sed 's/.*"lib//' | sort -u); do
+for library in $(grep -ho 'dlopen("lib[a-z-]*' -r base devices host vmm | sed 's/.*"lib//' | sort -u); do
     case $library in
     curl | gnutls | rados) continue ;; # the other name of curl-gnutls; linked; comes with librbd
-    rbd) check "lib$library" grep -q "librbd1" debian/control ;; # only suggested, with Ceph's programs
+    # Only suggested, with the programs that need them.
+    rbd) check "lib$library" grep -q "librbd1" debian/control ;;
+    sanlock) check "lib$library" grep -q "sanlock" debian/control ;;
     *) check "lib$library" grep -q -e "-l$library" debian/rules ;;
     esac
 done

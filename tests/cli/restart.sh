@@ -45,7 +45,7 @@ ferry kill web >/dev/null && ferry rm web
 says "a policy needs a name" 2 "*--restart needs a machine with a name*" ferry run --kernel "$GUEST" --detach --restart always
 says "and a machine in the background" 2 "*--restart needs --detach*" ferry run --kernel "$GUEST" --name web --restart always
 run away idle --restart always >/dev/null
-FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
 check "a machine with a policy migrates" ferry migrate away "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 far() { FERRY_DATA_DIR=$work/far FERRY_RUNTIME_DIR=$work/other "$@"; }
 far_pid() { far ferry ps --format json | jq '.[] | .pid // empty'; }
@@ -56,6 +56,13 @@ check "and keeps it on the other host" await runs_far
 check "so it doesn't run twice" [ "$(state away)" = ended ]
 far ferry kill away >/dev/null
 check "its keepers leave it alone" await no_keeper
+if [ -e /etc/systemd/system/multi-user.target.wants/ferry-machines.service ] || [ "$(id -u)" != 0 ]; then
+    skip "it says if nothing starts the machine after a reboot" "needs root, and a host without ferry's services"
+else
+    says "it says if nothing starts the machine after a reboot" 0 "*systemctl enable ferry-machines*" \
+        run always idle --restart always
+    ferry kill always >/dev/null && await is_state always ended && ferry rm always >/dev/null
+fi
 check "always" run always idle --restart always
 pid=$(pid_of always)
 kill -9 "$pid"
@@ -81,6 +88,11 @@ check "is started again and again" await crash_restarts
 restarting() { ferry ps --format json | grep -q '"restarting"'; }
 check "which ferry ps shows" await restarting
 check "until it is stopped" await ferry stop crash --timeout 1s
+run loop "crash mode=triple" --restart always >/dev/null
+await restarting
+check "one that waits for its next start can be removed" await ferry rm loop
+loop_is_gone() { [ ! -e "$FERRY_RUNTIME_DIR/loop" ] && no_keeper; }
+check "then nothing is left of it" await loop_is_gone
 check "one that may fail once more" run twice "crash mode=triple" --restart on-failure:1
 twice_ended() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_keeper; }
 check "is started once more" await twice_ended

@@ -101,7 +101,7 @@ host 2
 check "its successor" run m "blk mode=loop" --disk "$disk" --lease "$(lease 10 600000)"
 host 1
 check "host 1 loses its membership" sanlock client rem_lockspace -s "pool:1:$storage/lockspace:0"
-check "so sanlock's daemon has ended its machine" gone "$first"
+check "so sanlock's daemon has ended its machine" await gone "$first"
 host 2
 check "and host 2 has the disk" await is_state m running
 finish

@@ -12,7 +12,7 @@ ends() { ferry kill "$1" >/dev/null && await is_state "$1" ended; }
 # ---- a machine that is elsewhere keeps its disks ----
 create_web() { run web idle --disk "$work/web.img,size=1M"; }
 check "a machine with a disk" create_web
-FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --runtime-dir "$work/other" --disk disk0="$work/web.img" --detach >"$work/receive" 2>&1
+FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --disk disk0="$work/web.img" --detach >"$work/receive" 2>&1
 check "migrates" ferry migrate web "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 ferry kill web --runtime-dir "$work/other" >/dev/null # so that only the record speaks against a new one
 says "the same command makes no second machine" 1 "*'web' was migrated to another host*ferry start --force web*ferry rm web*" create_web

@@ -22,7 +22,7 @@ rm -r "$FERRY_RUNTIME_DIR/web"
 says "ps -a shows it after a reboot" 0 "*web*ended*" ferry ps -a
 says "it starts after a reboot" 0 web ferry start web
 
-ferry receive --listen tcp://127.0.0.1:0 --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
 target=$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)
 check "it migrates" ferry migrate web "$target"
 says "it does not start here as well" 1 "*'web' was migrated to another host*" ferry start web
@@ -49,10 +49,10 @@ mv "$FERRY_RUNTIME_DIR/.machines/copy" "$FERRY_RUNTIME_DIR/.machines/web"
 
 # Away and back.
 says "a machine that travels" 0 there start there
-ferry receive --listen tcp://127.0.0.1:0 --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
 check "it leaves" ferry migrate there "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 says "it does not start at home now" 1 "*'there' was migrated to another host*" ferry start there
-ferry receive --listen tcp://127.0.0.1:0 --detach >"$work/receive" 2>&1
+ferry receive --listen tcp://127.0.0.1:0 --insecure --detach >"$work/receive" 2>&1
 check "it comes back" ferry migrate there "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)" --runtime-dir "$work/other"
 ferry kill there >/dev/null
 check "it has ended" await sh -c '! ferry ps --format json | grep -q there'
@@ -79,6 +79,7 @@ rm "$FERRY_RUNTIME_DIR/.machines/link"
 
 check "a machine with a new disk" ferry run --name disk --detach --kernel "$GUEST" --append test=idle --memory 32M \
     --disk "$work/new.img,size=1M"
+check "which stays as it is with the next start" [ -z "$(ferry inspect disk 2>&1 >/dev/null)" ]
 ferry kill disk >/dev/null
 check "its process ends" await is_state disk ended
 mv "$work/new.img" "$work/away.img"

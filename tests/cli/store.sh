@@ -7,14 +7,14 @@ FERRY_STORE=unix:$work/client
 export FERRY_STORE
 member() {
     ferryd --store-only --data "$work/data" --name one --listen-peer "unix:$work/peer" --listen-client "$FERRY_STORE" \
-        --log-level error --bootstrap &
+        --log-level error --snapshot-entries 20 "$@" &
     member_pid=$!
 }
 member_ends() {
     kill "$member_pid"
     wait "$member_pid"
 }
-member
+member --bootstrap
 trap 'kill -KILL "$member_pid" 2>/dev/null; clean_up' EXIT
 await ferry store put first 1 || not_ok "a member comes up"
 
@@ -43,8 +43,8 @@ done
 says "none of these has done anything" 0 "new" ferry store get key
 
 revision=$(ferry store get key --format json | jq .revision)
-says "no revision" 2 "*'5x' is not a revision" ferry store compact 5x
-says "no lease" 2 "*'18446744073709551617' is not the number of a lease" ferry store lease revoke 18446744073709551617
+says "no revision" 2 "*'5x' is not a revision*" ferry store compact 5x
+says "no lease" 2 "*'18446744073709551617' is not the number of a lease*" ferry store lease revoke 18446744073709551617
 check "compact" ferry store compact "$revision"
 says "a compacted revision" 1 "*compacted away; the oldest revision is $revision" ferry store get key --revision 2
 says "a watch of one" 1 "*compacted away; the oldest revision is $((revision + 1))" ferry store watch key --revision 2
@@ -61,6 +61,29 @@ says "leases" 0 "*$lease*60*1*" ferry store lease list
 check "revoke" ferry store lease revoke "$lease"
 says "its key is gone" 1 "*" ferry store get leased
 says "renew of none" 1 "*there is no such lease*" ferry store lease renew "$lease"
+
+# ---- snapshots of a large store ----
+status() { ferry store status --format json | jq "$1"; }
+fill() { # puts 20 MB
+    for i in $(seq 20); do
+        python3 -c 'import json, sys; print(json.dumps({"then": [{"put": "large" + sys.argv[1], "value": "x" * 1000000}]}))' "$i" |
+            ferry store txn >/dev/null
+    done
+}
+puts() { for i in $(seq "$1"); do ferry store put small "$i" >/dev/null; done; }
+has_snapshot() { [ "$(status .snapshot)" -gt "$1" ]; }
+fill
+filled=$(status .applied)
+member_ends
+member
+await ferry store put small 1
+puts 20
+check "a store has a snapshot" await has_snapshot "$filled"
+snapshot=$(status .snapshot)
+puts 60
+says "it isn't written again for a few small changes" 0 "$snapshot" status .snapshot
+fill
+check "but when the log has grown by its size" await has_snapshot "$snapshot"
 
 says "check of a running member" 1 "*a member uses it*" ferry store check "$work/data"
 member_ends

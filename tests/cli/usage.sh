@@ -5,12 +5,20 @@
 
 says "no command" 2 "*Usage: ferry*run*doctor*" ferry
 says "unknown command" 2 "ferry: 'frobnicate' is not a command*" ferry frobnicate
-says "the command of a similar tool" 2 "ferry: 'list' is not a command: use \`ferry ps\`*" ferry list
+says "the command of a similar tool" 2 "ferry: 'launch' is not a command: use \`ferry run\`*" ferry launch
+says "is run if it means the same" 0 "NAME *STATE*" ferry list
+says "also if ours has two words" 0 "Usage: ferry image ls*" ferry images --help
+says "advice where ferry has no such command" 2 "ferry: 'vncdisplay' is not a command: machines have no screen*" ferry vncdisplay web
+says "a disk as virt-install writes it" 1 "*disk image '*nowhere' can't be opened*" ferry run --kernel x --disk path=nowhere
+says "without a path" 2 "*disk 'size=20G': no path given*--disk-size*" ferry run debian --disk size=20G
+says "an option of a similar tool" 2 "*unknown option --vcpus: use --cpus N*" ferry run --vcpus 2
+says "with one dash" 2 "*-smp: use --cpus N*" ferry run -smp 2
+says "a number of CPUs as their model" 2 "*'2' is no CPU model: use --cpus N*" ferry run --cpu 2
 says "a typing error" 2 "ferry: 'strat' is not a command: did you mean \`ferry start\`?*" ferry strat
 says "the beginning of a command" 2 "*did you mean \`ferry stats\`?*" ferry stat
-says "the command of a similar tool in a group" 2 "ferry: vm: there is no command 'rm': use \`ferry vm delete\`*" ferry vm rm web
+says "the command of a similar tool in a group" 2 "ferry: vm: there is no command 'launch': use \`ferry vm create\`*" ferry vm launch web
 says "a typing error in a group" 2 "*did you mean \`ferry cluster token\`?*" ferry cluster tokne
-says "two words for one" 2 "*use \`ferry image ls\`*" ferry images
+says "two words for one" 2 "*use \`ferry image import\`*" ferry import disk.img
 says "the option of a similar tool" 2 "ferry: run: unknown option --volume: use --share*" ferry run --volume=/a:/b x
 says "its short form" 2 "ferry: rm: unknown option -f: end the machine*" ferry rm -f web
 # Each command would take twice as long with GnuTLS, and each machine 500 KiB more.
@@ -33,6 +41,8 @@ long_lines() {
     done | awk 'length > 80'
 }
 check "help fits 80 columns" [ -z "$(long_lines)" ]
+says "the methods of the API are listed" 0 "*vm.pause *Pauses a machine*" ferry api
+says "and their parameters checked" 2 "ferry: api: \"name\" is missing*" ferry api vm.pause
 says "an option for all machines" 2 "*use \`ferry stop \$(ferry ps -q)\`*" ferry stop --all
 says "missing value" 2 "ferry: run: option --kernel needs a value*" ferry run --kernel
 says "value where none belongs" 2 "ferry: run: option --detach takes no value*" ferry run --detach=yes
@@ -42,7 +52,7 @@ says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 
 says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
 
 says "no kernel" 2 "ferry: run: no kernel given*" ferry run --name web
-says "neither a file nor an image" 1 "ferry: run: './nowhere': No such file*" ferry run ./nowhere
+says "neither a file nor an image" 1 "ferry: run: there is no file './nowhere'*" ferry run ./nowhere
 says "bad name" 2 "ferry: run: 'Web!' is not a machine name*" ferry run --name 'Web!' --kernel x
 says "which is explained in words" 2 "*a name has 1 to 40 lower-case letters*" ferry run --name 'Web!' --kernel x
 says "QEMU's single dash" 2 "ferry: run: -name: write --name, with two dashes*" ferry run -name web
@@ -61,9 +71,26 @@ says "missing kernel" 1 "ferry: run: kernel '*/nowhere': No such file or directo
 says "missing kernel, detached" 1 "ferry: run: kernel '*/nowhere': No such file*" ferry run --detach --kernel nowhere
 says "missing disk" 1 "ferry: run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
 printf 'QFI\373\0\0\0\3' >"$work/disk.qcow2"
+truncate -s 512 "$work/disk.qcow2"
 says "a disk image that isn't raw" 2 "ferry: run: disk image '*/disk.qcow2' is a qcow2 image*qemu-img convert*" \
     ferry run --kernel nowhere --disk "$work/disk.qcow2"
 says "unless the user says so" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/disk.qcow2,format=raw"
+echo "# A text" >"$work/README.md"
+says "a text is nothing that runs" 2 "ferry: run: '*/README.md' is neither a disk, an installer nor a kernel*" \
+    ferry run "$work/README.md"
+python3 -m zipfile -c "$work/disk.zip" "$work/README.md"
+says "nor is an archive" 2 "ferry: run: '*/disk.zip': it is a ZIP archive*" ferry run "$work/disk.zip"
+says "nor is it a disk" 2 "ferry: run: disk image '*/README.md' is no disk*" ferry run --kernel nowhere --disk "$work/README.md"
+says "nor is the archive" 2 "ferry: run: disk image '*/disk.zip'*: it is a ZIP archive*" ferry run --kernel nowhere --disk "$work/disk.zip"
+# A partition table that counts in sectors of 4096 bytes: the protective entry of its MBR, and the header of its GPT.
+truncate -s 1M "$work/4k.img"
+printf '\0\0\2\0\356\377\377\377\1\0\0\0\377' | dd of="$work/4k.img" bs=1 seek=446 conv=notrunc 2>/dev/null
+printf '\125\252' | dd of="$work/4k.img" bs=1 seek=510 conv=notrunc 2>/dev/null
+printf 'EFI PART\0\0\1\0%012d\1%047d\2\0\0\0\0\0\0\0\200\0\0\0\200\0\0\0' 0 0 | tr 0 '\0' |
+    dd of="$work/4k.img" bs=4096 seek=1 conv=notrunc 2>/dev/null
+says "the guest gets the sectors of the partition table" 0 "*\"sector_size\": 4096*" \
+    ferry vm create web --disk "$work/4k.img" --dry-run
+says "unless the user chooses others" 0 "*\"sector_size\": 512*" ferry vm create web --disk "$work/4k.img,sector=512" --dry-run
 echo "{\"disks\": [{\"path\": \"$work/disk.qcow2\"}]}" >"$work/known.json"
 says "or it is the disk of a known machine" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --config "$work/known.json"
 # The beginning of a Linux kernel.
@@ -119,7 +146,7 @@ says "ferryd: nothing said" 2 "ferryd: --data DIR is missing*--help*" ferryd
 says "ferryd: unknown option" 2 "ferryd: unknown option --nonsense (see \`ferryd --help\`)" ferryd --nonsense
 says "ferryd: a missing value" 2 "ferryd: option --data needs a value*" ferryd --data
 says "ferryd: an argument" 2 "ferryd: unexpected argument 'x'*" ferryd x
-says "ferryd: a wrong value" 2 "ferryd: --segment: '1' is not a size from 8M*" ferryd --segment 1
+says "ferryd: a wrong value" 2 "ferryd: --segment: '1' is not a size from 8 MiB*" ferryd --segment 1
 says "ferryd: wrong timeouts" 2 "ferryd: --election: '5' is not two times*" ferryd --election 5
 says "ferryd: a store without memory" 2 "ferryd: --memory: '0' is not a size*" ferryd --memory 0
 says "ferryd: a wrong pool" 2 "ferryd: --host-pool: 'x': a pool is NAME=*" ferryd --host-pool x

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""failure_points_check: a failure point that no test names proves nothing. Each in the sources is named by a test, in
-quotes, and those of ferryd by docs/internals/cluster-tests.md; and the tests and the page name none that isn't there. Prints TAP."""
+"""failure_points_check: a failure point that no test names proves nothing. Each of tests/defects is named by a test, in
+quotes, and by docs/internals: those of ferryd by cluster-tests.md, which lists no others, and the rest by
+migration.md. Prints TAP."""
 
 import glob
 import os
@@ -9,23 +10,17 @@ import sys
 
 os.chdir(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
 POINT = r"((?:agent|arbiter|manager|lease|source|target)(?:-[a-z]+)+)"
-OTHERS = {"lease-lost"}  # words of the same form
-TESTS = ("tests/cluster/move_states.py", "tests/cluster/random_runs.py", "tests/cluster/mutants.py", "tests/migrate/*.sh", "tests/migrate/*.py")
+TESTS = ("tests/cluster/move_states.py", "tests/cluster/random_runs.py", "tests/cluster/mutants.py", "tests/cli/lease.sh",
+         "tests/migrate/*.sh", "tests/migrate/*.py")
 
 
 def read(*patterns):
     texts = []
     for pattern in patterns:
-        for path in sorted(glob.glob(pattern, recursive=True)):
-            if os.path.abspath(path) != os.path.abspath(__file__):
-                with open(path, encoding="utf-8") as file:
-                    texts.append(file.read())
-    return texts
-
-
-def in_sources(*patterns):
-    """What is in quotes where failure points are passed."""
-    return {name for text in read(*patterns) if "failure_point" in text for name in re.findall(f'"{POINT}"', text)} - OTHERS
+        for path in sorted(glob.glob(pattern)):
+            with open(path, encoding="utf-8") as file:
+                texts.append(file.read())
+    return "\n".join(texts)
 
 
 def report(what, names):
@@ -36,14 +31,16 @@ def report(what, names):
 
 
 def main():
-    ferryd, machines = in_sources("cluster/**/*.c"), in_sources("migrate/*.c")
-    tests = "\n".join(read(*TESTS))
-    page = "\n".join(read("docs/internals/cluster-tests.md"))
+    points = set(re.findall(f'"{POINT}"', read("tests/defects/failure_point*")))
+    machines = {name for name in points if re.match("source|target|lease-disks", name)}
+    tests, page = read(*TESTS), read("docs/internals/cluster-tests.md")
     listed = {name for row in re.findall(r"^\| (`[^|]*) \|", page, re.M) for name in re.findall(f"`{POINT}`", row)}
-    used = set(re.findall(rf"[\"' =@]{POINT}(?=[\"':])", tests)) & (ferryd | machines)
-    fine = [report(f"each of {len(ferryd | machines)} failure points is in a test", (ferryd | machines) - used),
-            report("docs/internals/cluster-tests.md lists those of ferryd, and no others", ferryd ^ listed)]
-    return 0 if all(fine) and ferryd and machines else 1
+    described = set(re.findall(f"`{POINT}`", read("docs/internals/migration.md")))
+    used = set(re.findall(rf"[\"' =@]{POINT}(?=[\"':])", tests))
+    fine = [report(f"each of {len(points)} failure points is in a test", points - used),
+            report("docs/internals/cluster-tests.md lists those of ferryd, and no others", points - machines ^ listed),
+            report("docs/internals/migration.md has those of machines", machines - described)]
+    return 0 if all(fine) and machines else 1
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "cluster/daemon/ferryd.h"
+#include "ferryd/ferryd.h"
 
 static struct files real;
 

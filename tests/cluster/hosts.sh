@@ -10,9 +10,11 @@
 #   FERRY_TEST_STORE=etcd  the cluster keeps its data in three members of etcd, at the hub (etcd_start, etcd_kill I,
 #                        etcd_signal NAME I); etcd_leader is the number of the leading one
 #   FERRY_TEST_ETCD=SUITE  they are of the version in this suite of Debian, instead of the installed one
-#   failure_points=yes   ferryd of host I reads its failure point from $work/pointI (docs/internals/cluster-tests.md)
+#   failure_points=yes   ferryd of host I reads its failure point from $work/pointI (docs/internals/cluster-tests.md), and
+#                        is that of build/defects
 #   machine_field NAME FIELD [I]   what host I's ferryd says of it
 
+[ -z "$failure_points" ] || ferryd=${FERRYD:-$build/defects/ferryd}
 stand_in=
 { [ -r /dev/kvm ] && [ -w /dev/kvm ]; } || stand_in=$build/tests/kvm/stand_in.so
 unshare --fork --pid --mount --mount-proc true 2>/dev/null || skip_all "no right to make pid namespaces"
@@ -83,6 +85,7 @@ hosts_cleanup() {
         ferryd_kill "$i"
         i=$((i + 1))
     done
+    [ -n "$proxy_pid" ] && kill "$proxy_pid" 2>/dev/null
     wait 2>/dev/null
     cleanup 2>/dev/null
 }

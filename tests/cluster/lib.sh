@@ -29,10 +29,12 @@ cleanup() {
         kill -CONT "$(member_pid "$i")" 2>/dev/null
         kill -KILL "$(member_pid "$i")" 2>/dev/null
         mountpoint -q "$work/data$i" && umount "$work/data$i"
-        ip netns del "$net-$i" 2>/dev/null
         i=$((i + 1))
     done
-    ip netns del "$net-hub" 2>/dev/null
+    # All of them: network_start() makes those of members that may never start.
+    for space in /run/netns/"$net"-*; do
+        ip netns del "${space##*/}" 2>/dev/null
+    done
     [ -n "$KEEP" ] || rm -rf "$work"
 }
 trap cleanup EXIT

@@ -81,9 +81,9 @@ class Lane:
     def __init__(self, lease=SHORT_LEASE):
         self.folder = tempfile.mkdtemp(prefix="ferry-points.")
         atexit.register(shutil.rmtree, self.folder, ignore_errors=True)  # also after SIGTERM
-        shutil.copy(f"{BUILD}/ferryd", self.folder)
+        shutil.copy(f"{BUILD}/defects/ferryd", self.folder)
         with open(f"{self.folder}/ferry", "w", encoding="ascii") as file:
-            file.write(WRAPPER.format(folder=self.folder, ferry=f"{BUILD}/ferry"))
+            file.write(WRAPPER.format(folder=self.folder, ferry=f"{BUILD}/defects/ferry"))
         os.chmod(f"{self.folder}/ferry", 0o755)
         self.hosts = Hosts(3, lease=lease, options="--host-memory 4G --host-cpus 32",
                            environment={"FERRYD": f"{self.folder}/ferryd", "failure_points": "yes"})

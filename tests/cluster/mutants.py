@@ -3,13 +3,13 @@
 
     tests/cluster/mutants.py [--runs N] [--only NAME]... [--sound] [--random N]
 
-build/mutants has a ferry and a ferryd that break one of the cluster's rules when FERRY_MUTANT names it
-(base/cluster_mutant.h; `make cluster-mutants`). For each there is a schedule of faults under which the rule matters: a
+build/defects has a ferry and a ferryd that break one of the cluster's rules when FERRY_MUTANT names it
+(tests/defects/cluster.edits; `make defects`). For each there is a schedule of faults under which the rule matters: a
 host that is cut off, an answer that comes late, a manager that sleeps before its fence. The schedule is played until the
 judge notices, N times (6) at most: execution traces, where machines run in the end, whether all hosts are back. A line of TAP
 each.
 
-With --sound the schedules are played with the real ferry, and nothing may be noticed. With --random N a mutant meets N
+With --sound the schedules are played without a mutant, and nothing may be noticed. With --random N a mutant meets N
 runs of random_runs.py instead of its schedule.
 """
 
@@ -19,7 +19,7 @@ import signal
 import sys
 import time
 
-from hosts import BUILD, HostError, Hosts, Skipped, end_properly, is_stopped, report, send_signal
+from hosts import HostError, Hosts, Skipped, end_properly, is_stopped, report, send_signal
 import random_runs
 
 HOSTS = 4  # the last one is no voter
@@ -52,7 +52,7 @@ class Stage:
         self.lease, self.deadline, self.renew = times
         environment = dict(random_runs.ENVIRONMENT)
         if mutant:
-            environment.update(FERRYD=f"{BUILD}/mutants/ferryd", FERRY_MUTANT=mutant)
+            environment["FERRY_MUTANT"] = mutant
         names = ("lease", "deadline", "renew")
         words = " ".join(f"--{name} {int(1000 * time)}ms" for name, time in zip(names, times))
         self.hosts = Hosts(HOSTS, lease=f"--stop 300ms {words}", environment=environment)
@@ -444,18 +444,18 @@ def hunt(mutant, runs):
 
 
 def play_soundly(schedule, runs):
-    """The real ferry's: the schedule has to come to its end, and nothing to be wrong."""
+    """Without a mutant: the schedule has to come to its end, and nothing to be wrong."""
     for number in range(1, runs + 1):
         wrong, missed = play(schedule, None)
         if wrong or not missed:
             break
-    return report(not wrong and not missed, f"{schedule.__name__}: nothing is wrong with the real ferry (run {number})",
+    return report(not wrong and not missed, f"{schedule.__name__}: nothing is wrong without a mutant (run {number})",
                   [missed, *wrong])
 
 
 def meet_at_random(mutant, runs):
     """Of random_runs.py, until something is wrong: how many it took."""
-    environment = dict(random_runs.ENVIRONMENT, FERRYD=f"{BUILD}/mutants/ferryd", FERRY_MUTANT=mutant)
+    environment = dict(random_runs.ENVIRONMENT, FERRY_MUTANT=mutant)
     for number in range(runs):
         with Hosts(random_runs.HOSTS, environment=environment) as hosts:
             random_runs.make_machines(hosts)

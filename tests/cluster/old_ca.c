@@ -9,9 +9,9 @@
 
 #include "cluster/member/host_files.h"
 #include "cluster/member/member.h"
-#include "cluster/net/certificates.h"
-#include "cluster/store/state_machine.h"
-#include "cluster/wal/wal.h"
+#include "store/net/certificates.h"
+#include "store/state/state_machine.h"
+#include "store/wal/wal.h"
 
 enum { WORDS = 5, MOST = 5 };
 

@@ -1,9 +1,10 @@
-// What cluster/store/store.h promises, asked of the members of a running cluster. Whether they keep
+// What store/state/store.h promises, asked of the members of a running cluster. Whether they keep
 // the data themselves or in etcd makes no difference to these tests.
 //
 //   store_conformance ADDRESSES
 //
 // The members must keep a history of 3,000 changes (`--history`), so that a compaction comes soon.
+#include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -13,7 +14,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "cluster/client/client.h"
+#include "store/client/client.h"
 
 enum { MEMBERS_MAX = 8, WRITES = 120, LARGE = 900000, AT_ONCE = 120, FILLING = 3600 };
 
@@ -463,8 +464,8 @@ static bool follow(const char *where, const char *prefix, uint64_t from, uint64_
     events->through = from - 1;
     events->status = STORE_OK;
     while (fine && events->status == STORE_OK && events->through < until) {
-        fine = store_client_watch(watching, store_string(prefix), events->through + 1,
-                                  PROTOCOL_WATCH_PROGRESS, &err) == 0;
+        fine = store_client_watch(watching, store_string(prefix), (struct store_bytes){0},
+                                  events->through + 1, PROTOCOL_WATCH_PROGRESS, &err) == 0;
         for (unsigned taken = 0; fine && events->status == STORE_OK && events->through < until &&
                                  (!frames || taken < frames);) {
             struct byte_reader payload;
@@ -508,6 +509,32 @@ static bool test_watch(void)
         EXPECT(events.status == STORE_OK && events.count == 5);
         for (int i = 0; i < 5; i++)
             EXPECT(strcmp(events.list[i], expected[i]) == 0);
+    }
+    return true;
+}
+
+// A watch can leave out keys. Then it has to be asked whether it is complete.
+static bool test_watch_with_exceptions(void)
+{
+    static struct events events;
+    struct error err = {0};
+    uint64_t first = put("t/x/a", "1"), last = put("t/x/quiet/b", "2");
+    EXPECT(first && last);
+    for (unsigned m = 0; m < member_count; m++) {
+        struct store_client *watching = open_client(members[m], true);
+        struct byte_reader payload;
+        uint16_t type;
+        int r = store_client_watch(watching, store_string("t/x/"), store_string("t/x/quiet/"),
+                                   first, 0, &err);
+        events = (struct events){.through = first - 1};
+        store_client_ask_progress(watching, last);
+        while (!r && events.through < last) {
+            r = store_client_next(watching, 60 * NSEC_PER_SEC, &type, &payload, &err);
+            if (!r && type == PROTOCOL_EVENTS)
+                r = take_events(&events, &payload) ? 0 : -EBADMSG;
+        }
+        store_client_destroy(watching);
+        EXPECT(!r && events.count == 1 && strstr(events.list[0], "put t/x/a=1"));
     }
     return true;
 }
@@ -635,7 +662,8 @@ static const struct {
     {"a large range comes in parts", test_a_large_range},
     {"reads are linearizable at each member", test_linearizable_reads},
     {"a watch delivers each change once and in order", test_watch},
-    {"also when its connection ends all the time", test_reconnects},
+    {"a watch leaves out what it was asked to", test_watch_with_exceptions},
+    {"a watch is complete when its connection ends all the time", test_reconnects},
     {"after a compaction it names the oldest revision", test_compaction},
 };
 

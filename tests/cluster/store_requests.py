@@ -13,6 +13,9 @@
         makes a token for an hour and prints it, with the date of a host whose clock is wrong
     store_requests.py remove ADDRESS
         writes 17 MB of keys and removes them all in one revision, which it prints
+    store_requests.py renewal ADDRESS
+        renews a host's lease twice, reads 200 times, and writes another key. Fails if the second renewal is
+        answered before that
 """
 import collections
 import socket
@@ -158,6 +161,19 @@ def remove(address):
     connection.send(transaction(2, [b"\3" + blob(b"many") + b"\1" + blob(b"manz")]))
     connection.take(12 + 8 + 1)
     print(struct.unpack("<Q", connection.take(8))[0])
+
+
+def renewal(address):
+    connection = Connection(address)
+    connection.send(transaction(0, [put(b"ferry/renewals/h1", b"{}")]))
+    assert connection.answer()[0] == 0
+    connection.send(transaction(1, [put(b"ferry/renewals/h1", b"{}")]))
+    for number in range(3, 203):
+        connection.send(transaction(number, [get(b"ready")]))
+        if connection.answer()[0] == 1:
+            sys.exit("answered alone")
+    connection.send(transaction(2, [put(b"other", b"")]))
+    assert sorted(connection.answer()[0] for _ in range(2)) == [1, 2]
 
 
 if __name__ == "__main__":

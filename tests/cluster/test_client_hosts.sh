@@ -8,6 +8,9 @@ security=
 lease_times="--lease 5s --deadline 3800ms --stop 500ms --renew 400ms"
 
 mkdir -p "$work/traces"
+for i in 1 2 3 4 5; do # other hosts don't trust the users of a client host
+    facts "$i" --host-dir "operator=$(dirname "$guest")"
+done
 network_start 5
 members=1
 host_boot 1 --bootstrap
@@ -120,6 +123,16 @@ report "not all keys" says "not allowed" host4 get --prefix ""
 report "it changes no settings" says "not allowed" host4 put ferry/settings x
 report "and no other host's lease" says "not allowed" host4 del ferry/renewals/h1
 report "it gets no token" says "not allowed" host4 members token
+own_record() { # ORIGINS: a record as that of a machine which a user of a member has described
+    echo "{\"v\":1,\"name\":\"spy\",\"wish\":\"running\",\"restart\":\"never\",\"cpus\":1,\"memory\":33554432,
+        \"wish_number\":1,\"description\":{\"kernel\":\"/etc/shadow\"}$1}"
+}
+spy=ferry/machines/11111111-2222-4333-8444-555555555555
+report "describes no machine as a user of another host" says "not allowed" \
+    host4 put "$spy" "$(own_record ',"origins":{"read /etc/shadow":"local"}')"
+report "nor as an old host does" says "not allowed" host4 put "$spy" "$(own_record "")"
+report "but as an operator" quiet host4 put "$spy" "$(own_record ',"origins":{}')"
+quiet host4 del "$spy"
 report "has no snapshot" says "not allowed\|isn't that of a host" host4 snapshot "$work/snapshot"
 report "removes no member" says "not allowed" host4 members remove h1
 said_where() {

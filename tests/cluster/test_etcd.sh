@@ -196,8 +196,9 @@ check "a host refuses a state that is older than what it has seen" refuses
 power_off 1
 
 # Others, who haven't seen the lost changes, write as many new ones.
-mv "$work/data1/etcd-revision" "$work/seen"
-read -r before _ <"$work/seen"
+read -r before mark noted <"$work/data1/etcd-revision"
+report "it has noted that" test "$noted" = lost
+rm "$work/data1/etcd-revision"
 : >"$work/log1"
 host_boot 1
 passes() {
@@ -206,7 +207,7 @@ passes() {
 }
 check "a host that hasn't seen them goes on" passes
 power_off 1
-mv "$work/seen" "$work/data1/etcd-revision"
+echo "$before $mark" >"$work/data1/etcd-revision"
 host_boot 1
 check "one that has seen them notices that others are in their place" refuses
 [ "$failed" = 0 ] || show_logs

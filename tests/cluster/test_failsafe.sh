@@ -67,7 +67,35 @@ answers_again() {
     on 2 cluster status --format json | jq -e ".on_confirmations == false" >/dev/null
 }
 check "the status has it" answers_again
-report "it never ran twice" check_traces
 report "the mode can be switched off" on 1 cluster set --failsafe off
+
+# A copy of a host's data is used in the same boot, as by a second container on its computer.
+mkdir "$work/data4"
+mount -t tmpfs -o size=1m tmpfs "$work/data4"
+cp -a "$work/data2/." "$work/data4"
+network_add 4
+members=4
+boot_of_both=boot-2-$(cat "$work/boot2")
+host_boot 4 --name h2 --boot-id "$boot_of_both"
+check "of two processes that are one host, the first is refused" grep -qs "another computer has run as host" "$work/log2"
+names_copy() { on 1 cluster status 2>&1 | grep -q "h2 exists twice"; }
+check "the cluster names it" names_copy
+runs_at_copy() { grep -qs "machine web .*starting" "$work/log4" && machine_is web running; }
+check "the machine runs at the other one" runs_at_copy
+dd if=/dev/zero of="$work/data4/all" bs=4k 2>/dev/null
+ferryd_kill 4
+: >"$work/log4"
+ferryd_start 4 --name h2 --boot-id "$boot_of_both"
+check "a host with a full disk starts" grep -qs "this host is 'h2'" "$work/log4"
+
+# A person decides that the first one is the host.
+power_off 4
+ferryd_kill 2
+rm "$work/data2/computer"
+: >"$work/log2"
+ferryd_start 2
+check "a person decides which is the host" grep -qs "this host is 'h2'" "$work/log2"
+check "and the machine runs there" machine_is web running 2
+report "it never ran twice" check_traces
 [ "$failed" = 0 ] || show_logs
 exit 0

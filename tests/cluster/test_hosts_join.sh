@@ -29,6 +29,8 @@ for signal in HUP USR1 USR2; do
 done
 report "and it runs on" says "belongs to no cluster yet" on 1 cluster status
 report "times that are unsafe make no cluster" says "lease" on 1 cluster init --lease 1s --deadline 2s
+report "nor do times with which hosts couldn't confirm each other" says "can be at most 2466 ms" \
+    on 1 cluster init --renew 3s
 report "and nothing is left of the try" test ! -e "$work/data1/tls"
 # shellcheck disable=SC2086
 report "a cluster is created" on 1 cluster init $lease_times
@@ -55,6 +57,7 @@ done
 report "a wrong token is refused" says "token is wrong, used already, or expired" \
     on 2 cluster join "${wrong%.*}.${token#*.}@$(member_address 1)"
 report "and so is what isn't one" says "not a token" on 2 cluster join "abc@$(member_address 1)"
+report "nor an address without one" says "the token is missing" on 2 cluster join 127.0.0.1:1
 report "or one without an address" says "where to join is missing" on 2 cluster join "$token"
 report "or one that names no CA" says "names no CA" on 2 cluster join "$secret@$(member_address 1)"
 report "an address without a member, as well" says "Connection refused" on 2 cluster join "$token@10.77.0.3:7001"
@@ -179,5 +182,16 @@ writes() {
     on 1 cluster drain h4 >/dev/null 2>&1
 }
 check "after that they need no --peer" writes
+
+check "a host leaves its cluster" on 3 cluster leave
+has_ended() { ! ferryd_runs 3; }
+check "its ferryd ends" has_ended
+left_two() { [ "$(on 1 cluster hosts --format json | jq -c '[.[].name]')" = '["h1","h2","h4"]' ]; }
+check "the others don't know it any more" left_two
+ferryd_kill 3
+: >"$work/log3"
+ferryd_start 3 --name other
+check "it can join a cluster again" is_waiting 3
+report "and has kept nothing" test ! -e "$work/data3/host-id"
 [ "$failed" = 0 ] || show_logs
 exit 0

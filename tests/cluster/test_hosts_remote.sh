@@ -7,6 +7,10 @@ command -v openssl >/dev/null || skip_all "no openssl to make certificates with"
 security=
 . "$(dirname "$0")/hosts.sh"
 
+mkdir "$work/offered"
+cp "$guest" "$work/offered/guest"
+facts 1 --host-dir "operator=$work/offered"
+facts 2 --host-dir "operator=$work" # with ferry's own directories
 report "two hosts form a cluster" hosts_start 2 1
 
 # The CA's key is with voters, on their disks, and in no log, snapshot or backup.
@@ -54,6 +58,52 @@ noted() {
 report "which the log says" noted
 far "$work/alice" vm create a --kernel /nowhere --stopped >/dev/null
 report "also machines" test "$(far "$work/alice" vm ls --format json | jq length)" = 1
+
+# A client's machines get only the files that hosts offer.
+refused() { # WHY HOST OPTION...
+    why=$1
+    host=$2
+    shift 2
+    says "$why" far "$work/alice" vm create spy --host "$host" --memory 32M --wait "$@"
+    result=$?
+    quiet far "$work/alice" vm delete spy --wait
+    return $result
+}
+report "no file of a host as its kernel" refused "doesn't offer it to the role operator (ferryd.conf: host-dir = operator=" \
+    h1 --kernel "$guest"
+report "nor the CA's key as its initrd" refused "doesn't offer it" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
+report "also if the host offers a directory above it" refused "Operation not permitted" \
+    h2 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
+report "nor a disk outside of it" refused "doesn't offer it for writing" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
+ln -s "$work/data2/tls/ca.key" "$work/offered/link"
+report "a link leads nowhere" refused "symbolic links" h1 --kernel "$work/offered/guest" --initrd "$work/offered/link"
+report "nor the hosts' addresses for its guest" refused "only an administrator" h1 --kernel "$work/offered/guest" --net user,allow=host
+runs_offered() {
+    truncate -s 1M "$work/offered/disk"
+    quiet far "$work/alice" vm create mine --kernel "$work/offered/guest" --disk "$work/offered/disk" --memory 32M \
+        --append "test=idle" --wait
+}
+report "what they offer can be used" runs_offered
+report "the record doesn't take it for a local user's" test "$(machine_field mine origins)" = "{}"
+quiet far "$work/alice" vm stop mine --wait
+restores() {
+    says "doesn't offer it" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
+}
+report "a snapshot is such a file, too" restores
+quiet far "$work/alice" vm delete mine --wait
+local_machine() {
+    quiet on 1 vm create own --kernel "$guest" --memory 32M --append "test=idle" --wait && quiet on 1 vm delete own --wait
+}
+report "a user of the host names what he likes" local_machine
+report "a mistake in a path is soon reported" says "'wrong' doesn't start.*No such file" \
+    on 1 vm create wrong --kernel /nowhere --memory 32M --wait --timeout 10m
+report "there are no logs then, and why" says "'wrong' hasn't started.*No such file" on 1 vm logs wrong
+quiet on 1 vm delete wrong --wait
+as_nobody() { # on a host whose ferryd is root's
+    unshare --mount sh -c 'mount -t tmpfs tmpfs /run && mkdir -m 700 /run/ferry /run/own && chown 65534 /run/own &&
+        exec setpriv --reuid 65534 --regid 65534 --clear-groups env -u FERRY_RUNTIME_DIR XDG_RUNTIME_DIR=/run/own "$0" vm ls' "$ferry"
+}
+report "an ordinary user learns that only root can ask ferryd" says "answers only root" as_nobody
 
 # Access can only be given on a host itself, whatever the command line would allow.
 raw() { # LINES-TO-READ [CERTIFICATES]
@@ -127,6 +177,24 @@ report "a hundred silent connections don't keep others out" by_address 1
 # shellcheck disable=SC2086
 kill $holders 2>/dev/null
 wait $holders 2>/dev/null
+
+# A host in the hands of an attacker harms no one who asks it.
+ip netns exec "$net-hub" "$(dirname "$0")/false_host.py" 10.77.0.254 7009 "$work/data1/tls" >"$work/false-host" 2>&1 &
+false_host=$!
+wait_until grep -q ready "$work/false-host"
+asks() { # COMMAND...
+    (cd "$work" && hub env HOME="$work" FERRY_CLUSTER=tls://10.77.0.254:7009 FERRY_CERTIFICATES="$work/alice" "$ferry" "$@")
+}
+report "ferry vm ssh refuses a UUID that is none" says "no valid UUID" asks vm ssh web
+report "and runs nothing of it" test ! -e "$work/ran-here"
+harmless() { # COMMAND...: the terminal gets no control sequences, and no line that isn't ferry's
+    asks "$@" >"$work/output" 2>&1
+    grep -q "touch ran-here" "$work/output" && ! LC_ALL=C grep -q "$(printf '[\001-\010\013-\037\177]\|\302[\200-\237]')" "$work/output" &&
+        ! grep -q "^second line" "$work/output" || { cat -v "$work/output" | sed 's/^/# /' && return 1; }
+}
+report "a list is harmless for the terminal" harmless vm ls
+report "and so is a description" harmless vm show web
+kill "$false_host"
 
 # Taken back: at once, at every host, for connections that are there too.
 raw 0 "$work/alice" </dev/null >"$work/held" 2>&1 &

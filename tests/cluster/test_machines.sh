@@ -43,7 +43,7 @@ check "and goes" sh -c "! '$ferry' vm show d --runtime-dir '$work/run1' 2>/dev/n
 home=$(machine_field a host | tr -d h)
 epoch=$(machine_field a epoch)
 ferryd_kill "$home"
-ferryd_start "$home"
+ferryd_start "$home" --name renamed
 wait_until machine_is a running "$home"
 sleep 3 # longer than the deadline: it is renewed
 report "a machine outlives its ferryd, in the same epoch" \
@@ -56,11 +56,17 @@ epoch_grew() {
 }
 check "one whose process was killed is started again, in a later epoch" epoch_grew
 
+report "a host keeps the name with which it has joined" test "$(on 1 cluster hosts --format json | jq -r '[.[].name] | join(" ")')" = "h1 h2 h3"
+
 # The manager's host loses its power, with the store's leader or without.
 lost=$(on 1 cluster status --format json | jq -r .manager | tr -d h)
 other=$((lost % 3 + 1))
 name=$(on "$other" vm ls --format json | jq -r ".[] | select(.host == \"h$lost\") | .name" | head -1)
 create unwanted --host "h$lost" --wait >/dev/null
+create bound --host "h$lost" --wait >/dev/null
+says_set() { says "$1" on "$other" vm set bound "$2" "$3"; }
+report "a machine that runs isn't changed into one that no host can start" says_set "lack memory" --memory 500G
+report "nor by its rules" says_set "lack a label" --host-label nowhere
 began=$(date +%s%N)
 power_off "$lost"
 unwanted_stops() { on "$other" vm stop unwanted >/dev/null 2>&1; }
@@ -69,6 +75,10 @@ check "a lost host's machine runs elsewhere" machine_runs_off "$name" "h$lost" "
 echo "# after $((($(date +%s%N) - began) / 1000000)) ms, with a lease of 3 s"
 check "one that isn't wanted any more is shown as stopped" machine_is unwanted stopped "$other"
 on "$other" vm delete unwanted >/dev/null
+report "a lost host with a machine that is bound to it isn't removed" says "vm set bound --any-host" on "$other" cluster remove "h$lost"
+on "$other" vm set bound --any-host >/dev/null
+check "once it is free, it runs elsewhere" machine_runs_off bound "h$lost" "$other"
+on "$other" vm delete bound >/dev/null
 host_boot "$lost"
 host_is_alive() {
     [ "$(on "$other" cluster hosts --format json | jq -r ".[] | select(.name == \"h$lost\") | .state")" = alive ]
@@ -103,7 +113,7 @@ ferryd_continue "$stopped"
 lost=$stopped
 check "that ferryd finds its way back" host_is_alive
 
-# A host that is lost for good, with its data, is removed and comes back as a new one.
+# A host that is lost for good, with its data, is replaced by one with the same name.
 gone=$((other % 3 + 1))
 [ "$gone" = "$other" ] && gone=$((gone % 3 + 1))
 ask=$((gone % 3 + 1))
@@ -111,16 +121,51 @@ report "a host that is alive isn't removed" sh -c \
     "! '$ferry' cluster remove h$gone --runtime-dir '$work/run$ask' 2>/dev/null"
 power_off "$gone"
 rm -rf "$work/data$gone"
-removed() {
-    on "$ask" cluster remove "h$gone" 2>/dev/null
-}
-check "a dead host is removed, once its machines are elsewhere" removed
 token=$(on "$ask" cluster token --quiet)
 host_boot "$gone" --join "$token@$(member_address "$ask")"
 three_voters() {
     hosts_alive_at "$ask" 3 && [ "$(on "$ask" cluster status --format json | jq .voters)" = 3 ]
 }
-check "and joins again, as a voter" three_voters
+check "a new host takes the place of a dead one with its name, as a voter" three_voters
+one_member_each() { [ "$(on "$ask" cluster status --format json | jq '.members | length')" = 3 ]; }
+check "whose member is removed" one_member_each
+
+# A host exists twice: its disk is copied to a fourth computer while it is cut off.
+wait_until machine_is a running "$ask"
+twice=$(machine_field a host "$ask" | tr -d h)
+ask=$((twice % 3 + 1))
+network_add 4
+isolate "$twice"
+cp -a "$work/data$twice" "$work/data4"
+members=4
+host_boot 4 --name "h$twice" --peer "10.77.0.$ask:7000" --peer "10.77.0.$((6 - ask - twice)):7000"
+check "the machine of a host with a copy runs on" machine_is a running "$ask"
+copy_is_host() {
+    [ "$(on "$ask" cluster hosts --format json | jq -r ".[] | select(.name == \"h$twice\") | .state + .address")" = "alive$(member_address 4)" ]
+}
+check "the copy is the host once the lease is over" copy_is_host
+heal
+check "when the first computer is back, it is refused" grep -qs "another computer .*copy of its disk" "$work/log$twice"
+ends() { ! ferryd_runs "$twice"; }
+[ "$FERRY_TEST_STORE" = etcd ] || check "its ferryd ends" ends
+ferryd_kill "$twice"
+ferryd_start "$twice"
+names_copy() { on "$1" cluster status 2>&1 | grep -q "copy of its disk"; }
+check "and a new one tells why it takes no part" names_copy "$twice"
+check "the other hosts name it, too" names_copy "$ask"
+has_event() { on "$ask" vm events --since 1 --once | grep -q "h$twice exists twice"; }
+report "and there is an event" has_event
+# A disk that was moved, or copied, to other hardware.
+ferryd_kill 4
+echo 0123456789abcdef0123456789abcdef >"$work/machine-id"
+nsenter --target "$(cat "$work/init4")" --mount mount --bind "$work/machine-id" /etc/machine-id
+ferryd_start 4 --name "h$twice"
+elsewhere() { on 4 cluster status 2>&1 | grep -q "belong to another computer"; }
+check "on other hardware the host doesn't start" elsewhere
+ferryd_kill 4
+rm "$work/data4/computer"
+ferryd_start 4 --name "h$twice"
+check "until a person confirms that its disk was moved" copy_is_host
 
 if check_traces; then
     echo "ok - no machine ran twice"

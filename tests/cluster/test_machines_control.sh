@@ -32,7 +32,10 @@ report "on another one" answers " exits$" on "$there" vm stats web
 report "by a client" answers " exits$" far alice vm stats web
 report "and by one that may only read" answers " exits$" far bob vm stats web
 
-report "a machine is paused from another host" answers "^web: paused" on "$there" vm pause web
+report "without \`vm\` it is the same command" answers " exits$" on "$there" stats web
+report "also for a client" answers " exits$" far alice stats web
+
+report "a machine is paused from another host" answers "^web: paused" on "$there" pause web
 check "as all hosts see" machine_is web paused "$there"
 report "a client that may only read can't resume it" says "read-only certificate" far bob vm resume web
 report "nor force a machine to run" says "the cluster itself decides" on "$there" vm resume web --force
@@ -50,6 +53,9 @@ weight() { # of the running process
 report "the CPU weight changes while it runs" answers "^web: CPU time: now" on "$there" vm set web --cpu-weight 300
 report "in its process" test "$(weight "$there")" = 300
 report "and another setting doesn't reset it" answers "weight *300" on "$there" vm cpu web --cpu-cap 150%
+report "a setting that the running machine refuses is an error" says "none of the CPUs 200" \
+    on "$there" vm cpu web --cpu-affinity 200
+report "and isn't stored" test "$(on 1 vm show web --format json | jq -r '.description.cpu_time.affinity')" = null
 report "memory changes with the next start" answers "^web: memory 96 MiB: at the next start" \
     on "$there" vm set web --memory 96M
 sizes() {
@@ -58,7 +64,7 @@ sizes() {
 report "and not before" test "$(sizes "$there")" = "64 96"
 report "a client that may only read changes nothing" says "may not do this" far bob vm set web --memory 32M
 report "impossible sizes are refused" says "16 MiB" on "$there" vm set web --memory 1M
-report "its devices are listed" answers "virtio" on "$there" vm device list web
+report "its devices are listed" answers "virtio" on "$there" device list web
 
 report "a disk is added with the next start, too" answers "^web: disk added: at the next start" \
     on "$there" vm set web --disk "$work/extra.img,size=16M"
@@ -66,15 +72,23 @@ report "a path of this host alone is refused" says "absolute paths" on "$there" 
 
 # ---- devices while it runs ----
 disk=$work/hot.img
-report "a disk is added at once" answers "^disk1$" on "$there" vm device add web --disk "$disk,size=16M"
+report "a disk is added at once" answers "^disk1$" on "$there" device add web --disk "$disk,size=16M"
 report "and the running machine has it" answers "^disk1 .*hot.img" on "$there" vm device list web
 report "for its epoch" test -s "$disk.epoch"
-other=$(on 1 vm create other --kernel "$guest" --append "test=idle" --memory 64M --host "h$there" --wait)
+report "it is limited" answers "^disk1: .* operations a second 5000" on "$there" device set web disk1 iops=5000
+report "also after a migration or a new start" test "$(on 1 vm show web --format json |
+    jq -c '[.description, .next | .disks[] | select(.id == "disk1").limits.operations_per_second]')" = "[5000,5000]"
+echo "{\"kernel\": \"$guest\", \"append\": \"test=idle\", \"memory\": \"64M\", \"balloon\": true}" >"$work/other.json"
+other=$(on 1 vm create other --file "$work/other.json" --host "h$there" --wait)
 report "another machine doesn't get it" says "hot.img" on "$there" vm device add other --disk "$disk"
 report "nor in its record" test "$(machine_field other next)" = null
 report "nor does a program of that host" says "a cluster manages this machine" \
     on "$there" device add "$other" --disk "$work/third.img,size=1M"
 report "a client that may only read adds nothing" says "may not do this" far bob vm device add web --disk "$work/third.img,size=1M"
+report "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" api vm.balloon name=other size=33554432
+report "with the rights of the caller" says "may not do this" far bob api vm.balloon name=other size=1
+report "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
+report "but not change it" says "read-only certificate" far bob balloon other 64M
 on 1 vm delete other >/dev/null
 
 target=$((there % 3 + 1))
@@ -123,6 +137,18 @@ check "what is no snapshot is reported" failed_to
 report "and the machine isn't started without it" test "$(machine_field memory desired)" = stopped
 report "until a user starts it without one" quiet on 1 vm start memory --wait
 on 1 vm delete memory >/dev/null
+
+# ---- the audit ----
+audited() { # WHO METHOD: whether the last entry of this method names them
+    on 1 cluster audit --format json |
+        jq -e "[.[] | select(.method == \"$2\" and .target == \"web\")] | last | (.who == \"$1\" and .result == \"done\")" >/dev/null
+}
+report "the audit names who has paused it" audited "host 'h$there'" vm.pause
+report "and resumed it" audited "host 'h$there'" vm.resume
+quiet on "$here" vm reset web
+report "also on its own host" audited "local user" vm.reset
+quiet far alice vm snapshot web "$work/far.snap"
+check "and which client has a copy of its memory" audited "client 'alice'" vm.snapshot
 
 # ---- the next start ----
 report "it stops and starts by one command" answers "^web$" on 1 vm restart web --wait

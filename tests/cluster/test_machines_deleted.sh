@@ -70,6 +70,20 @@ check "the new machine of that name runs on" machine_is d running "$ask"
 check "all hosts are alive" hosts_alive_at "$ask" 3
 on "$ask" vm delete d --wait >/dev/null
 
+# Its disk is free for another machine, and its logs stay until then.
+create_with_disk() {
+    on "$ask" vm create "$1" --wait --timeout 30s --kernel "$guest" --append "test=idle" --memory 64M --restart always \
+        --disk "$work/disk.img,size=1M" >/dev/null
+}
+report "a machine has a disk" create_with_disk f
+find_home f "$ask"
+on "$ask" vm stop f --wait >/dev/null
+on "$home" rm --all >/dev/null
+report "ferry rm --all keeps its logs" test -s "$work/run$home/$(machine_field f uuid "$ask")/log"
+on "$ask" vm delete f --wait >/dev/null
+report "when it is deleted, another one can have the disk" create_with_disk g
+on "$ask" vm delete g --wait >/dev/null
+
 # Taken elsewhere before it was deleted; and its first host never comes back.
 create e
 find_home e "$ask"

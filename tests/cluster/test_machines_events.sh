@@ -7,7 +7,7 @@
 # ferryd starts machines with the ferry beside it. Here that one is slow, as on a busy host.
 mkdir "$work/slow"
 cp "$ferryd" "$work/slow"
-printf '#!/bin/sh\n[ "$1" != run ] || sleep 1\nexec "%s" "$@"\n' "$ferry" >"$work/slow/ferry"
+printf '#!/bin/sh\n[ "$1" != __machine ] || sleep 1\nexec "%s" "$@"\n' "$ferry" >"$work/slow/ferry"
 chmod +x "$work/slow/ferry"
 ferryd=$work/slow/ferryd
 
@@ -65,10 +65,40 @@ report "there is nothing left to stop" on 1 vm stop broken --wait --timeout 30s
 # ---- on the machine's host ----
 report "ferry ps has the name of the cluster" sh -c "'$ferry' ps --runtime-dir '$work/run1' | grep -q '^web  *running'"
 report "ferry ps --quiet leaves it out" test -z "$("$ferry" ps --quiet --all --runtime-dir "$work/run1")"
-report "and others don't manage it" says "the cluster manages 'web': use .ferry vm stop web" on 1 stop web
-report "also on another host" says "the cluster manages 'web': use .ferry vm pause web" on 2 pause web
-report "without such a command, its name there helps" \
-    says "the cluster manages 'web'. On its host h1 its name is $uuid" on 2 wait web
+strace -f -qq -e trace=connect,sendto -s 300 -o "$work/calls" -p "$(ferryd_pid 1)" &
+tracer=$!
+renewed() { [ "$(grep -c lease.renew "$work/calls")" -ge 10 ]; }
+check "a machine gets its deadlines" renewed
+kill "$tracer"
+wait "$tracer" 2>/dev/null
+report "without new connections" sh -c "! grep -q control.sock '$work/calls'"
+report "on a terminal, another host's mentions the cluster" \
+    sh -c "script -qec \"'$ferry' ps --runtime-dir '$work/run2'\" /dev/null | grep -q 'run 1 more: .ferry vm ls'"
+
+# ---- commands without `vm` ----
+report "a machine of the cluster needs no other command" answers "^web: paused" on 1 pause web
+report "nor to be resumed" answers "^web: running" on 1 resume web
+report "other hosts find it, too" test "$(on 2 inspect web | jq -r .host)" = h1
+report "one that runs isn't removed" says "'web' is running: stop it first" on 2 rm web
+report "an option for machines of one host is refused" says "a machine of the cluster, and --attach isn't" on 2 start --attach web
+report "without a name, the events are those of the cluster" grep -q "^$time web runs on h1$" - <<END
+$(on 2 events --since 1h --once)
+END
+mkdir "$work/run2/web" && touch "$work/run2/web/lock" # a machine of this host that has ended
+report "a name that the host also has is an error" says "both have a machine 'web': use .ferry vm pause." on 2 pause web
+report "\`ferry vm\` means that of the cluster" test "$(on 2 vm inspect web --format json | jq -r .uuid)" = "$uuid"
+report "and --cluster none that of the host" says "'web' is not running" on 2 pause web --cluster none
+rm -r "$work/run2/web"
+on 2 vm create brief --kernel "$guest" --append test=idle --memory 64M --wait >/dev/null
+on 1 wait brief >"$work/brief" 2>&1 &
+waiter=$!
+report "a machine is killed" answers "^brief: killed" on 3 kill brief
+wait "$waiter"
+report "who waits for its end sees it" grep -q "^brief: stopped" "$work/brief"
+report "it starts again" answers "^brief$" on 3 start brief
+report "and runs when the command returns" test "$(machine_field brief state)" = running
+report "the same for its end" answers "^brief$" on 1 stop brief
+report "then it can be removed" quiet on 1 rm brief
 
 logged() { on 1 vm logs web | grep -q "beat="; }
 report "logs show the guest's console" wait_until logged

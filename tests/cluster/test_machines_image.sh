@@ -2,13 +2,14 @@
 # Machines from an image: the host that starts one downloads the image, and later ones need only the machine's disk.
 # needs: kvm
 . "$(dirname "$0")/lib.sh"
+security=
 . "$(dirname "$0")/hosts.sh"
 
 web=$work/web
 mkdir -p "$work/pool" "$web" "$work/config/ferry/images.d" "$work/home/.ssh"
 chmod 755 "$work" # downloads run as a user of their own
 for i in 1 2 3; do
-    facts "$i" --host-pool "disks=$work/pool" --host-pool far=nbd:10.77.0.200
+    facts "$i" --host-pool "disks=$work/pool" --host-pool far=nbd:10.77.0.200 --host-dir "operator=$(dirname "$guest")"
 done
 export XDG_CONFIG_HOME="$work/config" # where ferryd finds the catalogue for requests that only name an image
 if ! hosts_start 3; then
@@ -109,13 +110,44 @@ ask_ferryd "{\"name\": \"api\", \"image\": \"test:1\", \"ssh_keys\": [\"$key\"],
 check "ferryd finds the image itself" machine_is api running
 report "and its user's key" test "$(seed api meta-data | jq -r '."public-keys"[0]')" = "$key"
 report "with the size that was asked for" test "$(stat -c %s "$(directory api)/disk")" = 33554432
+ask_ferryd "{\"name\": \"curious\", \"image\": \"test:1\", \"start\": false,
+    \"description\": {\"memory\": 67108864, \"disks\": [{\"path\": \"$web/test.qcow2\"}]}}"
+report "the answer doesn't say what a file of the host is" grep -q '"uuid"' "$work/output"
 ask_ferryd '{"name": "bad", "image": "none:1"}'
 report "an unknown image is an error with the reason" grep -q "there is no image 'none:1'" "$work/output"
 ask_ferryd '{"name": "bad", "description": {"cpus": 1, "memory": 67108864}, "user": "anna"}'
 report "users are for images" grep -q "is for machines from an" "$work/output"
 on 1 vm delete api --wait >/dev/null
 
+# ---- many at once, while the server is silent ----
+request_image() { # NUMBER: as the API does it, where ferryd looks the image up
+    echo "{\"id\": 1, \"method\": \"vm.create\", \"params\": {\"name\": \"many$1\", \"image\": \"test:1\", \"start\": false}}" |
+        socat -t 60 - "UNIX-CONNECT:$work/run1/.ferryd.sock" >"$work/many$1"
+}
+asked_for() { [ "$(grep -c SUMS "$web/.requests")" -gt "$1" ]; }
+before=$(grep -c SUMS "$web/.requests")
+touch "$web/.silent"
+for i in 1 2 3 4 5 6 7 8; do
+    request_image "$i" &
+done
+check "the server of an image doesn't answer" asked_for "$before"
+report "other requests don't wait for that" timeout 20 "$ferry" cluster hosts --runtime-dir "$work/run1" >/dev/null
+rm "$web/.silent"
+all_answered() { [ "$(cat "$work"/many[1-8] | grep -c '"id": *1')" = 8 ]; }
+check "they all get an answer later" all_answered
+
 report "another machine is made" create kept idle --wait
+
+on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
+alice_creates() {
+    hub env HOME="$work/home" XDG_CONFIG_HOME="$work/config" FERRY_IMAGE_DIR="$work/images" FERRY_CLUSTER="$work/alice" \
+        "$ferry" vm create hers --image test:1 --kernel "$guest" --append test=idle --memory 64M --net none --wait
+}
+report "a client's machine gets its disk in a pool, too" quiet alice_creates
+report "which nobody else had to allow" test "$(machine_field hers origins)" = "{}"
+own=$(directory hers)
+on 1 vm delete hers --wait >/dev/null
+report "and loses it with its deletion" test ! -e "$own"
 
 # ---- other hosts ----
 kill "$server"

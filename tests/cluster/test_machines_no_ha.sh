@@ -4,6 +4,9 @@
 # needs: kvm
 . "$(dirname "$0")/lib.sh"
 . "$(dirname "$0")/hosts.sh"
+# ferryd searches all processes for a machine that has lost its directory. On a busy computer, the machine's deadline
+# could pass meanwhile, and then it starts again.
+lease_times="--lease 8s --deadline 6s --stop 500ms --renew 400ms"
 
 if ! hosts_start 3; then
     echo "not ok - three hosts form a cluster"
@@ -69,6 +72,65 @@ report "it runs on there too" process_runs "$home"
 ferryd_start "$home"
 check "and is found again" is_again "$epoch"
 
+# A host forgets its machines: their directories are gone, or ferryd has another runtime directory.
+# A missing file is no proof that a process has ended.
+finds_both() { # ferryd has found both processes without their directories, so many times
+    [ "$(grep -c 'runs here as process .* but has no directory' "$work/log$home")" = "$((2 * $1))" ]
+}
+
+same_epochs() {
+    [ "$(machine_field n epoch "$ask") $(machine_field b epoch "$ask")" = "$epochs" ]
+}
+
+on "$ask" vm create b --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always --host "h$home" >/dev/null
+epochs="$(machine_field n epoch "$ask") $(machine_field b epoch "$ask")"
+mkdir -m 700 "$work/other"
+report "a second ferryd can't be the same host" says "another .* uses" timeout 30 \
+    nsenter --target "$(cat "$work/init$home")" --net "$ferryd" --data "$work/data$home" --name "h$home" --runtime-dir "$work/other" \
+    --listen-peer "$subnet.$home:7998" --listen-client "$subnet.$home:7999" --insecure
+rm "$work/run$home"/????????-*/control.sock
+check "machines whose sockets were removed are found" finds_both 1
+rm -rf "$work/run$home"/????????-*
+report "their directories, too: they aren't started again" same_epochs
+ferryd_kill "$home"
+ferryd_start "$home" --runtime-dir "$work/other"
+check "another runtime directory: they are found again" finds_both 2
+report "and aren't started again either" same_epochs
+report "the reason is shown" sh -c "'$ferry' vm show b --runtime-dir '$work/run$ask' | grep -q 'reason.*no directory'"
+quietly on "$ask" vm stop b --wait
+report "one can be stopped" machine_is b stopped "$ask"
+quietly on "$ask" vm start b --wait
+report "and started, with a directory" test -n "$(ls -d "$work/other"/????????-*)"
+on "$ask" vm delete b --wait >/dev/null
+ferryd_kill "$home"
+ferryd_start "$home"
+check "the first runtime directory is back" is_again "${epochs% *}"
+
+# ferryd in a container doesn't see the process that it has started outside.
+cat >"$work/contained" <<EOF
+#!/bin/sh
+exec unshare --fork --kill-child --pid --mount-proc "$ferryd" "\$@"
+EOF
+chmod +x "$work/contained"
+outside=$ferryd
+epoch=$(machine_field n epoch "$ask")
+ferryd_kill "$home"
+ferryd=$work/contained
+ferryd_start "$home" --runtime-dir "$work/other"
+ferryd=$outside
+check "a machine that ferryd can't see is lost" machine_is n lost "$ask"
+report "the missing proof is named" sh -c "'$ferry' vm show n --runtime-dir '$work/run$ask' | grep -q 'reason.*another PID namespace'"
+pkill -KILL -f "ferry .*--lease uuid=$uuid"
+report "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
+runs_anew() {
+    machine_is n running "$ask" && [ "$(machine_field n epoch "$ask")" -gt "$epoch" ]
+}
+check "then it starts anew" runs_anew
+ferryd_kill "$home"
+ferryd_start "$home"
+check "and runs also when ferryd is back outside" runs_anew
+find_home "$ask"
+
 power_off "$home"
 check "a host without power counts as dead" host_state_is "$home" dead
 check "its machine is lost" machine_is n lost "$ask"
@@ -98,10 +160,7 @@ find_home "$ask"
 epoch=$(machine_field n epoch "$ask")
 power_off "$home"
 host_boot "$home"
-started_anew() {
-    machine_is n running "$ask" && [ "$(machine_field n epoch "$ask")" -gt "$epoch" ]
-}
-check "a machine whose host was booted starts there anew" started_anew
+check "a machine whose host was booted starts there anew" runs_anew
 
 if check_traces; then
     echo "ok - no machine ran twice"

@@ -40,7 +40,8 @@ on 1 vm create nowhere --kernel "$guest" --memory 64M --host-label moon >/dev/nu
 report "one that no host suits waits, and says why" wait_until pending_for nowhere label
 on 1 vm explain nowhere >"$work/output"
 report "explain says it of each host" test "$(grep -c "^h[123] .*label.*moon" "$work/output")" = 3
-on 1 vm create model --kernel "$guest" --memory 64M --cpu x86-64-v2,+no_such >/dev/null
+# Only processors of AMD from before 2017 have it.
+on 1 vm create model --kernel "$guest" --memory 64M --cpu x86-64-v2,+tbm >/dev/null
 report "one whose CPU feature no host has waits too" wait_until pending_for model CPU
 report "a host that isn't there is an error" says "there is no host 'h9'" on 1 vm create lost --kernel "$guest" --host h9
 on 1 vm create wide --kernel "$guest" --memory 64M --cpus 4 --host h2 >/dev/null
@@ -51,7 +52,7 @@ create_x() {
     on 1 vm create x --kernel "$guest" --memory 64M "$@"
 }
 report "an unknown CPU model is refused" says "CPU model 'x86-64-v9': unknown" create_x --cpu x86-64-v9
-report "a feature that is none is too" says "a feature is +NAME or -NAME" create_x --cpu x86-64-v2,gfni
+report "a feature that is none is too" says "write +FEATURE or -FEATURE" create_x --cpu x86-64-v2,gfni
 on 1 vm create torn --kernel "$guest" --memory 64M --with machine:one --away machine:two --host h2 >/dev/null
 on 1 vm explain torn >"$work/output"
 report "explain names machines by their names" grep -q "^h2 .*be [a-z]* *[a-z]* 'one'\|^h2 .*'two'" "$work/output"

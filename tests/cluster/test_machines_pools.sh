@@ -21,16 +21,20 @@ pools_cleanup() {
     rm -rf "/dev/${group:?}"
 }
 trap pools_cleanup EXIT
-facts 1 --host-pool "data=$work/pool" --host-pool "fast=lvm:$group,local"
-facts 2 --host-pool "data=dir:$work/pool"
+mkdir "$work/near1" "$work/near2" # a directory that each host has for itself
+facts 1 --host-pool "data=$work/pool" --host-pool "fast=lvm:$group,local" --host-pool "near=$work/near1,local"
+facts 2 --host-pool "data=dir:$work/pool" --host-pool "near=$work/near2,local"
 if ! hosts_start 2 1; then
     echo "not ok - two hosts form a cluster"
     show_logs
     exit 1
 fi
 
-create() { # NAME DISK
-    on 1 vm create "$1" --wait --kernel "$guest" --append "test=blk mode=loop" --memory 64M --disk "$2" >"$work/output" 2>&1
+create() { # NAME DISK [OPTION]...
+    new_name=$1 new_disk=$2
+    shift 2
+    on 1 vm create "$new_name" --wait --kernel "$guest" --append "test=blk mode=loop size=1M seconds=0" --memory 64M \
+        --disk "$new_disk" "$@" >"$work/output" 2>&1
 }
 shows_space() { on 1 cluster hosts --wide | grep -q '^h1 .*pools=data ([0-9.]* .iB free),fast ([0-9.]* .iB free)'; }
 volumes() { find "$1" -name "$2-????????" | wc -l; }
@@ -47,6 +51,38 @@ report "so none is made now" has_volumes "$work/pool" web 2
 rm "$work/pool/ferry-lockspace"
 report "it is deleted" on 1 vm delete web --wait
 check "and so are its disks" sh -c "[ -z \"\$(ls '$work/pool')\" ]"
+
+# A machine takes its disks along, while it writes to them and compares all that it has written.
+console() { echo "$work/run${1#h}/$(machine_field roams uuid)/console.log"; }
+works_on() { # HOST
+    requests=$(grep -c 'blk loop requests=' "$(console "$1")")
+    [ "$(machine_field roams host)" = "$1" ] && wait_until more_requests "$1" && ! grep 'result=fail\|error' "$(console "$1")"
+}
+more_requests() { [ "$(grep -c 'blk loop requests=' "$(console "$1")")" -gt "$requests" ]; }
+moves_to() { on 1 vm migrate roams --to "$1" --wait >"$work/output" 2>&1; }
+copies() { (cd "$work" && echo near?/roams-????????); }
+create roams near:16M --host h2
+on 1 vm set roams --any-host
+report "a machine with a disk that only its host has" works_on h2
+report "migrates with the disk" moves_to h1
+report "and finds all that it has written" works_on h1
+report "drained, its host loses it" sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
+report "and says how much there is to copy" grep -q "disks along: up to 16 MiB" "$work/output"
+on 1 cluster undrain h1
+report "to one where an old copy was" works_on h2
+report "and the other host still has one, too" test "$(copies | wc -w)" = 2
+power_off 2
+waits_for_disks() { on 1 vm ls | grep -q "^roams .*lost .*no host fits" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
+report "without its host, the machine waits for that, and doesn't use the old copy" wait_until waits_for_disks
+on 1 vm stop roams --wait >"$work/output" 2>&1
+report "nor is that host removed, although the machine is stopped" says "has the only disks of 'roams'" on 1 cluster remove h2
+on 1 vm start roams >"$work/output" 2>&1
+host_boot 2
+report "it continues with its own disk" wait_until machine_is roams running
+report "where it was" works_on h2
+on 1 vm delete roams --wait >"$work/output" 2>&1
+has_no_copies() { [ "$(copies)" = 'near?/roams-????????' ]; }
+check "its deletion removes both copies" has_no_copies
 
 if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$group/probe"; then
     report "a machine with a volume of LVM" create db fast:8M

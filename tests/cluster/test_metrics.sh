@@ -54,15 +54,41 @@ report "a migration is counted where it was decided" shows 'ferry_migrations_tot
 report "another path is 404" test "$(get 1 other -o /dev/null -w '%{http_code}')" = 404
 report "another method is 405" test "$(get 1 metrics -o /dev/null -w '%{http_code}' -X POST)" = 405
 head -c 20000 /dev/zero | tr '\0' a >"$work/long"
-report "a request without an end is cut off" sh -c "! ip netns exec '$net-hub' curl -sS --max-time 20 \
+report "a request without an end is refused" sh -c "! ip netns exec '$net-hub' curl -sSf --max-time 20 \
     -H @'$work/long' -H \"X: \$(cat '$work/long')\" http://10.77.0.1:9100/metrics 2>/dev/null"
 # Those who say nothing take the places there are, until their time is up.
-for i in 1 2 3 4 5 6 7 8 9 10; do
-    ip netns exec "$net-hub" socat -u -T 30 EXEC:"sleep 30" TCP:10.77.0.1:9100 2>/dev/null &
-    echo $! >>"$work/idle"
-done
-report "it answers again when idle clients were cut off" wait_until shows 'ferry_store_reachable 1'
-kill $(cat "$work/idle") 2>/dev/null
+crowd_start 10.77.0.1:9100 100
+report "idle clients keep no others out" shows 'ferry_store_reachable 1'
+crowd_end
+
+# ---- parts that machines don't need ----
+facts 2 --metrics 10.77.0.2:9101 --listen-web 10.77.0.2:8443 --web-certificate "$work/own.pem" --web-key "$work/own.key"
+own_key() { # NAME: makes a certificate and its key
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj "/CN=$1" \
+        -keyout "$work/own.key" -out "$work/own.pem" 2>/dev/null
+}
+own_key first
+cp "$work/own.pem" "$work/first.pem"
+own_key second
+cp "$work/first.pem" "$work/own.pem"
+on 1 vm create stays --kernel "$guest" --append "test=idle" --memory 64M --host h2 --wait >/dev/null
+ip netns exec "$net-2" socat TCP-LISTEN:9101,bind=10.77.0.2,fork,reuseaddr EXEC:true 2>/dev/null &
+taker=$!
+wait_until ip netns exec "$net-2" socat -u /dev/null TCP:10.77.0.2:9101 2>/dev/null
+epoch=$(machine_field stays epoch)
+ferryd_kill 2 # its machines run on until their deadline, so the next one must follow at once
+ferryd_start 2
+has_problems() { # JQ-CONDITION
+    on 1 cluster status --format json | jq -e ".warnings | map(select(startswith(\"h2: \"))) | join(\"\") | $1" >/dev/null
+}
+check "a port in use and a wrong key are reported by the cluster" \
+    wait_until has_problems 'test("metrics doesn.t run.*in use") and test("web server doesn.t run.*doesn.t belong")'
+report "while the host's machine runs on" test "$(machine_field stays state) $(machine_field stays epoch)" = "running $epoch"
+kill "$taker"
+own_key third
+check "both parts run once they can" wait_until has_problems '. == ""'
+report "for metrics" wait_until hub curl -sf --max-time 20 -o /dev/null http://10.77.0.2:9101/metrics
+report "and the page" hub curl -sSk -o /dev/null https://10.77.0.2:8443/
 
 power_off 2
 power_off 3

@@ -120,7 +120,7 @@ mkdir "$work/alone"
 mount -t tmpfs -o size=40m tmpfs "$work/alone"
 alone_start() {
     ip netns exec "$net-1" "$ferryd" --store-only --data "$work/alone" --name alone --listen-peer \
-        127.0.0.1:7800 --listen-client 127.0.0.1:7801 --segment 8M --bootstrap >>"$work/alone.log" 2>&1 &
+        127.0.0.1:7800 --listen-client 127.0.0.1:7801 --segment 8M --insecure --bootstrap >>"$work/alone.log" 2>&1 &
     alone=$!
 }
 alone_store() {

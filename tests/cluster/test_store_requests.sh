@@ -83,4 +83,14 @@ same_term() {
     [ "$(term)" = "$before" ]
 }
 report "and it led all the time" same_term
+
+# A cluster of its own, in which the next heartbeat is far enough.
+network_add 4
+members=4
+member_start 4 --bootstrap --heartbeat 2s --election 4s-4s
+alone() {
+    hub "$ferry" store put ready yes --store "$(member_address 4)" --timeout 20s >/dev/null
+}
+report "a member alone takes writes" alone
+report "a host's renewal waits for the next write" wait_until requests renewal "$(member_address 4)"
 exit $failed

@@ -89,7 +89,7 @@ right_name() {
 report "and takes the right one" right_name
 plain_member() { # a client with TLS at a member without
     ip netns exec "$net-2" "$ferryd" --store-only --data "$work/plain" --name plain --listen-peer \
-        127.0.0.1:7800 --listen-client 127.0.0.1:7801 --bootstrap >"$work/plain.log" 2>&1 &
+        127.0.0.1:7800 --listen-client 127.0.0.1:7801 --insecure --bootstrap >"$work/plain.log" 2>&1 &
     plain=$!
     wait_until grep -q "clients at" "$work/plain.log"
     # shellcheck disable=SC2046

@@ -43,6 +43,29 @@ quiet on 1 vm delete acme/web zeta/web --wait
 report "a deleted machine frees only the name of its own tenant" test "$(machine_field web state)" = stopped
 check "and then its tenant can go" quiet on 1 cluster tenant remove acme
 
+# ---- what guests reach ----
+if command -v passt >/dev/null; then
+    on 1 cluster tenant set apart --networks internet,10.1.0.0/16 >/dev/null
+    report "its machine starts" quiet on 1 vm create reach --kernel "$guest" --append test=idle --memory 32M --tenant apart \
+        --net user --wait
+    reaches() { # NUMBER: the rule of this card
+        "$ferry" inspect "$(machine_field apart/reach uuid)" >"$work/output" \
+            --runtime-dir "$work/run$(machine_field apart/reach host | tr -d h)" &&
+            [ "$(jq -c ".nets[$1].allow" "$work/output")" = '["internet","10.1.0.0/16"]' ]
+    }
+    report "and obeys, also if its description says nothing" reaches 0
+    report "it gets another card" quiet on 1 vm device add apart/reach --net user
+    report "which obeys, too" reaches 1
+    on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
+    too_large() {
+        says "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+    }
+    report "a tenant doesn't learn what hosts lack for its machine" too_large
+    quiet on 1 vm delete apart/reach --wait
+    quiet on 1 cluster client-revoke tess
+    quiet on 1 cluster tenant remove apart
+fi
+
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null
 report "a machine can't have more vCPUs than its tenant" says "limit of tenant 'acme' for vCPUs is 4" \
@@ -80,6 +103,11 @@ report "until that is free" quiet on 1 vm create sql2 --kernel /nowhere --tenant
 report "and the first one waits now" says "for license:sql is 1" on 1 vm start acme/sql1
 report "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
 report "and then it starts" quiet on 1 vm start acme/sql1
+
+# ---- networks ----
+report "a tenant's rule must name networks" says "'lan' is no network" on 1 cluster tenant set acme --networks lan
+report "an administrator says what its machines reach" quiet on 1 cluster tenant set acme --networks internet,10.1.0.0/16
+report "which is shown" answers "acme *networks *internet,10.1.0.0/16" on 2 cluster tenant show acme
 
 # ---- tokens ----
 web() { # TOKEN VERB PATH [BODY]: the answer, and then its status
@@ -134,6 +162,9 @@ new_is_gone() {
     web "$operator" GET /v1/machines/new | grep -q "404$"
 }
 check "soon" new_is_gone
+helper=$(on 1 cluster token create --role operator --name helper)
+report "an operator can't open the hosts to a guest" answers "only an administrator.*403$" \
+    web "$helper" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/x", "nets": [{"kind": "user", "allow": ["169.254.169.254"]}]}}'
 report "a token for all tenants sees everything" answers '"secret"' web "$everyone" GET /v1/machines
 report "a tenant's events are its own" test "$(web "$viewer" GET "/v1/machines/$(machine_field zeta/secret uuid)/events?since_ms=1" |
     sed 's/...$//' | jq '.events | length')" = 0

@@ -31,6 +31,7 @@ report "two hosts form a cluster" hosts_start 2 1
 
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 on 1 cluster client-certificate viewer --read-only --out "$work/viewer" >/dev/null
+on 1 cluster client-certificate operator --out "$work/operator" >/dev/null
 
 server=https://h1:8443
 # Sends a request to the server. CLIENT is a directory with a certificate, or "none".
@@ -83,6 +84,10 @@ report "a page of another server can't use the browser's certificate" \
 report "whatever it says" \
     answers 403 alice /v1/hosts/h2/drain -X POST -H "Origin: https://h1:8443" -H "Sec-Fetch-Site: same-site"
 
+# Host 2 refers to the leader, which speaks TLS.
+report "the local store says which options are missing" says "the member speaks TLS: give --tls-cert" \
+    ip netns exec "$net-2" "$ferry" store members --store "unix:$work/run2/.store.sock"
+
 # ---- machines ----
 
 machine='{"name": "web", "description": {"kernel": "/nowhere", "cpus": 1, "memory": 67108864}, "start": false}'
@@ -91,6 +96,7 @@ uuid=$(field uuid)
 report "by an operation" answers 200 alice "$(header location)"
 report "once for a key" answers 202 alice /v1/machines -d "$machine" -H "Idempotency-Key: one"
 report "which gives the same machine" test "$(field uuid)" = "$uuid"
+report "no machine can be named like another one's UUID" answers 400 alice /v1/machines -d "{\"name\": \"$uuid\", ${machine#*, }"
 report "another with this name is a conflict" answers 409 alice /v1/machines -d "$machine"
 report "it is there" answers 200 alice /v1/machines/web
 tag=$(header etag)
@@ -108,6 +114,14 @@ report "a parameter that isn't there, too" answers 400 alice "/v1/machines?colou
 head -c 1100000 /dev/zero | tr '\0' ' ' >"$work/long"
 report "a body that is too long, too" answers 413 alice /v1/machines --data-binary "@$work/long"
 report "without access, its length doesn't matter" answers 401 none /v1/machines --data-binary "@$work/long"
+
+# What common linters for OpenAPI demand, such as Redocly's.
+is_described() {
+    answers 200 alice /openapi.json && jq -e '(.servers | length > 0) and all(.paths | to_entries[] | .key as $path |
+        .value[] | (.summary // "") != "" and
+            [$path | scan("{([^}]+)}")[0]] == [.parameters[]? | select(.in == "path") | .name]; .)' "$work/body" >/dev/null
+}
+report "each operation has a summary, and all parameters in its path" is_described
 
 # ---- tokens, and the cookie of the page ----
 
@@ -127,8 +141,12 @@ report "and gets a cookie that scripts and other pages can't use" test "${cookie
     "Path=/; Secure; HttpOnly; SameSite=Strict"
 cookie=${cookie%%;*}
 report "which gives access" answers 200 none /v1/session -H "Cookie: $cookie"
-report "also to changes by the page" answers 202 none /v1/machines/web -X DELETE -H "Cookie: $cookie" \
+report "also to changes by the page" answers 202 none "/v1/machines/$uuid" -X DELETE -H "Cookie: $cookie" \
     -H "Origin: https://h1:8443"
+names_deleted() {
+    on 1 cluster audit --format json | jq -e 'any(.method == "vm.delete" and .target == "web")' >/dev/null
+}
+report "whose subject the audit names, although it is gone" names_deleted
 report "but not by another one" answers 403 none /v1/machines/web -X DELETE -H "Cookie: $cookie" \
     -H "Origin: https://evil.example"
 report "a wrong token is no login" answers 401 none /v1/session -d '{"token": "ferry_x"}'
@@ -214,12 +232,52 @@ report "many clients without access keep no others out" from_host_2
 report "nor do they cost much memory" memory_is_below "$(ferryd_pid 1)" 200
 crowd_end
 
+# ---- what one party can't use up ----
+
+# Each limit has a part for each address, tenant and certificate (docs/reference/threat-model.md).
+for last in $(seq 100 139); do
+    hub ip addr add "10.77.0.$last/24" dev br0
+done
+on 1 cluster token create --role viewer --tenant acme --name idle >"$work/idle"
+on 1 cluster token create --role operator --tenant acme --name busy >"$work/busy"
+bearer="Authorization: Bearer"
+crowd_start 10.77.0.1:8443 640 --from 10.77.0.100 --from 10.77.0.101 --from 10.77.0.102 --from 10.77.0.103 --from 10.77.0.104
+report "silent connections from five addresses keep no others out" answers 200 viewer /v1/machines
+crowd_end
+head="POST /v1/machines HTTP/1.1
+Host: h1
+Content-Length: 1000000"
+report "who may only read is refused before the body arrives" answers 403 none /v1/machines --max-time 20 \
+    -H "$bearer $(cat "$work/idle")" -H "Content-Length: 1000000" -d "{"
+crowd_start 10.77.0.1:8443 250 --tls --head "$head
+$bearer $(cat "$work/busy")" --body 900000
+long_body() { # needs 1 MiB of the buffers
+    head -c 1000000 /dev/zero | tr '\0' ' ' >"$work/long"
+    answers 400 operator /v1/machines --data-binary "@$work/long"
+}
+report "unfinished bodies of a tenant leave buffers for others" long_body
+crowd_end
+guesses() {
+    for _ in $(seq 40); do
+        request none /v1/session -o /dev/null -H "$bearer $unknown"
+    done
+    answers 429 none /v1/session -H "$bearer $unknown" >/dev/null
+}
+unknown=ferry_$(printf '%016d_%064d' 0 0)
+report "an address with many wrong tokens has to wait" guesses
+report "but right ones work from there" answers 200 none /v1/session -H "$bearer $(cat "$work/busy")"
+crowd_start "$(member_address 1)" 200 --endless
+lists_machines() {
+    for _ in $(seq 20); do
+        quiet hub "$ferry" vm ls --cluster "tls://$(member_address 1)" --certificates "$work/operator" || return 1
+    done
+}
+report "endless new connections at the port for clients keep none with a certificate out" lists_machines
+crowd_end
+
 # Handshakes are the most expensive thing that everyone can ask for. The limit counts for each address, so the
 # flood has many. Its end is three leases later.
 flood() {
-    for last in $(seq 100 139); do
-        hub ip addr add "10.77.0.$last/24" dev br0
-    done
     hub python3 - "$((3 * lease_seconds))" <<'END'
 import itertools, multiprocessing, socket, ssl, sys, time
 
@@ -252,7 +310,6 @@ report "a flood of handshakes doesn't cost the host its lease" kept_lease
 # Host 1 is the only voter. While it stands still, host 2 answers.
 server=https://10.77.0.2:8443
 known=$(on 1 cluster token create --role viewer --name known)
-unknown=ferry_$(printf '%016d_%064d' 0 0)
 check "a token works on another host" wait_until answers 200 none /v1/session -k -H "Authorization: Bearer $known"
 ferryd_stop 1
 can_not_check() {

@@ -182,6 +182,7 @@ on 1 vm stop talk --wait >/dev/null
 wait "$stays"
 report "it ends with the machine" grep -q "closed: 1001" "$work/console"
 web 2 /v1/machines/talk/log >"$work/short"
+report "which says who has ended it" test "$(machine_field talk reason | sed 's/shut down/switched off/')" = "it was switched off on request"
 report "whose log stays" test "$(jq '.text | test("hello 2")' "$work/short")" = true
 seq 200000 >>"$work/run1/$(machine_field talk uuid)/console.log"
 web 2 "/v1/machines/talk/log?tail=100000" >"$work/long"

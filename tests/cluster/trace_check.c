@@ -1,5 +1,5 @@
-// trace_check FILE...: reads execution traces (base/execution_trace.h) and prints one line for each
-// start or migration of a machine.
+// trace_check FILE...: reads execution traces (devices/execution_trace.h) and prints one line for
+// each start or migration of a machine.
 //
 // It reports, and exits with status 1, if
 //   - two processes ran, or wrote to the disks, at the same time or in another order than that of
@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/execution_trace.h"
+#include "devices/execution_trace.h"
 
 // What one process did under one epoch.
 struct tenure {

@@ -2,6 +2,7 @@
 """Opens a machine's console over a WebSocket, as a browser does.
 
     web_console.py NAME ADDRESS:PORT MACHINE CLIENT-DIRECTORY UNTIL [--send TEXT] [--origin ORIGIN] [--stay] [--fill]
+        [--token TOKEN]
 
 NAME is that of the server's certificate. Sends TEXT, prints what arrives, and ends when that has UNTIL. With --stay it
 only ends when the server does, and prints the reason. With --fill it sends input until no more is taken, and leaves
@@ -21,7 +22,8 @@ import sys
 class Connection:
     def __init__(self, options):
         context = ssl.create_default_context(cafile=f"{options.client}/ca.pem")
-        context.load_cert_chain(f"{options.client}/cert.pem", f"{options.client}/key.pem")
+        if not options.token:
+            context.load_cert_chain(f"{options.client}/cert.pem", f"{options.client}/key.pem")
         host, port = options.address.rsplit(":", 1)
         plain = socket.create_connection((host, int(port)), timeout=60)
         self.tls = context.wrap_socket(plain, server_hostname=options.name)
@@ -46,6 +48,8 @@ class Connection:
             "Sec-WebSocket-Version: 13",
             f"Sec-WebSocket-Key: {key}",
         ]
+        if options.token:
+            lines.append(f"Authorization: Bearer {options.token}")
         if options.origin:
             lines.append(f"Origin: {options.origin}")
         self.tls.sendall(("\r\n".join(lines) + "\r\n\r\n").encode())
@@ -81,6 +85,7 @@ def main():
         parser.add_argument(name)
     parser.add_argument("--send")
     parser.add_argument("--origin")
+    parser.add_argument("--token")
     parser.add_argument("--stay", action="store_true")
     parser.add_argument("--fill", action="store_true")
     options = parser.parse_args()

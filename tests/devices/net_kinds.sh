@@ -106,14 +106,11 @@ else
     ferry kill user >/dev/null
     gone() { ! kill -0 "$passt" 2>/dev/null; }
     check "with the machine passt ends" await gone
-    # A child a client, which outlives the listener: it ends by itself, and holds nothing of this test.
-    socat -T 5 "UDP-LISTEN:$port,fork" EXEC:cat >/dev/null 2>&1 </dev/null &
-    server=$!
-    check "a guest that asks the host" net ask "mode=rtt ip=$address gateway=$gateway peer=$gateway port=$port seconds=1 lost=1000" user
-    ferry wait ask >/dev/null 2>&1
-    check "is answered" says_console ask "test=net .*result=pass"
-    count=$(ferry logs ask | tr -d '\r' | sed -n 's/.* count=\([0-9]*\).*/\1/p' | tail -n 1)
-    check "by its peer" [ "${count:-0}" -gt 0 ]
-    kill $server
+    # What a guest reaches and what not: user_net.sh.
+    net ask "mode=rtt ip=$address gateway=$gateway peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
+    refused() { says_log ask "may not reach 127.0.0.1"; }
+    check "a guest can't reach the host's loopback address" await refused
+    ferry kill ask >/dev/null
+    says "a rule must be one" 2 "*'lan' is no network*" net none "mode=echo" user,allow=lan
 fi
 finish

@@ -46,9 +46,36 @@ says "a network in use stays" 1 "*'web.1' uses*stop it*" ferry net rm lan
 check "a second card" ferry device add web.1 --net lan
 check "has a name, too" [ "$(inspect lan '[.machines[].name] | join(" ")')" = "web.1 web.1" ]
 
+# ---- each address has one owner ----
+check "a snapshot of a machine" ferry snapshot web.1 "$work/snapshot"
+says "its copy doesn't take over its traffic" 2 "*'web.1' has the address * in the network 'lan' already*" \
+    ferry restore "$work/snapshot" copy --detach --net net0=lan --net net1=lan
+mac=$(inspect lan '.machines[0].mac')
+says "nor does a machine with the same address" 2 "*'web.1' has the address $mac*" guest thief mode=echo "lan,mac=$mac"
+says "nor a new card" 1 "*'web.1' has the address $mac*" ferry device add web.1 --net "lan,mac=$mac"
+far() { FERRY_RUNTIME_DIR=$work/far FERRY_DATA_DIR=$work/far-data "$@"; }
+check "another host" far run web.1 idle --net user
+mac_of() { ferry inspect web.1 | jq -r '.nets[0].mac'; }
+check "gives a machine of the same name another address" [ "$(mac_of)" != "$(far mac_of)" ]
+far ferry kill web.1 >/dev/null
+for i in 1 2; do
+    ip link add "client$i" type veth peer name "port$i"
+    ip link set "port$i" master br-lan up
+    ip link set "client$i" up
+done
+ask() { python3 tests/devices/dhcp_ask.py client1 client2 >"$work/addresses"; }
+check "copies of a disk ask for addresses" ask
+check "and get different ones" [ "$(sort -u "$work/addresses" | grep -c .)" = 2 ]
+ip link delete client1
+ip link delete client2
+
 kill -KILL "$(ferry ps --format json | jq -r '.[] | select(.name == "web.1") | .pid')"
 check "a killed machine leaves no tap" await has_no_tap
 check "nor does the network list it" [ "$(inspect lan '.machines | length')" = 0 ]
+check "without the machine, its copy can start" ferry restore "$work/snapshot" copy --detach --net net0=lan --net net1=lan
+check "with the address that the guest knows" [ "$(inspect lan '.machines[0].mac')" = "$mac" ]
+ferry kill copy >/dev/null
+await has_no_tap
 
 kill "$(cat "$work/system.pid")"
 check "the host's own DNS server can start again" await dnsmasq --conf-file=/dev/null --pid-file="$work/system.pid"

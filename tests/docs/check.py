@@ -2,7 +2,8 @@
 """check.py: the documents say what is so. Prints TAP.
 
 Links lead to files and headings that exist, each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
-in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, and the reference of methods is up to date.
+in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so is the code in CONTRIBUTING.md, and the reference of
+methods is up to date.
 """
 
 import functools
@@ -121,6 +122,18 @@ def check_messages():
     return report(f"{len(messages)} error messages are those of the sources")
 
 
+def check_examples():
+    """Code in CONTRIBUTING.md is that of the sources."""
+    sources = "".join(path.read_text(errors="replace") for path in [*(ROOT / "api").rglob("*.[ch]"), *(ROOT / "cli").rglob("*.c")])
+    examples = re.findall(r"^```c\n(.*?)^```$", (ROOT / "CONTRIBUTING.md").read_text(), re.M | re.S)
+    for example in examples:
+        if example not in sources:
+            faults.append(f"CONTRIBUTING.md: no source has this code: {example.splitlines()[0]}")
+    if not examples:
+        faults.append("there are none")
+    return report("examples for developers are code of the sources")
+
+
 def check_methods():
     program = ROOT / "build/tests/docs/methods_page"
     printed = subprocess.run([program], capture_output=True, text=True, check=True).stdout
@@ -130,4 +143,4 @@ def check_methods():
 
 
 os.chdir(ROOT)
-sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_methods()]))
+sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_methods()]))

@@ -6,12 +6,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/api/methods.h"
+#include "api/methods.h"
 
 static const char head[] =
     "# Methods of a cluster\n"
     "\n"
-    "`make methods-page` writes this page from ferryd's own table (`cluster/api/method_table.c`).\n"
+    "`make methods-page` writes this page from ferryd's own table (`api/method_table.h`).\n"
     "\n"
     "Each method can be called over [ferryd's socket](cluster-api.md#connections), and most of "
     "them\n"
@@ -86,10 +86,21 @@ static void print_method(const struct api_method_entry *method)
 {
     static const char *const roles[] = {"viewer", "operator", "admin", "local"};
     printf("\n## %s\n\n%s\n\n", method->name, method->summary);
+    bool relayed_only = !api_method_is_served(method);
     if (method->path)
         printf("`%s %s`, role `%s`\n", method->verb, method->path, roles[method->role]);
-    else
+    else if (!relayed_only)
         printf("Only over the socket, role `%s`\n", roles[method->role]);
+    if (method->machine)
+        printf("%s `%s` of the [machine's process](cluster-api.md#consoles-logs-and-control)",
+               relayed_only ? "Only" : "\nAlso", method->machine);
+    if (relayed_only)
+        printf(", role `%s`", roles[method->role]);
+    if (method->reads_without)
+        printf(", for viewers without `%s`", method->reads_without);
+    if (method->here_only)
+        printf(", without `%s`", method->here_only);
+    printf(method->machine ? "\n" : "");
     if (method->params) {
         printf("\n| parameter | type | |\n|---|---|---|\n");
         print_fields("", method->params, true);

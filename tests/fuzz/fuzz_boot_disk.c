@@ -2,11 +2,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/boot_disk.h"
+#include "vmm/boot/boot_disk.h"
+#include "vmm/boot/uefi_loader.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { ISO_VOLUME = 16 * 2048, READS_LIMIT = 3000 };
+enum { ISO_VOLUME = 16 * 2048, READS_LIMIT = 10000 };
 
 struct disk {
     const uint8_t *data;
@@ -32,6 +33,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (uint64_t start = 0; start <= ISO_VOLUME; start += ISO_VOLUME) {
         struct disk disk = {.data = data, .start = start, .size = start + size};
         if (boot_disk_probe(&found, disk.size, read_disk, &disk) != 0)
+            abort();
+        struct uefi_loader loader;
+        disk.reads = 0;
+        if (uefi_loader_find(&loader, disk.size, read_disk, &disk) &&
+            (strncmp(loader.path, "\\EFI\\", 5) != 0 || !memchr(loader.path, 0, UEFI_PATH_SIZE)))
             abort();
     }
     return 0;

@@ -9,10 +9,10 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/control_server.h"
-#include "base/local_socket.h"
+#include "base/control/control_server.h"
+#include "base/control/local_socket.h"
 #include "base/log.h"
-#include "vmm/machine_config.h"
+#include "vmm/config/machine_config.h"
 
 static void take_fd(void *opaque, struct control_request *request, json_t *params)
 {

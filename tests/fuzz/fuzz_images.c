@@ -4,10 +4,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "images/armour.h"
-#include "images/catalogue.h"
-#include "images/checksum_file.h"
-#include "images/image_format.h"
+#include "host/images/armour.h"
+#include "host/images/catalogue.h"
+#include "host/images/checksum_file.h"
+#include "host/images/image_format.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -22,8 +22,9 @@ static void read_format(const uint8_t *bytes, size_t size)
 {
     enum image_format format;
     struct error err;
-    if (image_format_find(bytes, size, &format, &err) == 0)
-        assert(image_format_name(format) || format >= IMAGE_FORMAT_XZ);
+    const struct boot_disk disk = {.sector_size = size % 2 ? 512 : 0, .cdrom = size % 4 > 1};
+    if (image_format_find(bytes, size, &disk, &format, &err) == 0)
+        assert(image_format_name(format));
 }
 
 static void read_key(const char *text, size_t size)

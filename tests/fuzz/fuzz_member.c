@@ -1,6 +1,6 @@
 // Bytes as frames and as what members keep about each other.
-#include "cluster/client/protocol.h"
-#include "cluster/net/connection.h"
+#include "store/client/protocol.h"
+#include "store/net/connection.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

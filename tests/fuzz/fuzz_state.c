@@ -1,9 +1,9 @@
 // Bytes as a part of a machine's state: the first says which.
 #include <stdlib.h>
 
-#include "vmm/irqchip.h"
+#include "vmm/cpu/irqchip.h"
+#include "vmm/cpu/vcpu_state.h"
 #include "vmm/machine_clock.h"
-#include "vmm/vcpu_state.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -3,6 +3,7 @@
 # Whatever happens, the execution trace must show no two starts that overlap.
 # needs: kvm
 . "$(dirname "$0")/lib.sh"
+PATH=$DEFECTS:$PATH
 
 if ! command -v python3 >/dev/null; then
     skip "migrations with an arbiter" "no python3 here"

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """docs_check.py: every section and field of the state is in docs/reference/state-format.md, with its type and count, and every
-failure point and frame of a migration in docs/internals/migration.md, and nothing that isn't there. Prints TAP.
+frame of a migration in docs/internals/migration.md, and nothing that isn't there. Prints TAP.
 
 The KVM parts are read from what version 1 wrote (tests/golden), the devices' from the tables in their sources.
 `docs_check.py --print` prints the tables, for pasting.
@@ -95,12 +95,11 @@ def main():
         for field in wrong:
             print(f"# not the same: {field}")
         failures += bool(wrong)
-    lacking = [n for n in names_in_sources(r'failure_point\((?:s, |t, )?"([a-z-]+)"') if f"`{n}`" not in migration]
-    lacking += [n for n in names_in_sources(r'"(source-(?:first-)?round)"') if f"`{n}`" not in migration]
-    frames = names_in_sources(r"MIGRATE_([A-Z_]+) = \d+, *(?://|\n)") - {"VERSION_MAJOR", "VERSION_MINOR", "MINOR_COMING", "MINOR_DISKS", "MINOR_PAUSED"}
-    lacking += [n for n in frames if not n.endswith(("SIZE", "LIMIT", "CHUNK")) and n not in migration]
+    frames = names_in_sources(r"MIGRATE_([A-Z_]+) = \d+, *(?://|\n)")
+    lacking = [n for n in frames if not n.startswith(("VERSION_", "MINOR_")) and not n.endswith(("SIZE", "LIMIT", "CHUNK"))
+               and n not in migration]
     lacking += [f"{n} is in no source" for n in known]
-    print(f"{'not ok' if lacking else 'ok'} - docs/internals/migration.md has every failure point and frame")
+    print(f"{'not ok' if lacking else 'ok'} - docs/internals/migration.md has every frame")
     for name in lacking:
         print(f"# {name}")
     return 1 if failures or lacking else 0

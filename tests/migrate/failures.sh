@@ -4,6 +4,7 @@
 # locked where it runs and nowhere else; and it can migrate again.
 # needs: kvm
 . "$(dirname "$0")/lib.sh"
+PATH=$DEFECTS:$PATH
 
 # ---- one case, in a process of its own: it says what is wrong ----
 

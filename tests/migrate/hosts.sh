@@ -53,5 +53,5 @@ receive_at() {
     a) receive_address=10.9.0.11 ;;
     b) receive_address=10.9.0.12 ;;
     esac
-    receive "$@" --insecure
+    receive "$@"
 }

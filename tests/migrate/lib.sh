@@ -51,6 +51,7 @@ receive_scheme=tcp receive_address=127.0.0.1
 receive() {
     receive_host=$1
     shift
+    [ "$receive_scheme" = tls ] || set -- --insecure "$@"
     heard=$(mktemp "$work/heard.XXXXXX")
     FERRY_RUNTIME_DIR=$work/$receive_host ferry receive --listen "$receive_scheme://$receive_address:0" \
         --allow-dir "$work" --allow-net 'tap=*' "$@" >"$heard" 2>&1 </dev/null &
@@ -133,6 +134,9 @@ gone() { ! is_ours "$1"; }
 phase() { at "$1" ferry migrate "$2" --status --format json | jq -r .phase; }
 phase_is() { [ "$(phase "$1" "$2")" = "$3" ]; }
 is_at() { at "$1" is_state "$2" "$3"; }
+
+# sent HOST NAME: MiB that its last migration from there sent in the first round.
+sent() { echo $(($(sed -n 's/.*migration: round 1: \([0-9]*\) bytes.*/\1/p' "$work/$1/$2/log" | tail -1) >> 20)); }
 
 other() { [ "$1" = a ] && echo b || echo a; }
 

@@ -46,7 +46,7 @@ at b ferry kill gap >/dev/null 2>&1
 
 # The hosts' dates differ, here because this one's is changed while the guest is frozen: that's no time that passed.
 dates_differ() {
-    FERRY_FAILURE_POINT=source-frozen:stop at a run dated "gap seconds=0" >/dev/null
+    PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-frozen:stop at a run dated "gap seconds=0" >/dev/null
     await grep -q 'gap cpu=0 ' "$work/a/dated/console.log" || return
     receive b
     at a ferry migrate dated "$place" --downtime 3s >"$work/output" 2>&1 &
@@ -131,7 +131,7 @@ check "a bandwidth cap" move a b p --bandwidth 256K --downtime 60s
 check "holds" [ $(($(date +%s) - before)) -ge 3 ]
 
 # Port 1 has no listener. A client that polls the status can try again as soon as that has failed.
-FERRY_FAILURE_POINT=source-ended:delay at a run again idle >/dev/null
+PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-ended:delay at a run again idle >/dev/null
 at a ferry migrate again tcp://127.0.0.1:1 --detach >/dev/null 2>&1
 await phase_is a again failed
 says "after a failure the next attempt may begin at once" 1 "*nothing listens at*" at a ferry migrate again tcp://127.0.0.1:1

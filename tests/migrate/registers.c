@@ -11,11 +11,11 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
-#include "vmm/cpu_model.h"
-#include "vmm/cpuid.h"
-#include "vmm/kvm.h"
+#include "vmm/cpu/cpu_model.h"
+#include "vmm/cpu/cpuid.h"
+#include "vmm/cpu/kvm.h"
+#include "vmm/cpu/vcpu_state.h"
 #include "vmm/layout.h"
-#include "vmm/vcpu_state.h"
 
 static int failures;
 

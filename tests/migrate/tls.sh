@@ -95,10 +95,7 @@ kill "$receiver"
 check "the machine runs on, whole" holds_at a
 
 # ---- the end of the link: the question goes by TLS too ----
-FERRY_FAILURE_POINT=target-before-start:cut
-export FERRY_FAILURE_POINT
-receive_tls b
-unset FERRY_FAILURE_POINT
+PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=target-before-start:cut receive_tls b
 check "a cut after COMMIT" go a
 check "it runs where it should" holds_at b
 
@@ -146,6 +143,8 @@ says "a key of another certificate" 1 "*TLS*" at b ferry migrate p tls://127.0.0
     --tls-cert "$work/hostb.pem" --tls-key "$work/hosta.key" --tls-ca "$work/ca.pem"
 says "a CA file without one" 2 "*TLS*CA*" at a ferry receive --listen tls://127.0.0.1:0 \
     --tls-cert "$work/hosta.pem" --tls-key "$work/hosta.key" --tls-ca "$work/hosta.key"
-says "beyond loopback something is wanted" 2 "*tls://*--token*--insecure*" at a ferry receive --listen tcp://0.0.0.0:0
+for listen in 0.0.0.0 127.0.0.1; do
+    says "without TLS a token is wanted" 2 "*tls://*--token*--insecure*" at a ferry receive --listen tcp://$listen:0
+done
 says "a token is for one machine" 2 "*one machine*" at a ferry receive --listen tcp://127.0.0.1:0 --keep --token auto
 finish

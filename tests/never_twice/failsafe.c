@@ -63,7 +63,8 @@ static void answer_arrives(void *owner, uint64_t argument)
     if (!agent->part.up || agent->part.generation != question->generation)
         return;
     uint64_t now = host_clock(host);
-    failsafe_confirmed(&agent->failsafe, world->hosts[question->to].name, question->asked_at, now);
+    failsafe_confirmed(&agent->failsafe, world->hosts[question->to].name,
+                       IS_MUTANT(CONFIRMED_FROM_REPLY) ? now : question->asked_at);
     if (renewal_confirmed(&agent->renewal, failsafe_since(&agent->failsafe, now), now)) {
         world->confirmed++;
         host_forward_deadline(host);

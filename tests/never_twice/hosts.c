@@ -1,4 +1,5 @@
 // A host's daemon: the same loops around the step functions as in ferryd, in simulated time.
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -60,7 +61,7 @@ static void send_change(struct host *host, enum request_kind kind, const struct 
 
 static void boot_id_of(const struct host *host, char out[UUID_TEXT_SIZE])
 {
-    snprintf(out, UUID_TEXT_SIZE, "%s-boot-%lu", host->name, host->boots);
+    snprintf(out, UUID_TEXT_SIZE, "%d-boot-%lu", host->index, host->boots);
 }
 
 static void renew(void *owner, uint64_t argument)
@@ -71,6 +72,8 @@ static void renew(void *owner, uint64_t argument)
     struct sim_agent *agent = &host->agent;
     later(host, &agent->part, host->world->settings.renew_ns / 1000, renew);
     failsafe_ask(host);
+    if (host->refused)
+        return;
     if (!agent->registered) {
         send_read(host, REQUEST_READ_REGISTER, &agent->part);
         return;
@@ -87,10 +90,25 @@ static void renew(void *owner, uint64_t argument)
 static void registered(struct host *host, const struct host_status_record *status)
 {
     struct sim_agent *agent = &host->agent;
-    renewal_init(&agent->renewal, host->name, status, &host->world->settings);
-    agent->self = (struct agent_self){
-        .host = host->name, .incarnation = status->incarnation, .status_mod = status->mod};
+    renewal_init(&agent->renewal, &agent->registration, status, &host->world->settings);
+    agent->self = (struct agent_self){.host = host->name,
+                                      .incarnation = status->incarnation,
+                                      .status_mod = status->mod,
+                                      .place = host->place_text};
     agent->registered = true;
+}
+
+// What host_starts_begin() does.
+static void begin_start(struct host *host, uint64_t seen)
+{
+    uint64_t old[STARTS];
+    int to = 2;
+    memcpy(old, host->starts, sizeof(old));
+    for (int i = 0; i < STARTS && to < STARTS; i++)
+        if (old[i] != seen)
+            host->starts[to++] = old[i];
+    host->starts[0] = host->agent.registration.start = ++host->world->next_number;
+    host->starts[1] = seen;
 }
 
 static void take_registration(struct host *host, const struct record_view *view)
@@ -100,14 +118,30 @@ static void take_registration(struct host *host, const struct record_view *view)
     const struct host_status_record none = {0}, *status = entry ? &entry->status : &none;
     char boot_id[UUID_TEXT_SIZE];
     struct change change;
+    struct error err = {0};
     boot_id_of(host, boot_id);
     if (agent->registered || agent->committing_status)
         return;
     const struct renewal_record first = {0}, *last = entry ? &entry->renewal : &first;
-    int r = renewal_register(status, last, &host->world->settings, host->name, host->name, boot_id,
-                             &change, NULL);
+    struct registration *registration = &agent->registration;
+    registration->host = registration->identity = host->name;
+    registration->boot_id = boot_id;
+    registration->starts = host->starts;
+    registration->start_count = STARTS;
+    registration->sent = agent->renewal.count;
+    int r = renewal_register(registration, status, last, &host->world->settings, host_clock(host),
+                             &change, &err);
+    if (r == -ENOTUNIQ && host->world->copy) {
+        world_trace(host->world, "%s is refused: %s", host->name, err.message);
+        host->world->copies_refused++;
+        host->refused = true;
+    } else if (r < 0 && r != -EAGAIN) {
+        world_fail(host->world, "host %s can't register: %s", host->name, err.message);
+    }
     if (r < 0)
-        world_fail(host->world, "host %s can't register", host->name);
+        return;
+    if (!registration->start)
+        begin_start(host, last->start);
     if (r == 0) {
         registered(host, status);
         return;
@@ -131,7 +165,7 @@ static void deadline_arrives(void *owner, uint64_t argument)
     struct host *host = &world->hosts[process->host];
     // The argument has the time between sending the message and the deadline, in units of 10 ms.
     uint64_t sent = (argument / PROCESSES >> 24) * 10 * UINT64_C(1000000);
-    process_renew(process, CLUSTER_IS_MUTANT(DEADLINE_RELATIVE)
+    process_renew(process, IS_MUTANT(DEADLINE_RELATIVE)
                                ? host_clock(host) + world->settings.deadline_ns
                                : sent);
 }
@@ -170,7 +204,9 @@ static void renewal_answered(struct host *host, const struct request *request)
 {
     struct sim_agent *agent = &host->agent;
     agent->renewing = false;
-    renewal_outcome(&agent->renewal, request->outcome, host_clock(host));
+    if (IS_MUTANT(DEADLINE_FROM_REPLY))
+        agent->renewal.began = host_clock(host);
+    renewal_outcome(&agent->renewal, request->outcome, request->revision);
     agent->self.deadline = agent->renewal.deadline;
     agent->self.over = agent->renewal.over;
     if (agent->renewal.over)
@@ -312,7 +348,7 @@ static void agent_committed(struct host *host, const struct request *request)
     if (request->outcome == CHANGE_COMMITTED &&
         record_view_apply(&agent->view, &request->change, request->revision))
         abort();
-    if (request->outcome == CHANGE_UNKNOWN && CLUSTER_IS_MUTANT(START_UNKNOWN_SPAWNS)) {
+    if (request->outcome == CHANGE_UNKNOWN && IS_MUTANT(START_UNKNOWN_SPAWNS)) {
         // What such an agent would assume.
         if (record_view_apply(&agent->view, &request->change, agent->view.revision))
             abort();
@@ -326,6 +362,9 @@ void agent_begin(struct host *host)
 {
     struct sim_agent *agent = &host->agent;
     uint32_t generation = agent->part.generation + 1;
+    losses_restart(host);
+    if (host->retired)
+        return;
     record_view_free(&agent->view);
     failsafe_free(&agent->failsafe);
     *agent = (struct sim_agent){.part = {.up = true, .generation = generation}};
@@ -337,6 +376,22 @@ void agent_kill(struct host *host)
 {
     host->agent.part.up = false;
     host->agent.part.generation++;
+}
+
+void agent_change_place(struct host *host, unsigned place)
+{
+    char boot_id[UUID_TEXT_SIZE];
+    boot_id_of(host, boot_id);
+    host->place = place;
+    // The first PID namespace has this number on each computer.
+    snprintf(host->place_text, sizeof(host->place_text), "%s/%u", boot_id,
+             place ? place : 4026531836u);
+    for (int i = 0; i < PROCESSES; i++) {
+        struct process *process = &host->world->processes[i];
+        if (process->phase != PROCESS_FREE && process->host == host->index &&
+            !process_is_seen(process))
+            process->overlooked = true;
+    }
 }
 
 // ---- the arbiter ----
@@ -382,10 +437,12 @@ static bool place(void *opaque, const struct record_view *view, const struct mac
 {
     const struct host_entry *best = NULL;
     unsigned least = UINT32_MAX;
-    (void)opaque;
+    bool runs =
+        machine->owner.stage == OWNER_STARTED && !record_view_owner_is_over(view, &machine->owner);
+    const char *home = runs ? NULL : own_disks_home(opaque, machine);
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *entry = &view->hosts[i];
-        if (!entry->status.mod || entry->status.fenced)
+        if (!entry->status.mod || entry->status.fenced || (home && strcmp(home, entry->name) != 0))
             continue;
         unsigned load = 0;
         for (size_t m = 0; m < view->machine_count; m++)
@@ -483,13 +540,15 @@ void manager_begin(struct host *host)
 {
     struct sim_manager *manager = &host->manager;
     uint32_t generation = manager->part.generation + 1;
+    if (host->retired)
+        return;
     record_view_free(&manager->view);
     manager_free(&manager->core);
     *manager = (struct sim_manager){.part = {.up = true, .generation = generation}};
     snprintf(manager->instance, sizeof(manager->instance), "%s-%u", host->name, generation);
     manager->takes_over_at =
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
-    manager_init(&manager->core, place, NULL);
+    manager_init(&manager->core, place, host->world);
     later(host, &manager->part, 3000, manage);
 }
 
@@ -505,7 +564,7 @@ void host_boot(struct host *host)
 {
     struct world *world = host->world;
     int64_t most = world->settings.drift_ppm;
-    if (CLUSTER_IS_MUTANT(DRIFT_ABOVE_RHO))
+    if (IS_MUTANT(DRIFT_ABOVE_RHO))
         most = 200000;
     host->up = true;
     host->boots++;
@@ -514,6 +573,7 @@ void host_boot(struct host *host)
     host->ppm = (int64_t)sim_random_between(&world->random, 0, (uint64_t)(2 * most)) - most;
     if (sim_random_chance(&world->random, 400000))
         host->ppm = sim_random_chance(&world->random, 500000) ? most : -most;
+    agent_change_place(host, 0);
     agent_begin(host);
     manager_begin(host);
 }

@@ -34,6 +34,8 @@ static bool declare_now(const struct pending_declaration *pending_declaration)
     struct error err;
     const struct machine_entry *entry =
         record_view_machine(&world->store, world->machines[pending_declaration->machine].uuid);
+    if (pending_declaration->whole_host && losses_refuse_fence(world))
+        return false;
     world->store.time_ms = host_time_ms(&world->hosts[0]);
     int r =
         pending_declaration->whole_host
@@ -100,7 +102,7 @@ static void check_machine(struct world *world, int machine, const struct owner_r
     bool gone = !host->up || (!host->agent.part.up && !has_process(world, host->index, machine));
     if (!gone) {
         // A mistake: the machine is alive, or its host was only silent for a moment.
-        if (!record_view_owner_is_over(&world->store, owner))
+        if (!record_view_owner_is_over(&world->store, owner) && !owner->unseen)
             declare_now(&pending_declaration);
         return;
     }

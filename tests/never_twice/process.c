@@ -60,6 +60,12 @@ static void trace(struct process *process, const char *what)
                 process->machine, host_of(process)->name, process->epoch, what);
 }
 
+bool process_is_seen(const struct process *process)
+{
+    unsigned place = host_of(process)->place;
+    return !place || process->place == place;
+}
+
 // ---- checking the rules ----
 
 void process_judge(struct world *world)
@@ -74,7 +80,9 @@ void process_judge(struct world *world)
             world->machines[process->machine].has_disk && process->writes_end > world->events.now;
     }
     for (int m = 0; m < world->machine_count; m++) {
-        if (running[m] > 1)
+        if (running[m] > 1 && losses_excuse(world, m))
+            world->excused = 1;
+        else if (running[m] > 1)
             world_fail(world, "machine %d runs %d times", m, running[m]);
         if (writing[m] > 1)
             world_fail(world, "machine %d's disk has %d writers", m, writing[m]);
@@ -87,7 +95,7 @@ static void use_epoch(struct process *process)
     struct machine *machine = machine_of(process);
     process->world->starts++;
     for (unsigned i = 0; i < machine->used_count; i++)
-        if (machine->used_epochs[i] == process->epoch)
+        if (machine->used_epochs[i] == process->epoch && !losses_happened(process->world))
             world_fail(process->world, "machine %d was started twice in epoch %lu",
                        process->machine, process->epoch);
     if (machine->used_count < EPOCHS)
@@ -108,7 +116,9 @@ static bool was_given(const struct process *process)
 {
     const struct machine *machine = machine_of(process);
     for (unsigned i = 0; i < machine->given_count; i++)
-        if (machine->given_epochs[i] == process->epoch && machine->given_hosts[i] == process->host)
+        if (machine->given_epochs[i] == process->epoch &&
+            strcmp(process->world->hosts[machine->given_hosts[i]].name,
+                   process->world->hosts[process->host].name) == 0)
             return true;
     return false;
 }
@@ -116,6 +126,9 @@ static bool was_given(const struct process *process)
 // Memory may only be used again if the machine hasn't run elsewhere since.
 static void judge_memory(struct process *process)
 {
+    // After a loss of the store only the disks show that the machine has run elsewhere.
+    if (losses_happened(process->world) && !machine_of(process)->has_disk)
+        return;
     if (machine_of(process)->last_ran > process->epoch)
         world_fail(process->world, "machine %d goes on with the memory of epoch %lu, after %lu ran",
                    process->machine, process->epoch, machine_of(process)->last_ran);
@@ -151,6 +164,10 @@ static void unlock_when_written(struct world *world, uint64_t argument)
         drop_lock(process);
     if (process->phase == PROCESS_ENDING) {
         trace(process, "is gone");
+        if (process->on_host) {
+            machine_of(process)->end[process->host] = process->end;
+            machine_of(process)->end_epoch[process->host] = process->epoch;
+        }
         process->phase = PROCESS_FREE;
     }
 }
@@ -164,7 +181,7 @@ static void stop_writes(struct process *process)
                             ? 15 * SIM_SECOND
                             : 20 * SIM_MILLISECOND;
         process->writes_end = world->events.now + sim_random_between(&world->random, 1, most);
-        if (CLUSTER_IS_MUTANT(LOCK_BEFORE_LAST_WRITE))
+        if (IS_MUTANT(LOCK_BEFORE_LAST_WRITE))
             drop_lock(process);
     }
     unlock_when_written(world, argument_of(process));
@@ -255,6 +272,7 @@ static void enter_guest(struct process *process)
     if (was_replaced(process))
         world_fail(world, "machine %d runs on %s in epoch %lu, which its agent took for ended",
                    process->machine, host_of(process)->name, process->epoch);
+    own_disks_run(world, process->machine, process->host);
     machine_of(process)->last_ran = process->epoch;
     process->phase = PROCESS_RUNNING;
     process->in_guest = true;
@@ -271,10 +289,10 @@ static void resumed(void *owner, uint64_t argument)
     process->paused = false;
     if (process->phase == PROCESS_RUNNING && has_expired(process)) {
         // A process that continues checks its deadline before it enters the guest.
-        if (!CLUSTER_IS_MUTANT(NO_CHECK_BEFORE_RUN))
+        if (!IS_MUTANT(NO_CHECK_BEFORE_RUN))
             process->in_guest = false;
         expire(process);
-    } else if (process->phase == PROCESS_LOST && !CLUSTER_IS_MUTANT(NO_CHECK_BEFORE_RUN)) {
+    } else if (process->phase == PROCESS_LOST && !IS_MUTANT(NO_CHECK_BEFORE_RUN)) {
         process->in_guest = false;
     } else if (process->phase == PROCESS_RUNNING && machine_of(process)->has_disk) {
         writes_go_on(owner, argument);
@@ -299,7 +317,7 @@ void process_renew(struct process *process, uint64_t deadline)
     case PROCESS_ENDING:
         return;
     case PROCESS_LOST:
-        if (!CLUSTER_IS_MUTANT(RENEWED_AFTER_EXPIRY) || deadline <= host_clock(host_of(process)) ||
+        if (!IS_MUTANT(RENEWED_AFTER_EXPIRY) || deadline <= host_clock(host_of(process)) ||
             process->in_guest || (machine_of(process)->has_disk && !process->has_lock))
             return;
         process->deadline = deadline;
@@ -309,12 +327,13 @@ void process_renew(struct process *process, uint64_t deadline)
         break;
     }
     if (process->phase == PROCESS_RUNNING && has_expired(process)) {
-        if (CLUSTER_IS_MUTANT(RENEWED_AFTER_EXPIRY) && deadline > process->deadline)
+        if (IS_MUTANT(RENEWED_AFTER_EXPIRY) && deadline > process->deadline)
             process->deadline = deadline;
         else
             expire(process);
     } else if (deadline > process->deadline) {
         process->deadline = deadline;
+        process->overlooked = !process_is_seen(process);
     }
 }
 
@@ -329,12 +348,10 @@ static void free_later(struct process *process)
 
 void process_end(struct process *process, enum local_end end)
 {
-    struct machine *machine = machine_of(process);
     if (process->phase == PROCESS_FREE || process->phase == PROCESS_ENDING)
         return;
     trace(process, "ends");
-    machine->end[process->host] = end;
-    machine->end_epoch[process->host] = process->epoch;
+    process->end = end;
     free_later(process);
 }
 
@@ -359,7 +376,7 @@ static void take_disk(void *owner, uint64_t argument)
         return;
     struct machine *machine = machine_of(process);
     bool locked = machine->lock_holder >= 0 && machine->lock_holder != index_of(process);
-    if (machine->has_disk && locked && !CLUSTER_IS_MUTANT(NO_DISK_LOCK)) {
+    if (machine->has_disk && locked && !IS_MUTANT(NO_DISK_LOCK)) {
         later(process, sim_random_between(&process->world->random, 1000, 100000), take_disk);
         return;
     }
@@ -385,7 +402,8 @@ static void claim(void *owner, uint64_t argument)
     for (int i = 0; i < PROCESSES; i++) {
         struct process *other = &world->processes[i];
         if (other != process && other->phase > PROCESS_BEGUN && other->on_host &&
-            other->host == process->host && other->machine == process->machine) {
+            other->host == process->host && other->machine == process->machine &&
+            other->place == process->place) {
             trace(process, "finds another in its place");
             process->phase = PROCESS_FREE;
             return;
@@ -424,6 +442,7 @@ int process_begin(struct host *host, int machine, uint64_t epoch, const char *mi
                                     .number = ++world->next_number,
                                     .deadline = host->agent.self.deadline,
                                     .agent_generation = host->agent.part.generation,
+                                    .place = host->place,
                                     .seen = host->agent.view.revision};
         strcpy(process->migration_id, migration_id);
         if (!migration_id[0])
@@ -464,7 +483,7 @@ static void ask(struct process *process, enum arbiter_ask ask)
 {
     struct host *host = host_of(process);
     process->answer_awaited = true;
-    if (!host->agent.part.up)
+    if (!host->agent.part.up || !process_is_seen(process))
         return; // it asks again
     store_send(host, &(struct request){.kind = REQUEST_READ_ARBITER,
                                        .reads = true,
@@ -521,6 +540,10 @@ static void commit_arrives(void *owner, uint64_t argument)
 
 static void source_resumes(struct process *process)
 {
+    if (has_expired(process)) { // it was paused, and the answer is too late
+        expire(process);
+        return;
+    }
     process->migration_id[0] = 0;
     process->migrating = process->asked_commit = false;
     process->phase = PROCESS_WAITING;
@@ -584,6 +607,7 @@ static void switch_over(void *owner, uint64_t argument)
     if (process->has_lock)
         drop_lock(process);
     peer->loaded = true;
+    own_disks_copy(process->world, process->machine, process->host, peer->host);
     // The store may become slow at the worst moment.
     if (process->world->faulty && sim_random_chance(&process->world->faults, 700000))
         host_of(process)->switch_lags_until = process->world->events.now + 6 * SIM_SECOND;
@@ -619,11 +643,12 @@ void process_local_view(struct world *world, int host, int machine, struct local
     uint32_t generation = world->hosts[host].agent.part.generation;
     for (int i = 0; i < PROCESSES; i++) {
         const struct process *process = &world->processes[i];
-        if (process->phase == PROCESS_FREE || process->host != host || process->machine != machine)
+        if (process->phase == PROCESS_FREE || process->host != host ||
+            process->machine != machine || !process_is_seen(process))
             continue;
         if (process->phase == PROCESS_ENDING && !process->on_host)
             continue;
-        if (process->phase == PROCESS_BEGUN && CLUSTER_IS_MUTANT(SPAWN_FORGOTTEN) &&
+        if (process->phase == PROCESS_BEGUN && IS_MUTANT(SPAWN_FORGOTTEN) &&
             process->agent_generation != generation)
             continue;
         // A process with its lock counts before one that is being started.
@@ -653,6 +678,7 @@ void process_local_view(struct world *world, int host, int machine, struct local
         case PROCESS_INCOMING:
             local->process = LOCAL_INCOMING;
             strcpy(local->address, "there");
+            local->copies = world->machines[machine].own_disks;
             break;
         default:
             local->process = LOCAL_LIVE;

@@ -164,16 +164,28 @@ static bool is_declared_dead(const struct world *world, const struct host *host)
     return entry && entry->status.declared_dead;
 }
 
+// An agent couldn't see the process, and it doesn't run any more: its last deadline has passed, or
+// it waits for the end of a migration that is over. The next agent may see it again.
+static bool is_harmless_leftover(const struct process *process)
+{
+    return process->overlooked && (!process->in_guest || process->paused) &&
+           (!process->unbounded || process->phase == PROCESS_IN_DOUBT || process->migration_id[0]);
+}
+
 // The tombstone of a deleted machine may only go when no host has a process of it. Processes that
-// have never run, and can't any more, don't count.
+// have never run, and can't any more, don't count. If a host exists twice, only one of the
+// computers confirms that nothing is left.
 static void judge_forgotten(struct world *world, const char *uuid)
 {
+    if (losses_happened(world))
+        return; // the store doesn't know all hosts that have run it
     int machine = machine_index(world, uuid);
     for (int i = 0; i < PROCESSES; i++) {
         const struct process *process = &world->processes[i];
         if (process->phase == PROCESS_FREE || process->phase == PROCESS_INCOMING ||
             process->machine != machine || (process->phase != PROCESS_BEGUN && !process->on_host) ||
-            is_declared_dead(world, &world->hosts[process->host]))
+            is_declared_dead(world, &world->hosts[process->host]) ||
+            copies_exist(world, &world->hosts[process->host]) || is_harmless_leftover(process))
             continue;
         world_fail(world, "machine %d is forgotten while %s has a process of it (epoch %lu)",
                    machine, world->hosts[process->host].name, process->epoch);
@@ -201,10 +213,10 @@ static enum change_outcome commit(struct world *world, const struct change *chan
         return CHANGE_REFUSED;
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct change_put *put = &change->puts[i];
-        if (put->key.kind != RECORD_HOST_STATUS || !put->value.host_status.fenced)
+        if (put->key.kind != RECORD_HOST_STATUS)
             continue;
-        world->fences++;
-        judge_fence(world, put->key.name);
+        world->fences += put->value.host_status.fenced;
+        judge_fence(world, put->key.name); // a registration ends the last incarnation, too
     }
     for (unsigned i = 0; i < change->put_count; i++)
         if (change->puts[i].key.kind == RECORD_TOMBSTONE && change->puts[i].remove)
@@ -213,6 +225,7 @@ static enum change_outcome commit(struct world *world, const struct change *chan
     if (record_view_apply(&world->store, change, ++world->revision))
         abort();
     usage_committed(world, change);
+    losses_committed(world);
     if (world->tenant_cpus)
         tenants_judge(world);
     return CHANGE_COMMITTED;
@@ -268,8 +281,11 @@ static void answer(void *owner, uint64_t argument)
     struct request *request = find(owner, argument);
     if (!request || request->done)
         return;
+    struct host *host = &((struct world *)owner)->hosts[request->host];
+    if (!losses_accept(host, request))
+        return; // the timeout follows
     request->done = true;
-    host_answered(&((struct world *)owner)->hosts[request->host], request);
+    host_answered(host, request);
     if (request->executed)
         forget(request);
 }
@@ -298,7 +314,10 @@ static void execute(void *owner, uint64_t argument)
         return;
     }
     enum change_outcome outcome = CHANGE_COMMITTED;
-    if (!request->reads)
+    request->branch = losses_branch(world);
+    if (!losses_send(host, request))
+        outcome = CHANGE_UNKNOWN;
+    else if (!request->reads)
         outcome = commit(world, &request->change);
     request->executed = true;
     if (request->done) {

@@ -54,7 +54,7 @@ sim_time host_when(const struct host *host, uint64_t local)
 static void change_rate(struct host *host)
 {
     struct world *world = host->world;
-    int64_t most = CLUSTER_IS_MUTANT(DRIFT_ABOVE_RHO) ? 200000 : world->settings.drift_ppm;
+    int64_t most = IS_MUTANT(DRIFT_ABOVE_RHO) ? 200000 : world->settings.drift_ppm;
     host->clock_offset = host_clock(host);
     host->clock_base = world->events.now;
     host->ppm = (int64_t)sim_random_between(&world->faults, 0, (uint64_t)(2 * most)) - most;
@@ -131,6 +131,14 @@ static void cut(struct world *world, struct host *host)
     sim_events_add(&world->events, pause, heal_link, host, 0);
 }
 
+void host_is_cut_off(void *owner, uint64_t argument)
+{
+    struct host *host = owner;
+    (void)argument;
+    cut(host->world, host);
+    host->cut_to_store = host->cut_from_store = true;
+}
+
 static void lag_ends(void *owner, uint64_t argument)
 {
     struct host *host = owner;
@@ -180,6 +188,11 @@ static void one_fault(struct world *world)
     case 2:
         world_trace(world, "%s's agent is killed", host->name);
         agent_kill(host);
+        if (sim_random_chance(&world->places, 300000)) {
+            agent_change_place(host, (unsigned)sim_random_below(&world->places, 3));
+            world_trace(world, "%s's next agent is in place %u", host->name, host->place);
+            world->moved++;
+        }
         sim_events_add(&world->events, pause / 2, agent_returns, host, host->boots);
         break;
     case 3:
@@ -273,8 +286,8 @@ static void create(struct world *world, int index)
     snprintf(machine->name, sizeof(machine->name), "m%d", index);
     machine->desired = world->tenant_cpus ? DESIRED_STOPPED : DESIRED_RUNNING;
     snprintf(machine->tenant, sizeof(machine->tenant), "%s", world->tenant_cpus ? TENANT : "");
-    machine->restart =
-        sim_random_chance(&world->random, 600000) ? RESTART_ALWAYS : RESTART_ON_FAILURE;
+    machine->restart = sim_random_chance(&world->random, 600000) ? CLUSTER_RESTART_ALWAYS
+                                                                 : CLUSTER_RESTART_ON_FAILURE;
     machine->no_ha = world->machines[index].no_ha;
     machine->cpus = (uint32_t)index + 1;
     machine->memory = UINT64_C(1) << 30;
@@ -350,6 +363,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     world->trace = trace;
     sim_random_seed(&world->random, seed, 1);
     sim_random_seed(&world->faults, seed, 2);
+    sim_random_seed(&world->places, seed, 7);
     sim_events_reset(&world->events);
     choose_settings(world);
     failsafe_begin(world, seed);
@@ -361,7 +375,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     world->faulty = true;
     world->focus = seed % 2 ? FOCUS_MIXED : (enum focus)(seed / 2 % FOCUS_COUNT);
     world->faults_end = 100 * SIM_SECOND;
-    if (seed % 7 == 3 && world->machine_count > 1)
+    if (seed % 7 == 3 && world->machine_count > 1 && !world->loses)
         world->tenant_cpus = (uint32_t)world->machine_count; // enough for any, but not for all
     usage_begin(world, seed);
     for (int i = 0; i < world->host_count; i++) {
@@ -373,11 +387,15 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         snprintf(machine->uuid, sizeof(machine->uuid), "uuid-%d", i);
         // For machines without a disk the deadline is the only barrier against a second start.
         machine->has_disk = sim_random_chance(&world->random, 400000);
+        // No mutant concerns these, and they would only change the seeds that find one.
+        machine->own_disks =
+            !active_mutant && !machine->has_disk && !world->loses && seed % 4 == 2 && i == 0;
         machine->lock_holder = -1;
-        machine->no_ha = seed % 5 == 0 && i % 2 == 0;
+        machine->no_ha = seed % (world->loses ? 2 : 5) == 0 && i % 2 == 0;
         create(world, i);
     }
     store_begin(world, seed);
+    losses_begin(world, seed);
     for (int i = 0; i < world->host_count; i++) {
         struct host *host = &world->hosts[i];
         snprintf(host->name, sizeof(host->name), "h%c", (char)(0x30 + i));
@@ -389,6 +407,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         tenants_begin(world);
     if (world->machines[0].no_ha)
         sim_events_add(&world->events, 4 * SIM_SECOND, operators_act, world, 0);
+    copies_begin(world, seed);
 }
 
 static bool step(struct world *world)
@@ -408,6 +427,10 @@ static void heal(struct world *world)
         host->cut_to_store = host->cut_from_store = host->lagging = false;
         if (!host->up)
             host_boot(host);
+        if (host->place) { // there it sees all its processes again
+            agent_kill(host);
+            agent_change_place(host, 0);
+        }
         if (!host->agent.part.up)
             agent_begin(host);
         if (!host->manager.part.up)
@@ -445,7 +468,8 @@ static bool is_as_wanted(const struct world *world, int machine, const char **wh
 static bool is_host_back(const struct world *world, const struct host *host)
 {
     const struct host_entry *entry = record_view_host(&world->store, host->name);
-    return entry && entry->status.mod && !entry->status.fenced && host->agent.registered;
+    return entry && entry->status.mod && !entry->status.fenced &&
+           copies_find_host(world, host)->agent.registered;
 }
 
 static void await_desired_states(struct world *world)
@@ -477,15 +501,16 @@ void world_run(struct world *world, uint64_t seed, bool trace)
 {
     world_free(world);
     struct sim_events events = world->events;
-    bool old_reads = world->old_reads;
+    bool old_reads = world->old_reads, loses = world->loses;
     memset(world, 0, sizeof(*world));
     world->events = events;
     world->old_reads = old_reads;
+    world->loses = loses;
     set_up(world, seed, trace);
     while (world->events.now < world->faults_end && step(world))
         ;
-    if (world->failure[0])
-        return;
+    if (world->failure[0] || world->loses)
+        return; // the hosts wait for a person
     heal(world);
     await_desired_states(world);
     usage_judge(world);
@@ -495,6 +520,7 @@ void world_free(struct world *world)
 {
     record_view_free(&world->store);
     store_free(world);
+    losses_free(world);
     free(world->failsafe);
     world->failsafe = NULL;
     hosts_forget_answers(world);

@@ -8,15 +8,15 @@
 // what the cluster has counted.
 #pragma once
 
-#include "base/cluster_mutant.h"
 #include "cluster/agent/agent.h"
 #include "cluster/agent/failsafe.h"
 #include "cluster/agent/renewal.h"
 #include "cluster/manager/manager.h"
+#include "tests/defects/mutant.h"
 #include "tests/sim/events.h"
 #include "tests/sim/random.h"
 
-enum { HOSTS = 4, MACHINES = 4, PROCESSES = 96, REQUESTS = 512, EPOCHS = 512 };
+enum { HOSTS = 4, MACHINES = 4, PROCESSES = 96, REQUESTS = 512, EPOCHS = 512, STARTS = 8 };
 
 #define FOREVER UINT64_MAX
 
@@ -32,6 +32,7 @@ struct sim_agent {
     struct record_view view;
     bool registered, reading, committing_status;
     struct agent_self self;
+    struct registration registration;
     struct renewal renewal;
     struct failsafe failsafe;
     bool renewing;
@@ -55,10 +56,17 @@ struct host {
     int index;
     char name[8];
     bool up, cut_to_store, cut_from_store;
+    bool retired;               // it has noticed that the store lost changes
     bool renewals_lost;         // but other requests of this host reach the store
     bool lagging, answers_lag;  // answers_lag: only the answers are slow
     sim_time switch_lags_until; // the arbiter is slow until then
     uint64_t boots;
+    // Another computer has a copy of its disk, and is the host now, or was so first.
+    bool refused;
+    uint64_t starts[STARTS]; // on its disk (struct registration)
+    // The PID namespace of its ferryd. In the first one, 0, all processes can be seen.
+    unsigned place;
+    char place_text[RECORD_PLACE_SIZE];
     // CLOCK_BOOTTIME: `offset` at `base`, then 1000 ns +- `ppm` a microsecond.
     sim_time clock_base;
     uint64_t clock_offset;
@@ -86,6 +94,8 @@ struct process {
     uint64_t epoch, deadline;
     bool unbounded;            // without a deadline, whatever is in `deadline`
     uint32_t agent_generation; // of the agent that started it
+    unsigned place;            // of that agent
+    bool overlooked;           // a later agent couldn't see it, and took it for ended
     bool paused;
     sim_time paused_until; // when `paused` ends
     bool in_guest;
@@ -97,15 +107,17 @@ struct process {
     uint64_t seen; // a revision that has the migration
     int peer;      // process index of the other side of a migration
     sim_time lost_at;
-    enum local_end end;
+    enum local_end end; // that it reports when its last write has ended
 };
 
 struct machine {
     char uuid[UUID_TEXT_SIZE];
     bool no_ha;
-    bool has_disk;
+    bool has_disk; // that all hosts reach
     uint64_t disk_epoch;
-    int lock_holder; // process index, -1
+    bool own_disks;                   // that only its host has (own_disks.c)
+    uint64_t contents[HOSTS], newest; // what the copies have, by host; what the right one has
+    int lock_holder;                  // process index, -1
     // By host: how the last process there ended.
     enum local_end end[HOSTS];
     uint64_t end_epoch[HOSTS];
@@ -140,6 +152,8 @@ struct request {
     uint32_t generation, process_number;
     enum arbiter_ask ask;
     bool reads;
+    bool takes;      // it starts a machine or fences a host
+    unsigned branch; // of the store, when it was carried out
     struct change change;
     enum change_outcome outcome;
     struct record_view view;
@@ -187,6 +201,7 @@ struct tenant_client;       // starts machines of the tenant
 struct waiting;             // an answer whose receiver was paused
 struct pending_declaration; // what an operator has seen and will declare
 struct sim_failsafe;        // questions between hosts
+struct sim_losses;          // what hosts have seen of the store
 
 struct world {
     enum focus focus;
@@ -194,14 +209,17 @@ struct world {
     struct pending_declaration *declarations;
     struct sim_failsafe *failsafe; // NULL: the mode is off
     bool old_reads;                // stays the same for all runs
+    bool loses;                    // the same
+    struct sim_losses *losses;     // NULL: the store loses nothing
     struct past *past;             // the states that reads may show; NULL: only the present one
     struct sim_events events;
-    struct sim_random random, faults;
+    struct sim_random random, faults, places;
     struct record_view store;
     uint64_t revision;
     sim_time store_stalled_until;
     struct host hosts[HOSTS];
     int host_count;
+    struct host *copy; // of a host in `hosts`, with the same name; NULL: none
     struct machine machines[MACHINES];
     int machine_count;
     struct process processes[PROCESSES];
@@ -217,7 +235,9 @@ struct world {
     char failure[400];
     struct sim_usage usage;
     // To check that the runs do something.
-    uint64_t starts, migrations, continued, fences, declared, counted, confirmed;
+    uint64_t starts, migrations, continued, fences, declared, counted, confirmed, copies_refused,
+        retired, excused;
+    uint64_t moved; // agents to another place
 };
 
 // world.c
@@ -230,6 +250,8 @@ uint64_t host_clock(const struct host *host);
 // When this host's clock will show `local`; not before now.
 sim_time host_when(const struct host *host, uint64_t local);
 
+// Cuts a host off from the store for a while. The owner is the host.
+void host_is_cut_off(void *owner, uint64_t argument);
 // Makes its connection to the store slow, and then cuts it.
 void host_lags(struct host *host, sim_time pause);
 
@@ -250,10 +272,27 @@ void host_forward_deadline(struct host *host);
 void hosts_forget_answers(struct world *world);
 void agent_begin(struct host *host);
 void agent_kill(struct host *host);
+// Its next agent begins in another PID namespace.
+void agent_change_place(struct host *host, unsigned place);
 void manager_begin(struct host *host);
 void manager_kill(struct host *host);
 void host_answered(struct host *host, struct request *request);
 int machine_index(const struct world *world, const char *uuid);
+
+// own_disks.c
+// The only host where the machine may start, or NULL.
+const char *own_disks_home(const struct world *world, const struct machine_entry *entry);
+// The guest runs, and writes to the disk.
+void own_disks_run(struct world *world, int machine, int host);
+// A migration has copied the disk.
+void own_disks_copy(struct world *world, int machine, int from, int to);
+
+// copies.c
+// Copies a host's disk to another computer at some time, in some runs.
+void copies_begin(struct world *world, uint64_t seed);
+bool copies_exist(const struct world *world, const struct host *host);
+// Returns the computer that takes part in the cluster as this host.
+const struct host *copies_find_host(const struct world *world, const struct host *host);
 
 // operators.c
 void operators_act(void *owner, uint64_t argument);
@@ -264,6 +303,25 @@ void operators_free(struct world *world);
 void failsafe_begin(struct world *world, uint64_t seed);
 // Asks the other hosts, if the host's lease isn't renewed.
 void failsafe_ask(struct host *host);
+
+// losses.c
+void losses_begin(struct world *world, uint64_t seed);
+// Called after the run.
+void losses_free(struct world *world);
+bool losses_happened(const struct world *world);
+unsigned losses_branch(const struct world *world);
+void losses_committed(struct world *world);
+// A host's ferryd starts.
+void losses_restart(struct host *host);
+// The store gets a request. Returns false if the host doesn't send it, because it takes no machine.
+bool losses_send(struct host *host, struct request *request);
+// Whether hosts refuse an operator's fence, because it could rest on a lost change.
+bool losses_refuse_fence(const struct world *world);
+// An answer has arrived. Returns false if the host doesn't take it.
+bool losses_accept(struct host *host, struct request *request);
+// Whether a machine without a deadline may run twice, because its host had no contact with the
+// store until another one could start it.
+bool losses_excuse(const struct world *world, int machine);
 
 // usage.c
 uint64_t host_time_ms(const struct host *host); // CLOCK_REALTIME
@@ -292,4 +350,5 @@ void process_pause(struct process *process, sim_time until);
 void process_power_off(struct process *process);
 void process_rearm(struct process *process);
 void process_answer(struct process *process, enum arbiter_ask ask, enum switch_decision decision);
+bool process_is_seen(const struct process *process); // by its host's agent
 void process_judge(struct world *world);

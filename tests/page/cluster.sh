@@ -29,7 +29,7 @@ echo "{\"images\": {\"test:1\": {\"url\": \"http://10.77.0.254:$(cat "$web/.port
 export XDG_CONFIG_HOME="$work/config" # of ferryd, which looks up the version of the image
 
 for i in 1 2 3; do
-    facts "$i" --host-pool "disks=$work/pool" --listen-web "10.77.0.$i:8443"
+    facts "$i" --host-pool "disks=$work/pool" --host-dir "operator=$(dirname "$guest")" --listen-web "10.77.0.$i:8443"
 done
 if ! hosts_start 3; then
     echo "not ok - three hosts form a cluster"

@@ -311,7 +311,11 @@ function stream(request, response) {
     response.writeHead(200, { 'Content-Type': 'text/event-stream' });
     response.write(': hello\n\n');
     streams.add(response);
-    request.on('close', () => streams.delete(response));
+    const beat = setInterval(() => response.write('event: heartbeat\ndata: {}\n\n'), 15000);
+    request.on('close', () => {
+        clearInterval(beat);
+        streams.delete(response);
+    });
 }
 
 function file(response, path) {

@@ -144,6 +144,27 @@ await check('when a lost connection is back, so is what a view has missed', asyn
     await cut.getByText('No connection.').waitFor({ state: 'detached' });
 });
 
+await check('a connection that dies without a word is noticed', async () => {
+    const cut = await browser.open();
+    await cut.clock.install();
+    await browser.go(cut, 'machines');
+    await cut.getByText('10,000 machines').waitFor();
+    await cut.route(/\/v1\//, () => {}); // no answer, and no error
+    await cut.clock.fastForward(41_000);
+    await cut.getByText('No connection.').waitFor();
+    await cut.getByRole('link', { name: 'Usage' }).click();
+    await cut.clock.fastForward(21_000);
+    await cut.getByText('The server doesn’t answer.').waitFor();
+    await cut.close();
+});
+await check('a long line on a console has no width of one pixel to be laid out in', async () => {
+    const open = await browser.open();
+    await browser.go(open, 'machines/web/console');
+    await open.locator('.xterm .live-region').waitFor({ state: 'attached' });
+    const wrap = await open.locator('.xterm .live-region').evaluate((element) => getComputedStyle(element).overflowWrap);
+    expect(wrap === 'normal', wrap);
+});
+
 // ---- the keyboard ----
 
 await check('Enter opens the machine that has the focus', async () => {

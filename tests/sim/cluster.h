@@ -12,6 +12,7 @@
 #include "linearize.h"
 #include "machine.h"
 #include "plan.h"
+#include "tests/defects/mutant.h"
 
 #define SIM_MEMBERS     16
 #define SIM_CLIENTS     8
@@ -19,23 +20,6 @@
 #define SIM_CONFIGS     64 // configurations in one log that are remembered
 
 struct sim_cluster;
-
-// What owners of a core, not the core itself, may do wrong: proof that the judge sees that as well.
-#define SIM_OWNER_MUTANTS(X)                                                                       \
-    X(SYNC_ERROR_IGNORED, "goes on after a failed sync")                                           \
-    X(WRITTEN_TOO_EARLY, "reports writes as durable that aren't synced yet")                       \
-    X(EMPTY_DISK_OLD_ID, "comes back under its old id when its disk is lost")                      \
-    X(RETRY_APPLIED_TWICE, "applies a command again when a client sends it again")                 \
-    X(APPLY_DIFFERS, "applies some commands in its own way")                                       \
-    X(SNAPSHOT_MISLABELLED, "names a snapshot by the entry before its last")
-
-enum sim_owner_mutant {
-    SIM_OWNER_SOUND,
-#define SIM_OWNER_ENUM(name, what) SIM_OWNER_##name,
-    SIM_OWNER_MUTANTS(SIM_OWNER_ENUM)
-#undef SIM_OWNER_ENUM
-        SIM_OWNER_COUNT
-};
 
 // The voters of a configuration as bits of members' slots.
 struct sim_voters {
@@ -198,8 +182,6 @@ struct sim_cluster {
     bool failed;
     char rule[48], failure[400];
     struct raft_message_decoded decoded;
-    int mutant; // enum raft_mutant, 0: none
-    enum sim_owner_mutant owner_mutant;
     void (*prepare)(struct sim_cluster *cluster); // before the members start; may be NULL
 };
 

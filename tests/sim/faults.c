@@ -242,7 +242,7 @@ static void lose_disk(struct sim_cluster *cluster)
     cluster->counters.disks_lost++;
     SIM_TRACE(cluster, "member %u loses its disk", member->slot);
     sim_member_crash(member, SIM_POWER_LOSS);
-    if (cluster->owner_mutant == SIM_OWNER_EMPTY_DISK_OLD_ID) {
+    if (IS_MUTANT(EMPTY_DISK_OLD_ID)) {
         sim_member_bootstrap(member, &cluster->members[0].journal.current.snapshot.configuration);
         sim_faults_restart_later(member);
         return;

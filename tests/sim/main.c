@@ -13,66 +13,32 @@ struct arguments {
     uint64_t seed, count, seconds;
     const struct sim_profile *profile; // NULL: each in turn
     bool one, trace, suite, bench, counters;
-    int mutant;
-    enum sim_owner_mutant owner_mutant;
-    const char *mutant_name;
 };
 
 static void usage(FILE *to)
 {
-    fprintf(
-        to,
-        "usage: raft_sim --seed N [--profile P] [--trace]   play one run\n"
-        "       raft_sim --suite [--seeds N] [--from N] [--seconds S]   many, as TAP\n"
-        "       raft_sim --bench [--seconds S]              speed on one core, as JSON\n"
-        "       --mutant M   break that rule of the owner, or of the core in a build with mutants\n"
-        "profiles:\n");
+    fprintf(to, "usage: raft_sim --seed N [--profile P] [--trace]   play one run\n"
+                "       raft_sim --suite [--seeds N] [--from N] [--seconds S]   many, as TAP\n"
+                "       raft_sim --bench [--seconds S]              speed on one core, as JSON\n"
+                "profiles:\n");
     for (unsigned i = 0; i < sim_profile_count; i++)
         fprintf(to, "  %-12s %s\n", sim_profiles[i].name, sim_profiles[i].what);
-}
-
-#ifdef RAFT_MUTANTS
-static const char *const mutant_names[] = {"NONE",
-#define MUTANT_NAME(name, rule, what) #name,
-                                           RAFT_MUTANT_LIST(MUTANT_NAME)
-#undef MUTANT_NAME
-};
-#endif
-
-static const char *const owner_mutant_names[] = {"SOUND",
-#define MUTANT_NAME(name, what) #name,
-                                                 SIM_OWNER_MUTANTS(MUTANT_NAME)
-#undef MUTANT_NAME
-};
-
-static void find_mutant(struct arguments *arguments, const char *name)
-{
-    arguments->mutant_name = name;
-    for (int i = 1; i < SIM_OWNER_COUNT; i++)
-        if (strcmp(owner_mutant_names[i], name) == 0) {
-            arguments->owner_mutant = (enum sim_owner_mutant)i;
-            return;
-        }
-#ifdef RAFT_MUTANTS
-    for (int i = 0; i < RAFT_MUTANT_COUNT; i++)
-        if (strcmp(mutant_names[i], name) == 0) {
-            arguments->mutant = i;
-            return;
-        }
-#endif
-    fprintf(stderr, "raft_sim: no such mutant in this build: %s\n", name);
-    exit(2);
 }
 
 static bool parse_arguments(struct arguments *arguments, int argc, char **argv)
 {
     static const struct option options[] = {
-        {"seed", required_argument, NULL, 's'},    {"seeds", required_argument, NULL, 'n'},
-        {"from", required_argument, NULL, 'f'},    {"profile", required_argument, NULL, 'p'},
-        {"seconds", required_argument, NULL, 'S'}, {"mutant", required_argument, NULL, 'm'},
-        {"trace", no_argument, NULL, 't'},         {"suite", no_argument, NULL, 'u'},
-        {"bench", no_argument, NULL, 'b'},         {"counters", no_argument, NULL, 'c'},
-        {"help", no_argument, NULL, 'h'},          {0},
+        {"seed", required_argument, NULL, 's'},
+        {"seeds", required_argument, NULL, 'n'},
+        {"from", required_argument, NULL, 'f'},
+        {"profile", required_argument, NULL, 'p'},
+        {"seconds", required_argument, NULL, 'S'},
+        {"trace", no_argument, NULL, 't'},
+        {"suite", no_argument, NULL, 'u'},
+        {"bench", no_argument, NULL, 'b'},
+        {"counters", no_argument, NULL, 'c'},
+        {"help", no_argument, NULL, 'h'},
+        {0},
     };
     int option;
 
@@ -98,9 +64,6 @@ static bool parse_arguments(struct arguments *arguments, int argc, char **argv)
             break;
         case 'S':
             arguments->seconds = strtoull(optarg, NULL, 10);
-            break;
-        case 'm':
-            find_mutant(arguments, optarg);
             break;
         case 't':
             arguments->trace = true;
@@ -146,8 +109,6 @@ static void print_failure(const struct sim_cluster *cluster, const struct argume
     printf("# seed %llu: %s: %s\n", (unsigned long long)seed, cluster->rule, cluster->failure);
     printf("# replay: %s --seed %llu --profile %s --trace", arguments->program,
            (unsigned long long)seed, profile->name);
-    if (arguments->mutant_name)
-        printf(" --mutant %s", arguments->mutant_name);
     printf("\n");
 }
 
@@ -268,8 +229,6 @@ int main(int argc, char **argv)
         return 2;
     }
     cluster = sim_cluster_create();
-    cluster->mutant = arguments.mutant;
-    cluster->owner_mutant = arguments.owner_mutant;
     if (arguments.one)
         result = run_one(cluster, &arguments);
     else if (arguments.suite)

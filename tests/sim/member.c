@@ -192,9 +192,6 @@ bool sim_member_start(struct sim_member *member)
                  raft_strerror(error));
         return false;
     }
-#ifdef RAFT_MUTANTS
-    raft_set_mutant(member->raft, (enum raft_mutant)cluster->mutant);
-#endif
     memset(&member->counted, 0, sizeof(member->counted));
     member->refuse_memory = member->journal.refuse_memory =
         cluster->plan.memory_ppm > 0 && !cluster->healed;
@@ -401,7 +398,7 @@ static void member_begin_write(struct sim_member *member, const struct raft_writ
         member->cluster->counters.chunks_received++;
     error = sim_journal_write(&member->journal, write);
     member->write_to = member->journal.end;
-    if (!error && member->cluster->owner_mutant == SIM_OWNER_WRITTEN_TOO_EARLY)
+    if (!error && IS_MUTANT(WRITTEN_TOO_EARLY))
         sim_events_add(&member->cluster->events, 10, member_written_too_early, member,
                        member->host.incarnation);
     else if (!error)
@@ -438,7 +435,7 @@ static void member_written(void *owner, uint64_t incarnation, int error)
     if (!member->host.up || member->host.incarnation != incarnation)
         return;
     sim_note(cluster, 0x30 + member->slot, number);
-    if (error && cluster->owner_mutant != SIM_OWNER_SYNC_ERROR_IGNORED) {
+    if (error && !IS_MUTANT(SYNC_ERROR_IGNORED)) {
         member->stopping = true;
         member_gone(member);
         return;
@@ -478,7 +475,7 @@ static void member_maybe_snapshot(struct sim_member *member)
     if (!configuration)
         return;
     snapshot.last = (struct raft_position){.index = member->machine.applied, .term = entry->term};
-    if (cluster->owner_mutant == SIM_OWNER_SNAPSHOT_MISLABELLED &&
+    if (IS_MUTANT(SNAPSHOT_MISLABELLED) &&
         sim_journal_entry(&member->journal, member->machine.applied - 1))
         snapshot.last = (struct raft_position){
             .index = member->machine.applied - 1,
@@ -541,12 +538,11 @@ static void member_apply(struct sim_member *member, const struct raft_entry *ent
     }
     if (is_command && member->machine.sessions[command.session].sequence >= command.sequence)
         member->cluster->counters.commands_repeated++;
-    if (is_command && member->cluster->owner_mutant == SIM_OWNER_APPLY_DIFFERS &&
-        entry->index % 7 == member->slot)
+    if (is_command && IS_MUTANT(APPLY_DIFFERS) && entry->index % 7 == member->slot)
         command.argument++;
     current =
         sim_machine_apply(&member->machine, entry->index, content, is_command ? &command : NULL,
-                          member->cluster->owner_mutant != SIM_OWNER_RETRY_APPLIED_TWICE, &result);
+                          !IS_MUTANT(RETRY_APPLIED_TWICE), &result);
     sim_note(member->cluster, 0x40 + member->slot, member->machine.chain);
     sim_checker_applied(member);
     if (is_command)

@@ -11,9 +11,7 @@ SIM_SRCS := $(filter-out tests/sim/main.c tests/sim/mutants.c tests/sim/adversar
 SIM_OBJS := $(SIM_SRCS:%.c=$(B)/obj/%.o)
 SIM_TESTS := $(patsubst %.c,$(B)/%,$(sort $(wildcard tests/sim/test_*.c)))
 
-# The core once more, with every deliberately broken variant compiled in; all of it in a tree of its own.
-SIM_MUTANT_SRCS := $(SIM_SRCS) $(wildcard cluster/raft/*.c) base/bytes.c
-SIM_MUTANT_OBJS := $(SIM_MUTANT_SRCS:%.c=$(B)/obj/mutants/%.o)
+$(SIM_OBJS) $(B)/obj/tests/sim/mutants.o: | $(MUTANT_LIST)
 
 SIM_PROGRAMS := $(B)/tests/sim/raft_sim $(B)/tests/sim/raft_sim_mutants $(B)/tests/sim/raft_mutants \
                 $(B)/tests/sim/raft_adversary $(B)/tests/sim/wal_crashes $(SIM_TESTS)
@@ -23,22 +21,18 @@ $(B)/tests/sim/raft_adversary: $(B)/obj/tests/sim/adversary.o
 $(B)/tests/sim/wal_crashes: $(B)/obj/tests/sim/wal_crashes.o $(B)/obj/tests/sim/wal_model.o \
     $(B)/obj/tests/sim/disk_files.o
 $(SIM_TESTS): $(B)/tests/sim/%: $(B)/obj/tests/sim/%.o
-$(B)/tests/sim/raft_sim $(B)/tests/sim/raft_adversary $(B)/tests/sim/wal_crashes $(SIM_TESTS): $(SIM_OBJS) $(B)/libferry.a
+$(B)/tests/sim/raft_sim $(B)/tests/sim/raft_adversary $(B)/tests/sim/wal_crashes $(SIM_TESTS): $(SIM_OBJS) $(MUTANT_OBJ) $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^)
 
-$(B)/tests/sim/raft_sim_mutants: $(B)/obj/mutants/tests/sim/main.o
-$(B)/tests/sim/raft_mutants: $(B)/obj/mutants/tests/sim/mutants.o
-$(B)/tests/sim/raft_sim_mutants $(B)/tests/sim/raft_mutants: $(SIM_MUTANT_OBJS)
+$(B)/tests/sim/raft_sim_mutants: $(B)/obj/tests/sim/main.o
+$(B)/tests/sim/raft_mutants: $(B)/obj/tests/sim/mutants.o
+$(B)/tests/sim/raft_sim_mutants $(B)/tests/sim/raft_mutants: $(filter $(B)/defects/store/raft/%,$(DEFECT_OBJS)) \
+    $(SIM_OBJS) $(MUTANT_OBJ) $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
-	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^
-
-$(B)/obj/mutants/%.o: %.c
-	@mkdir -p $(@D)
-	@echo "CC   $< (mutants)"
-	$(Q)$(CC) $(CPPFLAGS) -DRAFT_MUTANTS $(CFLAGS) -MMD -MP -c -o $@ $<
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^)
 
 sim: $(SIM_PROGRAMS)
 
@@ -55,5 +49,5 @@ sim-soak: sim
 sim-bench: sim
 	$(Q)$(B)/tests/sim/raft_sim --bench
 
--include $(SIM_OBJS:.o=.d) $(SIM_MUTANT_OBJS:.o=.d) $(wildcard $(B)/obj/tests/sim/*.d $(B)/obj/mutants/tests/sim/*.d)
+-include $(SIM_OBJS:.o=.d) $(wildcard $(B)/obj/tests/sim/*.d)
 .PHONY: sim sim-test sim-soak sim-bench

@@ -16,21 +16,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-struct mutant {
-    const char *name, *rule, *what;
-};
-// The core's, then the owner's.
-static const struct mutant mutants[] = {{"NONE", "", ""},
-#define MUTANT(name, rule, what) {#name, rule, what},
-                                        RAFT_MUTANT_LIST(MUTANT)
-#undef MUTANT
-#define MUTANT(name, what) {#name, "owner", what},
-                                            SIM_OWNER_MUTANTS(MUTANT)
-#undef MUTANT
-};
-
-#define MUTANT_COUNT (RAFT_MUTANT_COUNT + (int)SIM_OWNER_COUNT - 1)
-
 // Where a mutant shows soonest; others are tried in all profiles in turn.
 static const struct {
     const char *mutant, *profile;
@@ -74,29 +59,20 @@ struct result {
     char rule[48], failure[400];
 };
 
-static const char *home_of(int mutant)
+static const char *home_of(enum mutant mutant)
 {
     for (unsigned i = 0; i < sizeof(homes) / sizeof(homes[0]); i++)
-        if (strcmp(homes[i].mutant, mutants[mutant].name) == 0)
+        if (strcmp(homes[i].mutant, mutant_texts[mutant].name) == 0)
             return homes[i].profile;
     return NULL;
 }
 
-static void set_mutant(struct sim_cluster *cluster, int mutant)
-{
-    bool owners = mutant >= RAFT_MUTANT_COUNT;
-
-    cluster->mutant = owners ? RAFT_MUTANT_NONE : mutant;
-    cluster->owner_mutant =
-        owners ? (enum sim_owner_mutant)(mutant - RAFT_MUTANT_COUNT + 1) : SIM_OWNER_SOUND;
-}
-
-static void play(struct result *result, int mutant, uint64_t first_seed, uint64_t seeds_max)
+static void play(struct result *result, enum mutant mutant, uint64_t first_seed, uint64_t seeds_max)
 {
     struct sim_cluster *cluster = sim_cluster_create();
     const char *home = home_of(mutant);
 
-    set_mutant(cluster, mutant);
+    active_mutant = mutant;
     for (uint64_t i = 0; i < seeds_max && !result->caught; i++) {
         const struct sim_profile *profile =
             home && i % 4 != 3 ? sim_profile_find(home) : &sim_profiles[i % sim_profile_count];
@@ -108,14 +84,15 @@ static void play(struct result *result, int mutant, uint64_t first_seed, uint64_
         memcpy(result->rule, cluster->rule, sizeof(result->rule));
         memcpy(result->failure, cluster->failure, sizeof(result->failure));
         // The fault must be the mutant's: without it the same seed is good.
-        set_mutant(cluster, RAFT_MUTANT_NONE);
+        active_mutant = MUTANT_NONE;
         result->caught = sim_cluster_run(cluster, first_seed + i, profile);
-        set_mutant(cluster, mutant);
+        active_mutant = mutant;
     }
     sim_cluster_destroy(cluster);
 }
 
-static void play_apart(struct result *result, int mutant, uint64_t first_seed, unsigned seconds)
+static void play_apart(struct result *result, enum mutant mutant, uint64_t first_seed,
+                       unsigned seconds)
 {
     int status = 0;
     pid_t child;
@@ -144,48 +121,37 @@ static void play_apart(struct result *result, int mutant, uint64_t first_seed, u
     }
 }
 
-static int find(const char *name)
-{
-    for (int i = 1; i < MUTANT_COUNT; i++)
-        if (strcmp(mutants[i].name, name) == 0)
-            return i;
-    return 0;
-}
-
 int main(int argc, char **argv)
 {
-    static const struct option options[] = {{"seconds", required_argument, NULL, 's'},
-                                            {"only", required_argument, NULL, 'o'},
-                                            {"from", required_argument, NULL, 'f'},
-                                            {0}};
+    static const struct option options[] = {
+        {"seconds", required_argument, NULL, 's'}, {"from", required_argument, NULL, 'f'}, {0}};
     struct result *result =
         mmap(NULL, sizeof(*result), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    unsigned seconds = 20;
+    unsigned seconds = 120; // of CPU time: one mutant needs 15 on a fast computer
     uint64_t from = 1;
     struct tap tap = {0};
-    int option, only = 0;
+    const int only = (int)active_mutant; // chosen by FERRY_MUTANT
+    int option;
 
     while ((option = getopt_long(argc, argv, "", options, NULL)) != -1) {
         if (option == 's')
             seconds = (unsigned)strtoul(optarg, NULL, 10);
         else if (option == 'f')
             from = strtoull(optarg, NULL, 10);
-        else if (option == 'o' && (only = find(optarg)))
-            continue;
         else
             return 2;
     }
     if (result == MAP_FAILED)
         return 2;
     for (unsigned i = 0; i < sizeof(homes) / sizeof(homes[0]); i++)
-        if (!find(homes[i].mutant))
+        if (!mutant_named(homes[i].mutant))
             tap_ok(&tap, false, "there is a mutant %s", homes[i].mutant);
     for (int i = 1; i < MUTANT_COUNT; i++) {
-        if (only && i != only)
+        if (strcmp(mutant_texts[i].part, "raft") != 0 || (only && i != only))
             continue;
-        play_apart(result, i, from, seconds);
-        tap_ok(&tap, result->caught, "%s (%s: %s)", mutants[i].name, mutants[i].rule,
-               mutants[i].what);
+        play_apart(result, (enum mutant)i, from, seconds);
+        tap_ok(&tap, result->caught, "%s (%s: %s)", mutant_texts[i].name, mutant_texts[i].rule,
+               mutant_texts[i].what);
         if (result->caught)
             printf("#   caught by \"%s\" after %llu seeds, profile %s: %s\n", result->rule,
                    (unsigned long long)result->seeds, result->profile, result->failure);

@@ -9,7 +9,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/local_socket.h"
+#include "base/control/local_socket.h"
 
 struct control_place control_place;
 

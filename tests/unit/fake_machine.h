@@ -5,9 +5,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/guest_memory.h"
 #include "base/io_thread.h"
 #include "devices/bus.h"
+#include "devices/guest_memory.h"
 #include "devices/machine_ops.h"
 #include "devices/pci.h"
 

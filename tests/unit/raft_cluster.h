@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/raft/raft.h"
+#include "store/raft/raft.h"
 
 #define UNUSED        __attribute__((unused))
 #define SERVERS_MAX   8
@@ -250,15 +250,6 @@ UNUSED static void test_server_init(struct test_server *server, uint64_t id,
 UNUSED static void test_server_start(struct test_server *server)
 {
     ck_assert_int_eq(raft_create(&server->raft, &server->options), 0);
-#ifdef RAFT_MUTANTS
-    // To see that these tests fail where they should: RAFT_MUTANT=NAME, in such a build.
-    const char *name = getenv("RAFT_MUTANT");
-#define SET_MUTANT(mutant, rule, what)                                                             \
-    if (name && strcmp(name, #mutant) == 0)                                                        \
-        raft_set_mutant(server->raft, RAFT_MUTANT_##mutant);
-    RAFT_MUTANT_LIST(SET_MUTANT)
-#undef SET_MUTANT
-#endif
 }
 
 UNUSED static void test_sent_clear(struct test_server *server)

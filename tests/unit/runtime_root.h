@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/runtime_dir.h"
+#include "vmm/runtime_dir.h"
 
 static char root[PATH_MAX];
 static struct runtime_dir dir;

@@ -15,8 +15,8 @@
 #include "tests/unit/run_suite.h"
 #include "vmm/boot/acpi_tables.h"
 #include "vmm/boot/memory_map.h"
+#include "vmm/config/machine_config.h"
 #include "vmm/layout.h"
-#include "vmm/machine_config.h"
 
 enum { RAM_SIZE = 32 << 20 };
 

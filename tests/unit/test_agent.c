@@ -1,18 +1,24 @@
 // What an agent does about one machine (cluster/agent/agent.h), where the time that a deadline
 // leaves decides. The rules as a whole are the simulator's: tests/never_twice.
 #include <check.h>
+#include <fcntl.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/runtime_dir.h"
+#include "base/control/local_socket.h"
 #include "cluster/agent/agent.h"
 #include "cluster/agent/local_machines.h"
 #include "tests/unit/run_suite.h"
+#include "vmm/runtime_dir.h"
 
 #define UUID     "6a0e4d6e-3a51-4a5a-9a7f-2b7c3c1d5e01"
 #define DEADLINE (1500 * NSEC_PER_MSEC)
@@ -36,7 +42,7 @@ static void add(struct fixture *f, struct record *record)
 static void setup(struct fixture *f)
 {
     *f = (struct fixture){.now = 100 * NSEC_PER_SEC,
-                          .self = {.host = "h1", .incarnation = 3, .status_mod = 7}};
+                          .self = {.host = "h1", .incarnation = 3, .status_mod = 7, .place = ""}};
     record_view_init(&f->view);
     struct record settings = {.key = record_key_of(RECORD_SETTINGS, "")};
     settings_default(&settings.value.settings);
@@ -44,7 +50,7 @@ static void setup(struct fixture *f)
     add(f, &settings);
     struct record machine = {.key = record_key_of(RECORD_MACHINE, UUID)};
     machine.value.machine.desired = DESIRED_RUNNING;
-    machine.value.machine.restart = RESTART_ALWAYS;
+    machine.value.machine.restart = CLUSTER_RESTART_ALWAYS;
     add(f, &machine);
     struct record owner = {.key = record_key_of(RECORD_OWNER, UUID)};
     owner.value.owner =
@@ -124,7 +130,7 @@ START_TEST(test_a_start_that_was_not_carried_out_is_no_end)
     setup(&f);
     struct record machine = {.key = record_key_of(RECORD_MACHINE, UUID)};
     machine.value.machine.desired = DESIRED_RUNNING;
-    machine.value.machine.restart = RESTART_NEVER;
+    machine.value.machine.restart = CLUSTER_RESTART_NEVER;
     strcpy(machine.value.machine.restore, "/snapshot");
     add(&f, &machine);
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
@@ -170,16 +176,81 @@ START_TEST(test_a_migration_that_cant_be_received_is_aborted)
     };
     add(&f, &owner);
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_SPAWN_INCOMING);
-    strcpy(f.local.migration_id, "one"); // its receiver has failed
+    // From here on, this host may keep a copy of its disks that gets old.
+    f.local = (struct local_view){.process = LOCAL_INCOMING,
+                                  .epoch = 6,
+                                  .migration_id = "one",
+                                  .address = "h1",
+                                  .copies = true};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    const struct owner_record *after = &f.change.puts[0].value.owner;
+    ck_assert(after->copied);
+    end_commit(&f, CHANGE_REFUSED);
+    f.local = (struct local_view){.migration_id = "one"}; // its receiver has failed
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
     ck_assert_uint_eq(f.change.put_count, 1);
-    const struct owner_record *after = &f.change.puts[0].value.owner;
     ck_assert_int_eq(after->migration.stage, MIGRATION_ABORTED);
     ck_assert_str_eq(after->host, "h2");
     ck_assert_uint_eq(after->epoch, 5);
     ck_assert_uint_eq(after->usage.stopped_ms, 0); // it runs on
     end_commit(&f, CHANGE_COMMITTED);
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    record_view_free(&f.view);
+}
+END_TEST
+
+// The manager begins a migration just after the start. If this host is lost while the disks are
+// copied, the next start must not make new ones.
+START_TEST(test_a_machine_has_run_before_it_migrates)
+{
+    struct fixture f;
+    setup(&f);
+    struct record target = {.key = record_key_of(RECORD_HOST_STATUS, "h2")};
+    target.value.host_status.incarnation = 1;
+    add(&f, &target);
+    struct record owner = {.key = record_key_of(RECORD_OWNER, UUID)};
+    owner.value.owner = (struct owner_record){
+        .stage = OWNER_STARTED,
+        .host = "h1",
+        .incarnation = 3,
+        .epoch = 6,
+        .migration = {
+            .stage = MIGRATION_INCOMING, .id = "m", .target = "h2", .target_incarnation = 1}};
+    add(&f, &owner);
+    f.local = (struct local_view){.process = LOCAL_LIVE, .epoch = 6};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    f.local.ran = true;
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    end_commit(&f, CHANGE_COMMITTED);
+    ck_assert(record_view_machine(&f.view, UUID)->owner.ran);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    ck_assert_int_eq(f.change.puts[0].value.owner.migration.stage, MIGRATION_SWITCHING);
+    record_view_free(&f.view);
+}
+END_TEST
+
+// The agent reads the store first, and then looks at the machine's process. In between the source
+// may have made the switch.
+START_TEST(test_a_machine_that_has_just_arrived_runs_on)
+{
+    struct fixture f;
+    setup(&f);
+    struct record owner = {.key = record_key_of(RECORD_OWNER, UUID)};
+    owner.value.owner = (struct owner_record){
+        .stage = OWNER_STARTED,
+        .host = "h2",
+        .incarnation = 1,
+        .epoch = 5,
+        .migration = {
+            .stage = MIGRATION_SWITCHING, .id = "m", .target = "h1", .target_incarnation = 3}};
+    add(&f, &owner);
+    f.local = (struct local_view){.process = LOCAL_LIVE, .epoch = 6, .ran = true};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    f.local.epoch = 5; // of an earlier migration
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_DESTROY);
+    f.local =
+        (struct local_view){.process = LOCAL_LIVE, .epoch = 6}; // a receiver that was forgotten
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_DESTROY);
     record_view_free(&f.view);
 }
 END_TEST
@@ -210,7 +281,7 @@ static void change_next_start(struct fixture *f)
 {
     struct record machine = {.key = record_key_of(RECORD_MACHINE, UUID)};
     machine.value.machine.desired = DESIRED_RUNNING;
-    machine.value.machine.restart = RESTART_ALWAYS;
+    machine.value.machine.restart = CLUSTER_RESTART_ALWAYS;
     machine.value.machine.memory = 64;
     machine.value.machine.description = strdup("{\"disks\":[{\"path\":\"/a\"}]}");
     machine.value.machine.next = strdup(CHANGED);
@@ -283,7 +354,7 @@ START_TEST(test_what_cant_be_looked_at_is_not_gone)
     struct error err = {0};
     struct local_machines machines;
     struct runtime_machine held;
-    struct local_report report;
+    struct local_report report = {0};
     struct rlimit limit;
     ck_assert_ptr_nonnull(mkdtemp(root));
     ck_assert_int_eq(local_open(&machines, root, "/bin/true", "a-boot", &err), 0);
@@ -306,8 +377,93 @@ START_TEST(test_what_cant_be_looked_at_is_not_gone)
         local_query(&machines, UUID, &report);
         ck_assert_int_eq(report.view.process, LOCAL_STARTING);
     }
+    // Without its directory, its process is searched in /proc, which can be opened, but not read.
+    runtime_machine_release(&machines.dir, &held, true);
+    limit.rlim_cur = (rlim_t)(next + 1);
+    ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &limit), 0);
+    local_reap(&machines);
+    report = (struct local_report){0};
+    local_query(&machines, UUID, &report);
+    ck_assert_int_eq(report.view.process, LOCAL_STARTING);
+    ck_assert_ptr_nonnull(strstr(report.reason, "can't be found out"));
     limit.rlim_cur = before;
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &limit), 0);
+    local_query(&machines, UUID, &report);
+    ck_assert_int_eq(report.view.process, LOCAL_NONE);
+    local_close(&machines);
+    snprintf(command, sizeof(command), "rm -rf '%s'", root);
+    ck_assert_int_eq(system(command), 0);
+}
+END_TEST
+
+// A machine's process, as far as the agent sees it. It counts what it is asked.
+static struct {
+    int listener, connection;
+    atomic_int connections, queries;
+} process;
+
+static void *answer_calls(void *opaque)
+{
+    char line[512];
+    int fd;
+    while ((fd = accept(process.listener, NULL, NULL)) >= 0) {
+        FILE *lines = fdopen(fd, "r");
+        process.connection = fd;
+        atomic_fetch_add(&process.connections, 1);
+        dprintf(fd, "{\"hello\": {\"protocol\": \"2.0\"}}\n");
+        while (fgets(line, sizeof(line), lines)) {
+            json_t *request = json_loads(line, 0, NULL);
+            bool query =
+                strcmp(json_string_value(json_object_get(request, "method")), "query") == 0;
+            atomic_fetch_add(&process.queries, query);
+            dprintf(fd, "{\"id\": %d, \"result\": %s}\n",
+                    (int)json_integer_value(json_object_get(request, "id")),
+                    query ? "{\"state\": \"running\", \"lease\": {\"epoch\": 7}}" : "{}");
+            json_decref(request);
+        }
+        fclose(lines);
+    }
+    return NULL;
+}
+
+START_TEST(test_a_machine_that_reports_nothing_is_not_asked)
+{
+    char root[] = "/tmp/ferry-unit-XXXXXX", path[PATH_MAX], command[64];
+    struct error err = {0};
+    struct local_machines machines;
+    struct runtime_machine held;
+    struct local_report report = {0};
+    pthread_t thread;
+    ck_assert_ptr_nonnull(mkdtemp(root));
+    ck_assert_int_eq(local_open(&machines, root, "/bin/true", "a-boot", &err), 0);
+    ck_assert_int_eq(runtime_machine_claim(&machines.dir, UUID, &held, &err), 0);
+    process.listener = local_socket_listen(runtime_machine_path(&held, "control.sock", path), &err);
+    ck_assert_int_ge(process.listener, 0);
+    ck_assert_int_eq(fcntl(process.listener, F_SETFL, 0), 0); // wait for connections
+    ck_assert_int_eq(pthread_create(&thread, NULL, answer_calls, NULL), 0);
+    for (int i = 0; i < 100; i++) {
+        local_query(&machines, UUID, &report);
+        ck_assert_int_eq(report.view.process, LOCAL_LIVE);
+        ck_assert_uint_eq(report.view.epoch, 7);
+        ck_assert(report.settled);
+    }
+    ck_assert_int_eq(process.connections, 1);
+    ck_assert_int_eq(process.queries, 1);
+    // An event says that something has changed.
+    dprintf(process.connection, "{\"event\": \"paused\", \"data\": {}}\n");
+    local_query(&machines, UUID, &report);
+    local_query(&machines, UUID, &report);
+    ck_assert_int_eq(process.connections, 1);
+    ck_assert_int_eq(process.queries, 2);
+    // The end of the connection isn't that of the process.
+    shutdown(process.connection, SHUT_RDWR);
+    local_query(&machines, UUID, &report);
+    ck_assert_int_eq(report.view.process, LOCAL_LIVE);
+    ck_assert_int_eq(process.connections, 2);
+    shutdown(process.listener, SHUT_RDWR);
+    shutdown(process.connection, SHUT_RDWR);
+    pthread_join(thread, NULL);
+    close(process.listener);
     runtime_machine_release(&machines.dir, &held, true);
     local_query(&machines, UUID, &report);
     ck_assert_int_eq(report.view.process, LOCAL_NONE);
@@ -344,15 +500,33 @@ static void query_receiver(const char *script, struct local_report *report)
 
 START_TEST(test_a_receiver_that_cant_start_is_reported)
 {
-    struct local_report report;
-    query_receiver("echo 'ferry: receive: no such network' >&2; exit 1", &report);
+    struct local_report report = {0};
+    query_receiver("echo '{\"code\": 2, \"text\": \"no such network\"}'; exit 1", &report);
     ck_assert_int_eq(report.view.process, LOCAL_NONE);
     ck_assert_str_eq(report.view.migration_id, "one");
     ck_assert_str_eq(report.reason, "no such network");
     // This one has started, and ended later.
-    query_receiver("echo 'listening at 127.0.0.1:1'; echo 'token x'", &report);
+    query_receiver("echo '{\"code\": 0, \"address\": \"tcp://127.0.0.1:1\", \"token\": \"x\"}'",
+                   &report);
     ck_assert_int_eq(report.view.process, LOCAL_NONE);
     ck_assert_str_eq(report.view.migration_id, "");
+}
+END_TEST
+
+// Without the place where it receives the machine, the request would be one for a new start.
+START_TEST(test_a_receiver_without_a_place_starts_nothing)
+{
+    char root[] = "/tmp/ferry-unit-XXXXXX", command[64];
+    const struct local_start start = {.uuid = UUID, .name = "a", .description = "{}"};
+    struct error err = {0};
+    struct local_machines machines;
+    ck_assert_ptr_nonnull(mkdtemp(root));
+    ck_assert_int_eq(local_open(&machines, root, "/bin/true", "a-boot", &err), 0);
+    ck_assert_int_ne(local_receive(&machines, &start, "one", "", &err), 0);
+    ck_assert_int_eq(wait(NULL), -1); // there is no child
+    local_close(&machines);
+    snprintf(command, sizeof(command), "rm -rf '%s'", root);
+    ck_assert_int_eq(system(command), 0);
 }
 END_TEST
 
@@ -360,9 +534,12 @@ int main(void)
 {
     Suite *suite = suite_create("agent");
     TCase *tcase = tcase_create("agent");
+    tcase_add_test(tcase, test_a_machine_that_reports_nothing_is_not_asked);
     tcase_add_test(tcase, test_a_start_has_time_to_come_up);
     tcase_add_test(tcase, test_a_start_waits_for_the_disk);
     tcase_add_test(tcase, test_a_start_of_unknown_outcome_starts_nothing);
+    tcase_add_test(tcase, test_a_machine_has_run_before_it_migrates);
+    tcase_add_test(tcase, test_a_machine_that_has_just_arrived_runs_on);
     tcase_add_test(tcase, test_who_was_fenced_meanwhile_starts_nothing);
     tcase_add_test(tcase, test_a_start_that_was_not_carried_out_is_no_end);
     tcase_add_test(tcase, test_a_migration_that_cant_be_received_is_aborted);
@@ -371,6 +548,7 @@ int main(void)
     tcase_add_test(tcase, test_a_paused_process_continues_as_it_was_started);
     tcase_add_test(tcase, test_what_cant_be_looked_at_is_not_gone);
     tcase_add_test(tcase, test_a_receiver_that_cant_start_is_reported);
+    tcase_add_test(tcase, test_a_receiver_without_a_place_starts_nothing);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/api/methods.h"
+#include "api/methods.h"
 #include "tests/unit/run_suite.h"
 
 START_TEST(test_parameters)
@@ -127,7 +127,8 @@ START_TEST(test_texts)
         {"vm.list", "host", "\xff", NULL},
         {"vm.list", "nothing", "h1", NULL},
         {"cluster.voter", "add", "h1", "{\"add\":[\"h1\"]}"},
-        {"vm.set", "now", "{}", NULL},
+        {"vm.set", "now", "{\"cpus\":2}", "{\"now\":{\"cpus\":2}}"},
+        {"vm.set", "now", "{", NULL},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct error err = {0};
@@ -200,6 +201,7 @@ START_TEST(test_methods_for_tenants)
         "vm.pause",
         "vm.resume",
         "vm.reset",
+        "vm.balloon",
         "cluster.audit",
     };
     for (const struct api_method_entry *method = api_methods; method->name; method++) {

@@ -13,15 +13,14 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/failure_point.h"
-#include "base/guest_memory.h"
+#include "base/files/replace_file.h"
 #include "base/hex.h"
 #include "base/ids.h"
 #include "base/io_thread.h"
 #include "base/log.h"
-#include "base/replace_file.h"
 #include "base/state.h"
 #include "base/units.h"
+#include "devices/guest_memory.h"
 #include "tests/unit/run_suite.h"
 
 START_TEST(bytes_round_trip)
@@ -130,6 +129,14 @@ START_TEST(units_sizes)
         if (cases[i].rc == 0)
             ck_assert_uint_eq(bytes, cases[i].bytes);
     }
+    // A small number is in MiB for a machine's memory.
+    uint64_t bytes = 0;
+    ck_assert_int_eq(units_parse_memory("1024", &bytes), 0);
+    ck_assert_uint_eq(bytes, UINT64_C(1) << 30);
+    ck_assert_int_eq(units_parse_memory("536870912", &bytes), 0);
+    ck_assert_uint_eq(bytes, UINT64_C(512) << 20);
+    ck_assert_int_eq(units_parse_memory("2G", &bytes), 0);
+    ck_assert_uint_eq(bytes, UINT64_C(2) << 30);
 }
 END_TEST
 
@@ -449,42 +456,6 @@ START_TEST(error_sentences)
 }
 END_TEST
 
-static void write_point(const char *path, const char *text)
-{
-    FILE *file = fopen(path, "w");
-    ck_assert(file && fputs(text, file) >= 0 && fclose(file) == 0);
-}
-
-// Its file may come and go while the process runs, and counts once.
-START_TEST(failure_point_of_a_file)
-{
-    char folder[] = "/tmp/ferry-base.XXXXXX", path[64], variable[80];
-    ck_assert(mkdtemp(folder));
-    snprintf(path, sizeof(path), "%s/point", folder);
-    snprintf(variable, sizeof(variable), "@%s", path);
-    setenv("FERRY_FAILURE_POINT", variable, 1);
-    ck_assert_int_eq(failure_point("here"), FAILURE_NONE);
-    write_point(path, "here:cut\n");
-    ck_assert_int_eq(failure_point("her"), FAILURE_NONE);
-    ck_assert_int_eq(failure_point("hereafter"), FAILURE_NONE);
-    ck_assert_int_eq(failure_point("here"), FAILURE_CUT);
-    ck_assert_int_eq(failure_point("here"), FAILURE_NONE);
-    ck_assert_int_ne(access(path, F_OK), 0);
-    write_point(path, "there");
-    pid_t child = fork();
-    if (child == 0) {
-        failure_point("there");
-        _exit(0);
-    }
-    int status;
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
-    ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL);
-    ck_assert_int_ne(access(path, F_OK), 0);
-    unsetenv("FERRY_FAILURE_POINT");
-    ck_assert_int_eq(rmdir(folder), 0);
-}
-END_TEST
-
 START_TEST(log_limit_counts_by_the_minute)
 {
     struct log_limit limit = {0};
@@ -561,7 +532,6 @@ int main(void)
     tcase_add_test(tests, state_versions);
     tcase_add_test(tests, io_thread_calls);
     tcase_add_test(tests, error_sentences);
-    tcase_add_test(tests, failure_point_of_a_file);
     tcase_add_test(tests, log_limit_counts_by_the_minute);
     tcase_add_test(tests, log_writes_one_line);
     tcase_add_test(tests, files_are_replaced_whole);

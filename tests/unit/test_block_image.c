@@ -119,13 +119,15 @@ START_TEST(marks_tell_files_apart)
     ck_assert_int_eq(block_image_lock(fds[0], path, _i, &err), 0);
     if (_i)
         ck_assert_int_eq(block_image_lock(reader, path, true, &err), 0);
-    ck_assert(!block_image_has_mark(fds[1], mark));
+    ck_assert(!block_image_has_mark(fds[1], _i, mark));
     ck_assert_int_eq(block_image_mark(fds[0], _i, mark), 0);
-    ck_assert(block_image_has_mark(fds[1], mark));
-    ck_assert(!block_image_has_mark(fds[1], mark + 1));
-    ck_assert(!block_image_has_mark(other, mark));
+    ck_assert(block_image_has_mark(fds[1], _i, mark));
+    ck_assert(!block_image_has_mark(fds[1], _i, mark + 1));
+    ck_assert(!block_image_has_mark(other, _i, mark));
+    // A reader's mark doesn't prove a right to write.
+    ck_assert_int_eq(block_image_has_mark(fds[1], false, mark), !_i);
     block_image_unmark(fds[0]);
-    ck_assert(!block_image_has_mark(fds[1], mark));
+    ck_assert(!block_image_has_mark(fds[1], _i, mark));
     ck_assert_int_eq(block_image_lock(other, other_path, false, &err), 0);
     ck_assert_int_eq(block_image_lock(writer, path, false, &err), -EAGAIN); // still locked
     close(fds[0]);

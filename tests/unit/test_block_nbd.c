@@ -7,7 +7,7 @@
 
 #include "devices/block/block_nbd.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/helper.h"
+#include "vmm/helpers/helper.h"
 
 static struct error err;
 static int control[2]; // the disk's end, the helper's

@@ -6,11 +6,11 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/boot_disk.h"
 #include "base/bytes.h"
 #include "tests/unit/run_suite.h"
+#include "vmm/boot/boot_disk.h"
 
-enum { SIZE = 1 << 20, ISO_SECTOR = 2048 };
+enum { SIZE = 8 << 20, ISO_SECTOR = 2048 };
 static uint8_t disk[SIZE];
 static unsigned reads;
 
@@ -52,10 +52,20 @@ static void write_gpt(uint32_t sector, unsigned place, uint32_t entry_size)
                                   0xba, 0x4b, 0x00, 0xa0, 0xc9, 0x3e, 0xc9, 0x3b};
     write_mbr(0xee, false);
     memcpy(disk + sector, "EFI PART", 8);
+    bytes_put_u64(disk + sector + 24, 1); // its own place
     bytes_put_u64(disk + sector + 72, 2);
     bytes_put_u32(disk + sector + 80, 128);
     bytes_put_u32(disk + sector + 84, entry_size);
     memcpy(disk + 2 * sector + place * entry_size, efi, sizeof(efi));
+    bytes_put_u64(disk + 2 * sector + place * entry_size + 32, 40); // its first sector
+}
+
+static void expect_kind(bool cdrom, uint32_t sector_size)
+{
+    struct boot_disk found;
+    ck_assert_int_eq(boot_disk_probe(&found, SIZE, read_disk, NULL), 0);
+    ck_assert_int_eq(found.cdrom, cdrom);
+    ck_assert_uint_eq(found.sector_size, sector_size);
 }
 
 START_TEST(partition_tables)
@@ -74,6 +84,38 @@ START_TEST(partition_tables)
     set_up();
     write_gpt(4096, 0, 256);
     expect(true, false);
+}
+END_TEST
+
+START_TEST(sizes_of_sectors)
+{
+    expect_kind(false, 0);
+    write_mbr(0x83, false);
+    expect_kind(false, 512);
+    write_gpt(4096, 0, 128);
+    expect_kind(false, 4096);
+    write_gpt(512, 0, 128); // beside the older table, whose place it doesn't use
+    expect_kind(false, 512);
+}
+END_TEST
+
+// Firmware and Linux use the table in the last sector if the first one is damaged.
+START_TEST(copies_of_tables)
+{
+    for (uint32_t sector = 512; sector <= 4096; sector += 3584) {
+        set_up();
+        write_gpt(sector, 0, 128);
+        uint8_t *last = disk + SIZE - sector;
+        memcpy(last, disk + sector, 92);
+        memset(disk + sector, 0, 92);
+        bytes_put_u64(last + 24, SIZE / sector - 1);
+        expect_kind(false, sector);
+        expect(true, false);
+    }
+    // The copy of a table that a later one has replaced.
+    write_mbr(0x83, true);
+    expect_kind(false, 512);
+    expect(false, true);
 }
 END_TEST
 
@@ -109,6 +151,7 @@ END_TEST
 START_TEST(iso_images)
 {
     uint8_t *record = disk + 17 * ISO_SECTOR, *catalogue = disk + 40 * ISO_SECTOR;
+    memcpy(disk + 16 * ISO_SECTOR, "\1CD001\1", 8);
     memcpy(record, "\0CD001\1EL TORITO SPECIFICATION", 30);
     bytes_put_u32(record + 71, 40);
     expect(false, false);
@@ -126,6 +169,36 @@ START_TEST(iso_images)
     expect(true, false);
     bytes_put_u32(record + 71, UINT32_MAX);
     expect(false, false);
+}
+END_TEST
+
+// An installer has a partition table for USB sticks. A disk that once was an installer has one of
+// its own.
+START_TEST(disks_that_were_cds)
+{
+    uint8_t *record = disk + 17 * ISO_SECTOR, *catalogue = disk + 40 * ISO_SECTOR;
+    uint8_t *volume = disk + 16 * ISO_SECTOR;
+    memcpy(volume, "\1CD001\1", 8);
+    bytes_put_u32(volume + 80, (1 << 20) / ISO_SECTOR);
+    memcpy(record, "\0CD001\1EL TORITO SPECIFICATION", 30);
+    bytes_put_u32(record + 71, 40);
+    catalogue[0] = 1;
+    bytes_put_u16(catalogue + 30, 0xaa55);
+    catalogue[32] = 0x88;
+    expect_kind(true, 0);
+    expect(false, true);
+    write_mbr(0x83, false);
+    expect_kind(false, 512);
+    expect(false, false);
+    bytes_put_u32(volume + 80, SIZE / ISO_SECTOR); // it fills the disk
+    expect_kind(true, 512);
+    bytes_put_u32(volume + 80, 0);
+    bytes_put_u32(disk + 446 + 8, 0); // the partition is the CD
+    expect_kind(true, 512);
+    write_gpt(512, 1, 128);
+    expect_kind(false, 512);
+    bytes_put_u64(disk + 1024 + 128 + 32, 64); // the CD's contents, without its first sectors
+    expect_kind(true, 512);
 }
 END_TEST
 
@@ -191,6 +264,9 @@ int main(void)
     tcase_add_test(tests, partition_tables);
     tcase_add_test(tests, file_system_without_partitions);
     tcase_add_test(tests, damaged_gpt);
+    tcase_add_test(tests, sizes_of_sectors);
+    tcase_add_test(tests, copies_of_tables);
+    tcase_add_test(tests, disks_that_were_cds);
     tcase_add_test(tests, iso_images);
     tcase_add_test(tests, small_and_unreadable_disks);
     tcase_add_test(tests, boot_code);

@@ -65,6 +65,25 @@ START_TEST(it_writes_what_an_agent_does)
 }
 END_TEST
 
+START_TEST(it_keeps_what_others_decide)
+{
+    char limits[] = "{\"machines\": 2, \"networks\": \"internet\"}";
+    char same[] = "{\"networks\":\"internet\",\"machines\":2}";
+    char more[] = "{\"machines\": 2, \"networks\": \"host\"}";
+    const union record_value tenant = {.tenant = {.limits = limits}};
+    const union record_value counted = {.tenant = {.changes = 7, .limits = same}};
+    const union record_value raised = {.tenant = {.limits = more}};
+    const union record_value own = {.audit = {.host = "h4"}}, others = {.audit = {.host = "h1"}};
+    ck_assert(client_host_may_replace(&who, RECORD_TENANT, &tenant, &counted));
+    ck_assert(!client_host_may_replace(&who, RECORD_TENANT, &tenant, &raised));
+    ck_assert(!client_host_may_replace(&who, RECORD_TENANT, NULL, &tenant));
+    ck_assert(client_host_may_replace(&who, RECORD_AUDIT, NULL, &own));
+    ck_assert(client_host_may_replace(&who, RECORD_AUDIT, &own, &own));
+    ck_assert(!client_host_may_replace(&who, RECORD_AUDIT, &others, &own));
+    ck_assert(!client_host_may_replace(&who, RECORD_REFUSAL, NULL, &others));
+}
+END_TEST
+
 START_TEST(it_reads_the_records_alone)
 {
     static const struct {
@@ -99,8 +118,8 @@ END_TEST
 START_TEST(it_asks_nothing_else)
 {
     static const enum protocol_request good[] = {
-        REQUEST_TXN,     REQUEST_WATCH,  REQUEST_WATCH_CANCEL, REQUEST_STATUS,
-        REQUEST_MEMBERS, REQUEST_ACCESS, REQUEST_HOST_RENEW};
+        REQUEST_TXN,    REQUEST_WATCH,   REQUEST_WATCH_CANCEL, REQUEST_PROGRESS,
+        REQUEST_STATUS, REQUEST_MEMBERS, REQUEST_ACCESS,       REQUEST_HOST_RENEW};
     for (int kind = 0; kind < 64; kind++) {
         bool expected = false;
         for (size_t i = 0; i < sizeof(good) / sizeof(good[0]); i++)
@@ -159,6 +178,7 @@ int main(void)
     Suite *suite = suite_create("client_hosts");
     TCase *tests = tcase_create("client_hosts");
     tcase_add_test(tests, it_writes_what_an_agent_does);
+    tcase_add_test(tests, it_keeps_what_others_decide);
     tcase_add_test(tests, it_reads_the_records_alone);
     tcase_add_test(tests, it_asks_nothing_else);
     tcase_add_test(tests, its_file);

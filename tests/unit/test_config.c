@@ -2,11 +2,12 @@
 #include <check.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
-#include "base/net_mac.h"
+#include "devices/net/net_mac.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/machine_config.h"
-#include "vmm/port_forward.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/helpers/port_forward.h"
 
 static struct machine_config config;
 static struct error err;
@@ -130,6 +131,9 @@ static const struct {
     {"{\"nets\": [{\"kind\": \"named\"}]}", "no network"},
     {"{\"nets\": [{\"kind\": \"named\", \"network\": \"../x\"}]}", "'../x' is not the name"},
     {"{\"nets\": [{\"kind\": \"none\", \"interface\": \"a\"}]}", "'interface'"},
+    // Parts of keys, which others would overlook that read the description.
+    {"{\"nets\": [{\"kind\": \"tap\", \"nterface\": \"a\"}]}", "'nterface'"},
+    {"{\"nets\": [{\"kind\": \"socket\", \"ath\": \"/run/a\"}]}", "'ath'"},
     {"{\"nets\": [{\"kind\": \"tap\", \"interface\": \"a\", \"mac\": \"1\"}]}", "mac: '1'"},
     {"{\"nets\": [{\"kind\": 5}]}", "kind: must be a string"},
     {"{\"nets\": [{\"kind\": \"tap\", \"interface\": \"a\", \"queues\": 9}]}", "queues: must be"},
@@ -268,6 +272,40 @@ START_TEST(places_are_kept)
     };
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
         ck_assert_msg(overlay(bad[i]) == -EINVAL, "%s", bad[i]);
+}
+END_TEST
+
+// Version 0.1.0 derived addresses from the name. Its machines keep them, also with another name.
+// New ones get addresses that depend on the host: here, on its data directory.
+START_TEST(addresses_are_kept)
+{
+    char directory[2][32] = {"/tmp/ferry-macs.XXXXXX", "/tmp/ferry-macs.XXXXXX"};
+    uint8_t old[6], chosen[3][6], none[6] = {0};
+    snprintf(config.name, sizeof(config.name), "web");
+    ck_assert_int_eq(machine_config_add_net(&config, "lan", &err), 0);
+    net_mac_derive("web", 0, old);
+    machine_config_rename(&config, "copy");
+    machine_config_choose_macs(&config); // it has one
+    ck_assert_mem_eq(config.nets[0].mac, old, 6);
+    snprintf(config.name, sizeof(config.name), "web");
+    for (int i = 0; i < 3; i++) {
+        if (i < 2)
+            ck_assert_ptr_nonnull(mkdtemp(directory[i]));
+        setenv("FERRY_DATA_DIR", directory[i % 2], 1);
+        memcpy(config.nets[0].mac, none, 6);
+        machine_config_choose_macs(&config);
+        memcpy(chosen[i], config.nets[0].mac, 6);
+        ck_assert_mem_ne(chosen[i], old, 6);
+    }
+    ck_assert_mem_ne(chosen[0], chosen[1], 6);
+    ck_assert_mem_eq(chosen[0], chosen[2], 6); // made again on the same host
+    for (int i = 0; i < 2; i++) {
+        char file[64];
+        snprintf(file, sizeof(file), "%s/mac-seed", directory[i]);
+        unlink(file);
+        rmdir(directory[i]);
+    }
+    unsetenv("FERRY_DATA_DIR");
 }
 END_TEST
 
@@ -634,6 +672,7 @@ int main(void)
     tcase_add_test(tests, numbers_out_of_range);
     tcase_add_test(tests, too_many_forwards);
     tcase_add_test(tests, places_are_kept);
+    tcase_add_test(tests, addresses_are_kept);
     tcase_add_test(tests, too_many_disks_in_json);
     tcase_add_test(tests, limits_of_disks_and_networks);
     tcase_add_test(tests, size_and_base_of_disks);

@@ -9,9 +9,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/local_socket.h"
+#include "base/control/local_socket.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/console_hub.h"
+#include "vmm/control/console_hub.h"
 
 static uv_loop_t loop;
 static struct console_hub *hub;

@@ -5,6 +5,7 @@
 
 #include "cluster/manager/placer.h"
 #include "cluster/records/constraints.h"
+#include "host/pools/pools.h"
 #include "tests/unit/run_suite.h"
 
 static const struct {
@@ -118,7 +119,7 @@ START_TEST(test_facts_are_checked)
     ck_assert_int_ne(facts_add_pool(facts, "data=relative", &err), 0);
     ck_assert_int_ne(facts_add_pool(facts, "Data=/srv", &err), 0);
     ck_assert_int_ne(facts_add_pool(facts, "rbd=/srv", &err), 0);
-    ck_assert_uint_eq(facts_pool_of("rbd:fast/db"), 0); // an image of Ceph
+    ck_assert_uint_eq(pool_name_length("rbd:fast/db"), 0); // an image of Ceph
     ck_assert_int_ne(facts_add_label(facts, "a,b", &err), 0);
     ck_assert_int_ne(facts_add_net(facts, "", &err), 0);
     ck_assert_int_ne(facts_set_ratio(facts, "cpu_ratio", "nan", &err), 0);

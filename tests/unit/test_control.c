@@ -8,8 +8,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/control_client.h"
-#include "base/control_server.h"
+#include "base/control/control_client.h"
+#include "base/control/control_server.h"
 #include "tests/unit/control_peer.h"
 #include "tests/unit/run_suite.h"
 
@@ -523,6 +523,35 @@ START_TEST(client_calls)
 }
 END_TEST
 
+// Sends events without an end, and no answer.
+static void *flood(void *opaque)
+{
+    static const char hello[] = "{\"hello\": {\"protocol\": \"" CONTROL_PROTOCOL "\"}}\n",
+                      event[] = "{\"event\": \"x\", \"data\": {}}\n";
+    int fd = *(int *)opaque;
+    ssize_t n = send(fd, hello, strlen(hello), MSG_NOSIGNAL);
+    while (n > 0)
+        n = send(fd, event, strlen(event), MSG_NOSIGNAL);
+    close(fd);
+    return NULL;
+}
+
+START_TEST(endless_events_end_the_call)
+{
+    pthread_t thread;
+    struct control_client *client;
+    struct error why = {0};
+    int ends[2];
+    ck_assert_int_eq(socketpair(AF_UNIX, SOCK_STREAM, 0, ends), 0);
+    pthread_create(&thread, NULL, flood, &ends[1]);
+    ck_assert_int_eq(control_client_adopt(&client, ends[0], 5000, &why), 0);
+    ck_assert_int_eq(control_client_call(client, "query", NULL, NULL, 0, -1, NULL, &why),
+                     -EMSGSIZE);
+    control_client_close(client);
+    pthread_join(thread, NULL);
+}
+END_TEST
+
 #define COUNT(array) (int)(sizeof(array) / sizeof((array)[0]))
 
 int main(void)
@@ -549,6 +578,7 @@ int main(void)
     tcase_add_test(transport, too_many_descriptors);
     tcase_add_test(transport, garbage_with_descriptors_ends_the_connection);
     tcase_add_test(transport, client_calls);
+    tcase_add_test(transport, endless_events_end_the_call);
     suite_add_tcase(suite, transport);
     return run_suite(suite);
 }

@@ -9,11 +9,12 @@
 
 #include "tests/unit/control_peer.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/control.h"
+#include "vmm/control/control.h"
 #include "vmm/machine_balloon.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_space.h"
 
 struct machine {
     enum machine_state state;
@@ -178,6 +179,11 @@ int machine_set_link(struct machine *machine, const char *id, bool up, struct er
 {
     return strcmp(id, "net0") == 0 ? 0 : error_set(error, ENODEV, "there is no network '%s'", id);
 }
+json_t *machine_disk_sizes(const struct machine *machine)
+{
+    return json_array();
+}
+
 uint64_t machine_disk_bytes(const struct machine *machine)
 {
     return 1 << 20;
@@ -188,6 +194,10 @@ json_t *machine_list_devices(struct machine *machine)
     return json_pack("[s]", "here");
 }
 
+const char *machine_space_reason(const struct machine *machine)
+{
+    return NULL;
+}
 json_t *machine_list_lost(struct machine *machine)
 {
     return json_pack("[s]", "share0");

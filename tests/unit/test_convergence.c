@@ -143,11 +143,32 @@ START_TEST(test_run)
 }
 END_TEST
 
+// Writes to disks are slowed without --throttle, and more if that isn't enough.
+START_TEST(test_disks_are_slowed)
+{
+    struct convergence c = {.downtime_ns = MS};
+    struct convergence_sample sample = {.remaining = 100 * MB,
+                                        .disks = 90 * MB,
+                                        .sent = 100 * MB,
+                                        .round_ns = NSEC_PER_SEC,
+                                        .bandwidth = 100 * MB};
+    ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    ck_assert_uint_eq(c.disk_limit, 40 * MB);
+    ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    ck_assert_uint_eq(c.disk_limit, 20 * MB);
+    sample.remaining = sample.disks = 20 * MB;
+    ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    ck_assert_uint_eq(c.disk_limit, 20 * MB);
+    ck_assert_uint_eq(c.throttle, 0);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("convergence");
     TCase *tc = tcase_create("convergence");
     tcase_add_loop_test(tc, test_run, 0, sizeof(runs) / sizeof(runs[0]));
+    tcase_add_test(tc, test_disks_are_slowed);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -13,11 +13,11 @@
 #include <unistd.h>
 
 #include "tests/unit/run_suite.h"
-#include "vmm/cpu_control.h"
-#include "vmm/kvm_statistics.h"
+#include "vmm/cpu/cpu_control.h"
+#include "vmm/cpu/kvm_statistics.h"
+#include "vmm/cpu/vcpu.h"
 #include "vmm/sched/cpu_cgroup.h"
 #include "vmm/sched/sched_attributes.h"
-#include "vmm/vcpu.h"
 
 // ---- fakes: they are linked before the library, and replace its functions ----
 

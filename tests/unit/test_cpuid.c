@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "tests/unit/run_suite.h"
-#include "vmm/cpuid.h"
+#include "vmm/cpu/cpuid.h"
 
 static void add(struct cpuid_table *t, uint32_t leaf, uint32_t subleaf, uint32_t flags,
                 uint32_t eax, uint32_t ebx, uint32_t ecx, uint32_t edx)

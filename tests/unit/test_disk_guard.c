@@ -10,8 +10,8 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "cli/disk_guard.h"
 #include "devices/block/block_image.h"
+#include "host/life/disk_guard.h"
 #include "tests/unit/run_suite.h"
 
 static const struct uuid mine = {{1}}, other = {{2}};

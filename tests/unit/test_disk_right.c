@@ -2,7 +2,7 @@
 #include <check.h>
 #include <string.h>
 
-#include "base/disk_right.h"
+#include "devices/block/disk_right.h"
 #include "tests/unit/run_suite.h"
 
 static bool accepts(uint32_t action, const char *name, struct disk_right_request *got)

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/member/etcd_copy.h"
+#include "cluster/member/etcd/etcd_copy.h"
 #include "tests/unit/fake_etcd.h"
 #include "tests/unit/run_suite.h"
 

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "cluster/member/etcd_file.h"
+#include "cluster/member/etcd/etcd_file.h"
 #include "tests/unit/run_suite.h"
 
 #define HEAD                                                                                       \

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cluster/member/etcd_members.h"
+#include "cluster/member/etcd/etcd_members.h"
 #include "tests/unit/run_suite.h"
 
 static void take(struct etcd_member *member, const char *answer)

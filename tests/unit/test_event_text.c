@@ -3,7 +3,7 @@
 #include <check.h>
 #include <string.h>
 
-#include "cli/event_text.h"
+#include "cli/text/event_text.h"
 #include "tests/unit/run_suite.h"
 
 static const struct {
@@ -25,6 +25,8 @@ static const struct {
      "web has migrated to h2"},
     {"{'event': 'state', 'state': 'running', 'host': 'h2', 'reason': 'it swaps'}",
      "web runs on h2: it swaps"},
+    {"{'event': 'host-copied', 'host': 'h2', 'address': '10.0.0.4', 'uuid': ''}",
+     "host h2 exists twice: 10.0.0.4 has a copy of its disk and was refused"},
     {"{'event': 'host-dead', 'host': 'h2', 'uuid': ''}",
      "host h2 is lost: it has stopped renewing its lease"},
     {"{'event': 'desired', 'desired': 'stopped', 'migrate_to': ''}", "web should stop"},

@@ -1,6 +1,7 @@
 // Host leases: their settings, renewals and registration, the manager's timeouts and fences, hosts
 // and machines that are declared dead, and confirmations in the failsafe mode.
 #include <check.h>
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -28,6 +29,17 @@ START_TEST(test_settings)
     ck_assert_ptr_nonnull(strstr(err.message, "election"));
     s.renew_ns = 5 * NSEC_PER_SEC;
     ck_assert_int_ne(settings_check(&s, NSEC_PER_SEC, &err), 0);
+    // The failsafe mode needs more renewals before the deadline. Existing clusters may have fewer.
+    settings_default(&s);
+    s.renew_ns = 3 * NSEC_PER_SEC;
+    ck_assert_int_eq(settings_check(&s, NSEC_PER_SEC, &err), 0);
+    ck_assert_int_ne(settings_check_new(&s, NSEC_PER_SEC, &err), 0);
+    ck_assert_ptr_nonnull(strstr(err.message, "at most 2466 ms"));
+    ck_assert_ptr_nonnull(strstr(err.message, "at least 9600 ms"));
+    s.renew_ns = UINT64_C(2466000000);
+    ck_assert_int_eq(settings_check_new(&s, NSEC_PER_SEC, &err), 0);
+    s.stop_ns = 1;
+    ck_assert_int_ne(settings_check_new(&s, NSEC_PER_SEC, &err), 0);
     settings_default(&s);
     s.lease_ns = UINT64_MAX;
     ck_assert_int_ne(settings_check(&s, NSEC_PER_SEC, &err), 0);
@@ -40,8 +52,10 @@ START_TEST(test_renewal)
     struct change change;
     struct settings_record settings;
     struct host_status_record status = {.mod = 77, .incarnation = 4};
+    struct registration registration = {.host = "a", .start = 12};
     settings_default(&settings);
-    renewal_init(&renewal, "a", &status, &settings);
+    renewal_init(&renewal, &registration, &status, &settings);
+    ck_assert_uint_eq(registration.incarnation, 4);
     ck_assert_uint_eq(renewal.deadline, 0);
     renewal_attempt(&renewal, 1000, 5, 4, 9, &change);
     ck_assert_uint_eq(change.compare_count, 1);
@@ -49,48 +63,157 @@ START_TEST(test_renewal)
     ck_assert_uint_eq(change.compares[0].mod, 77);
     ck_assert_uint_eq(change.puts[0].value.renewal.incarnation, 4);
     ck_assert_uint_eq(change.puts[0].value.renewal.time_ms, 5);
-    renewal_outcome(&renewal, CHANGE_UNKNOWN, 2000);
+    ck_assert_uint_eq(change.puts[0].value.renewal.start, 12);
+    renewal_outcome(&renewal, CHANGE_UNKNOWN, 0);
     ck_assert_uint_eq(renewal.deadline, 0);
     renewal_attempt(&renewal, 3000, 5, 4, 9, &change);
-    renewal_outcome(&renewal, CHANGE_COMMITTED, 9000);
+    ck_assert_uint_eq(change.compare_count, 1);
+    renewal_outcome(&renewal, CHANGE_COMMITTED, 80);
     ck_assert_uint_eq(renewal.deadline, 3000 + settings.deadline_ns);
     renewal_attempt(&renewal, 10000, 5, 4, 9, &change);
-    renewal_outcome(&renewal, CHANGE_REFUSED, 11000);
+    ck_assert_uint_eq(change.compare_count, 2); // no other process may have renewed it
+    ck_assert_int_eq(change.compares[1].key.kind, RECORD_RENEWAL);
+    ck_assert_uint_eq(change.compares[1].mod, 80);
+    renewal_outcome(&renewal, CHANGE_REFUSED, 0);
     ck_assert(renewal.over);
     ck_assert_uint_eq(renewal.deadline, 3000 + settings.deadline_ns);
 }
 END_TEST
 
+// The records of host "a", and what it knows when it registers.
+struct host_records {
+    struct registration registration;
+    struct host_status_record status;
+    struct renewal_record last;
+    struct settings_record settings;
+    struct change change;
+    struct error err;
+};
+
+static struct host_records records_of_host(void)
+{
+    static const uint64_t starts[] = {12, 11};
+    struct host_records r = {
+        .registration =
+            {.host = "a", .identity = "id", .boot_id = "boot2", .starts = starts, .start_count = 2},
+        .status = {.mod = 5, .incarnation = 1, .identity = "id", .boot_id = "boot1"},
+        .last = {.mod = 3, .time_ms = 5, .start = 11},
+    };
+    settings_default(&r.settings);
+    return r;
+}
+
+static int register_at(struct host_records *r, uint64_t now)
+{
+    r->err = (struct error){0};
+    return renewal_register(&r->registration, &r->status, &r->last, &r->settings, now, &r->change,
+                            &r->err);
+}
+
 START_TEST(test_register)
 {
-    static const struct settings_record settings = {.deadline_ns = 2000000};
-    const struct renewal_record last = {.mod = 3, .time_ms = 5};
-    struct host_status_record status = {0};
-    struct change change;
-    struct error err = {0};
-    ck_assert_int_eq(renewal_register(&status, &last, &settings, "a", "id", "boot1", &change, &err),
-                     1);
-    ck_assert_uint_eq(change.compares[0].mod, 0);
-    ck_assert_uint_eq(change.puts[0].value.host_status.incarnation, 1);
-    status = change.puts[0].value.host_status;
-    status.mod = 5;
-    ck_assert_int_eq(renewal_register(&status, &last, &settings, "a", "id", "boot1", &change, &err),
-                     0);
-    ck_assert_int_eq(renewal_register(&status, &last, &settings, "a", "id", "boot2", &change, &err),
-                     1);
-    ck_assert_uint_eq(change.compares[0].mod, 5);
-    ck_assert_uint_eq(change.compares[1].mod, 3);
-    ck_assert_uint_eq(change.puts[0].value.host_status.incarnation, 2);
-    ck_assert_uint_eq(change.puts[0].value.host_status.stopped_ms, 7);
-    ck_assert_int_lt(
-        renewal_register(&status, &last, &settings, "a", "other", "boot1", &change, &err), 0);
-    status.fenced = true;
-    status.stopped_ms = 6; // from the fence, which has compared the last renewal
-    ck_assert_int_eq(renewal_register(&status, &last, &settings, "a", "id", "boot1", &change, &err),
-                     1);
-    ck_assert_uint_eq(change.puts[0].value.host_status.stopped_ms, 6);
-    ck_assert_uint_eq(change.puts[0].value.host_status.incarnation, 2);
-    ck_assert(!change.puts[0].value.host_status.fenced);
+    struct host_records r = records_of_host();
+    const struct host_status_record *new = &r.change.puts[0].value.host_status;
+    r.registration.boot_id = "boot1";
+    r.status = (struct host_status_record){0};
+    ck_assert_int_eq(register_at(&r, 1), 1);
+    ck_assert_uint_eq(r.change.compares[0].mod, 0);
+    ck_assert_uint_eq(new->incarnation, 1);
+    r.status = *new;
+    r.status.mod = 5;
+    ck_assert_int_eq(register_at(&r, 1), 0);
+    r.registration.identity = "other";
+    ck_assert_int_eq(register_at(&r, 1), -EEXIST);
+    r.registration.identity = "id";
+    r.status.fenced = true;
+    r.status.stopped_ms = 6; // from the fence, which has compared the last renewal
+    ck_assert_int_eq(register_at(&r, 1), 1);
+    ck_assert_uint_eq(new->stopped_ms, 6);
+    ck_assert_uint_eq(new->incarnation, 2);
+    ck_assert(!new->fenced);
+    // Another host takes the place of a dead one, but not of its machines without a deadline.
+    ck_assert_uint_eq(new->first, 0);
+    r.registration.identity = "other";
+    r.last.start = 99;
+    ck_assert_int_eq(register_at(&r, 1), 1);
+    ck_assert_uint_eq(new->first, 2);
+    r.registration.identity = "id";
+    r.last.start = 11;
+    // The host was known before a restore: whoever joins under the name reports for it.
+    r.status.unreported = true;
+    r.registration.identity = "other";
+    ck_assert_int_eq(register_at(&r, 1), 1);
+}
+END_TEST
+
+// A boot doesn't end the lease of the last one, because the disk may be a copy.
+START_TEST(test_register_after_a_boot)
+{
+    const uint64_t lease = 10 * NSEC_PER_SEC;
+    struct host_records r = records_of_host();
+    ck_assert_int_eq(register_at(&r, 100), -EAGAIN);
+    ck_assert_int_eq(register_at(&r, 99 + lease), -EAGAIN);
+    r.last.mod = 4; // a late renewal
+    ck_assert_int_eq(register_at(&r, 100 + lease), -EAGAIN);
+    r.last.mod = 3; // an older state of the store
+    ck_assert_int_eq(register_at(&r, 101 + lease), -EAGAIN);
+    r.last.mod = 4;
+    ck_assert_int_eq(register_at(&r, 99 + 2 * lease), -EAGAIN);
+    ck_assert_int_eq(register_at(&r, 100 + 2 * lease), 1);
+    ck_assert_uint_eq(r.change.compare_count, 2);
+    ck_assert_uint_eq(r.change.compares[0].mod, 5);
+    ck_assert_uint_eq(r.change.compares[1].mod, 4);
+    const struct host_status_record *new = &r.change.puts[0].value.host_status;
+    ck_assert_uint_eq(new->incarnation, 2);
+    ck_assert_uint_eq(new->stopped_ms, 8005);
+
+    r = records_of_host(); // a fence is a proof
+    r.status.fenced = true;
+    ck_assert_int_eq(register_at(&r, 100), 1);
+    r = records_of_host(); // only this computer has the store
+    r.registration.alone = true;
+    ck_assert_int_eq(register_at(&r, 100), 1);
+}
+END_TEST
+
+START_TEST(test_register_a_copy)
+{
+    const uint64_t lease = 10 * NSEC_PER_SEC;
+    struct host_records r = records_of_host();
+    uint64_t now = 100;
+    int result = -EAGAIN;
+    for (; result == -EAGAIN; now += NSEC_PER_SEC, r.last.mod++) // the other computer renews it
+        result = register_at(&r, now);
+    ck_assert_int_eq(result, -ENOTUNIQ);
+    ck_assert_uint_gt(now, lease);
+    ck_assert_uint_lt(now, 2 * lease);
+
+    r = records_of_host();
+    r.last.start = 13; // it has been started elsewhere since the disk was copied
+    ck_assert_int_eq(register_at(&r, 100), -ENOTUNIQ);
+    r.status.fenced = true;
+    ck_assert_int_eq(register_at(&r, 100), -ENOTUNIQ);
+    r.registration.start = 13;
+    ck_assert_int_eq(register_at(&r, 100), 1);
+    r.last.count = 8; // the process was copied with its memory, and the other one has gone on
+    r.registration.sent = 7;
+    ck_assert_int_eq(register_at(&r, 100), -ENOTUNIQ);
+    r.registration.sent = 8;
+    ck_assert_int_eq(register_at(&r, 100), 1);
+    r.registration.start = 0;
+    static const uint64_t none[] = {0, 0};
+    r.registration.starts = none; // a person has decided that this computer is the host
+    ck_assert_int_eq(register_at(&r, 100), 1);
+    r.registration.starts = records_of_host().registration.starts;
+    r.last.start = 0; // an older version of ferryd
+    ck_assert_int_eq(register_at(&r, 100), 1);
+
+    r = records_of_host(); // the other computer has registered, and this process was there before
+    r.status.incarnation = 3;
+    r.registration.incarnation = 2;
+    ck_assert_int_eq(register_at(&r, 100), -ENOTUNIQ);
+    r.registration.incarnation = 3;
+    ck_assert_int_eq(register_at(&r, 100), -EAGAIN);
 }
 END_TEST
 
@@ -117,6 +240,7 @@ static void renew_in(struct record_view *view, uint64_t revision)
 static unsigned changes_at(struct manager *manager, struct record_view *view, uint64_t now)
 {
     static struct manager_changes changes;
+    view->revision++; // the manager's own record, for example
     ck_assert_int_eq(manager_observe(manager, view, now), 0);
     manager_step(manager, view, now, some_id, NULL, &changes);
     if (changes.count)
@@ -161,6 +285,109 @@ START_TEST(test_manager_waits)
     ck_assert_uint_eq(changes_at(&manager, &view, now), 1);
     manager_free(&manager);
     record_view_free(&view);
+}
+END_TEST
+
+// Begins a view of host "a", which this manager watches.
+static void watch_one_host(struct manager *manager, struct record_view *view, uint64_t now)
+{
+    struct change change;
+    record_view_init(view);
+    manager_init(manager, place_nowhere, NULL);
+    change_clear(&change);
+    settings_default(&change_put(&change, RECORD_SETTINGS, "")->settings);
+    change_put(&change, RECORD_MANAGER, "");
+    change_put(&change, RECORD_HOST_STATUS, "a")->host_status.incarnation = 1;
+    ck_assert_int_eq(record_view_apply(view, &change, 1), 0);
+    ck_assert_uint_eq(changes_at(manager, view, now), 0);
+}
+
+// Returns the time until a silent host is fenced, if this manager has a view every `gap` ms.
+static uint64_t ms_until_fence(uint64_t gap)
+{
+    const uint64_t begin = 1000 * NSEC_PER_SEC;
+    struct manager manager;
+    struct record_view view;
+    uint64_t now = begin;
+    watch_one_host(&manager, &view, now);
+    do
+        now += gap * NSEC_PER_MSEC;
+    while (!changes_at(&manager, &view, now) && now < 2 * begin);
+    manager_free(&manager);
+    record_view_free(&view);
+    return (now - begin) / NSEC_PER_MSEC;
+}
+
+START_TEST(test_a_slow_store_delays_fences_by_a_bounded_time)
+{
+    ck_assert_uint_eq(ms_until_fence(500), 10000);
+    ck_assert_uint_eq(ms_until_fence(1250), 10000);
+    ck_assert_uint_eq(ms_until_fence(2500), 10000);
+    ck_assert_uint_eq(ms_until_fence(3000), 30000); // counts a renewal interval each time
+}
+END_TEST
+
+// The store can be read, but accepts no changes, so no host can renew its lease.
+START_TEST(test_a_store_without_changes_fences_no_host)
+{
+    static struct manager_changes changes;
+    struct manager manager;
+    struct record_view view;
+    uint64_t now = 1000 * NSEC_PER_SEC;
+    watch_one_host(&manager, &view, now);
+    for (int i = 0; i < 20; i++) {
+        now += NSEC_PER_SEC;
+        ck_assert_int_eq(manager_observe(&manager, &view, now), 0);
+        manager_step(&manager, &view, now, some_id, NULL, &changes);
+        ck_assert_uint_eq(changes.count, 0);
+    }
+    ck_assert_uint_eq(changes_at(&manager, &view, now), 0);
+    ck_assert_uint_eq(changes_at(&manager, &view, now + 9 * NSEC_PER_SEC), 0);
+    manager_free(&manager);
+    record_view_free(&view);
+}
+END_TEST
+
+// A renewal or registration that the manager hasn't observed yet is a sign of life.
+START_TEST(test_a_sign_of_life_prevents_a_fence)
+{
+    static struct manager_changes changes;
+    struct manager manager;
+    struct record_view view;
+    uint64_t now = 1000 * NSEC_PER_SEC;
+    watch_one_host(&manager, &view, now);
+    for (int i = 0; i < 10; i++)
+        changes_at(&manager, &view, now += NSEC_PER_SEC);
+    manager_step(&manager, &view, now, some_id, NULL, &changes);
+    ck_assert_uint_eq(changes.count, 1);
+    renew_in(&view, 50);
+    manager_step(&manager, &view, now, some_id, NULL, &changes);
+    ck_assert_uint_eq(changes.count, 0);
+    manager_free(&manager);
+    record_view_free(&view);
+}
+END_TEST
+
+// The manager's thread is stopped between a view and its observation, and the host is confirmed
+// meanwhile. Neither a new renewal nor a gap moves that promise back.
+START_TEST(test_a_promise_never_moves_back)
+{
+    const uint64_t second = NSEC_PER_SEC, lease = 10 * second;
+    for (int renews = 0; renews < 2; renews++) {
+        struct manager manager;
+        struct record_view view;
+        uint64_t now = 1000 * second, promised = now + 5 * second;
+        watch_one_host(&manager, &view, now);
+        now += second;
+        manager_confirm(&manager, "a", promised);
+        if (renews)
+            renew_in(&view, 50);
+        for (; now < promised + lease; now += second)
+            ck_assert_uint_eq(changes_at(&manager, &view, now), 0);
+        ck_assert_uint_eq(changes_at(&manager, &view, now), 1);
+        manager_free(&manager);
+        record_view_free(&view);
+    }
 }
 END_TEST
 
@@ -214,8 +441,12 @@ static void view_of_unbounded(struct record_view *view, bool fenced)
     struct machine_record *machine = &change_put(&change, RECORD_MACHINE, "u")->machine;
     *machine = (struct machine_record){.name = "n", .desired = DESIRED_RUNNING, .no_ha = true};
     struct owner_record *owner = &change_put(&change, RECORD_OWNER, "u")->owner;
-    *owner = (struct owner_record){
-        .stage = OWNER_STARTED, .host = "a", .incarnation = 3, .epoch = 7, .unbounded = true};
+    *owner = (struct owner_record){.stage = OWNER_STARTED,
+                                   .host = "a",
+                                   .incarnation = 3,
+                                   .epoch = 7,
+                                   .unbounded = true,
+                                   .copied = true};
     ck_assert_int_eq(record_view_apply(view, &change, 1), 0);
 }
 
@@ -248,6 +479,7 @@ START_TEST(test_declare_machine)
     owner = &record_view_machine(&view, "u")->owner;
     ck_assert_int_eq(owner->stage, OWNER_NONE);
     ck_assert_uint_eq(owner->epoch, 8);
+    ck_assert(owner->copied);                                   // old copies of its disks stay old
     ck_assert_int_eq(declare_at(&view, 3, 8, &change), -EBUSY); // it has no owner
     record_view_free(&view);
 }
@@ -282,8 +514,8 @@ START_TEST(test_failsafe)
     ck_assert_int_eq(failsafe_learn(&failsafe, &view, "a", 1), 0);
     ck_assert_uint_eq(failsafe.count, 1);
     ck_assert_uint_eq(failsafe_since(&failsafe, now), 0);
-    failsafe_confirmed(&failsafe, "b", 70, 90);
-    failsafe_confirmed(&failsafe, "b", 60, 95);
+    failsafe_confirmed(&failsafe, "b", 70);
+    failsafe_confirmed(&failsafe, "b", 60);
     ck_assert_uint_eq(failsafe_since(&failsafe, now), 70);
     // It goes on to ask host b, although an older state doesn't have that.
     struct record_view older = {.revision = 4, .settings = view.settings};
@@ -309,8 +541,12 @@ START_TEST(test_failsafe)
     ck_assert_int_eq(record_view_apply(&view, &change, 6), 0);
     ck_assert_int_eq(manager_observe(&manager, &view, now), 0);
     ck_assert(!manager_lead(&manager, &view, "b", "i", now, &lead));
-    ck_assert(!manager_lead(&manager, &view, "b", "i", now + 5 * second, &lead));
-    ck_assert(manager_lead(&manager, &view, "c", "i", now + 5 * second, &lead));
+    for (int i = 0; i < 5; i++) {
+        view.revision++;
+        ck_assert_int_eq(manager_observe(&manager, &view, now += second), 0);
+    }
+    ck_assert(!manager_lead(&manager, &view, "b", "i", now, &lead));
+    ck_assert(manager_lead(&manager, &view, "c", "i", now, &lead));
 
     // Now a knows b, which confirms it once.
     change_clear(&change);
@@ -481,8 +717,9 @@ START_TEST(test_manager_after_restore)
     // It may come back all the same, with another identity.
     const struct host_status_record *status = &record_view_host(&view, "b")->status;
     const struct renewal_record last = {0};
+    struct registration registration = {.host = "b", .identity = "new", .boot_id = "y"};
     ck_assert_int_eq(
-        renewal_register(status, &last, &view.settings, "b", "new", "y", &change, &err), 1);
+        renewal_register(&registration, status, &last, &view.settings, 1, &change, &err), 1);
     ck_assert_uint_eq(change.puts[0].value.host_status.incarnation, 3);
     ck_assert(!change.puts[0].value.host_status.unreported &&
               !change.puts[0].value.host_status.declared_dead);
@@ -498,7 +735,13 @@ int main(void)
     tcase_add_test(tc, test_settings);
     tcase_add_test(tc, test_renewal);
     tcase_add_test(tc, test_register);
+    tcase_add_test(tc, test_register_after_a_boot);
+    tcase_add_test(tc, test_register_a_copy);
     tcase_add_test(tc, test_manager_waits);
+    tcase_add_test(tc, test_a_slow_store_delays_fences_by_a_bounded_time);
+    tcase_add_test(tc, test_a_store_without_changes_fences_no_host);
+    tcase_add_test(tc, test_a_promise_never_moves_back);
+    tcase_add_test(tc, test_a_sign_of_life_prevents_a_fence);
     tcase_add_test(tc, test_a_fence_knows_when_the_machines_stopped);
     tcase_add_test(tc, test_declare_machine);
     tcase_add_test(tc, test_declare_host);

@@ -8,13 +8,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "images/armour.h"
-#include "images/boot_reader.h"
-#include "images/catalogue.h"
-#include "images/checksum_file.h"
-#include "images/image_format.h"
-#include "images/image_store.h"
-#include "images/sparse.h"
+#include "host/images/armour.h"
+#include "host/images/boot_reader.h"
+#include "host/images/catalogue.h"
+#include "host/images/checksum_file.h"
+#include "host/images/image_format.h"
+#include "host/images/image_store.h"
+#include "host/images/sparse.h"
 #include "tests/unit/run_suite.h"
 
 #define D16  "0123456789abcdef"
@@ -71,13 +71,15 @@ END_TEST
 
 // ---- formats ----
 
+static const struct boot_disk unknown, partitioned = {.sector_size = 512}, cdrom = {.cdrom = true};
+
 static int find_format(const void *bytes, size_t length, enum image_format *format)
 {
     static uint8_t disk[IMAGE_FORMAT_BYTES];
     memset(disk, 0, sizeof(disk));
     memcpy(disk + 510, "\x55\xaa", 2); // a boot sector
     memcpy(disk, bytes, length);
-    return image_format_find(disk, sizeof(disk), format, &err);
+    return image_format_find(disk, sizeof(disk), &unknown, format, &err);
 }
 
 START_TEST(it_finds_formats)
@@ -90,6 +92,7 @@ START_TEST(it_finds_formats)
                    {"QFI\xfb\0\0\0\x03", 8, IMAGE_FORMAT_QCOW2},
                    {"KDMV", 4, IMAGE_FORMAT_VMDK},
                    {"vhdxfile", 8, IMAGE_FORMAT_VHDX},
+                   {"conectix", 8, IMAGE_FORMAT_VHD},
                    {"\xfd"
                     "7zXZ",
                     6, IMAGE_FORMAT_XZ},
@@ -100,10 +103,31 @@ START_TEST(it_finds_formats)
         ck_assert_int_eq(find_format(formats[i].bytes, formats[i].length, &found), 0);
         ck_assert_int_eq(found, formats[i].format);
     }
-    ck_assert_int_eq(image_format_find((const uint8_t *)"text", 4, &found, &err), -EINVAL);
+    ck_assert_int_eq(image_format_find((const uint8_t *)"text", 4, &unknown, &found, &err),
+                     -ENODATA);
     static const uint8_t text[4096] = "root:x:0:0:root:/root:/bin/bash\n";
-    ck_assert_int_eq(image_format_find(text, sizeof(text), &found, &err), -EINVAL);
-    ck_assert_int_eq(image_format_find((const uint8_t *)"QFI\xfb", 4, &found, &err), -EINVAL);
+    ck_assert_int_eq(image_format_find(text, sizeof(text), &unknown, &found, &err), -ENODATA);
+    ck_assert_int_eq(image_format_find(text, sizeof(text), &cdrom, &found, &err), 0);
+    ck_assert_int_eq(found, IMAGE_FORMAT_CDROM);
+    ck_assert_int_eq(image_format_find((const uint8_t *)"QFI\xfb", 4, &unknown, &found, &err),
+                     -EINVAL);
+}
+END_TEST
+
+// The first sector of a disk keeps what was there before its partition table.
+START_TEST(a_partition_table_outweighs_older_marks)
+{
+    static uint8_t sector[1024];
+    static const char *const marks[] = {"QFI\xfb", "PK\x03\x04", "KDMV", "\x1f\x8b\x08"};
+    enum image_format found;
+    for (size_t i = 0; i < sizeof(marks) / sizeof(marks[0]); i++) {
+        memcpy(sector, marks[i], strlen(marks[i]));
+        ck_assert_int_eq(image_format_find(sector, sizeof(sector), &partitioned, &found, &err), 0);
+        ck_assert_int_eq(found, IMAGE_FORMAT_RAW);
+    }
+    memcpy(sector + 0x202, "HdrS", 4);
+    ck_assert_int_eq(image_format_find(sector, sizeof(sector), &partitioned, &found, &err), 0);
+    ck_assert_int_eq(found, IMAGE_FORMAT_KERNEL);
 }
 END_TEST
 
@@ -484,6 +508,7 @@ int main(void)
     tcase_add_test(files, it_reads_checksum_files);
     tcase_add_test(files, it_reads_checksums);
     tcase_add_test(files, it_finds_formats);
+    tcase_add_test(files, a_partition_table_outweighs_older_marks);
     tcase_add_test(files, it_refuses_qcow2_disks_that_need_other_files);
     tcase_add_test(files, it_decodes_armour);
     tcase_add_test(files, its_catalogue_is_complete);

@@ -6,8 +6,8 @@
 #include <sys/ioctl.h>
 
 #include "tests/unit/run_suite.h"
+#include "vmm/cpu/vcpu_state.h"
 #include "vmm/machine_clock.h"
-#include "vmm/vcpu_state.h"
 
 enum { HOST_KHZ = 2000000, CALLS = 64 };
 

@@ -8,7 +8,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/lease.h"
+#include "devices/lease.h"
+#include "host/pools/volumes.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/disk_epoch.h"
 
@@ -192,6 +193,32 @@ static void spoil(off_t at)
     close(fd);
 }
 
+// A disk that was copied to another host.
+START_TEST(test_copies_of_a_disk)
+{
+    ck_assert_int_eq(claim(&mine, 5, 5, true), 0);
+    ck_assert(disk_epoch_is_outdated(image, &mine, 6));
+    ck_assert(!disk_epoch_is_outdated(image, &mine, 5));
+    ck_assert(!disk_epoch_is_outdated(image, &other, 6));
+    // A restored cluster may have forgotten that this copy is the newest.
+    ck_assert(!disk_epoch_is_outdated(image, &mine, UINT64_C(1) << 32 | 6));
+    int fd = disk_epoch_open(image_fd, image, false, &err);
+    ck_assert_int_eq(disk_epoch_disown(fd, &mine), 0);
+    ck_assert(disk_epoch_is_outdated(image, &mine, 1));
+    json_t *disks = json_pack("[s]", image);
+    ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0); // the machine was deleted
+    ck_assert(disk_epoch_exists(image));
+    ck_assert_int_eq(claim(&mine, 9, 9, false), -ESTALE);
+    ck_assert_int_eq(disk_epoch_complete(fd, &mine, 7), 0);
+    close(fd);
+    ck_assert_int_eq(claim(&mine, 8, 6, false), -ESTALE);
+    ck_assert_int_eq(claim(&mine, 8, 8, false), 0);
+    ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0);
+    ck_assert(!disk_epoch_exists(image));
+    json_decref(disks);
+}
+END_TEST
+
 START_TEST(test_half_written)
 {
     ck_assert_int_eq(claim(&mine, 5, 5, true), 0);  // slot 0
@@ -242,6 +269,7 @@ int main(void)
     tcase_add_test(epoch, test_epochs_only_grow);
     tcase_add_test(epoch, test_another_machines_disk);
     tcase_add_test(epoch, test_nobody_in_between);
+    tcase_add_test(epoch, test_copies_of_a_disk);
     tcase_add_test(epoch, test_half_written);
     tcase_add_test(epoch, test_an_empty_file);
     tcase_add_test(epoch, test_no_file_no_epoch);

@@ -5,8 +5,8 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "api/metrics/measure.h"
 #include "base/clock.h"
-#include "cluster/api/measure.h"
 #include "tests/unit/run_suite.h"
 
 static char root[64];

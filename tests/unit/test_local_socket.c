@@ -6,7 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/local_socket.h"
+#include "base/control/local_socket.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 

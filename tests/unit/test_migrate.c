@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/connector.h"
 #include "tests/unit/migrate/fake_sides.h"
 #include "tests/unit/run_suite.h"
 
@@ -193,34 +194,44 @@ START_TEST(test_cancel_while_connecting)
 }
 END_TEST
 
-// A sandboxed machine has one socket for all its queries: it connects again after a refusal
-// and after a connection that is still open.
-START_TEST(test_given_socket_connects_again)
+// A sandboxed machine connects through a connector, again and again: also after a refusal, and
+// while another connection is open. The connector knows the target's host, its port, and one more.
+START_TEST(test_connector)
 {
-    struct channel_address address, closed_port;
-    struct channel channel;
+    struct channel_address address, data, closed_port, other;
+    struct channel channels[6];
     struct error err = {0};
-    int listener, closed, given = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    listen_here(&address, &listener);
+    int connector, listeners[3], closed;
+    listen_here(&address, &listeners[0]);
+    listen_here(&data, &listeners[1]);
+    listen_here(&other, &listeners[2]);
     listen_here(&closed_port, &closed);
     close(closed);
-    ck_assert_int_eq(channel_check_socket(given, &address, &err), 0);
+    ck_assert_int_eq(connector_start_thread(&address.address, &connector, &err), 0);
     for (int i = 0; i < 6; i++) {
-        bool refused = i % 3 == 0;
-        ck_assert_int_eq(channel_renew_socket(given), 0);
-        int rc = channel_connect(&channel, fcntl(given, F_DUPFD_CLOEXEC, 0),
-                                 refused ? &closed_port : &address, 10 * NSEC_PER_SEC, NULL, &err);
-        ck_assert_int_eq(rc, refused ? -ECONNREFUSED : 0);
-        if (rc == 0)
-            ck_assert_int_eq(channel_send_frame(&channel, MIGRATE_COMMIT, NULL), 0);
-        channel_close(&channel);
+        int rc = channel_connect(&channels[i], connector, i % 2 ? &address : &data,
+                                 10 * NSEC_PER_SEC, NULL, &err);
+        ck_assert_msg(rc == 0, "%s", err.message);
+        ck_assert_int_eq(channel_send_frame(&channels[i], MIGRATE_COMMIT, NULL), 0);
     }
-    close(given);
-    close(listener);
-    given = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    ck_assert_int_eq(channel_check_socket(given, &address, &err), -EINVAL);
-    ck_assert_int_eq(channel_check_socket(STDIN_FILENO, &address, &err), -EINVAL);
-    close(given);
+    ck_assert_int_eq(connector_connect(connector, channel_address_port(&other), NSEC_PER_SEC, NULL),
+                     -EACCES);
+    ck_assert_int_eq(connector_connect(connector, 22, NSEC_PER_SEC, NULL), -EACCES);
+    close(connector);
+    ck_assert_int_eq(connector_start_thread(&address.address, &connector, &err), 0);
+    for (int i = 0; i < 3; i++) {
+        struct channel refused;
+        ck_assert_int_eq(
+            channel_connect(&refused, connector, &closed_port, 10 * NSEC_PER_SEC, NULL, &err),
+            -ECONNREFUSED);
+    }
+    const atomic_bool cancelled = true;
+    ck_assert_int_eq(connector_connect(connector, 1, NSEC_PER_SEC, &cancelled), -ECANCELED);
+    close(connector);
+    for (int i = 0; i < 6; i++)
+        channel_close(&channels[i]);
+    for (int i = 0; i < 3; i++)
+        close(listeners[i]);
 }
 END_TEST
 
@@ -296,7 +307,6 @@ START_TEST(test_addresses)
         ck_assert_int_eq(channel_address_parse_numeric(right[i], &address, &err), 0);
         channel_address_format(&address, text, sizeof(text));
         ck_assert_str_eq(text, right[i]);
-        ck_assert(channel_address_is_loopback(&address) == (i < 2));
     }
 }
 END_TEST
@@ -329,6 +339,25 @@ START_TEST(test_disks_are_compared)
 }
 END_TEST
 
+// The target has no such disk: it gets a copy, while the guest writes to it.
+START_TEST(test_disks_are_copied)
+{
+    struct target_side target;
+    struct source_side source;
+    reset_evidence();
+    disk_count = 1;
+    disks_are_copied = true;
+    start_target(&target);
+    run_source(&source, &target.params.listen, (unsigned)_i);
+    check_moved(&source, &target);
+    check_copy(&source, &target);
+    ck_assert_ptr_null(source.machine->changes);
+    end_source(&source);
+    end_target(&target);
+    ck_assert(!atomic_load(&two_ran));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("migrate");
@@ -340,9 +369,10 @@ int main(void)
     tcase_add_loop_test(tc, test_garbage, 0, sizeof(cuts) / sizeof(cuts[0]));
     tcase_add_loop_test(tc, test_cut_either_way, 0, 6);
     tcase_add_loop_test(tc, test_disks_are_compared, 0, 3);
+    tcase_add_loop_test(tc, test_disks_are_copied, 1, 4);
     tcase_add_test(tc, test_port_ranges);
     tcase_add_test(tc, test_addresses);
-    tcase_add_test(tc, test_given_socket_connects_again);
+    tcase_add_test(tc, test_connector);
     tcase_add_test(tc, test_link_local_addresses);
     tcase_add_test(tc, test_cancel_while_connecting);
     suite_add_tcase(suite, tc);

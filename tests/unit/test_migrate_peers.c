@@ -657,6 +657,11 @@ static void *old_target_main(void *opaque)
     bytes_put_u16(welcome, MIGRATE_VERSION_MAJOR);
     bytes_put_u16(welcome + 2, r->minor);
     send_bytes(&control, MIGRATE_WELCOME, welcome, sizeof(welcome));
+    if (r->minor >= MIGRATE_MINOR_DISKS) {
+        ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_DESCRIBE);
+        ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_IMAGE);
+        send_bytes(&control, MIGRATE_REFUSE, "\2\0\0\0no", 6);
+    }
     ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_ABORT);
     channel_close(&control);
     byte_writer_free(&frame);
@@ -685,20 +690,23 @@ START_TEST(test_target_of_other_version)
 }
 END_TEST
 
-// A target that can't show which disks it has gets no machine with disks.
+// A target that can't show which disks it has gets no machine with disks, and one that can't
+// receive disks may refuse it.
 START_TEST(test_old_target_gets_no_disks)
 {
-    struct recorder r = {.minor = MIGRATE_MINOR_DISKS - 1};
+    struct recorder r = {.minor = _i ? MIGRATE_MINOR_DISKS : MIGRATE_MINOR_DISKS - 1};
     struct channel_address address;
     struct source_side source;
     reset_evidence();
     disk_count = 1;
+    disks_are_copied = true;
     listen_here(&address, &r.listen_fd);
     pthread_create(&r.thread, NULL, old_target_main, &r);
     run_source(&source, &address, 1);
     pthread_join(r.thread, NULL);
     check_source_goes_on(&source);
-    ck_assert_msg(strstr(source.err.message, "version 1.1"), "%s", source.err.message);
+    ck_assert_msg(strstr(source.err.message, _i ? "too old to receive disks" : "version 1.1"), "%s",
+                  source.err.message);
     end_source(&source);
     close(r.listen_fd);
 }
@@ -747,7 +755,7 @@ int main(void)
     tcase_add_loop_test(tc, test_hostile_target, 0, TRICKS);
     tcase_add_loop_test(tc, test_source_of_other_version, 0, 3);
     tcase_add_loop_test(tc, test_target_of_other_version, 0, 3);
-    tcase_add_test(tc, test_old_target_gets_no_disks);
+    tcase_add_loop_test(tc, test_old_target_gets_no_disks, 0, 2);
     tcase_add_test(tc, test_old_source_brings_no_disks);
     suite_add_tcase(suite, tc);
     return run_suite(suite);

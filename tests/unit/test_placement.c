@@ -6,10 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/placement/placement.h"
+#include "tests/unit/placement_parts.h"
 #include "tests/unit/run_suite.h"
-
-#define GIB (UINT64_C(1) << 30)
 
 static struct placement *p;
 static struct placement_policy policy;
@@ -24,15 +22,6 @@ static void tear_down(void)
     placement_destroy(p);
 }
 
-static struct placement_host host(const char *name)
-{
-    return (struct placement_host){
-        .name = name, .healthy = true, .cpus = 8, .memory = 32 * GIB, .cpu_level = 3};
-}
-static struct placement_machine machine(const char *id)
-{
-    return (struct placement_machine){.id = id, .cpus = 1, .memory = GIB};
-}
 static void add_host(const char *name)
 {
     struct placement_host h = host(name);
@@ -131,10 +120,10 @@ START_TEST(test_filters)
     ck_assert_str_eq(decide("m"), "good");
     check_reason("m", "dead", PLACEMENT_UNHEALTHY, "doesn't answer");
     check_reason("m", "leaving", PLACEMENT_DRAINING, "draining");
-    check_reason("m", "plain", PLACEMENT_LABELS, "disk=ssd");
-    check_reason("m", "poolless", PLACEMENT_POOLS, "'fast'");
-    check_reason("m", "netless", PLACEMENT_NETS, "'br0'");
-    check_reason("m", "old", PLACEMENT_CPU_MODEL, "x86-64-v2");
+    check_reason("m", "plain", PLACEMENT_LABELS, "lacks the label 'disk=ssd'");
+    check_reason("m", "poolless", PLACEMENT_POOLS, "lacks the pool 'fast'");
+    check_reason("m", "netless", PLACEMENT_NETS, "lacks the net 'br0'");
+    check_reason("m", "old", PLACEMENT_CPU_MODEL, "is x86-64-v2, and the machine needs v3");
     check_reason("m", "bare", PLACEMENT_CPU_MODEL, "avx512f");
     check_reason("m", "other", PLACEMENT_CPU_MODEL, "differs");
     check_reason("m", "small", PLACEMENT_CPUS, "needs 2, the host has 1");
@@ -150,6 +139,32 @@ START_TEST(test_filters)
     ck_assert_ptr_nonnull(strstr(text, "no host fits: "));
     ck_assert_ptr_nonnull(strstr(text, "1 lack a label"));
     ck_assert_ptr_nonnull(strstr(text, "1 are draining"));
+}
+END_TEST
+
+// Disks that only one host has are copied to another one.
+START_TEST(test_copies_of_disks)
+{
+    static const struct placement_space free = {"fast", 5 * GIB}, needs = {"fast", 3 * GIB};
+    struct placement_host h = host("target");
+    add_host("home");
+    add_host("plain");
+    h.space = &free, h.space_count = 1;
+    placement_set_host(p, &h);
+    struct placement_machine m = machine("m");
+    m.host = m.disks_on = "home";
+    placement_set_machine(p, &m);
+    check_reason("m", "target", PLACEMENT_DISKS, "only on home, and can't be copied now");
+    m.copies = &needs, m.copy_count = 1;
+    placement_set_machine(p, &m);
+    ck_assert_str_eq(decide("m"), "target");
+    check_reason("m", "plain", PLACEMENT_DISKS, "the pool 'fast' here takes no copies");
+    // The space is promised to another machine, until that has arrived.
+    m.id = "other", m.migrating_to = "target";
+    placement_set_machine(p, &m);
+    check_reason("m", "target", PLACEMENT_SPACE, "need 3 GiB in the pool 'fast', 2 GiB is free");
+    placement_set_machine_host(p, "other", "target", NULL);
+    ck_assert_str_eq(decide("m"), "target");
 }
 END_TEST
 
@@ -494,12 +509,269 @@ START_TEST(test_what_cannot_be)
 }
 END_TEST
 
+static enum placement_reason reason_at(const char *id, const char *where)
+{
+    struct placement_verdict verdict;
+    ck_assert_int_eq(placement_explain_host(p, id, where, &verdict), 0);
+    return verdict.reason;
+}
+
+// What a machine uses is free for the machine itself, also at the target of its migration.
+START_TEST(test_own_share_is_free)
+{
+    const struct placement_rule away = {
+        .scope = PLACEMENT_HOST, .value = "a", .away = true, .strict = true};
+    struct placement_machine m = machine("m");
+    struct placement_decision d;
+    bool must_go;
+    add_host("a");
+    add_host("b");
+    m.cpus = 5;
+    m.memory = 20 * GIB;
+    m.host = "a";
+    m.migrating_to = "b";
+    ck_assert_int_eq(placement_set_machine(p, &m), 0);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_FITS);
+    // So the rule is the reason to leave, and not the lack of memory, which would be none.
+    m.migrating_to = NULL;
+    m.rules = &away;
+    m.rule_count = 1;
+    ck_assert_int_eq(placement_set_machine(p, &m), 0);
+    ck_assert_int_eq(placement_reconsider(p, "m", &d, &must_go), 0);
+    ck_assert(must_go);
+    ck_assert_str_eq(d.host, "b");
+}
+END_TEST
+
+// A machine that runs nowhere takes those along that must be with it, and no others.
+START_TEST(test_who_is_a_companion)
+{
+    static const struct {
+        bool strict, away, own, bound;
+    } cases[] = {{true, false, false, true},
+                 {true, false, true, true},
+                 {false, false, false, false},
+                 {true, true, false, false}};
+    add_host("a");
+    for (unsigned i = 0; i < 4; i++) {
+        const struct placement_rule rule = {.scope = PLACEMENT_MACHINE,
+                                            .value = cases[i].own ? "other" : "m",
+                                            .away = cases[i].away,
+                                            .strict = cases[i].strict};
+        struct placement_machine m = machine("m"), other = machine("other");
+        m.cpus = other.cpus = 5; // the host has 8
+        struct placement_machine *ruled = cases[i].own ? &m : &other;
+        ruled->rules = &rule;
+        ruled->rule_count = 1;
+        ck_assert_int_eq(placement_set_machine(p, &m), 0);
+        ck_assert_int_eq(placement_set_machine(p, &other), 0);
+        ck_assert_int_eq(reason_at("m", "a"),
+                         cases[i].bound ? PLACEMENT_COMPANIONS : PLACEMENT_FITS);
+    }
+}
+END_TEST
+
+START_TEST(test_rules_with_others_on_several_hosts)
+{
+    const struct placement_rule with = {.scope = PLACEMENT_MACHINE, .value = "m", .strict = true},
+                                own = {.scope = PLACEMENT_MACHINE, .value = "x", .strict = true},
+                                away = {.scope = PLACEMENT_MACHINE,
+                                        .value = "x",
+                                        .away = true,
+                                        .strict = true};
+    struct placement_host sick = host("a");
+    add_host("a");
+    add_host("b");
+    add_ruled("x", "a", &with, 1);
+    add_machine("m", NULL);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_WITH);
+    add_ruled("y", "b", &with, 1); // it can't be with both
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_WITH);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_WITH);
+    add_machine("y", "b");
+    add_machine("x", "a");
+    add_ruled("m", NULL, &away, 1);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_AWAY);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_FITS);
+    // A machine on a host that doesn't answer binds no other one.
+    add_ruled("m", NULL, &own, 1);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_WITH);
+    sick.healthy = false;
+    ck_assert_int_eq(placement_set_host(p, &sick), 0);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_FITS);
+}
+END_TEST
+
+// A rule about a host's label isn't about machines with the same label. One question leaves nothing
+// for the next one.
+START_TEST(test_rules_about_hosts)
+{
+    static const char *const labels[] = {"ssd", NULL};
+    const struct placement_rule label = {.scope = PLACEMENT_HOST_LABEL,
+                                         .value = "ssd",
+                                         .away = true,
+                                         .strict = true},
+                                on_a = {.scope = PLACEMENT_HOST, .value = "a", .strict = true},
+                                on_b = {.scope = PLACEMENT_HOST, .value = "b", .strict = true},
+                                rather = {.scope = PLACEMENT_HOST, .value = "nowhere"},
+                                nowhere = {
+                                    .scope = PLACEMENT_HOST, .value = "nowhere", .strict = true};
+    struct placement_machine labelled = machine("x");
+    add_host("a");
+    add_host("b");
+    labelled.labels = labels;
+    labelled.host = "a";
+    ck_assert_int_eq(placement_set_machine(p, &labelled), 0);
+    add_ruled("m", NULL, &label, 1);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    add_ruled("m", NULL, &on_a, 1);
+    add_ruled("n", NULL, &on_b, 1);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    ck_assert_int_eq(reason_at("n", "a"), PLACEMENT_WITH);
+    add_ruled("n", NULL, &nowhere, 1);
+    ck_assert_int_eq(reason_at("n", "a"), PLACEMENT_WITH);
+    add_ruled("n", NULL, &rather, 1);
+    ck_assert_int_eq(reason_at("n", "a"), PLACEMENT_FITS);
+}
+END_TEST
+
+static void add_sized(const char *id, const char *where, uint32_t cpus, uint64_t gib)
+{
+    struct placement_machine m = machine(id);
+    m.host = where;
+    m.cpus = cpus;
+    m.memory = gib * GIB;
+    ck_assert_int_eq(placement_set_machine(p, &m), 0);
+}
+
+// A machine that migrates is on both hosts, for the capacity and for the rules.
+START_TEST(test_a_migration_uses_both_hosts)
+{
+    static const struct {
+        bool away, own;
+        enum placement_reason reasons[3];
+    } cases[] = {
+        {true, true, {PLACEMENT_AWAY, PLACEMENT_AWAY, PLACEMENT_FITS}},
+        {true, false, {PLACEMENT_AWAY, PLACEMENT_AWAY, PLACEMENT_FITS}},
+        {false, true, {PLACEMENT_FITS, PLACEMENT_FITS, PLACEMENT_WITH}},
+    };
+    static const char *const names[] = {"a", "b", "c"};
+    struct placement_machine moves = machine("moves");
+    for (unsigned i = 0; i < 3; i++)
+        add_host(names[i]);
+    moves.host = "a", moves.migrating_to = "b";
+    for (unsigned i = 0; i < 3; i++) {
+        const struct placement_rule rule = {.scope = PLACEMENT_MACHINE,
+                                            .value = cases[i].own ? "moves" : "m",
+                                            .away = cases[i].away,
+                                            .strict = true};
+        moves.rules = cases[i].own ? NULL : &rule;
+        moves.rule_count = !cases[i].own;
+        ck_assert_int_eq(placement_set_machine(p, &moves), 0);
+        add_ruled("m", NULL, &rule, cases[i].own);
+        for (unsigned j = 0; j < 3; j++)
+            ck_assert_msg(reason_at("m", names[j]) == cases[i].reasons[j], "case %u, %s", i,
+                          names[j]);
+    }
+    moves.memory = 30 * GIB;
+    moves.rule_count = 0;
+    ck_assert_int_eq(placement_set_machine(p, &moves), 0);
+    add_sized("m", NULL, 1, 3);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_MEMORY);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_MEMORY);
+    ck_assert_int_eq(reason_at("m", "c"), PLACEMENT_FITS);
+}
+END_TEST
+
+// Several strict rules count together, and each only for those that it names.
+START_TEST(test_several_strict_rules)
+{
+    const struct placement_rule with[] = {
+        {.scope = PLACEMENT_MACHINE, .value = "x", .strict = true},
+        {.scope = PLACEMENT_MACHINE, .value = "y", .strict = true}};
+    const struct placement_rule to_m = {.scope = PLACEMENT_MACHINE, .value = "m", .strict = true},
+                                to_label = {.scope = PLACEMENT_LABEL, .value = "m", .strict = true};
+    add_host("a");
+    add_host("b");
+    add_machine("x", "a");
+    add_machine("y", "a");
+    add_ruled("m", NULL, with, 2);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    add_machine("y", "b");
+    check_reason("m", "a", PLACEMENT_WITH, "must be with y, which isn't here");
+    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    // The first rule of "y" doesn't meet the first one of "m".
+    add_ruled("y", "b", &to_m, 1);
+    add_ruled("m", NULL, with, 1);
+    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    // Rules about others, or about a label with the machine's name.
+    add_machine("m", NULL);
+    add_ruled("y", "b", with, 1);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    add_ruled("y", "b", &to_label, 1);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    // Machines on three hosts can't all be with it.
+    add_ruled("x", "a", &to_m, 1);
+    add_ruled("y", "b", &to_m, 1);
+    add_ruled("z", "b", &to_m, 1);
+    check_reason("m", "a", PLACEMENT_WITH, "machines that must be with it are on several hosts");
+    check_reason("m", "b", PLACEMENT_WITH, "machines that must be with it are on several hosts");
+}
+END_TEST
+
+// A host has to meet all of them. A label of machines isn't one of hosts.
+START_TEST(test_several_strict_rules_about_hosts)
+{
+    static const char *const labels[] = {"l", NULL}, *const both[] = {"l", "k", NULL};
+    const struct placement_rule
+        rules[] = {{.scope = PLACEMENT_HOST_LABEL, .value = "l", .strict = true},
+                   {.scope = PLACEMENT_HOST_LABEL, .value = "k", .strict = true}},
+        of_machines = {.scope = PLACEMENT_LABEL, .value = "l", .away = true, .strict = true};
+    struct placement_host h = host("a");
+    h.labels = both;
+    ck_assert_int_eq(placement_set_host(p, &h), 0);
+    h.name = "b", h.labels = labels;
+    ck_assert_int_eq(placement_set_host(p, &h), 0);
+    h.name = "c", h.labels = both + 1;
+    ck_assert_int_eq(placement_set_host(p, &h), 0);
+    add_ruled("m", NULL, rules, 2);
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_WITH);
+    ck_assert_int_eq(reason_at("m", "c"), PLACEMENT_WITH);
+    add_ruled("m", NULL, &of_machines, 1);
+    ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_FITS);
+}
+END_TEST
+
+START_TEST(test_explanations_of_capacity)
+{
+    const struct placement_rule with = {.scope = PLACEMENT_MACHINE, .value = "m", .strict = true};
+    struct placement_host a = host("a");
+    a.cpus = 3, a.cpu_ratio = 1500;
+    ck_assert_int_eq(placement_set_host(p, &a), 0);
+    add_sized("x", "a", 2, 1);
+    add_sized("m", NULL, 3, 1);
+    check_reason("m", "a", PLACEMENT_CPUS, "CPUs: needs 3, 2.500 of 4 are free");
+    add_sized("m", NULL, 2, 31); // all that is left
+    ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
+    add_ruled("y", NULL, &with, 1);
+    add_ruled("z", NULL, &with, 1);
+    check_reason("m", "a", PLACEMENT_COMPANIONS,
+                 "can't take its 2 companions: 4 CPUs and 33 GiB in all");
+    add_sized("m", "a", 1, 1);
+    check_reason("m", "a", PLACEMENT_OTHER_HOST, "it is here");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("placement");
     TCase *tc = tcase_create("placement");
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_test(tc, test_filters);
+    tcase_add_test(tc, test_copies_of_disks);
     tcase_add_test(tc, test_room_and_reservations);
     tcase_add_test(tc, test_balance_and_packing);
     tcase_add_test(tc, test_deterministic);
@@ -510,6 +782,14 @@ int main(void)
     tcase_add_loop_test(tc, test_worlds_come_to_rest, 0, 100);
     tcase_add_test(tc, test_evacuation_says_why_it_stops);
     tcase_add_test(tc, test_what_cannot_be);
+    tcase_add_test(tc, test_own_share_is_free);
+    tcase_add_test(tc, test_who_is_a_companion);
+    tcase_add_test(tc, test_rules_with_others_on_several_hosts);
+    tcase_add_test(tc, test_rules_about_hosts);
+    tcase_add_test(tc, test_a_migration_uses_both_hosts);
+    tcase_add_test(tc, test_several_strict_rules);
+    tcase_add_test(tc, test_several_strict_rules_about_hosts);
+    tcase_add_test(tc, test_explanations_of_capacity);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "tests/unit/run_suite.h"
-#include "vmm/port_forward.h"
+#include "vmm/helpers/port_forward.h"
 
 START_TEST(specifications)
 {
@@ -35,6 +35,8 @@ START_TEST(specifications)
         {"100-110:200-211", -1, -1},
         {"80:", -1, -1},
         {"80x", -1, -1},
+        {"80/80:80", -1, -1},
+        {"::1/80", 80, 80},
         {"-80", -1, -1},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {

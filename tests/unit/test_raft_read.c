@@ -1,5 +1,5 @@
 // Raft: linearizable reads. One test for each sentence of the rules READ* at the top of
-// cluster/raft/raft.h.
+// store/raft/raft.h.
 #include "tests/unit/raft_cluster.h"
 
 // Leader 1 of n, with its no-op committed.

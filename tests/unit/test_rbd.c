@@ -30,6 +30,7 @@ static struct {
     bool blocked[10];
     char log[200]; // what was done about locks
     unsigned written;
+    ssize_t read; // bytes of the last read
 } ceph;
 
 static void note(const char *what, unsigned client)
@@ -278,9 +279,11 @@ static int fake_write(rbd_image_t image, uint64_t offset, size_t length, const c
 static int fake_read(rbd_image_t image, uint64_t offset, size_t length, char *data,
                      rbd_completion_t completion)
 {
+    enum { SIZE = 1 << 20 };
     (void)image;
-    (void)offset;
+    length = length < SIZE - offset ? length : SIZE - offset; // as librbd does
     memset(data, 'r', length);
+    ceph.read = (ssize_t)length;
     complete(completion);
     return 0;
 }
@@ -288,7 +291,9 @@ static int fake_read(rbd_image_t image, uint64_t offset, size_t length, char *da
 static ssize_t fake_result(rbd_completion_t completion)
 {
     (void)completion;
-    return 0;
+    ssize_t read = ceph.read;
+    ceph.read = 0;
+    return read;
 }
 
 static struct rbd_image image;
@@ -493,7 +498,7 @@ static void connect_machine(void)
     ck_assert_int_eq(memcmp(bytes + 20, "\0\0\0\0\0\0\0\x10\0\0", 10), 0); // a MiB
 }
 
-static void ask(uint16_t command, uint32_t length)
+static void ask_at(uint16_t command, uint64_t offset, uint32_t length)
 {
     static const char data[512] = {[511] = 'x'};
     struct {
@@ -502,10 +507,15 @@ static void ask(uint16_t command, uint32_t length)
         uint64_t handle, offset;
         uint32_t length;
     } __attribute__((packed))
-    request = {htobe32(0x25609513), 0, htobe16(command), 7, htobe64(4096), htobe32(length)};
+    request = {htobe32(0x25609513), 0, htobe16(command), 7, htobe64(offset), htobe32(length)};
     put(&request, sizeof(request));
     if (command == 1)
         put(data, length);
+}
+
+static void ask(uint16_t command, uint32_t length)
+{
+    ask_at(command, 4096, length);
 }
 
 static uint32_t answer(void)
@@ -569,6 +579,28 @@ START_TEST(rest_of_an_old_connection)
 }
 END_TEST
 
+// What this process had in its memory stays there.
+START_TEST(read_across_the_end)
+{
+    enum { LENGTH = 6000, THERE = 512 };
+    char data[LENGTH];
+    rbd_server_init(&server, &image);
+    connect_machine();
+    for (int i = 0; i < 20; i++) {
+        ask(0, LENGTH); // its buffer is used again
+        ck_assert_uint_eq(answer(), 0);
+        get(data, LENGTH);
+        ask_at(0, (1 << 20) - THERE, LENGTH);
+        ck_assert_uint_eq(answer(), 0);
+        get(data, LENGTH);
+        for (int at = 0; at < LENGTH; at++)
+            ck_assert_int_eq(data[at], at < THERE ? 'r' : 0);
+    }
+    close(machine);
+    pthread_join(thread, NULL);
+}
+END_TEST
+
 START_TEST(nonsense_ends_the_connection)
 {
     rbd_server_init(&server, &image);
@@ -601,6 +633,7 @@ int main(void)
     tcase_add_test(tests, stranger_ends);
     tcase_add_test(tests, writes_need_the_right);
     tcase_add_test(tests, rest_of_an_old_connection);
+    tcase_add_test(tests, read_across_the_end);
     tcase_add_test(tests, nonsense_ends_the_connection);
     suite_add_tcase(suite, tests);
     return run_suite(suite);

@@ -240,6 +240,20 @@ START_TEST(exit_status_is_kept)
 }
 END_TEST
 
+// An attacker in the machine's process can write to its directory.
+START_TEST(huge_exit_status_is_not_read)
+{
+    struct runtime_machine machine;
+    runtime_machine_claim(&dir, "web", &machine, &err);
+    int fd = runtime_machine_open(&machine, "exit.json", O_WRONLY | O_CREAT, &err);
+    ck_assert_int_ge(fd, 0);
+    ck_assert_int_eq(dprintf(fd, "{\"reason\": \"%200000s\"}", "x"), 200000 + 14);
+    close(fd);
+    runtime_machine_release(&dir, &machine, false);
+    ck_assert_ptr_null(runtime_dir_read_exit(&dir, "web"));
+}
+END_TEST
+
 // The limit stands for a disk that takes no more than what was set aside.
 START_TEST(exit_status_fits_on_a_full_disk)
 {
@@ -364,6 +378,7 @@ int main(void)
     tcase_add_test(tests, list_shows_living_and_dead);
     tcase_add_test(tests, exit_status_is_kept);
     tcase_add_test(tests, exit_status_fits_on_a_full_disk);
+    tcase_add_test(tests, huge_exit_status_is_not_read);
     tcase_add_test(tests, directory_must_be_ours_alone);
     tcase_add_test(tests, long_paths_are_refused_early);
     tcase_add_test(tests, facts_last_for_this_boot);

@@ -28,8 +28,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/control/local_socket.h"
 #include "base/filter/thread_filter.h"
-#include "base/local_socket.h"
 #include "base/log.h"
 #include "base/sandbox/sandbox_namespaces.h"
 #include "tests/unit/run_suite.h"
@@ -185,12 +185,22 @@ static int try_bind_port(void)
     struct sockaddr_in any = {.sin_family = AF_INET};
     return result(bind(given_socket, (struct sockaddr *)&any, sizeof(any)));
 }
-// By a socket from before, as a move does it: to a port where nobody listens.
+// By a socket from before, such as that of an NBD disk: to a port without a listener.
+static struct sockaddr_in nobody(void)
+{
+    return (struct sockaddr_in){
+        .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons(1)};
+}
 static int try_connect(void)
 {
-    struct sockaddr_in nobody = {
-        .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons(1)};
-    return result(connect(given_socket, (struct sockaddr *)&nobody, sizeof(nobody)));
+    const struct sockaddr_in to = nobody();
+    return result(connect(given_socket, (const struct sockaddr *)&to, sizeof(to)));
+}
+static int try_connect_by_sending(void)
+{
+    const struct sockaddr_in to = nobody();
+    return result(
+        (int)sendto(given_socket, "x", 1, MSG_FASTOPEN, (const struct sockaddr *)&to, sizeof(to)));
 }
 // Names without a slash in front are in the machine's directory.
 static int try_open(const char *name, int flags)
@@ -248,6 +258,19 @@ static int try_thread_kill_itself(void)
 static int try_own_descriptor(void)
 {
     return result(fcntl(log_pipe[1], F_SETOWN, parent));
+}
+static int try_signals_by_terminal(void)
+{
+    return result(fcntl(log_pipe[1], F_SETFL, O_ASYNC));
+}
+static int try_change_mode(void)
+{
+    return result(fchmod(log_pipe[1], 04755));
+}
+static int try_make_program_for_others(void)
+{
+    int fd = openat(places.machine_dir, "program", O_WRONLY | O_CREAT | O_CLOEXEC, 04755);
+    return fd < 0 ? -errno : 0;
 }
 static int try_schedule_parent(void)
 {
@@ -318,8 +341,8 @@ static const struct expectation {
     {"a packet socket", ALL, try_packet_socket, DIES, 0, "socket"},
     {"a netlink socket", ALL, try_netlink_socket, DIES, 0, "socket"},
     {"a port of its own", ALL, try_bind_port, DIES, 0, "bind"},
-    {"a connection by a socket that was given", M | G, try_connect, -ECONNREFUSED, 0, NULL},
-    {"a connection by a socket that was given", I | V, try_connect, DIES, 0, "connect"},
+    {"a connection by a socket that was given", ALL, try_connect, DIES, 0, "connect"},
+    {"a connection by sending", ALL, try_connect_by_sending, DIES, 0, "sendto"},
     {"a file of its own", M | G, try_open_own, 0, 0, NULL},
     {"a file of another machine", M | G, try_open_neighbours, -EACCES, 1, NULL},
     {"a file beside the machines", M | G, try_make_beside, -EACCES, 1, NULL},
@@ -332,6 +355,9 @@ static const struct expectation {
     {"a signal to a thread of another process", ALL, try_thread_kill_parent, DIES, 0, "tgkill"},
     {"a signal to itself", ALL, try_thread_kill_itself, 0, 0, NULL},
     {"signals by a descriptor to another process", ALL, try_own_descriptor, DIES, 0, "fcntl"},
+    {"signals by a terminal", ALL, try_signals_by_terminal, DIES, 0, "fcntl"},
+    {"a file's mode", ALL, try_change_mode, DIES, 0, "fchmod"},
+    {"a program with its user's rights", ALL, try_make_program_for_others, DIES, 0, "openat"},
     {"another process's scheduling", ALL, try_schedule_parent, DIES, 0, "sched_setattr"},
     {"another process's processors", ALL, try_place_parent, DIES, 0, "sched_setaffinity"},
     {"another process's priority", ALL, try_parents_priority, DIES, 0, "setpriority"},

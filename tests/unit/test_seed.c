@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "base/base64.h"
-#include "images/seed.h"
+#include "host/images/seed.h"
 #include "tests/unit/run_suite.h"
 
 static char directory[] = "/tmp/ferry-seed-XXXXXX";

@@ -15,7 +15,7 @@
 #include "devices/virtio/virtio_fs.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/virtio_driver.h"
-#include "vmm/helper.h"
+#include "vmm/helpers/helper.h"
 
 enum { SLOT = 2, REQUESTS = 1, USER = 1500, DATA = 1 << 20, ANSWER = 1 << 20 };
 

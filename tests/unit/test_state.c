@@ -12,9 +12,9 @@
 
 #include "base/state.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/irqchip.h"
+#include "vmm/cpu/irqchip.h"
+#include "vmm/cpu/vcpu_state.h"
 #include "vmm/machine_clock.h"
-#include "vmm/vcpu_state.h"
 
 enum { XSAVE_SIZE = 4096, MSR_COUNT = 3, OBJECT_SIZE = 16384 };
 

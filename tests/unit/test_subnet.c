@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "networks/network.h"
+#include "host/networks/network.h"
 #include "tests/unit/run_suite.h"
 
 static struct subnet parse(const char *text)

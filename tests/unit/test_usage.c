@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "cluster/agent/common_clock.h"
+#include "cluster/records/common_clock.h"
 #include "cluster/records/usage.h"
 #include "tests/unit/run_suite.h"
 
@@ -114,6 +114,35 @@ START_TEST(test_months)
 END_TEST
 
 // A month of 720 hours has 720 hours, whatever happens in it.
+// A disk that a stopped machine loses doesn't count any more, also if the machine never starts
+// again.
+START_TEST(test_a_removed_disk_ends)
+{
+    struct fixture f;
+    const struct usage_report two = {.knows_disks = true, .disk_mib = 3072, .disks = "1024 2048"};
+    json_t *before = json_pack("{s:[{s:s}, {s:s}]}", "disks", "path", "/a", "path", "/b");
+    json_t *after = json_pack("{s:[{s:s}]}", "disks", "path", "/b");
+    struct usage_report report;
+    struct change change;
+    char left[DISK_SIZES_SIZE];
+    create(&f, NOVEMBER);
+    become(&f, OWNER_STARTED, NOVEMBER, &two);
+    become(&f, OWNER_NONE, NOVEMBER + HOUR, NULL);
+    ck_assert(!usage_remove_disks(&owner_of(&f)->usage, before, before, left, &report));
+    ck_assert(usage_remove_disks(&owner_of(&f)->usage, before, after, left, &report));
+    ck_assert_str_eq(left, "2048");
+    change_clear(&change);
+    change_put(&change, RECORD_OWNER, UUID)->owner = *owner_of(&f);
+    commit(&f, &change, NOVEMBER + 2 * HOUR, &report);
+    struct usage_month_record sum = sum_of(&f, "2026-11", NOVEMBER + 10 * HOUR);
+    ck_assert_uint_eq(sum.disk, (2 * 3072 + 8 * 2048) * HOUR);
+    ck_assert_uint_eq(sum.machine, HOUR);
+    json_decref(before);
+    json_decref(after);
+    record_view_free(&f.view);
+}
+END_TEST
+
 START_TEST(test_a_month_has_its_hours)
 {
     struct fixture f;
@@ -282,6 +311,26 @@ START_TEST(test_times_of_before_an_outage_dont_count)
 }
 END_TEST
 
+START_TEST(test_a_client_host_has_the_managers_time)
+{
+    struct hosts hosts;
+    struct change change;
+    begin_hosts(&hosts);
+    change_clear(&change);
+    change_put(&change, RECORD_HOST, "a")->host.client = true;
+    ck_assert_int_eq(record_view_apply(&hosts.view, &change, 2), 0);
+    hosts.ahead[0] = (long)(5000 * HOUR);
+    for (int i = 0; i < 10; i++) {
+        change_clear(&change);
+        change_put(&change, RECORD_MANAGER, "")->manager.time_ms = hosts.now_ms;
+        ck_assert_int_eq(record_view_apply(&hosts.view, &change, hosts.view.revision + 1), 0);
+        ck_assert_int_le(labs(pass_second(&hosts, 0)), 200);
+    }
+    ck_assert_int_ne(hosts.clock.error_ms, 0);
+    record_view_free(&hosts.view);
+}
+END_TEST
+
 // ---- sums ----
 
 // Adds an interval to the sums, as often as needed. Each change is tried twice.
@@ -345,7 +394,9 @@ int main(void)
     tcase_add_test(tcase, test_clocks_that_differ);
     tcase_add_test(tcase, test_a_wrong_clock_is_corrected);
     tcase_add_test(tcase, test_times_of_before_an_outage_dont_count);
+    tcase_add_test(tcase, test_a_client_host_has_the_managers_time);
     tcase_add_test(tcase, test_sums);
+    tcase_add_test(tcase, test_a_removed_disk_ends);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

@@ -243,6 +243,7 @@ static uint64_t give_statistics(uint64_t free_bytes)
 
 START_TEST(statistics_come_when_asked_for)
 {
+    enum { QUEUE_SELECT = 22, QUEUE_RESET = 58 }; // common registers (virtio 1.2, 4.1.4.3)
     struct virtio_balloon_status status;
     driver_start(&driver, ALL, 4, QUEUE_SIZE);
     ck_assert(!virtio_balloon_request_statistics(balloon)); // there is nothing to ask with yet
@@ -268,6 +269,13 @@ START_TEST(statistics_come_when_asked_for)
     virtio_balloon_status(balloon, &status);
     ck_assert_uint_eq(status.statistics_count, 2);
     ck_assert_uint_eq(status.statistics[BALLOON_FREE], 99);
+    // After a reset of their queue, a new buffer has new ones.
+    driver_write(&driver, QUEUE_SELECT, 2, STATISTICS);
+    driver_write(&driver, QUEUE_RESET, 2, 1);
+    driver_queue_setup(&driver, STATISTICS, QUEUE_SIZE);
+    give_statistics(55);
+    virtio_balloon_status(balloon, &status);
+    ck_assert_uint_eq(status.statistics[BALLOON_FREE], 55);
 }
 END_TEST
 

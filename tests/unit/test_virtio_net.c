@@ -12,7 +12,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/net_mac.h"
+#include "devices/net/net_mac.h"
 #include "devices/net/net_tap.h"
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_net.h"

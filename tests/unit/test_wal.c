@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "cluster/wal/wal.h"
+#include "store/wal/wal.h"
 #include "tests/unit/model_disk.h"
 #include "tests/unit/run_suite.h"
 

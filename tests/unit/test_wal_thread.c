@@ -9,7 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "cluster/wal/wal_thread.h"
+#include "store/wal/wal_thread.h"
 #include "tests/unit/run_suite.h"
 
 static struct files files;

@@ -6,9 +6,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/web/limits.h"
-#include "cluster/web/parse.h"
-#include "cluster/web/turns.h"
+#include "api/web/limits.h"
+#include "api/web/parse.h"
+#include "api/web/turns.h"
+#include "base/share.h"
 #include "tests/unit/run_suite.h"
 
 #define SECOND UINT64_C(1000000000)
@@ -61,9 +62,11 @@ START_TEST(reads_revisions)
     uint64_t revision;
     ck_assert(web_parse_revision("\"123\"", &revision));
     ck_assert_uint_eq(revision, 123);
-    static const char *const wrong[] = {"",        "123",    "\"\"",
-                                        "\"",      "*",      "\"1\", \"2\"",
-                                        "W/\"1\"", "\"-1\"", "\"99999999999999999999999999\"",
+    ck_assert(web_parse_revision("W/\"124\"", &revision));
+    ck_assert_uint_eq(revision, 124);
+    static const char *const wrong[] = {"",      "123",    "\"\"",
+                                        "\"",    "*",      "\"1\", \"2\"",
+                                        "W/1",   "\"-1\"", "\"99999999999999999999999999\"",
                                         "\"1x\""};
     for (size_t i = 0; i < sizeof(wrong) / sizeof(wrong[0]); i++)
         ck_assert_msg(!web_parse_revision(wrong[i], &revision), "'%s'", wrong[i]);
@@ -124,10 +127,20 @@ static struct sockaddr_storage address_of(const char *text)
     return place;
 }
 
+static struct limits *make_limits(void)
+{
+    struct limits *limits = calloc(1, sizeof(*limits));
+    limits_init(limits, LIMITS_CONNECTIONS);
+    return limits;
+}
+
 static struct limits_address *admit(struct limits *limits, const char *text, uint64_t now)
 {
     struct sockaddr_storage place = address_of(text);
     struct limits_address *address = limits_admit(limits, (struct sockaddr *)&place, now);
+    struct limits_address *crowded = address ? limits_crowded(limits, address) : NULL;
+    if (crowded) // its oldest connection ends
+        limits_disconnected(limits, crowded, false);
     if (address)
         limits_connected(limits, address);
     return address;
@@ -135,28 +148,42 @@ static struct limits_address *admit(struct limits *limits, const char *text, uin
 
 START_TEST(one_address_cannot_take_all_places)
 {
-    struct limits *limits = calloc(1, sizeof(*limits));
-    struct limits_address *greedy = NULL, *one;
-    unsigned count = 0;
-    while ((one = admit(limits, "10.0.0.1", SECOND))) {
-        greedy = one;
-        count++;
-    }
-    ck_assert_uint_eq(count, LIMITS_UNKNOWN_EACH);
-    ck_assert_ptr_nonnull(admit(limits, "10.0.0.2", SECOND));
+    struct limits *limits = make_limits();
+    struct limits_address *greedy = NULL;
+    for (unsigned i = 0; i < 2 * LIMITS_UNKNOWN_EACH; i++)
+        greedy = admit(limits, "10.0.0.1", SECOND);
+    ck_assert_uint_eq(greedy->unknown, LIMITS_UNKNOWN_EACH);
     // Those who have authenticated themselves make place for others.
     ck_assert(limits_authenticated(limits, greedy));
-    ck_assert_ptr_nonnull(admit(limits, "10.0.0.1", SECOND));
-    ck_assert_ptr_null(admit(limits, "10.0.0.1", SECOND));
-    limits_disconnected(limits, greedy, false);
-    ck_assert_ptr_nonnull(admit(limits, "10.0.0.1", SECOND));
+    ck_assert_uint_eq(greedy->unknown, LIMITS_UNKNOWN_EACH - 1);
+    ck_assert_ptr_null(limits_crowded(limits, greedy));
+    free(limits);
+}
+END_TEST
+
+START_TEST(many_addresses_keep_none_out)
+{
+    struct limits *limits = make_limits();
+    char text[20];
+    for (unsigned i = 0; i < 2 * LIMITS_UNKNOWN; i++) {
+        snprintf(text, sizeof(text), "10.0.0.%u", i % 5);
+        admit(limits, text, (1 + i) * SECOND);
+    }
+    ck_assert_uint_eq(limits->unknown, LIMITS_UNKNOWN);
+    struct limits_address *other = admit(limits, "10.0.1.1", 9000 * SECOND);
+    ck_assert_uint_eq(other->unknown, 1);
+    ck_assert_uint_eq(limits->unknown, LIMITS_UNKNOWN);
+    // It keeps its place while the others go on.
+    for (unsigned i = 0; i < LIMITS_UNKNOWN; i++)
+        admit(limits, "10.0.0.1", (9001 + i) * SECOND);
+    ck_assert_uint_eq(other->unknown, 1);
     free(limits);
 }
 END_TEST
 
 START_TEST(a_network_of_ipv6_is_one_client)
 {
-    struct limits *limits = calloc(1, sizeof(*limits));
+    struct limits *limits = make_limits();
     struct limits_address *one = admit(limits, "2001:db8:0:1::1", SECOND);
     ck_assert_ptr_eq(admit(limits, "2001:db8:0:1:ffff::2", SECOND), one);
     ck_assert_ptr_ne(admit(limits, "2001:db8:0:2::1", SECOND), one);
@@ -169,7 +196,7 @@ END_TEST
 
 START_TEST(connections_are_limited_by_rate)
 {
-    struct limits *limits = calloc(1, sizeof(*limits));
+    struct limits *limits = make_limits();
     struct limits_address *one;
     unsigned count = 0;
     while ((one = admit(limits, "10.0.0.1", SECOND))) {
@@ -186,7 +213,7 @@ END_TEST
 
 START_TEST(guesses_are_limited)
 {
-    struct limits *limits = calloc(1, sizeof(*limits));
+    struct limits *limits = make_limits();
     struct limits_address *one = admit(limits, "10.0.0.1", SECOND);
     for (unsigned i = 0; i < LIMITS_FAILURES_BURST; i++) {
         ck_assert(limits_may_try(one, SECOND));
@@ -198,10 +225,27 @@ START_TEST(guesses_are_limited)
 }
 END_TEST
 
+START_TEST(every_party_gets_a_part)
+{
+    size_t used = 0, parts[8] = {0};
+    for (int i = 0; i < 8; i++)
+        while (share_allows(1000, used, parts[i], 1)) {
+            parts[i]++;
+            used++;
+        }
+    ck_assert_uint_eq(parts[0], 333);
+    ck_assert_uint_eq(parts[1], 222);
+    ck_assert_uint_ge(parts[7], 15);
+    ck_assert(!share_allows(1000, 0, 0, 501));
+    ck_assert(!share_allows(1000, 1000, 0, 1));
+    ck_assert(!share_allows(1000, 0, 0, SIZE_MAX));
+}
+END_TEST
+
 // More addresses than are remembered: those with connections stay.
 START_TEST(addresses_are_forgotten_in_turn)
 {
-    struct limits *limits = calloc(1, sizeof(*limits));
+    struct limits *limits = make_limits();
     struct limits_address *first = admit(limits, "10.0.0.1", SECOND), *one;
     char text[20];
     for (unsigned i = 0; i < 2 * LIMITS_ADDRESSES; i++) {
@@ -271,6 +315,8 @@ int main(void)
     tcase_add_test(requests, files_stay_in_their_directory);
     tcase_add_test(requests, decodes_paths);
     tcase_add_test(limits, one_address_cannot_take_all_places);
+    tcase_add_test(limits, many_addresses_keep_none_out);
+    tcase_add_test(limits, every_party_gets_a_part);
     tcase_add_test(limits, a_network_of_ipv6_is_one_client);
     tcase_add_test(limits, connections_are_limited_by_rate);
     tcase_add_test(limits, guesses_are_limited);

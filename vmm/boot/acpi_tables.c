@@ -7,8 +7,8 @@
 #include "devices/acpi_pm.h"
 #include "vmm/boot/dsdt.h"
 #include "vmm/boot/dsdt_firmware.h"
+#include "vmm/config/machine_config.h"
 #include "vmm/layout.h"
-#include "vmm/machine_config.h"
 
 // Addresses of the tables. RSDP and FACS are in the first page, which stays reserved. The other
 // tables are between the next page and 1 MiB, which the guest may reclaim. memory_map.c reports
@@ -61,7 +61,7 @@ enum {
     NMI_LINT = 1,
 };
 
-static uint8_t checksum(const uint8_t *bytes, size_t length)
+static uint8_t acpi_tables_checksum(const uint8_t *bytes, size_t length)
 {
     uint8_t sum = 0;
     for (size_t i = 0; i < length; i++)
@@ -102,7 +102,7 @@ static uint64_t table_end(struct area *area, size_t start)
     if (!w->failed) {
         uint8_t *table = w->data + start;
         bytes_put_u32(table + HEADER_LENGTH, (uint32_t)(w->length - start));
-        table[HEADER_CHECKSUM] = checksum(table, w->length - start);
+        table[HEADER_CHECKSUM] = acpi_tables_checksum(table, w->length - start);
     }
     return area->at + start;
 }
@@ -285,8 +285,8 @@ static void build_rsdp(uint8_t *rsdp, uint64_t xsdt)
     rsdp[15] = 2; // revision 2: has an XSDT
     bytes_put_u32(rsdp + 20, ACPI_RSDP_SIZE);
     bytes_put_u64(rsdp + 24, xsdt);
-    rsdp[8] = checksum(rsdp, 20);
-    rsdp[32] = checksum(rsdp, ACPI_RSDP_SIZE);
+    rsdp[8] = acpi_tables_checksum(rsdp, 20);
+    rsdp[32] = acpi_tables_checksum(rsdp, ACPI_RSDP_SIZE);
 }
 
 static void build_facs(uint8_t *facs)

@@ -7,7 +7,7 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 
 struct acpi_tables_config {
     unsigned cpus;            // 1 to MACHINE_CPUS_LIMIT

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "base/error.h"
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 
 // Returns 0, or -ENOSPC with a message.
 int bios_area_write(struct guest_memory *memory, struct error *err);

@@ -15,7 +15,8 @@ static const char *take_line(const char **at, const char *end, size_t *length)
 }
 
 // Numbers above `limit` are refused, so nothing can overflow.
-static bool take_number(const char **at, const char *end, uint64_t limit, uint64_t *number)
+static bool boot_files_take_number(const char **at, const char *end, uint64_t limit,
+                                   uint64_t *number)
 {
     size_t length;
     const char *line = take_line(at, end, &length);
@@ -47,8 +48,8 @@ int boot_files_parse(const uint8_t *header, size_t length, uint64_t file_size,
     if (file_size > INT64_MAX)
         return error_set(err, EINVAL, "its size is impossible");
     at += sizeof(magic) - 1;
-    if (!take_number(&at, end, file_size, &files->kernel_size) || !files->kernel_size ||
-        !take_number(&at, end, file_size, &files->initrd_size))
+    if (!boot_files_take_number(&at, end, file_size, &files->kernel_size) || !files->kernel_size ||
+        !boot_files_take_number(&at, end, file_size, &files->initrd_size))
         return error_set(err, EINVAL, "its sizes are impossible");
     files->kernel_at = BOOT_FILES_UNIT;
     files->initrd_at = next_unit(files->kernel_at + files->kernel_size);

@@ -1,6 +1,6 @@
 // The kernel, initrd and command line that an image's boot loader would start, in one file. A
 // machine from the image starts directly from it. The image itself writes the file
-// (images/boot_reader.h), so its contents are as trustworthy as a guest.
+// (host/images/boot_reader.h), so its contents are as trustworthy as a guest.
 //
 //   0       "ferry boot files 1", the size of the kernel, that of the initrd, and the command line:
 //           a line each; then zeros

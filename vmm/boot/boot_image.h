@@ -17,7 +17,7 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 
 struct boot_images {
     const uint8_t *kernel;

@@ -91,7 +91,8 @@ static int check_kind(const uint8_t *kernel, size_t size, struct error *err)
     return 0;
 }
 
-static int parse(const struct boot_images *images, struct linux_image *image, struct error *err)
+static int boot_linux_parse(const struct boot_images *images, struct linux_image *image,
+                            struct error *err)
 {
     const uint8_t *kernel = images->kernel;
     size_t size = images->kernel_size;
@@ -134,7 +135,7 @@ static int parse(const struct boot_images *images, struct linux_image *image, st
 int boot_linux_check(const struct boot_images *images, struct error *err)
 {
     struct linux_image image;
-    return parse(images, &image, err);
+    return boot_linux_parse(images, &image, err);
 }
 
 // Places the kernel at its preferred address. If that is not free RAM and the kernel is
@@ -218,7 +219,7 @@ int boot_linux_load(struct boot_plan *plan, uint64_t rsdp, struct boot_entry *en
                                 .size = images->initrd ? images->initrd_size : 0,
                                 .bytes = images->initrd,
                                 .length = images->initrd ? images->initrd_size : 0};
-    int r = parse(images, &image, err);
+    int r = boot_linux_parse(images, &image, err);
     if (r)
         return r;
     r = boot_plan_add_tables(plan, image.is_64 ? BOOT_LONG_MODE : BOOT_PROTECTED_MODE, entry, err);

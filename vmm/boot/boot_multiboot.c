@@ -133,7 +133,7 @@ static void join_command_line(const struct boot_images *images, char *out, size_
         snprintf(out + length, size - (size_t)length, " %s", images->command_line);
 }
 
-static void write_memory(const struct memory_map *map, uint8_t *block)
+static void boot_multiboot_write_memory(const struct memory_map *map, uint8_t *block)
 {
     uint64_t upper = 0;
     for (unsigned i = 0; i < map->count; i++) {
@@ -152,8 +152,8 @@ static void write_memory(const struct memory_map *map, uint8_t *block)
     bytes_put_u32(block + 48, (uint32_t)LAYOUT_BOOT_INFO + MAP_OFFSET);
 }
 
-static void write_block(const struct boot_plan *plan, const struct boot_piece *module,
-                        uint8_t *block)
+static void boot_multiboot_write_block(const struct boot_plan *plan,
+                                       const struct boot_piece *module, uint8_t *block)
 {
     uint32_t flags = INFO_MEMORY | INFO_COMMAND_LINE | INFO_MEMORY_MAP | INFO_LOADER_NAME;
     bytes_put_u32(block + 16, (uint32_t)LAYOUT_BOOT_CMDLINE);
@@ -169,7 +169,7 @@ static void write_block(const struct boot_plan *plan, const struct boot_piece *m
     memcpy(block + LOADER_OFFSET, "ferry", 6);
     bytes_put_u32(block + 64, (uint32_t)LAYOUT_BOOT_INFO + LOADER_OFFSET);
     bytes_put_u32(block, flags);
-    write_memory(&plan->map, block);
+    boot_multiboot_write_memory(&plan->map, block);
 }
 
 // Adds the kernel and finds its entry address.
@@ -222,7 +222,7 @@ int boot_multiboot_load(struct boot_plan *plan, const struct multiboot_header *h
     r = boot_plan_add_highest(plan, &module, LAYOUT_ONE_MIB, LAYOUT_HIGH_RAM - 1, err);
     if (r < 0)
         return r;
-    write_block(plan, &module, block);
+    boot_multiboot_write_block(plan, &module, block);
     boot_plan_commit(plan);
     entry->rax = BOOT_MAGIC;
     entry->rbx = LAYOUT_BOOT_INFO;

@@ -19,8 +19,8 @@ enum {
     BLOCK_SIZE = MEMORY_OFFSET + MEMORY_MAP_LIMIT * MEMORY_ENTRY_SIZE,
 };
 
-static void write_block(const struct boot_plan *plan, const struct boot_piece *initrd,
-                        uint64_t rsdp, uint8_t *block)
+static void boot_pvh_write_block(const struct boot_plan *plan, const struct boot_piece *initrd,
+                                 uint64_t rsdp, uint8_t *block)
 {
     bytes_put_u32(block, START_INFO_MAGIC);
     bytes_put_u32(block + 4, START_INFO_VERSION);
@@ -71,7 +71,7 @@ int boot_pvh_load(struct boot_plan *plan, const struct elf_image *elf, uint64_t 
     r = boot_plan_add_highest(plan, &initrd, LAYOUT_ONE_MIB, LAYOUT_HIGH_RAM - 1, err);
     if (r < 0)
         return r;
-    write_block(plan, &initrd, rsdp, block);
+    boot_pvh_write_block(plan, &initrd, rsdp, block);
     boot_plan_commit(plan);
     entry->rip = elf->pvh_entry;
     entry->rbx = LAYOUT_BOOT_INFO;

@@ -2,7 +2,8 @@
 
 #include "vmm/layout.h"
 
-static void add(struct memory_map *map, uint64_t start, uint64_t end, enum memory_kind kind)
+static void memory_map_add(struct memory_map *map, uint64_t start, uint64_t end,
+                           enum memory_kind kind)
 {
     if (start < end && map->count < MEMORY_MAP_LIMIT)
         map->entries[map->count++] =
@@ -13,14 +14,14 @@ static void add(struct memory_map *map, uint64_t start, uint64_t end, enum memor
 static void add_first_mib(struct memory_map *map, uint64_t end)
 {
     const uint64_t video = 0xa0000;
-    add(map, 0, end < LAYOUT_EBDA ? end : LAYOUT_EBDA, MEMORY_USABLE);
-    add(map, LAYOUT_EBDA, end < video ? end : video, MEMORY_RESERVED);
+    memory_map_add(map, 0, end < LAYOUT_EBDA ? end : LAYOUT_EBDA, MEMORY_USABLE);
+    memory_map_add(map, LAYOUT_EBDA, end < video ? end : video, MEMORY_RESERVED);
     // The first page of the tables contains the FACS, which the guest must not change (ACPI 6.4,
     // 15.1). The guest may reclaim the other pages.
     uint64_t tables = LAYOUT_ACPI_TABLES + GUEST_PAGE_SIZE;
     if (end >= LAYOUT_ONE_MIB) {
-        add(map, LAYOUT_ACPI_TABLES, tables, MEMORY_ACPI_NVS);
-        add(map, tables, LAYOUT_ONE_MIB, MEMORY_ACPI_TABLES);
+        memory_map_add(map, LAYOUT_ACPI_TABLES, tables, MEMORY_ACPI_NVS);
+        memory_map_add(map, tables, LAYOUT_ONE_MIB, MEMORY_ACPI_TABLES);
     }
 }
 
@@ -32,7 +33,7 @@ void memory_map_build(struct memory_map *map, const struct guest_memory *memory)
         uint64_t start = memory->regions[i].gpa;
         uint64_t end = start + memory->regions[i].size;
         if (start >= LAYOUT_HIGH_RAM && !ecam_added) {
-            add(map, LAYOUT_PCI_ECAM, LAYOUT_PCI_ECAM + (1 << 20), MEMORY_RESERVED);
+            memory_map_add(map, LAYOUT_PCI_ECAM, LAYOUT_PCI_ECAM + (1 << 20), MEMORY_RESERVED);
             ecam_added = true;
         }
         if (start < LAYOUT_ONE_MIB) {
@@ -41,10 +42,10 @@ void memory_map_build(struct memory_map *map, const struct guest_memory *memory)
         }
         if (start == LAYOUT_FIRMWARE_PAGE)
             continue;
-        add(map, start, end, MEMORY_USABLE);
+        memory_map_add(map, start, end, MEMORY_USABLE);
     }
     if (!ecam_added)
-        add(map, LAYOUT_PCI_ECAM, LAYOUT_PCI_ECAM + (1 << 20), MEMORY_RESERVED);
+        memory_map_add(map, LAYOUT_PCI_ECAM, LAYOUT_PCI_ECAM + (1 << 20), MEMORY_RESERVED);
 }
 
 bool memory_map_is_usable(const struct memory_map *map, uint64_t start, uint64_t size)

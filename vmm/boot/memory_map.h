@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/guest_memory.h"
+#include "devices/guest_memory.h"
 
 // Values as in e820 (ACPI 6.4, table 15.4).
 enum memory_kind {

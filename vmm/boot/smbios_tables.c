@@ -38,16 +38,16 @@ struct tables {
     size_t start; // of the present structure
 };
 
-static void begin(struct tables *t, uint8_t type)
+static void smbios_tables_begin(struct tables *t, uint8_t type)
 {
     t->start = t->w.length;
     byte_writer_u8(&t->w, type);
-    byte_writer_u8(&t->w, 0); // the length, which end() sets
+    byte_writer_u8(&t->w, 0); // the length, which smbios_tables_end() sets
     byte_writer_u16(&t->w, (uint16_t)(FIRST_HANDLE + t->count));
 }
 
 // Ends the formatted part and adds the strings, to which it refers by their numbers from 1 on.
-static void end(struct tables *t, const char *const *strings, unsigned count)
+static void smbios_tables_end(struct tables *t, const char *const *strings, unsigned count)
 {
     if (!t->w.failed)
         t->w.data[t->start + 1] = (uint8_t)(t->w.length - t->start);
@@ -70,14 +70,14 @@ static void write_system(struct tables *t, const struct uuid *uuid)
     // The first three fields of a UUID are little-endian (7.2.1).
     const uint8_t encoded[16] = {u[3], u[2], u[1],  u[0],  u[5],  u[4],  u[7],  u[6],
                                  u[8], u[9], u[10], u[11], u[12], u[13], u[14], u[15]};
-    begin(t, TYPE_SYSTEM);
+    smbios_tables_begin(t, TYPE_SYSTEM);
     for (uint8_t i = 1; i <= 4; i++) // manufacturer, product, version, serial number
         byte_writer_u8(&t->w, i);
     byte_writer_bytes(&t->w, encoded, sizeof(encoded));
     byte_writer_u8(&t->w, WAKE_UP_POWER_SWITCH);
     byte_writer_u8(&t->w, 0); // SKU
     byte_writer_u8(&t->w, 1); // family
-    end(t, strings, 4);
+    smbios_tables_end(t, strings, 4);
 }
 
 static void write_chassis(struct tables *t)
@@ -86,12 +86,12 @@ static void write_chassis(struct tables *t)
     // Manufacturer and type, states of boot, power supply, heat and security; the rest is unknown.
     static const uint8_t body[18] = {
         1, CHASSIS_OTHER, [5] = CHASSIS_SAFE, CHASSIS_SAFE, CHASSIS_SAFE, CHASSIS_SECURITY_NONE};
-    begin(t, TYPE_CHASSIS);
+    smbios_tables_begin(t, TYPE_CHASSIS);
     byte_writer_bytes(&t->w, body, sizeof(body));
-    end(t, strings, 1);
+    smbios_tables_end(t, strings, 1);
 }
 
-static uint8_t checksum(const uint8_t *bytes, size_t length)
+static uint8_t smbios_tables_checksum(const uint8_t *bytes, size_t length)
 {
     uint8_t sum = 0;
     for (size_t i = 0; i < length; i++)
@@ -112,25 +112,26 @@ static void build_anchor(uint8_t anchor[ANCHOR_SIZE], const struct tables *t, ui
     bytes_put_u32(anchor + ANCHOR_TABLE_ADDRESS, address);
     bytes_put_u16(anchor + ANCHOR_STRUCTURES, (uint16_t)t->count);
     anchor[30] = 0x28;
-    anchor[ANCHOR_MIDDLE_CHECKSUM] = checksum(anchor + ANCHOR_MIDDLE, ANCHOR_SIZE - ANCHOR_MIDDLE);
-    anchor[ANCHOR_CHECKSUM] = checksum(anchor, ANCHOR_SIZE);
+    anchor[ANCHOR_MIDDLE_CHECKSUM] =
+        smbios_tables_checksum(anchor + ANCHOR_MIDDLE, ANCHOR_SIZE - ANCHOR_MIDDLE);
+    anchor[ANCHOR_CHECKSUM] = smbios_tables_checksum(anchor, ANCHOR_SIZE);
 }
 
 // Builds the tables for this address. The caller frees t->w, also on failure.
-static int build(struct tables *t, uint8_t anchor[ANCHOR_SIZE], const struct smbios_config *config,
-                 uint32_t address)
+static int smbios_tables_build(struct tables *t, uint8_t anchor[ANCHOR_SIZE],
+                               const struct smbios_config *config, uint32_t address)
 {
     *t = (struct tables){0};
     byte_writer_init(&t->w);
     write_system(t, config->uuid);
     write_chassis(t);
     if (config->oem_string_count) {
-        begin(t, TYPE_OEM_STRINGS);
+        smbios_tables_begin(t, TYPE_OEM_STRINGS);
         byte_writer_u8(&t->w, (uint8_t)config->oem_string_count);
-        end(t, (const char *const *)config->oem_strings, config->oem_string_count);
+        smbios_tables_end(t, (const char *const *)config->oem_strings, config->oem_string_count);
     }
-    begin(t, TYPE_END);
-    end(t, NULL, 0);
+    smbios_tables_begin(t, TYPE_END);
+    smbios_tables_end(t, NULL, 0);
     build_anchor(anchor, t, address);
     return t->w.failed ? -ENOMEM : t->w.length > TABLES_LIMIT ? -E2BIG : 0;
 }
@@ -139,7 +140,7 @@ int smbios_tables_add(struct fw_cfg *fw_cfg, const struct smbios_config *config,
 {
     struct tables t;
     uint8_t anchor[ANCHOR_SIZE];
-    int r = build(&t, anchor, config, 0); // firmware corrects the address
+    int r = smbios_tables_build(&t, anchor, config, 0); // firmware corrects the address
     if (r == 0)
         r = fw_cfg_add_file(fw_cfg, "etc/smbios/smbios-tables", t.w.data, t.w.length);
     if (r == 0)
@@ -154,7 +155,7 @@ int smbios_tables_write(struct guest_memory *memory, const struct smbios_config 
     struct tables t;
     uint8_t anchor[ANCHOR_SIZE];
     const uint64_t address = LAYOUT_SMBIOS_TABLES + ANCHOR_SPACE;
-    int r = build(&t, anchor, config, (uint32_t)address);
+    int r = smbios_tables_build(&t, anchor, config, (uint32_t)address);
     if (r == 0 && t.w.length > LAYOUT_BIOS_SERVICES - address)
         r = -E2BIG;
     if (r == 0)

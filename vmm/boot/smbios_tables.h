@@ -4,9 +4,9 @@
 #pragma once
 
 #include "base/error.h"
-#include "base/guest_memory.h"
 #include "base/ids.h"
 #include "devices/firmware/fw_cfg.h"
+#include "devices/guest_memory.h"
 
 struct smbios_config {
     const struct uuid *uuid;

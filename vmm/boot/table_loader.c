@@ -46,7 +46,8 @@ static uint8_t *add_command(struct script *s, uint32_t command, const char *file
     return c + 4 + FW_CFG_NAME_SIZE; // the command's other values
 }
 
-static void allocate(struct script *s, const char *file, uint32_t alignment, uint8_t zone)
+static void table_loader_allocate(struct script *s, const char *file, uint32_t alignment,
+                                  uint8_t zone)
 {
     uint8_t *values = add_command(s, ALLOCATE, file);
     bytes_put_u32(values, alignment);
@@ -81,8 +82,8 @@ static void add_table_checksum(struct script *s, struct acpi_tables *t, uint32_t
 
 static void write_script(struct script *s, struct acpi_tables *t)
 {
-    allocate(s, TABLES_FILE, FACS_ALIGNMENT, ZONE_HIGH);
-    allocate(s, RSDP_FILE, RSDP_ALIGNMENT, ZONE_F_SEGMENT);
+    table_loader_allocate(s, TABLES_FILE, FACS_ALIGNMENT, ZONE_HIGH);
+    table_loader_allocate(s, RSDP_FILE, RSDP_ALIGNMENT, ZONE_F_SEGMENT);
     uint32_t end = t->xsdt + bytes_get_u32(t->bytes + t->xsdt + TABLE_LENGTH);
     for (uint32_t at = t->xsdt + TABLE_HEADER; at < end; at += 8) {
         uint32_t table = (uint32_t)bytes_get_u64(t->bytes + at);

@@ -8,8 +8,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mount.h>
 #include <sys/pidfd.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -114,7 +116,7 @@ static int find_parents(int version, struct cpu_cgroup_mounts *parents, struct e
 
 // ---- files ----
 
-static int write_file(int dir_fd, const char *file, const char *text)
+static int cpu_cgroup_write_file(int dir_fd, const char *file, const char *text)
 {
     int fd = openat(dir_fd, file, O_WRONLY | O_CLOEXEC);
     if (fd < 0)
@@ -130,10 +132,10 @@ static int write_number(int dir_fd, const char *file, long long number)
 {
     char text[32];
     snprintf(text, sizeof(text), "%lld", number);
-    return write_file(dir_fd, file, text);
+    return cpu_cgroup_write_file(dir_fd, file, text);
 }
 
-static bool read_file(int dir_fd, const char *file, char *out, size_t size)
+static bool cpu_cgroup_read_file(int dir_fd, const char *file, char *out, size_t size)
 {
     int fd = openat(dir_fd, file, O_RDONLY | O_CLOEXEC);
     ssize_t n = fd < 0 ? -1 : read(fd, out, size - 1);
@@ -172,8 +174,9 @@ static const char *shared_group_message(const char *place, char message[TEXT_SIZ
 static bool has_others(int fd)
 {
     char text[TEXT_SIZE], line[32];
-    if (!read_file(fd, "cgroup.type", text, sizeof(text)) ||
-        (read_file(fd, "cgroup.subtree_control", text, sizeof(text)) && has_word(text, "cpu")))
+    if (!cpu_cgroup_read_file(fd, "cgroup.type", text, sizeof(text)) ||
+        (cpu_cgroup_read_file(fd, "cgroup.subtree_control", text, sizeof(text)) &&
+         has_word(text, "cpu")))
         return false;
     int list = openat(fd, "cgroup.procs", O_RDONLY | O_CLOEXEC);
     FILE *file = list < 0 ? NULL : fdopen(list, "r");
@@ -199,9 +202,10 @@ int cpu_cgroup_usable(int version, struct error *err)
     if (version == 1)
         return 0;
     int fd = open(parents.cpu, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    bool has_cpu = fd >= 0 &&
-                   read_file(fd, "cgroup.controllers", controllers, sizeof(controllers)) &&
-                   has_word(controllers, "cpu");
+    bool has_cpu =
+        fd >= 0 &&
+        cpu_cgroup_read_file(fd, "cgroup.controllers", controllers, sizeof(controllers)) &&
+        has_word(controllers, "cpu");
     bool shared = has_cpu && has_others(fd);
     if (fd >= 0)
         close(fd);
@@ -281,16 +285,31 @@ static int inherit_cpuset(int parent_fd, int fd)
     char text[TEXT_SIZE];
     int r = 0;
     for (unsigned i = 0; i < 2 && r == 0; i++)
-        r = read_file(parent_fd, files[i], text, sizeof(text)) ? write_file(fd, files[i], text)
-                                                               : -EIO;
+        r = cpu_cgroup_read_file(parent_fd, files[i], text, sizeof(text))
+                ? cpu_cgroup_write_file(fd, files[i], text)
+                : -EIO;
     return r;
+}
+
+// Opens a directory by a copy of its mount, of which it is the root. So a machine that was taken
+// over can't climb from it to the host's root. Only root can do that, but only root's machines keep
+// the rights of the user who owns the host's directories.
+static int open_place(const char *place)
+{
+    int tree = (int)syscall(SYS_open_tree, AT_FDCWD, place, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC);
+    if (tree < 0)
+        return open(place, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int fd = openat(tree, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC), code = errno;
+    close(tree);
+    errno = code;
+    return fd;
 }
 
 static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char *place, bool cpuset,
                           struct error *err)
 {
     char message[TEXT_SIZE];
-    h->parent_fd = open(place, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    h->parent_fd = open_place(place);
     if (h->parent_fd < 0)
         return error_set_errno(err, errno, "opening the control group '%s'", place);
     remove_stale_groups(h->parent_fd);
@@ -307,8 +326,9 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
         // its children, except in the root (Linux Documentation/admin-guide/cgroup-v2.rst, "No
         // Internal Process Constraint").
         r = write_number(h->machine_fd, "cgroup.procs", getpid());
-        write_file(h->parent_fd, "cgroup.subtree_control", "+cpu"); // usually enabled already
-        write_file(h->parent_fd, "cgroup.subtree_control", "+cpuset");
+        cpu_cgroup_write_file(h->parent_fd, "cgroup.subtree_control",
+                              "+cpu"); // usually enabled already
+        cpu_cgroup_write_file(h->parent_fd, "cgroup.subtree_control", "+cpuset");
         if (r == 0 && faccessat(h->machine_fd, "cpu.weight", W_OK, 0) != 0)
             return error_set(err, ENOTSUP, "%s", shared_group_message(place, message));
     }
@@ -321,11 +341,12 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
         else if (cpuset)
             r = inherit_cpuset(h->machine_fd, h->vcpu_fds[i]);
         else if (g->version == 2)
-            r = write_file(h->vcpu_fds[i], "cgroup.type", "threaded");
+            r = cpu_cgroup_write_file(h->vcpu_fds[i], "cgroup.type", "threaded");
     }
     if (r == 0 && g->version == 2) {
-        r = write_file(h->machine_fd, "cgroup.subtree_control", "+cpu");
-        g->has_cpuset = write_file(h->machine_fd, "cgroup.subtree_control", "+cpuset") == 0;
+        r = cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpu");
+        g->has_cpuset =
+            cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpuset") == 0;
     }
     return r < 0 ? error_set_errno(err, -r, "preparing the control group '%s/%s'", place, g->name)
                  : 0;
@@ -426,7 +447,7 @@ static int write_cap(const struct cpu_cgroup *g, int fd, uint32_t cap)
                      (unsigned long long)period);
         else
             snprintf(text, sizeof(text), "max");
-        return write_file(fd, "cpu.max", text);
+        return cpu_cgroup_write_file(fd, "cpu.max", text);
     }
     // Removes the quota first, since the kernel checks a new quota against the current period.
     int r = write_number(fd, "cpu.cfs_quota_us", -1);
@@ -453,8 +474,8 @@ static int write_affinity(const struct cpu_cgroup *g, unsigned index, const stru
     cpu_list_allowed(&allowed);
     for (unsigned i = 0; i < SCHED_CPUS_LIMIT / 64; i++)
         allowed.bits[i] &= cpus->bits[i];
-    int r = write_file(h->vcpu_fds[index], "cpuset.cpus",
-                       cpu_list_format(&allowed, text, sizeof(text)));
+    int r = cpu_cgroup_write_file(h->vcpu_fds[index], "cpuset.cpus",
+                                  cpu_list_format(&allowed, text, sizeof(text)));
     if (r == 0 && g->version == 1)
         r = write_thread(g, h->vcpu_fds[index], tid);
     return r;

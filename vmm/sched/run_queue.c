@@ -120,7 +120,7 @@ static uint64_t generation_of(const struct run_queue *q)
     return atomic_load(&header_of(q)->generation);
 }
 
-static bool is_shared(const struct run_queue *q)
+static bool run_queue_is_shared(const struct run_queue *q)
 {
     return q->fd >= 0 && !atomic_load(&q->is_private);
 }
@@ -163,7 +163,7 @@ static int member_lock(int fd, int command, uint32_t member, short *type)
 static bool member_is_dead(const struct run_queue *q, uint32_t member)
 {
     short type = F_WRLCK;
-    if (!is_shared(q) || member == q->member)
+    if (!run_queue_is_shared(q) || member == q->member)
         return false;
     return member_lock(q->fd, F_OFD_GETLK, member, &type) == 0 && type == F_UNLCK;
 }
@@ -276,7 +276,7 @@ static bool area_is_free(const struct run_queue *q, struct area *area)
     return atomic_load(&area->lock) == 0;
 }
 
-static void unlock(struct area *area)
+static void sched_run_queue_unlock(struct area *area)
 {
     if (atomic_exchange(&area->lock, 0) & WAITERS)
         futex_wake(&area->lock, 1);
@@ -321,7 +321,7 @@ static void reset_corrupt_header(struct run_queue *q, uint64_t generation)
 static void abandon_corrupt_area(struct run_queue *q, struct area *area, uint64_t generation)
 {
     write_header(q, 0); // the header may be corrupt as well
-    unlock(area);
+    sched_run_queue_unlock(area);
     q->corruptions++;
     log_warning("the shared run queue is corrupt (generation %llu): a new one replaces it",
                 (unsigned long long)generation);
@@ -344,8 +344,8 @@ static void await_lock(struct run_queue *q, struct area *area, uint64_t generati
         bool dead = now - since >= DEAD_HOLD_NS && member_is_dead(q, (value & ~WAITERS) - 1);
         if (atomic_load(&area->holds) != holds)
             return;
-        if (is_shared(q) && (dead || now - since >= LONG_HOLD_NS) && !switch_area(q, generation) &&
-            now - since >= STUCK_NS)
+        if (run_queue_is_shared(q) && (dead || now - since >= LONG_HOLD_NS) &&
+            !switch_area(q, generation) && now - since >= STUCK_NS)
             switch_to_private_memory(q);
     }
 }
@@ -353,7 +353,7 @@ static void await_lock(struct run_queue *q, struct area *area, uint64_t generati
 // A dead member may have held locks. They carry its number, which now belongs to this member.
 static void release_stale_locks(struct run_queue *q)
 {
-    for (unsigned i = 1; i <= AREAS && is_shared(q); i++) { // the area in use comes last
+    for (unsigned i = 1; i <= AREAS && run_queue_is_shared(q); i++) { // the area in use comes last
         uint64_t generation = generation_of(q), counts = generation % AREAS;
         struct area *area = area_of(q, counts + i);
         uint32_t value = atomic_load(&area->lock);
@@ -366,7 +366,7 @@ static void release_stale_locks(struct run_queue *q)
     }
 }
 
-static void set_up(struct run_queue *q, struct area *area, uint64_t generation)
+static void run_queue_set_up(struct run_queue *q, struct area *area, uint64_t generation)
 {
     // The wake counters keep their values: if they began at 0 again, a waiting thread could miss a
     // change.
@@ -387,7 +387,7 @@ struct sched_policy *run_queue_lock(struct run_queue *q, uint64_t *generation)
         struct area *area = area_of(q, g);
         uint32_t free = 0;
         log_switch(q);
-        if (g >= PRIVATE_GENERATION && is_shared(q)) {
+        if (g >= PRIVATE_GENERATION && run_queue_is_shared(q)) {
             reset_corrupt_header(q, g);
             continue;
         }
@@ -403,11 +403,11 @@ struct sched_policy *run_queue_lock(struct run_queue *q, uint64_t *generation)
             continue;
         atomic_fetch_add(&area->holds, 1);
         if (generation_of(q) != g) {
-            unlock(area);
+            sched_run_queue_unlock(area);
             continue;
         }
         if (area->generation != g + 1)
-            set_up(q, area, g);
+            run_queue_set_up(q, area, g);
         if (!sched_policy_is_valid(policy_of(area), RUN_QUEUE_ENTITIES, RUN_QUEUE_MEMBERS)) {
             abandon_corrupt_area(q, area, g);
             continue;
@@ -482,7 +482,7 @@ void run_queue_unlock(struct run_queue *q)
     // A copy, because the next lock holder changes the struct as soon as the lock is released.
     memcpy(pending_wakes, q->pending_wakes, sizeof(pending_wakes));
     q->held = NULL;
-    unlock(area);
+    sched_run_queue_unlock(area);
     for (unsigned i = 0; i < count; i++)
         futex_wake(&wake_counter_of(area, pending_wakes[i])->word, INT32_MAX);
 }
@@ -502,7 +502,7 @@ void run_queue_extend_grant(struct run_queue *q, uint32_t cpu, uint64_t left, ui
 
 // ---- members that died or were stopped ----
 
-static void remove_member(struct run_queue *q, uint32_t member, uint64_t now)
+static void run_queue_remove_member(struct run_queue *q, uint32_t member, uint64_t now)
 {
     struct area *area = q->held;
     for (uint32_t group = 0; group < RUN_QUEUE_MEMBERS; group++) {
@@ -535,7 +535,7 @@ static void revoke_grant(struct run_queue *q, uint32_t cpu, uint64_t now)
     uint32_t id = sched_policy_current(p, cpu), group = sched_policy_group(p, id);
     uint32_t owner = area->owner[group % RUN_QUEUE_MEMBERS];
     if (owner && member_is_dead(q, owner - 1)) {
-        remove_member(q, owner - 1, now);
+        run_queue_remove_member(q, owner - 1, now);
         return;
     }
     sched_policy_suspend(p, id, now);
@@ -667,7 +667,7 @@ static int prepare_file(const struct run_queue *q, struct error *err)
     return 0;
 }
 
-static int map(struct run_queue *q, struct error *err)
+static int run_queue_map(struct run_queue *q, struct error *err)
 {
     q->memory = mmap(NULL, q->size, PROT_READ | PROT_WRITE,
                      q->fd < 0 ? MAP_SHARED | MAP_ANONYMOUS : MAP_SHARED, q->fd, 0);
@@ -688,7 +688,7 @@ static int join_file(struct run_queue *q, struct error *err)
         return r;
     r = prepare_file(q, err);
     if (r == 0)
-        r = map(q, err);
+        r = run_queue_map(q, err);
     if (r == 0) {
         r = become_member(q);
         if (r < 0)
@@ -711,13 +711,13 @@ int run_queue_open(struct run_queue **out, int fd, const struct sched_cpus *cpus
     q->fd = fd;
     q->cpus = *cpus;
     q->size = run_queue_size();
-    int r = fd < 0 ? map(q, err) : join_file(q, err);
+    int r = fd < 0 ? run_queue_map(q, err) : join_file(q, err);
     if (r == 0) {
         // The former member with this number is dead. Remove what it left.
         uint64_t generation;
         release_stale_locks(q);
         run_queue_lock(q, &generation);
-        remove_member(q, q->member, clock_monotonic_ns());
+        run_queue_remove_member(q, q->member, clock_monotonic_ns());
         run_queue_grant_all(q, SCHED_NONE);
         run_queue_unlock(q);
         *out = q;
@@ -736,7 +736,7 @@ void run_queue_close(struct run_queue *q)
         return;
     uint64_t generation;
     run_queue_lock(q, &generation);
-    remove_member(q, q->member, clock_monotonic_ns());
+    run_queue_remove_member(q, q->member, clock_monotonic_ns());
     run_queue_grant_all(q, SCHED_NONE);
     run_queue_unlock(q);
     unmap(q);

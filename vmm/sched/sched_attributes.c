@@ -99,7 +99,7 @@ static int run_on(pid_t tid, int (*function)(const void *opaque), const void *op
     return r < 0 ? r : call.result;
 }
 
-static int change(const uint64_t *slice_ns, const int *nice)
+static int sched_attributes_change(const uint64_t *slice_ns, const int *nice)
 {
     struct attributes a = {.size = sizeof(a)};
     if (syscall(SYS_sched_getattr, 0, &a, sizeof(a), 0) != 0)
@@ -114,12 +114,12 @@ static int change(const uint64_t *slice_ns, const int *nice)
 
 static int set_slice(const void *slice_ns)
 {
-    return change(slice_ns, NULL);
+    return sched_attributes_change(slice_ns, NULL);
 }
 
 static int set_nice(const void *nice)
 {
-    return change(NULL, nice);
+    return sched_attributes_change(NULL, nice);
 }
 
 static int set_affinity(const void *set)

@@ -11,7 +11,7 @@ static int64_t least_run(const struct sched_cap *cap)
     return half < LEAST_RUN_NS ? half + 1 : LEAST_RUN_NS;
 }
 
-static void refill(struct sched_cap *cap, uint64_t now)
+static void sched_cap_refill(struct sched_cap *cap, uint64_t now)
 {
     uint64_t period = sched_divisor(&cap->limits.period);
     uint64_t periods = now > cap->origin ? (now - cap->origin) / period + 1 : 0;
@@ -39,7 +39,7 @@ uint64_t sched_cap_left(struct sched_cap *cap, uint64_t now)
 {
     if (!cap->limits.quota)
         return UINT64_MAX;
-    refill(cap, now);
+    sched_cap_refill(cap, now);
     return cap->left >= least_run(cap) ? (uint64_t)cap->left : 0;
 }
 

@@ -105,7 +105,7 @@ static void lay_out_queues(struct sched_policy *p)
 
 // Builds the queues again after affinities have changed. All entities leave with their lags and
 // enter their new queues.
-static void lay_out(struct sched_policy *p, uint64_t now)
+static void sched_policy_lay_out(struct sched_policy *p, uint64_t now)
 {
     for (uint32_t id = 0; id < sched_highest(p); id++) {
         struct sched_entity *e = sched_entity(p, id);
@@ -208,14 +208,14 @@ uint32_t sched_policy_add(struct sched_policy *p, uint32_t group, const struct s
         if (fits_layout(p, &e->affinity))
             e->queue = p->queue_of[first_cpu(&e->affinity)];
         else
-            lay_out(p, now);
+            sched_policy_lay_out(p, now);
         return id;
     }
     return SCHED_NONE;
 }
 
 // Removes an entity. Returns whether the queues must be built again.
-static bool detach(struct sched_policy *p, uint32_t id, uint64_t now)
+static bool sched_policy_detach(struct sched_policy *p, uint32_t id, uint64_t now)
 {
     struct sched_entity *e = sched_entity(p, id);
     if (e->state == SCHED_RUNNING)
@@ -230,8 +230,8 @@ static bool detach(struct sched_policy *p, uint32_t id, uint64_t now)
 
 void sched_policy_remove(struct sched_policy *p, uint32_t id, uint64_t now)
 {
-    if (detach(p, id, now))
-        lay_out(p, now);
+    if (sched_policy_detach(p, id, now))
+        sched_policy_lay_out(p, now);
 }
 
 void sched_policy_remove_group(struct sched_policy *p, uint32_t group, uint64_t now)
@@ -239,10 +239,10 @@ void sched_policy_remove_group(struct sched_policy *p, uint32_t group, uint64_t 
     bool uneven = false;
     for (uint32_t id = 0; id < sched_highest(p); id++)
         if (sched_entity(p, id)->state != SCHED_FREE && sched_entity(p, id)->group == group)
-            uneven |= detach(p, id, now);
+            uneven |= sched_policy_detach(p, id, now);
     sched_group(p, group)->used = false;
     if (uneven)
-        lay_out(p, now);
+        sched_policy_lay_out(p, now);
 }
 
 void sched_policy_set(struct sched_policy *p, uint32_t id, const struct sched_params *params,
@@ -262,7 +262,7 @@ void sched_policy_set(struct sched_policy *p, uint32_t id, const struct sched_pa
     if (queued)
         sched_queue_enter(p, id, now);
     if (moved)
-        lay_out(p, now);
+        sched_policy_lay_out(p, now);
 }
 
 // ---- waking, sleeping, caps ----

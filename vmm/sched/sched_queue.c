@@ -81,8 +81,8 @@ static void rebase(struct sched_queue *q)
 
 // Computes virtual time and deadline from the lag and from the rest of the slice, in ns of CPU
 // time.
-static void place(const struct sched_queue *q, struct sched_entity *e, int64_t lag, int64_t left,
-                  uint64_t now)
+static void sched_queue_place(const struct sched_queue *q, struct sched_entity *e, int64_t lag,
+                              int64_t left, uint64_t now)
 {
     int64_t used = in_run(e, now);
     e->time = sched_queue_time(q, now) - (uint64_t)to_virtual(lag + used, e->effective);
@@ -114,8 +114,8 @@ static int64_t bounded(const struct sched_policy *p, int64_t lag)
 
 // Changes the effective weight and the lag of a queued entity. The rest of its slice stays. The
 // lags of the other entities change so that the sum of all lags stays 0.
-static void change(struct sched_policy *p, struct sched_queue *q, uint32_t id, uint32_t weight,
-                   int64_t lag, uint64_t now)
+static void sched_queue_change(struct sched_policy *p, struct sched_queue *q, uint32_t id,
+                               uint32_t weight, int64_t lag, uint64_t now)
 {
     struct sched_entity *e = sched_entity(p, id);
     int64_t left = to_service((int64_t)(e->deadline - e->time), e->effective);
@@ -131,7 +131,7 @@ static void change(struct sched_policy *p, struct sched_queue *q, uint32_t id, u
     struct sched_entity changed = *e;
     changed.effective = weight;
     // The average must still include the former lag here.
-    place(q, &changed, lag, left, now);
+    sched_queue_place(q, &changed, lag, left, now);
     count_out(q, e);
     *e = changed;
     count_in(q, e);
@@ -145,7 +145,7 @@ static void reweigh(struct sched_policy *p, struct sched_queue *q, uint32_t id, 
     const struct sched_entity *e = sched_entity(p, id);
     int64_t lag = sched_queue_lag(q, e, now);
     if (e->effective != weight || lag > most_lag)
-        change(p, q, id, weight, lag < most_lag ? lag : most_lag, now);
+        sched_queue_change(p, q, id, weight, lag < most_lag ? lag : most_lag, now);
 }
 
 static void note_debt(const struct sched_queue *q, struct sched_entity *e, uint64_t now)
@@ -249,7 +249,7 @@ void sched_queue_enter(struct sched_policy *p, uint32_t id, uint64_t now)
                         sched_divisor(&q->total));
     else
         lag = 0;
-    place(q, e, lag, (int64_t)e->slice, now);
+    sched_queue_place(q, e, lag, (int64_t)e->slice, now);
     e->queued = true;
     q->count++;
     q->weight += e->weight;
@@ -325,7 +325,7 @@ void sched_queue_settle(struct sched_policy *p, uint32_t id, uint64_t now)
     if (e->heavy)
         settled = settled > most ? most : settled < e->debt ? e->debt : settled;
     if (lag != settled)
-        change(p, q, id, e->effective, settled, now);
+        sched_queue_change(p, q, id, e->effective, settled, now);
 }
 
 void sched_queue_return(struct sched_policy *p, uint32_t id)

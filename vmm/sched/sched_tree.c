@@ -27,7 +27,7 @@ static bool comes_first(struct sched_nodes nodes, uint32_t a, uint32_t b)
     return a < b; // nodes with equal keys need a fixed order as well
 }
 
-static void update(struct sched_nodes nodes, uint32_t id)
+static void sched_tree_update(struct sched_nodes nodes, uint32_t id)
 {
     struct sched_node *n = sched_node(nodes, id);
     uint64_t least = n->value;
@@ -39,8 +39,8 @@ static void update(struct sched_nodes nodes, uint32_t id)
 }
 
 // Splits a subtree into the nodes before node `at` and those after it.
-static void split(struct sched_nodes nodes, uint32_t root, uint32_t at, uint32_t *left,
-                  uint32_t *right, unsigned levels)
+static void sched_tree_split(struct sched_nodes nodes, uint32_t root, uint32_t at, uint32_t *left,
+                             uint32_t *right, unsigned levels)
 {
     if (root != SCHED_NONE && !levels)
         is_damaged(nodes);
@@ -48,19 +48,20 @@ static void split(struct sched_nodes nodes, uint32_t root, uint32_t at, uint32_t
         *left = *right = SCHED_NONE;
     } else if (comes_first(nodes, root, at)) {
         struct sched_node *n = sched_node(nodes, root);
-        split(nodes, n->right, at, &n->right, right, levels - 1);
+        sched_tree_split(nodes, n->right, at, &n->right, right, levels - 1);
         *left = root;
-        update(nodes, root);
+        sched_tree_update(nodes, root);
     } else {
         struct sched_node *n = sched_node(nodes, root);
-        split(nodes, n->left, at, left, &n->left, levels - 1);
+        sched_tree_split(nodes, n->left, at, left, &n->left, levels - 1);
         *right = root;
-        update(nodes, root);
+        sched_tree_update(nodes, root);
     }
 }
 
 // Each step descends one level in one of the two subtrees.
-static uint32_t merge(struct sched_nodes nodes, uint32_t left, uint32_t right, unsigned levels)
+static uint32_t sched_tree_merge(struct sched_nodes nodes, uint32_t left, uint32_t right,
+                                 unsigned levels)
 {
     if (left == SCHED_NONE)
         return right;
@@ -72,12 +73,12 @@ static uint32_t merge(struct sched_nodes nodes, uint32_t left, uint32_t right, u
     }
     struct sched_node *l = sched_node(nodes, left), *r = sched_node(nodes, right);
     if (l->priority >= r->priority) {
-        l->right = merge(nodes, l->right, right, levels - 1);
-        update(nodes, left);
+        l->right = sched_tree_merge(nodes, l->right, right, levels - 1);
+        sched_tree_update(nodes, left);
         return left;
     }
-    r->left = merge(nodes, left, r->left, levels - 1);
-    update(nodes, right);
+    r->left = sched_tree_merge(nodes, left, r->left, levels - 1);
+    sched_tree_update(nodes, right);
     return right;
 }
 
@@ -85,8 +86,8 @@ static uint32_t insert_below(struct sched_nodes nodes, uint32_t root, uint32_t i
 {
     struct sched_node *n = sched_node(nodes, id);
     if (root == SCHED_NONE || !levels || n->priority > sched_node(nodes, root)->priority) {
-        split(nodes, root, id, &n->left, &n->right, levels);
-        update(nodes, id);
+        sched_tree_split(nodes, root, id, &n->left, &n->right, levels);
+        sched_tree_update(nodes, id);
         return id;
     }
     struct sched_node *above = sched_node(nodes, root);
@@ -94,7 +95,7 @@ static uint32_t insert_below(struct sched_nodes nodes, uint32_t root, uint32_t i
         above->left = insert_below(nodes, above->left, id, levels - 1);
     else
         above->right = insert_below(nodes, above->right, id, levels - 1);
-    update(nodes, root);
+    sched_tree_update(nodes, root);
     return root;
 }
 
@@ -102,7 +103,7 @@ static uint32_t remove_below(struct sched_nodes nodes, uint32_t root, uint32_t i
 {
     struct sched_node *n = sched_node(nodes, root);
     if (root == id)
-        return merge(nodes, n->left, n->right, 2 * MOST_LEVELS);
+        return sched_tree_merge(nodes, n->left, n->right, 2 * MOST_LEVELS);
     if (root == SCHED_NONE || !levels) { // the node is not in this tree
         is_damaged(nodes);
         return root;
@@ -111,7 +112,7 @@ static uint32_t remove_below(struct sched_nodes nodes, uint32_t root, uint32_t i
         n->left = remove_below(nodes, n->left, id, levels - 1);
     else
         n->right = remove_below(nodes, n->right, id, levels - 1);
-    update(nodes, root);
+    sched_tree_update(nodes, root);
     return root;
 }
 

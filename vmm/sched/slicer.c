@@ -72,7 +72,7 @@ struct slicer {
     struct slot slots[];
 };
 
-static void add(_Atomic uint64_t *counter, uint64_t more)
+static void slicer_add(_Atomic uint64_t *counter, uint64_t more)
 {
     // There is one writer, so this needs no locked instruction. Readers only need whole values.
     atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + more,
@@ -109,7 +109,7 @@ static void params_of(const struct slicer *s, const struct sched_policy *p, unsi
 }
 
 // Adds this machine to a run queue that does not have it yet.
-static void join(struct slicer *s, struct sched_policy *p, uint64_t generation)
+static void slicer_join(struct slicer *s, struct sched_policy *p, uint64_t generation)
 {
     uint64_t now = clock_monotonic_ns();
     struct sched_cap_limits cap = cpu_cap_limits(s->settings.machine.cap);
@@ -137,11 +137,11 @@ static struct sched_policy *lock(struct slicer *s)
     pthread_mutex_lock(&s->lock);
     struct sched_policy *p = run_queue_lock(s->run_queue, &generation);
     if (s->generation != generation + 1)
-        join(s, p, generation);
+        slicer_join(s, p, generation);
     return p;
 }
 
-static void unlock(struct slicer *s)
+static void slicer_unlock(struct slicer *s)
 {
     run_queue_unlock(s->run_queue);
     pthread_mutex_unlock(&s->lock);
@@ -170,8 +170,8 @@ static void set_placement(struct slot *slot, unsigned index, const struct sched_
     slot->placement = *placement;
 }
 
-// Like unlock(), and moves the thread to the CPUs that the policy wants. The run queue is unlocked
-// first, since the system call takes time.
+// Like slicer_unlock(), and moves the thread to the CPUs that the policy wants. The run queue is
+// unlocked first, since the system call takes time.
 static void unlock_in_place(struct slicer *s, const struct sched_policy *p, struct slot *slot)
 {
     unsigned index = (unsigned)(slot - s->slots);
@@ -209,7 +209,7 @@ static int make_timers(struct slicer *s, struct slot *slot)
     return 0;
 }
 
-static void arm(timer_t timer, uint64_t at)
+static void slicer_arm(timer_t timer, uint64_t at)
 {
     struct itimerspec when = {
         .it_value = {.tv_sec = (time_t)(at / NSEC_PER_SEC), .tv_nsec = (long)(at % NSEC_PER_SEC)}};
@@ -229,7 +229,7 @@ static void arm_check_timer(struct slot *slot, uint64_t now, uint64_t cpu)
     slot->checked_at = now;
     slot->checked_cpu = cpu;
     slot->next_check = now + (slot->interval < left ? slot->interval : left);
-    arm(slot->check_timer, slot->next_check);
+    slicer_arm(slot->check_timer, slot->next_check);
 }
 
 // ---- runs ----
@@ -249,13 +249,13 @@ static void begin_run(struct slot *slot, const struct sched_policy *p)
     if (slot->slices_to_check)
         slot->interval =
             slot->budget / 8 > CHECK_INTERVAL_MIN_NS ? slot->budget / 8 : CHECK_INTERVAL_MIN_NS;
-    add(&slot->runs, 1);
+    slicer_add(&slot->runs, 1);
 }
 
 static void watch_sleeper(struct slot *slot)
 {
     slot->began = clock_monotonic_ns();
-    arm(slot->cpu_timer, slot->began_cpu + slot->awake_after);
+    slicer_arm(slot->cpu_timer, slot->began_cpu + slot->awake_after);
     slot->cpu_timer_is_armed = true;
 }
 
@@ -267,7 +267,7 @@ static void begin_sleep(struct slot *slot)
     slot->slices_to_check = CHECKED_SLICES;
     disarm(slot->check_timer);
     slot->awake_after = slot->budget / 2 > AWAKE_MIN_NS ? slot->budget / 2 : AWAKE_MIN_NS;
-    add(&slot->sleeps, 1);
+    slicer_add(&slot->sleeps, 1);
     watch_sleeper(slot);
 }
 
@@ -283,7 +283,7 @@ static void end_run(struct slicer *s, struct sched_policy *p, struct slot *slot,
         sched_policy_cpu(p, slot->id) != slot->cpu) {
         // The whole budget was charged when the grant was revoked.
         sched_policy_charge(p, slot->id, (int64_t)(used - slot->budget), now);
-        add(&slot->revoked, 1);
+        slicer_add(&slot->revoked, 1);
         if (!wants_more)
             sched_policy_sleep(p, slot->id, now);
         return;
@@ -305,7 +305,7 @@ static enum run_check check_run(struct slicer *s, struct slot *slot)
     }
     if (now < slot->next_check)
         return RUNS_ON; // interrupted for another reason; the timer is still armed
-    add(&slot->checks, 1);
+    slicer_add(&slot->checks, 1);
     if ((cpu - slot->checked_cpu) * 2 < now - slot->checked_at && s->ops.is_asleep(slot->vcpu))
         return SLEEPS;
     // The host gives this vCPU less than a CPU. Others must not wait for it without limit.
@@ -317,7 +317,7 @@ static enum run_check check_run(struct slicer *s, struct slot *slot)
         lock(s);
         if (!slot->lost)
             run_queue_extend_grant(s->run_queue, slot->cpu, slot->budget - used, now);
-        unlock(s);
+        slicer_unlock(s);
     }
     return RUNS_ON;
 }
@@ -330,12 +330,12 @@ static void count_wait(struct slot *slot, uint64_t waited, bool woke)
     for (uint64_t us = waited / 1000; us && bucket < SLICER_WAIT_BUCKETS - 1; us >>= 1)
         bucket++;
     if (waited) {
-        add(&slot->waits, 1);
-        add(&slot->steal, waited);
+        slicer_add(&slot->waits, 1);
+        slicer_add(&slot->steal, waited);
     }
     if (woke) {
-        add(&slot->wakes, 1);
-        add(&slot->wake_us[bucket], 1);
+        slicer_add(&slot->wakes, 1);
+        slicer_add(&slot->wake_us[bucket], 1);
     }
 }
 
@@ -360,8 +360,8 @@ static uint64_t check_grants(struct slicer *s, const struct sched_policy *p,
 
 // Waits for a grant. The caller holds the lock and has charged the former run; this function
 // releases it. False when the vCPU must leave.
-static bool wait_for_grant(struct slicer *s, struct sched_policy *p, struct slot *slot,
-                           uint64_t *steal)
+static bool slicer_wait_for_grant(struct slicer *s, struct sched_policy *p, struct slot *slot,
+                                  uint64_t *steal)
 {
     uint64_t since = clock_monotonic_ns(), waited = 0;
     bool go = true, woke = slot->mode != GRANTED;
@@ -381,7 +381,7 @@ static bool wait_for_grant(struct slicer *s, struct sched_policy *p, struct slot
         if (sched_policy_state(p, id) == SCHED_RUNNING)
             continue;
         atomic_store(&slot->waiting, (generation + 1) << 16 | id);
-        unlock(s);
+        slicer_unlock(s);
         // slicer_wake() increments the wake count after must_leave() has become true. The count was
         // read before, so either the condition or the changed count prevents the sleep.
         if (!s->ops.must_leave(slot->vcpu))
@@ -408,7 +408,7 @@ static bool wait_for_grant(struct slicer *s, struct sched_policy *p, struct slot
     if (slot->mode == GRANTED)
         unlock_in_place(s, p, slot);
     else
-        unlock(s);
+        slicer_unlock(s);
     if (go)
         count_wait(slot, waited, woke);
     *steal = waited;
@@ -471,7 +471,7 @@ bool slicer_enter(struct slicer *s, unsigned index, uint64_t *steal_ns, int *fai
     } else {
         p = lock(s);
     }
-    if (!wait_for_grant(s, p, slot, steal_ns))
+    if (!slicer_wait_for_grant(s, p, slot, steal_ns))
         return false;
     if (slot->cpu_timer_is_armed)
         disarm(slot->cpu_timer);
@@ -487,7 +487,7 @@ void slicer_leave(struct slicer *s, unsigned index)
     if (slot->mode == GRANTED) {
         struct sched_policy *p = lock(s);
         end_run(s, p, slot, false);
-        unlock(s);
+        slicer_unlock(s);
     }
     if (slot->has_timers) {
         disarm(slot->check_timer);
@@ -573,7 +573,7 @@ void slicer_configure(struct slicer *s, const struct cpu_settings *settings)
     // Each thread changes its own affinity when it gets its next grant.
     for (unsigned i = 0; i < s->count; i++)
         s->slots[i].placement = (struct sched_cpus){0};
-    unlock(s);
+    slicer_unlock(s);
 }
 
 void slicer_throttle(struct slicer *s, uint64_t vcpus, unsigned thousandths)
@@ -582,7 +582,7 @@ void slicer_throttle(struct slicer *s, uint64_t vcpus, unsigned thousandths)
     for (unsigned i = 0; i < s->count; i++)
         s->slots[i].throttle = vcpus >> i & 1 ? thousandths : 1000;
     update_policy(s, p);
-    unlock(s);
+    slicer_unlock(s);
 }
 
 void slicer_numbers(struct slicer *s, unsigned index, struct slicer_numbers *n)
@@ -601,5 +601,5 @@ void slicer_numbers(struct slicer *s, unsigned index, struct slicer_numbers *n)
         n->wake_us[i] = atomic_load(&slot->wake_us[i]);
     struct sched_policy *p = lock(s);
     n->share = slot->id != SCHED_NONE ? sched_policy_share(p, slot->id) : 0;
-    unlock(s);
+    slicer_unlock(s);
 }

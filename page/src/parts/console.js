@@ -1,9 +1,11 @@
 // The serial console of a machine. This file is loaded with the first console, because the terminal is half of the page.
 import { Terminal } from '@xterm/xterm';
 import { path } from '../http.js';
+import { connection } from '../live.js';
 
 const SCROLLBACK = 10000; // lines
 const RETRY_MS = 1500;
+const UNDRAWN = 1 << 20; // bytes that may wait for the terminal. A guest can print faster than it draws
 const PASTE_PART = 512; // bytes; the guest reads a serial port slowly
 
 // The terminal wants to fill <style> elements, which the content security policy forbids. The build gives it this
@@ -44,10 +46,13 @@ export class Console {
     #terminal;
     #socket;
     #timer;
+    #unfollow;
     #tell;
     #name;
     #ended = false;
     #shown = false; // it has output
+    #undrawn = 0; // bytes
+    #skipped = false; // some output, because too much waited
 
     // `tell(state, reason)` reports "connecting", "open" and "closed".
     constructor(element, name, tell) {
@@ -74,12 +79,44 @@ export class Console {
             return false;
         });
         this.#connect();
+        // A browser doesn't say that a socket has lost its server. The event stream notices it.
+        this.#unfollow = connection.subscribe(() => {
+            if (connection.value.state === 'lost') this.#lose();
+        });
+    }
+
+    #lose() {
+        const socket = this.#socket;
+        socket.onopen = socket.onmessage = socket.onclose = null;
+        socket.close();
+        this.#retry();
+    }
+
+    #retry(reason) {
+        if (this.#ended) return;
+        this.#tell('closed', reason);
+        clearTimeout(this.#timer);
+        this.#timer = setTimeout(() => this.#connect(), RETRY_MS); // the machine may be on another host now
     }
 
     async #send(text) {
         const bytes = new TextEncoder().encode(text);
         for (let at = 0; at < bytes.length; at += PASTE_PART)
             if (this.#socket?.readyState === WebSocket.OPEN) this.#socket.send(bytes.subarray(at, at + PASTE_PART));
+    }
+
+    #write(text) {
+        if (this.#undrawn > UNDRAWN) {
+            this.#skipped = true;
+            return;
+        }
+        this.#undrawn += text.length;
+        this.#terminal.write(text, () => {
+            this.#undrawn -= text.length;
+            if (!this.#skipped || this.#undrawn) return;
+            this.#skipped = false;
+            this.#terminal.write('\r\n[The guest prints too fast. Some output is missing here.]\r\n');
+        });
     }
 
     #connect() {
@@ -95,14 +132,8 @@ export class Console {
             if (this.#shown) this.#terminal.reset();
             this.#shown = true;
         };
-        socket.onmessage = ({ data }) => {
-            this.#terminal.write(typeof data === 'string' ? data : decoder.decode(data, { stream: true }));
-        };
-        socket.onclose = ({ reason }) => {
-            if (this.#ended) return;
-            this.#tell('closed', reason);
-            this.#timer = setTimeout(() => this.#connect(), RETRY_MS); // the machine may be on another host now
-        };
+        socket.onmessage = ({ data }) => this.#write(decoder.decode(data, { stream: true }));
+        socket.onclose = ({ reason }) => this.#retry(reason);
     }
 
     paste(text) {
@@ -116,6 +147,7 @@ export class Console {
 
     close() {
         this.#ended = true;
+        this.#unfollow();
         clearTimeout(this.#timer);
         this.#socket?.close();
         this.#terminal.dispose();

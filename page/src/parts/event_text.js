@@ -30,6 +30,7 @@ const TEXTS = {
     'host-removed': () => 'was removed from the cluster',
     'host-dead': () => 'is lost: it has stopped renewing its lease',
     'host-alive': () => 'is up',
+    'host-copied': (event) => `exists twice: ${event.address} has a copy of its disk and was refused`,
 };
 
 export function describe(event) {
@@ -38,5 +39,5 @@ export function describe(event) {
 
 export function toneOf(event) {
     if (event.event === 'state') return tone(event.state) === 'bad' ? 'bad' : '';
-    return ['declared-dead', 'host-dead'].includes(event.event) || event.migration === 'aborted' ? 'bad' : '';
+    return ['declared-dead', 'host-dead', 'host-copied'].includes(event.event) || event.migration === 'aborted' ? 'bad' : '';
 }

@@ -5,6 +5,7 @@ import { Empty, Loading, Problem } from './ui.js';
 import { useAnswer } from './use.js';
 
 const LINES = 1000;
+const LONGEST = 4000; // characters of a line; a browser needs long to lay out more
 const PERIOD_MS = 3000;
 const NONE = ['wrong-state', 'not-found']; // errors of a machine that hasn't run
 
@@ -21,7 +22,8 @@ function visible(line) {
     let end = line.length;
     while (line[end - 1] === '\r')
         end--;
-    return line.slice(line.lastIndexOf('\r', end - 1) + 1, end).replace(CONTROLS, '').trimEnd();
+    const text = line.slice(line.lastIndexOf('\r', end - 1) + 1, end).replace(CONTROLS, '').trimEnd();
+    return text.length > LONGEST ? `${text.slice(0, LONGEST)}… (${text.length - LONGEST} more characters)` : text;
 }
 
 export function plainText(output) {

@@ -7,6 +7,7 @@ import { Topic, useTopic } from '../topic.js';
 import { Chart } from './chart.js';
 
 const PERIOD_MS = 2000;
+const EACH_MS = 250; // between two requests: with many hosts, each is asked less often, and then has more to tell
 const KEEP = 150; // measurements
 const FORGET_MS = 60_000; // after the last view has closed
 
@@ -37,7 +38,8 @@ async function poll(url, one, turn) {
             // The host may be lost. The graph ends there.
         }
     }
-    if (turn === one.turn) one.timer = setTimeout(() => poll(url, one, turn), PERIOD_MS);
+    const in_use = [...followed.values()].filter(({ users }) => users).length;
+    if (turn === one.turn) one.timer = setTimeout(() => poll(url, one, turn), Math.max(PERIOD_MS, in_use * EACH_MS));
 }
 
 function follow(url) {

@@ -17,6 +17,7 @@ function ofStore(state) {
         list.push({ bad: true, text: 'The store doesn’t answer. Machines continue as long as all hosts confirm each other.', href: to('cluster') });
     else if (state.voters_alive < state.voters && !state.may_fail)
         list.push({ bad: true, text: `Only ${state.voters_alive} of ${state.voters} voters are up. If one more fails, the store stops.`, href: to('cluster') });
+    for (const text of state.warnings || []) list.push({ bad: true, text, href: to('cluster') });
     if (state.settings?.held)
         list.push({ bad: true, text: 'The cluster was restored, and waits for hosts of the old one. No machine starts before they are back.', href: to('cluster') });
     return list;
@@ -45,6 +46,7 @@ const FAILED = { failed: 'has failed', lost: 'was on a lost host', 'lease-lost':
 export function problemOf({ state, waits, reason, stuck }) {
     if (FAILED[state]) return { bad: true, text: `${FAILED[state]}${reason || waits ? `: ${waits || reason}` : ''}` };
     if (waits) return { bad: stuck, text: `waits ${waits}` };
+    if (state === 'paused' && reason) return { bad: true, text: `is paused: ${reason}` };
     if (state === 'pending') return { bad: false, text: reason ? `waits for a host: ${reason}` : 'waits for a host' };
     return null;
 }

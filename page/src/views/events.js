@@ -1,6 +1,6 @@
 import { html, useMemo } from '../html.js';
 import { get, path, query } from '../http.js';
-import { events as live } from '../live.js';
+import { events as live, machines } from '../live.js';
 import { time } from '../format.js';
 import { setSearch, to, toMachine, useRoute } from '../router.js';
 import { useTopic } from '../topic.js';
@@ -31,6 +31,7 @@ function withoutRepetitions(events) {
     });
 }
 
+const LARGE = 1000; // machines
 const MINUTE = 60 * 1000;
 const PERIODS = [[24 * 60 * MINUTE, 'day'], [60 * MINUTE, 'hour'], [10 * MINUTE, 'ten minutes']];
 
@@ -39,7 +40,8 @@ async function readHistory(name) {
     const url = name ? path('machines', name, 'events') : path('events', 'past');
     let answer;
     let period;
-    for (const [ms, words] of PERIODS) {
+    // In a large cluster the longer ones never fit, and take seconds.
+    for (const [ms, words] of machines.value?.length > LARGE ? PERIODS.slice(-1) : PERIODS) {
         answer = await get(url + query({ since_ms: Date.now() - ms }));
         period = words;
         if (!answer.more) break;

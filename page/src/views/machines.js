@@ -1,6 +1,6 @@
 import { html, useMemo } from '../html.js';
 import { machines } from '../live.js';
-import { bytes, count, many } from '../format.js';
+import { bytes, count, many, time } from '../format.js';
 import { setSearch, to, toMachine, useRoute } from '../router.js';
 import { may } from '../session.js';
 import { useTopic } from '../topic.js';
@@ -19,7 +19,10 @@ const COLUMNS = [
 ];
 
 // Why it isn't as it should be.
-export const noteOf = (machine) => machine.waits || (machine.state === 'running' ? '' : machine.reason);
+export function noteOf({ state, waits, reason, since_ms }) {
+    if (waits || state === 'running') return waits;
+    return state === 'stopped' && reason && since_ms ? `${reason} at ${time(since_ms)}` : reason;
+}
 
 function machineRow(machine) {
     return [

@@ -2,7 +2,7 @@
 decisions a second, machines of a lost host, a drain, the renewals of many hosts.
 
 No peer does this on one machine in a way that could be set beside it, so these are ferry's own figures. Where the store
-matters, a second cluster of ferry has its data in three members of etcd. Lease times are 2 s and the defaults (10 s). Machines' first instructions are what their execution traces say (base/execution_trace.h)."""
+matters, a second cluster of ferry has its data in three members of etcd. Lease times are 2 s and the defaults (10 s). Machines' first instructions are what their execution traces say (devices/execution_trace.h)."""
 
 import json
 import os

@@ -108,7 +108,7 @@ def begin_debian():
 
 def wait_for_ssh(port):
     """Until the server's greeting, as `ferry run` does: both networks accept connections before the guest does, and passt
-    answers only a client that has greeted (cli/start_phases.c)."""
+    answers only a client that has greeted (cli/text/start_phases.c)."""
     begin = time.monotonic()
     while time.monotonic() < begin + LIMIT:
         try:

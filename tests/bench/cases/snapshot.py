@@ -22,7 +22,7 @@ def snapshot(memory, size):
             f"test=pattern fill=random size={size} rate=1", "--memory", memory)
         wait_for(os.path.join(folder, "run/bench/console.log"), r"pattern ready", FILL_LIMIT)
         start = time.monotonic_ns()
-        run(FERRY, "snapshot", "bench", file, *options)
+        result = json.loads(run(FERRY, "snapshot", "bench", file, "--format", "json", *options))
         written = time.monotonic_ns()
         run(FERRY, "kill", "bench", *options)
         killed = time.monotonic_ns()
@@ -33,7 +33,8 @@ def snapshot(memory, size):
         machine = json.loads(run(FERRY, "ps", "--format", "json", *options))[0]["pid"]
         with open(f"/proc/{machine}/schedstat", encoding="ascii") as file:
             main_thread = int(file.read().split()[0]) / 1e6
-        return {"snapshot_ms": (written - start) / 1e6, "restore_ms": (restored - killed) / 1e6,
+        return {"snapshot_ms": (written - start) / 1e6, "paused_ms": result["paused_ns"] / 1e6,
+                "restore_ms": (restored - killed) / 1e6,
                 "command_user_ms": command * 1000, "machine_cpu_ms": main_thread}
     finally:
         subprocess.run([FERRY, "kill", "bench", *options], capture_output=True, timeout=LIMIT, check=False)
@@ -42,8 +43,9 @@ def snapshot(memory, size):
 
 CASES = [
     Case("snapshot", "A snapshot to a file, and the restore of it until the command has returned", [
-        Metric("snapshot_ms", "ms"), Metric("restore_ms", "ms"), Metric("command_user_ms", "ms", goal=5),
+        Metric("snapshot_ms", "ms"), Metric("paused_ms", "ms", goal=20),
+        Metric("restore_ms", "ms"), Metric("command_user_ms", "ms", goal=5),
         Metric("machine_cpu_ms", "ms, user and kernel, KVM's set-up included")], {
             f"ferry, {memory}": lambda memory=memory, size=size: snapshot(memory, size)
-            for memory, size in (("256M", "200M"), ("1G", "900M"), ("4G", "3600M"))}, rounds=5),
+            for memory, size in (("256M", "200M"), ("1G", "900M"), ("4G", "3000M"))}, rounds=5),
 ]

@@ -43,7 +43,7 @@ class Members:
         if self.system == "ferry":
             command = [FERRYD, "--store-only", "--data", data, "--name", f"m{number}", "--log-level", "error",
                        "--listen-peer", f"127.0.0.1:{peer + number}", "--listen-client", self.client(number),
-                       "--heartbeat", "50ms", "--election", "150ms-300ms"]
+                       "--insecure", "--heartbeat", "50ms", "--election", "150ms-300ms"]
             if number == 1:
                 command.append("--bootstrap")
             elif not os.path.exists(data):

@@ -19,7 +19,7 @@ REQUESTS, MACHINES = 500, 20
 
 
 class Host:
-    """One host that is a cluster. It listens beyond loopback, because only then does it have certificates."""
+    """One host that is a cluster."""
 
     def __init__(self):
         self.folder, self.process = None, None
@@ -30,8 +30,7 @@ class Host:
         self.folder = tempfile.mkdtemp(prefix="ferry-bench-web.")
         self.process = subprocess.Popen(
             [FERRYD, "--data", f"{self.folder}/data", "--runtime-dir", self.folder, "--name", "h1", "--bootstrap",
-             "--listen-peer", f"0.0.0.0:{PEER}", "--advertise-peer", f"127.0.0.1:{PEER}",
-             "--listen-client", f"0.0.0.0:{CLIENT}", "--advertise-client", f"127.0.0.1:{CLIENT}",
+             "--listen-peer", f"127.0.0.1:{PEER}", "--listen-client", f"127.0.0.1:{CLIENT}",
              "--listen-web", f"127.0.0.1:{WEB}", "--log-level", "error"])
         end = time.monotonic() + 60
         while self.ferry("cluster", "init").returncode and time.monotonic() < end:

@@ -20,6 +20,7 @@ atomic_bool loading_stands; // a target takes its time over its state
 bool no_zero_pages;
 unsigned disk_count;
 bool disks_are_unmarked;
+bool disks_are_copied;
 uint32_t target_disk_contents;
 
 static void *guest_main(void *opaque)
@@ -36,6 +37,10 @@ static void *guest_main(void *opaque)
                 m->dirty[m->at / 64] |= UINT64_C(1) << m->at % 64;
                 m->at = (m->at + 1) % WALKED;
             }
+            size_t place = m->at * 4099 % DISK_SIZE;
+            m->disk[place]++;
+            if (m->changes)
+                block_changes_mark(m->changes, place, 1);
             atomic_fetch_sub(&running, 1);
         }
         pthread_mutex_unlock(&m->lock);
@@ -177,6 +182,13 @@ int machine_disks_acquire(struct machine *m, struct error *err)
         return error_set(err, EAGAIN, "the disk is locked");
     return 0;
 }
+int machine_disks_complete(struct machine *m, unsigned disks, struct error *err)
+{
+    return 0;
+}
+void machine_disks_disown(struct machine *m, unsigned disks)
+{
+}
 void machine_disks_mark(struct machine *m, uint64_t marks[MACHINE_DISKS_LIMIT])
 {
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
@@ -191,11 +203,38 @@ bool machine_disk_has_mark(struct machine *m, unsigned index, uint64_t mark)
 }
 bool machine_disk_is_regular(struct machine *m, unsigned index)
 {
-    return false;
+    return disks_are_copied;
 }
 uint64_t machine_disk_size(struct machine *m, unsigned index)
 {
-    return 1 << 20;
+    return DISK_SIZE;
+}
+bool machine_disk_can_be_copied(struct machine *m, unsigned index)
+{
+    return true;
+}
+void machine_disk_track(struct machine *m, unsigned index, struct block_changes *changes,
+                        uint64_t bytes_per_second)
+{
+    pthread_mutex_lock(&m->lock);
+    m->changes = changes;
+    pthread_mutex_unlock(&m->lock);
+}
+uint64_t machine_disk_data(struct machine *m, unsigned index)
+{
+    return DISK_SIZE;
+}
+void machine_disk_mark_data(struct machine *m, unsigned index, struct block_changes *changes)
+{
+    block_changes_mark(changes, 0, DISK_SIZE);
+}
+int machine_disk_read(struct machine *m, unsigned index, uint8_t *buffer, size_t length,
+                      uint64_t offset, struct error *err)
+{
+    pthread_mutex_lock(&m->lock);
+    memcpy(buffer, m->disk + offset, length);
+    pthread_mutex_unlock(&m->lock);
+    return 0;
 }
 unsigned machine_disk_sample(struct machine *m, unsigned index,
                              struct disk_range ranges[DISK_SAMPLE_RANGES])
@@ -311,13 +350,20 @@ static void *target_side_main(void *opaque)
 {
     struct target_side *side = opaque;
     struct migration_target *target;
-    const struct migration_target_listener listener = {on_started, on_failed, target_asks, side};
+    const struct migration_target_listener listener = {
+        .started = on_started, .failed = on_failed, .ask = target_asks, .opaque = side};
     side->accepted = migration_target_accept(&target, side->listen_fd, &side->params, &side->err);
     if (side->accepted < 0)
         return NULL;
     side->machine = new_machine(MACHINE_CREATED);
     side->machine->disk_contents = target_disk_contents;
     side->target = target;
+    if (disks_are_copied) {
+        strcpy(side->copy_path, "/tmp/ferry-test-copy.XXXXXX"); // a file with a name
+        side->copy_fd = mkstemp(side->copy_path);
+        ck_assert_int_eq(ftruncate(side->copy_fd, DISK_SIZE), 0);
+        migration_target_receive_disk(target, 0, dup(side->copy_fd), -1, false, &side->err);
+    }
     uv_loop_init(&side->loop);
     uv_timer_init(&side->loop, &side->poll);
     side->poll.data = side;
@@ -385,7 +431,7 @@ void start_source(struct source_side *side, const struct channel_address *addres
     ck_assert(atomic_compare_exchange_strong(&disk_owner, &nobody, side->machine));
     uv_loop_init(&side->loop);
     side->params = (struct migration_params){
-        .target = *address, .streams = streams, .downtime_ns = NSEC_PER_SEC};
+        .connector = -1, .target = *address, .streams = streams, .downtime_ns = NSEC_PER_SEC};
     ck_assert_int_eq(migration_source_start(&side->source, side->machine, &side->loop,
                                             &side->params, &listener, &side->err),
                      0);
@@ -427,6 +473,15 @@ void check_moved(const struct source_side *source, struct target_side *target)
     usleep(2000);
     set_state(target->machine, MACHINE_PAUSED);
     check_pattern(target->machine);
+}
+
+void check_copy(const struct source_side *source, const struct target_side *target)
+{
+    static uint8_t copy[DISK_SIZE];
+    ck_assert_int_eq(pread(target->copy_fd, copy, DISK_SIZE, 0), DISK_SIZE);
+    ck_assert_int_eq(memcmp(copy, source->machine->disk, DISK_SIZE), 0);
+    close(target->copy_fd);
+    unlink(target->copy_path);
 }
 
 void reset_evidence(void)

@@ -15,7 +15,7 @@
 #include "migrate/target.h"
 #include "vmm/machine_clock.h"
 
-enum { PAGES = 1024, WALKED = 512, WORDS = PAGES / 64, STATE_SIZE = 100 };
+enum { PAGES = 1024, WALKED = 512, WORDS = PAGES / 64, STATE_SIZE = 100, DISK_SIZE = 1 << 20 };
 #define STATE_MAGIC UINT64_C(0x5ea1ed57a7e)
 
 struct machine {
@@ -32,6 +32,8 @@ struct machine {
     bool ending, frozen, in_doubt, migrated, has_disk;
     uint64_t dirty[WORDS]; // as KVM's log
     uint32_t disk_contents;
+    uint8_t disk[DISK_SIZE]; // of disks that are copied; the guest writes to places all over it
+    struct block_changes *changes;
     struct machine_gap gap; // as it was loaded
     unsigned holds, at;     // at: the next page of the walk
     atomic_bool lease_lost;
@@ -44,6 +46,7 @@ extern atomic_bool loading_stands;    // a target takes its time over its state
 extern bool no_zero_pages;            // in a source's memory
 extern unsigned disk_count;           // of each machine: they are no files
 extern bool disks_are_unmarked;       // the target sees no mark
+extern bool disks_are_copied;         // the target has none
 extern uint32_t target_disk_contents; // those of a source are 0
 
 struct machine *new_machine(enum machine_state state);
@@ -64,6 +67,8 @@ struct target_side {
     uv_timer_t poll;
     atomic_bool stop, started, failed;
     struct migration_target *target;
+    int copy_fd; // of a disk that is copied
+    char copy_path[32];
     int accepted;
     struct error err;
 };
@@ -96,4 +101,6 @@ extern void (*on_target_ask)(struct target_side *side, enum arbiter_question que
 
 void check_source_goes_on(const struct source_side *side);
 void check_moved(const struct source_side *source, struct target_side *target);
+// The target's copy of the disk has what the source's guest has written.
+void check_copy(const struct source_side *source, const struct target_side *target);
 void reset_evidence(void);

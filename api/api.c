@@ -1,0 +1,457 @@
+#include "api/api.h"
+
+#include <bsd/sys/queue.h>
+#include <errno.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/audit.h"
+#include "api/methods.h"
+#include "api/tokens.h"
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "cluster/records/quota.h"
+#include "cluster/records/shared_view.h"
+#include "cluster/records/usage.h"
+#include "store/client/store_admin.h"
+
+enum { TRIES = 50 };
+
+// One request of the socket.
+struct job {
+    TAILQ_ENTRY(job) link;
+    uv_work_t work;
+    struct api_caller caller; // a copy, because the connection may end first
+    struct control_request *request;
+    const char *method;
+    bool is_slow;
+    json_t *params, *result;
+    struct error err;
+};
+
+TAILQ_HEAD(job_list, job);
+
+// The requests of the socket. Only the loop's thread uses the lists.
+struct api_jobs {
+    struct job_list waiting, limited; // (is_limited()) those that wait, and those that have begun
+    pthread_mutex_t lock;             // guards `running`
+    pthread_cond_t ended;             // one has ended
+    unsigned running;                 // all that have begun, and whose method hasn't returned
+};
+
+static void api_jobs_count(struct api_jobs *jobs, int change)
+{
+    pthread_mutex_lock(&jobs->lock);
+    jobs->running += (unsigned)change;
+    pthread_cond_signal(&jobs->ended);
+    pthread_mutex_unlock(&jobs->lock);
+}
+
+// ---- helpers for the methods ----
+
+void api_call_open(struct api_call *call, const struct api *api, uint64_t timeout_ns)
+{
+    *call = (struct api_call){.api = api, .records = api->records};
+    call->records.timeout_ns = timeout_ns;
+    record_view_init(&call->view);
+}
+
+// Gives back what api_read() has shared.
+static void release_view(struct api_call *call)
+{
+    if (!call->shares)
+        return;
+    call->shares = false;
+    shared_view_end(call->api->shared);
+    record_view_init(&call->view);
+}
+
+void api_call_close(struct api_call *call)
+{
+    release_view(call);
+    record_client_close(&call->records);
+    record_view_free(&call->view);
+    free(call->text);
+    record_free(RECORD_OPERATION, &call->operation);
+}
+
+const char *api_text(const struct api_call *call, const char *name)
+{
+    return json_string_value(json_object_get(call->params, name));
+}
+
+uint64_t api_number(const struct api_call *call, const char *name, uint64_t fallback)
+{
+    const json_t *value = json_object_get(call->params, name);
+    return value ? (uint64_t)json_integer_value(value) : fallback;
+}
+
+static json_t *ask_json(struct store_client *client, enum protocol_request kind, struct error *err)
+{
+    struct byte_reader answer;
+    enum store_status status = store_client_request(client, kind, NULL, 0, &answer, err);
+    if (status != STORE_OK) {
+        error_set(err, EAGAIN, "store: %s", store_status_text(status));
+        return NULL;
+    }
+    return store_admin_json(&answer, err);
+}
+
+json_t *api_store_json(struct api_call *call, enum protocol_request kind)
+{
+    struct record none;
+    // This also connects to the store, if that hasn't happened yet.
+    if (record_client_get(&call->records, RECORD_MANAGER, "", &none, &call->err))
+        return NULL;
+    return ask_json(call->records.client, kind, &call->err);
+}
+
+// Uses a connection of its own, because that of the record client may go to the leader.
+json_t *api_store_status(struct api_call *call)
+{
+    struct store_client *client = NULL;
+    if (store_client_create(&client, call->api->records.local, &call->err))
+        return NULL;
+    store_client_set_sticky(client, true);
+    store_client_set_timeout(client, 2 * NSEC_PER_SEC);
+    json_t *object = ask_json(client, REQUEST_STATUS, &call->err);
+    store_client_destroy(client);
+    return object;
+}
+
+// Completes a read with the result `r`. Fails if the cluster isn't initialised.
+static int check_read(struct api_call *call, int r)
+{
+    if (r)
+        return r;
+    if (call->view.settings.mod)
+        return 0;
+    return error_set(&call->err, EBUSY,
+                     "this cluster isn't set up yet: `ferry cluster init` does that");
+}
+
+// Copies hosts and machines, so that the shared view can change while the call uses them.
+static int api_copy_view(struct api_call *call, const struct record_view *all, const char *tenant)
+{
+    record_view_clear(&call->view);
+    int r = record_view_copy_hosts(&call->view, all, NULL);
+    for (size_t i = 0; i < all->machine_count && !r; i++)
+        if (!tenant || strcmp(all->machines[i].machine.tenant, tenant) == 0)
+            r = record_view_copy_machine(&call->view, &all->machines[i]);
+    return r ? error_set(&call->err, ENOMEM, "out of memory") : 0;
+}
+
+int api_read_machines_of(struct api_call *call, const char *tenant)
+{
+    const struct api_method_entry *method = call->method;
+    struct record_view all;
+    record_view_init(&all);
+    release_view(call);
+    int r = call->records.stale
+                ? -EBUSY
+                : shared_view_begin(call->api->shared, &call->records, &all, &call->err);
+    if (r == -EBUSY) // this host's view is behind
+        return check_read(call, record_client_read(&call->records, &call->view, &call->err));
+    if (r)
+        return r;
+    if (method && !api_method_changes(method) && !method->slow) {
+        record_view_free(&call->view);
+        call->view = all;
+        call->shares = true;
+    } else {
+        r = api_copy_view(call, &all, tenant);
+        shared_view_end(call->api->shared);
+    }
+    return check_read(call, r);
+}
+
+int api_read(struct api_call *call)
+{
+    return api_read_machines_of(call, NULL);
+}
+
+int api_read_machine(struct api_call *call)
+{
+    release_view(call);
+    const char *name = api_text(call, "name");
+    char full[RECORD_NAME_SIZE];
+    struct uuid uuid;
+    api_full_name(call, name ? name : "", full);
+    bool is_uuid = name && uuid_parse(name, &uuid) == 0;
+    int r =
+        record_client_read_machine(&call->records, is_uuid ? name : full, &call->view, &call->err);
+    if (!r && is_uuid && !call->view.machine_count) // of an older version, which allowed such names
+        r = record_client_read_machine(&call->records, full, &call->view, &call->err);
+    return check_read(call, r);
+}
+
+int api_read_tenant(struct api_call *call)
+{
+    int r = api_read_machine(call);
+    const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
+    char tenant[NAME_LIMIT + 1];
+    snprintf(tenant, sizeof(tenant), "%s", entry ? entry->machine.tenant : "");
+    return tenant[0] ? api_read_machines_of(call, tenant) : r;
+}
+
+// Other hosts don't trust the users of a client host.
+enum origin api_origin(const struct api_call *call)
+{
+    enum api_role role = call->caller->role;
+    return role == API_LOCAL && !call->api->client_host ? ORIGIN_LOCAL
+           : role == API_ADMIN                          ? ORIGIN_ADMIN
+                                                        : ORIGIN_OPERATOR;
+}
+
+int api_check_texts(struct api_call *call, const struct machine_record *machine)
+{
+    const char *texts[] = {machine->description, machine->next, machine->placement,
+                           machine->origins};
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
+        if (texts[i] && strlen(texts[i]) > DESCRIPTION_LIMIT)
+            return error_refuse(&call->err, "too-large", EFBIG,
+                                "a machine's description has at most %d KiB",
+                                DESCRIPTION_LIMIT >> 10);
+    int r = origins_check_reach(machine, &call->err);
+    if (r)
+        call->err.answer = "not-allowed";
+    return r;
+}
+
+int api_reserve(struct api_call *call, const char *uuid, const struct machine_record *after,
+                struct change *change)
+{
+    return quota_reserve(&call->view, uuid, after, change, &call->err);
+}
+
+int api_refuse_host(struct api_call *call, const char *name)
+{
+    return error_refuse(&call->err, "not-found", ENOENT,
+                        "there is no host '%s' (`ferry cluster hosts`)", name);
+}
+
+int api_check_revision(struct api_call *call, const struct machine_entry *entry)
+{
+    if (!entry || api_number(call, "revision", entry->machine.mod) == entry->machine.mod)
+        return 0;
+    return error_refuse(&call->err, "changed", EAGAIN, "'%s' was changed meanwhile: try again",
+                        entry->machine.name);
+}
+
+int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct change *change))
+{
+    for (int i = 0; i < TRIES; i++) {
+        struct change change;
+        uint64_t revision;
+        int r = i > 0 ? api_operation_find(call) : 0;
+        if (r)
+            return r > 0 ? 0 : r;
+        r = call->read ? call->read(call) : api_read(call);
+        change_clear(&change);
+        if (!r)
+            r = fill(call, &change);
+        if (!r)
+            r = api_check_revision(call, record_view_machine(&call->view, call->operation.uuid));
+        if (r > 0)
+            change_clear(&change);
+        if (r < 0 || (r > 0 && !call->id[0]))
+            return r > 0 ? 0 : r;
+        r = api_operation_add(call, &change);
+        if (r)
+            return r;
+        api_audit_add(call, &change);
+        call->view.time_ms = record_client_time_ms(&call->records);
+        usage_follow(&call->view, &change, call->usage);
+        enum change_outcome outcome =
+            record_client_commit(&call->records, &change, &revision, &call->err);
+        if (outcome == CHANGE_COMMITTED) {
+            call->audit_written = true;
+            api_operation_end(call);
+            return 0;
+        }
+        // After a refusal the record has changed. If the outcome is unknown, the next read shows
+        // it.
+        if (outcome == CHANGE_UNKNOWN && i + 1 == TRIES)
+            return -EAGAIN;
+    }
+    return error_set(&call->err, EAGAIN, "others change it all the time: try again");
+}
+
+// ---- requests of the socket ----
+
+static void work(uv_work_t *request)
+{
+    struct job *job = request->data;
+    api_run(&job->caller, job->method, job->params, &job->result, &job->err);
+    api_jobs_count(job->caller.api->jobs, -1);
+}
+
+static void answer(uv_work_t *request, int status);
+
+static void free_job(struct job *job)
+{
+    json_decref(job->params);
+    free(job);
+}
+
+static bool is_remote(const struct job *job)
+{
+    return job->caller.role != API_LOCAL;
+}
+
+// A tenant counts as one, however many certificates it has.
+static bool is_same_caller(const struct api_caller *a, const struct api_caller *b)
+{
+    return strcmp(a->tenant, b->tenant) == 0 && (a->tenant[0] || strcmp(a->name, b->name) == 0);
+}
+
+// Whether the request may have to wait for a thread. Quick ones of this host never do: slow methods
+// run programs that ask this ferryd themselves.
+static bool is_limited(const struct job *job)
+{
+    return is_remote(job) || job->is_slow;
+}
+
+// One remote caller gets half of the threads, because some methods take a minute.
+static bool may_begin(const struct api_jobs *jobs, const struct job *job)
+{
+    const struct job *other;
+    unsigned count = 0, own = 0;
+    if (!is_limited(job))
+        return true;
+    TAILQ_FOREACH (other, &jobs->limited, link) {
+        count += is_remote(other) == is_remote(job);
+        own += is_same_caller(&other->caller, &job->caller);
+    }
+    return count < API_REMOTE_THREADS && (!is_remote(job) || own < API_REMOTE_THREADS / 2);
+}
+
+static void begin_job(struct job *job)
+{
+    struct api_jobs *jobs = job->caller.api->jobs;
+    api_jobs_count(jobs, 1);
+    if (is_limited(job))
+        TAILQ_INSERT_TAIL(&jobs->limited, job, link);
+    if (uv_queue_work(job->caller.api->loop, &job->work, work, answer) == 0)
+        return;
+    api_jobs_count(jobs, -1);
+    if (is_limited(job))
+        TAILQ_REMOVE(&jobs->limited, job, link);
+    control_request_fail(job->request, "failed", "can't start a thread for it");
+    free_job(job);
+}
+
+static void answer(uv_work_t *request, int status)
+{
+    struct job *job = request->data;
+    struct api_jobs *jobs = job->caller.api->jobs;
+    if (is_limited(job))
+        TAILQ_REMOVE(&jobs->limited, job, link);
+    if (job->err.code)
+        control_request_fail_error(job->request, &job->err);
+    else
+        control_request_reply(job->request, job->result);
+    free_job(job);
+    TAILQ_FOREACH (job, &jobs->waiting, link)
+        if (may_begin(jobs, job))
+            break;
+    if (job) {
+        TAILQ_REMOVE(&jobs->waiting, job, link);
+        begin_job(job);
+    }
+}
+
+static bool api_dispatch(void *opaque, const char *name, struct control_request *request,
+                         json_t *params)
+{
+    const struct api_caller *caller = opaque;
+    const struct api_method_entry *method = api_find_method(name);
+    if (!method || !api_method_is_here(method))
+        return false;
+    struct job *job = malloc(sizeof(*job));
+    if (!job) {
+        control_request_fail(request, "no-memory", "out of memory");
+        return true;
+    }
+    *job = (struct job){
+        .work.data = job,
+        .caller = *caller,
+        .request = request,
+        .method = method->name,
+        .is_slow = method->slow,
+        // This is a copy, because Jansson's reference counts aren't thread-safe.
+        .params = json_deep_copy(params),
+    };
+    struct api_jobs *jobs = caller->api->jobs;
+    if (may_begin(jobs, job))
+        begin_job(job);
+    else
+        TAILQ_INSERT_TAIL(&jobs->waiting, job, link);
+    return true;
+}
+
+static const char *const features[] = {"cluster", NULL};
+
+void api_service(struct api_caller *caller, struct control_service *service)
+{
+    *service =
+        (struct control_service){.dispatch = api_dispatch, .features = features, .opaque = caller};
+}
+
+int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *err)
+{
+    api->loop = loop;
+    snprintf(api->socket, sizeof(api->socket), "%s", path);
+    api->here = (struct api_caller){.api = api, .role = API_LOCAL};
+    api_service(&api->here, &api->service);
+    api->service.more = api->more;
+    api->tokens = calloc(1, sizeof(*api->tokens));
+    api->audit = calloc(1, sizeof(*api->audit));
+    api->jobs = calloc(1, sizeof(*api->jobs));
+    if (!api->tokens || !api->audit || !api->jobs)
+        return error_set(err, ENOMEM, "out of memory");
+    TAILQ_INIT(&api->jobs->waiting);
+    TAILQ_INIT(&api->jobs->limited);
+    pthread_mutex_init(&api->jobs->lock, NULL);
+    pthread_cond_init(&api->jobs->ended, NULL);
+    token_cache_init(api->tokens, &api->records);
+    audit_init(api->audit);
+    int fd = local_socket_listen(path, err);
+    return fd < 0 ? fd : control_server_create(&api->server, loop, fd, &api->service, err);
+}
+
+void api_stop(struct api *api)
+{
+    struct job *job;
+    control_server_destroy(api->server);
+    api->server = NULL;
+    while (api->jobs && (job = TAILQ_FIRST(&api->jobs->waiting))) {
+        TAILQ_REMOVE(&api->jobs->waiting, job, link);
+        control_request_fail(job->request, "busy", "this ferryd stops: ask another host");
+        free_job(job);
+    }
+}
+
+void api_await_end(const struct api *api)
+{
+    struct api_jobs *jobs = api->jobs;
+    if (!jobs)
+        return;
+    pthread_mutex_lock(&jobs->lock);
+    while (jobs->running)
+        pthread_cond_wait(&jobs->ended, &jobs->lock);
+    pthread_mutex_unlock(&jobs->lock);
+}
+
+void api_free(struct api *api)
+{
+    if (api->tokens)
+        token_cache_free(api->tokens);
+    free(api->tokens);
+    free(api->audit);
+    free(api->jobs);
+    api->jobs = NULL;
+    api->tokens = NULL;
+    api->audit = NULL;
+}

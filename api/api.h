@@ -1,0 +1,229 @@
+// ferryd's API for clients: JSON lines over a Unix socket, or over TLS (remote.h).
+// docs/reference/cluster.md has the methods. The server code is that of the machines' control
+// sockets.
+//
+// methods.h has the table of all methods, and runs them for the socket and for HTTPS. A thread of
+// the loop's pool serves each request of the socket, with its own connection to the store. So a
+// request that has to wait doesn't delay others.
+#pragma once
+
+#include <jansson.h>
+#include <uv.h>
+
+#include "base/control/control_server.h"
+#include "base/control/local_socket.h"
+#include "base/tls/tls.h"
+#include "cluster/records/origins.h"
+#include "cluster/records/record_client.h"
+#include "cluster/records/usage.h"
+#include "store/net/connection.h"
+
+enum {
+    API_CALLER_NAME_SIZE = TLS_NAME_SIZE + 32,
+    // Requests of the socket that run at a time, and may wait for the store or a machine's host:
+    // this many from other hosts. libuv gets twice as many threads, because the cluster itself
+    // needs some, for example to connect its members.
+    API_REMOTE_THREADS = 4,
+    API_THREADS = 2 * API_REMOTE_THREADS,
+};
+
+// The warning of a host that listens at loopback without certificates.
+#define API_UNPROTECTED                                                                            \
+    "this cluster was made without certificates, so every user of this host can change it. To "    \
+    "get "                                                                                         \
+    "certificates, make a backup (`ferry cluster backup`), and restore it with an empty data "     \
+    "directory (`ferry cluster restore`)"
+
+// What a caller may do. Each role includes those before it.
+enum api_role {
+    API_VIEWER,   // read
+    API_OPERATOR, // change machines and hosts, but not who has access
+    API_ADMIN,    // also give and take access over the network
+    API_LOCAL,    // everything, for users of this host
+};
+
+// Who calls a method. It has no pointers to strings, so that a thread can keep a copy.
+struct api;
+struct host_lease;
+struct api_caller {
+    const struct api *api;
+    enum api_role role;
+    char name[API_CALLER_NAME_SIZE];      // "client 'alice'"; "" is a user of this host
+    char origin[CONNECTION_ADDRESS_TEXT]; // its address, or ""
+    char tenant[NAME_LIMIT + 1];          // it sees only this tenant's machines; "" sees all
+};
+
+struct api {
+    // Set before the start, and constant afterwards.
+    const char *host;
+    const struct runtime_dir *dir; // of this host's machines
+    const char *address;           // of its member, for clients on other hosts
+    struct record_client records;  // addresses and certificates for api_call.records
+    struct shared_view *shared;
+    uint64_t election_max_ns;
+    uint64_t started_at;                // CLOCK_BOOTTIME
+    uint64_t drain_at_shutdown_ns;      // see `ferry cluster shutdown`
+    bool client_host;                   // this host has no member of the store
+    bool unprotected;                   // it listens at loopback without certificates
+    const struct control_service *more; // further methods for the Unix socket, or NULL
+    struct sampler *sampler;            // live numbers of this host and its machines
+    struct host_lease *_Atomic lease;   // this host's; NULL until it takes part in the cluster
+    struct events *events;              // for HTTPS (api/web/events.h), or NULL
+    uv_loop_t *loop;
+    char socket[LOCAL_SOCKET_PATH_LIMIT]; // where ferryd itself reaches it
+    struct api_caller here;
+    struct control_service service;
+    struct control_server *server;
+    struct api_jobs *jobs;
+    struct token_cache *tokens; // (tokens.h)
+    struct audit *audit;        // (audit.h)
+};
+
+// Returns what the owner of a valid certificate may do, without its origin.
+struct api_caller api_caller_of(const struct api *api, const struct tls_subject *subject);
+// Fills in the service for a caller, which must outlive it.
+void api_service(struct api_caller *caller, struct control_service *service);
+
+// Listens at the Unix socket `path`. Returns 0, or a negative errno and the message in `err`.
+int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *err);
+// Accepts no further requests.
+void api_stop(struct api *api);
+// Waits until no method runs any more for the socket. Not for the loop's thread.
+void api_await_end(const struct api *api);
+// Afterwards, when the loop has ended.
+void api_free(struct api *api);
+
+// ---- for the methods ----
+
+enum { AUDIT_ID_SIZE = 22 };
+
+// One call of a method.
+struct api_call {
+    const struct api *api;
+    const struct api_caller *caller;
+    const struct api_method_entry *method;
+    const json_t *params;
+    struct record_client records;
+    struct record_view view;
+    bool shares; // the view is that of api->shared, and must not be changed
+    // How api_change() reads the view. NULL: api_read().
+    int (*read)(struct api_call *call);
+    const char *removed;            // the host that api_remove_host() removes
+    struct machine_record *changed; // the texts of vm.set's change
+    struct usage_report disk_usage; // of a stopped machine whose disks it changes
+    char disks[DISK_SIZES_SIZE];
+    const struct usage_report *usage;  // that, or NULL
+    char *text;                        // a text that a change borrows; owned
+    char id[RECORD_NAME_SIZE];         // of the operation, or ""
+    struct operation_record operation; // its record; owns its texts
+    bool recorded;                     // the store has it
+    struct audit_record audit;         // (audit.h)
+    char audit_id[AUDIT_ID_SIZE];      // "": the method only reads
+    bool audit_written;
+    json_t *result; // set by the method
+    struct error err;
+};
+
+void api_call_open(struct api_call *call, const struct api *api, uint64_t timeout_ns);
+void api_call_close(struct api_call *call);
+
+// Reads the parameters of `cluster.init`, and checks whether they suit each other.
+int api_take_settings(const json_t *params, uint64_t election_max_ns,
+                      struct settings_record *settings, struct error *err);
+// Returns a string parameter, or NULL if there is none. The table of methods says which there are.
+const char *api_text(const struct api_call *call, const char *name);
+// Returns a number, or `fallback` if there is none.
+uint64_t api_number(const struct api_call *call, const char *name, uint64_t fallback);
+// Sends a request to the store whose answer is JSON. Returns NULL on an error.
+json_t *api_store_json(struct api_call *call, enum protocol_request kind);
+// Reads the status of this host's own member, which also answers without a leader. NULL on an
+// error.
+json_t *api_store_status(struct api_call *call);
+// Whether the leader has contact with one of its `members`.
+bool api_member_is_alive(const json_t *member);
+bool api_member_votes(const json_t *member);
+// Finds the object with that "name" in a list of members or client hosts. Returns NULL if there is
+// none, or if `name` is NULL.
+const json_t *api_find_name(const json_t *list, const char *name);
+
+// What the machines on a host need together.
+struct host_sums {
+    uint64_t machines, cpus, memory;
+    uint64_t reserved; // memory for machines that migrate to it
+};
+// Returns the sums of all hosts, in the order of the view, in newly allocated memory.
+struct host_sums *api_host_sums(const struct record_view *view);
+// Fails if the other voters that are up are no majority without this host.
+int api_check_removal(struct api_call *call, const json_t *members, const char *name);
+// Fails if the host has the only disks of machines, unless it was declared dead.
+int api_check_disks(struct api_call *call, const struct host_entry *host);
+// Removes the records of a host that is fenced and has no machines.
+int api_remove_host(struct api_call *call, const char *name);
+// Returns the state of a machine, as docs/reference/cluster.md lists them: "running", "pending",
+// ...
+const char *api_machine_state(const struct record_view *view, const struct machine_entry *entry);
+// Whether the caller may know what belongs to this tenant ("": to none).
+bool api_sees(const struct api_call *call, const char *tenant);
+// Returns the tenant to whom something new will belong: the caller's own, or the parameter "tenant"
+// of callers that see all. "" is none, and NULL an error.
+const char *api_choose_tenant(struct api_call *call);
+// Fails if there is no such tenant, or if a host is too old for tenants. call->view must have
+// everything.
+int api_check_tenant(struct api_call *call, const char *tenant);
+// Refuses parts of a description that a tenant can't choose itself, because they would let it reach
+// files, networks or ports of the hosts.
+int api_check_description(struct api_call *call, const json_t *description);
+// Writes the full name of a machine (record_name_of()). "web" is the caller's own machine, and
+// "acme/web" that of a tenant.
+void api_full_name(const struct api_call *call, const char *name, char out[RECORD_NAME_SIZE]);
+// Says that there is no such host.
+int api_refuse_host(struct api_call *call, const char *name);
+// Finds a machine that the caller sees by its name or UUID. Returns NULL if there is none.
+const struct machine_entry *api_search_machine(const struct api_call *call, const char *name);
+// Finds the machine of the parameter `name` (a name or UUID) in call->view. Returns NULL on an
+// error.
+const struct machine_entry *api_find_machine(struct api_call *call);
+// Fails if the parameter `revision` isn't that of the machine's record. api_change() also does
+// this.
+int api_check_revision(struct api_call *call, const struct machine_entry *entry);
+// Returns the origin of what the caller names (origins.h).
+enum origin api_origin(const struct api_call *call);
+// Fails if one of the machine's texts is too long for the store, or lets the guest reach what only
+// an administrator can allow.
+int api_check_texts(struct api_call *call, const struct machine_record *machine);
+// quota_reserve(), with the error's code. call->view must have all machines of the
+// tenant.
+int api_reserve(struct api_call *call, const char *uuid, const struct machine_record *after,
+                struct change *change);
+// Reads all records into call->view. Quick methods that change nothing share them, and must not
+// change the view. Fails if the cluster isn't initialised.
+int api_read(struct api_call *call);
+// The same, but a method that changes something needs no machines of other tenants.
+int api_read_machines_of(struct api_call *call, const char *tenant);
+// Reads only the machine of the parameter `name`, and the hosts that its records name.
+int api_read_machine(struct api_call *call);
+// The same, and all machines of its tenant, because api_reserve() needs them.
+int api_read_tenant(struct api_call *call);
+// Commits a change, and tries again until its outcome is known. Each time it reads call->view and
+// calls `fill`, which returns 0, or 1 if nothing is left to do, or an error. It also records the
+// operation.
+int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct change *change));
+
+// Changes the CPU time in a machine's record by the parameter `cpu_time`.
+int api_set_cpu_time(struct api_call *call);
+
+// ---- operations, for api_run() and api_change() ----
+
+// Chooses the ID: that of the request, or a new one if the method takes a while.
+int api_operation_begin(struct api_call *call);
+// Finds the record of an earlier call with this ID, or of an earlier try with an unknown outcome.
+// Returns 1 with the result of that call, 0 if there is none, or an error.
+int api_operation_find(struct api_call *call);
+// Notes the machine of the operation.
+void api_operation_note(struct api_call *call, const struct machine_entry *entry);
+// Adds the record to the change.
+int api_operation_add(struct api_call *call, struct change *change);
+// The change is committed. Adds the ID to the result.
+void api_operation_end(struct api_call *call);
+// Records the operation of a method that doesn't use api_change().
+int api_operation_record(struct api_call *call);

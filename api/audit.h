@@ -1,0 +1,40 @@
+// The audit: who changed what, when, from where, and with which result. Also refused attempts.
+//
+// A change that is made by one transaction has its entry in the same transaction. Methods that
+// change something in several steps (api_method_entry.several_steps) write it before the first one.
+// So no change that was carried out is missing, whatever happens to ferryd meanwhile.
+//
+// The manager removes the oldest entries. Attempts that changed nothing have records of their own
+// (RECORD_REFUSAL), so that failed attempts can't push changes out of the audit. ferryd's log has
+// everything.
+#pragma once
+
+#include <pthread.h>
+
+#include "api/api.h"
+#include "base/token_bucket.h"
+
+enum {
+    AUDIT_REFUSALS_RATE = 1, // a second, for one caller at one ferryd; others are only in its log
+    AUDIT_REFUSALS_BURST = 50,
+    AUDIT_CALLERS = 64, // by the checksum of their names, so that a few share a limit
+};
+
+struct audit {
+    pthread_mutex_t lock; // guards everything below
+    struct token_bucket refusals[AUDIT_CALLERS];
+};
+void audit_init(struct audit *audit);
+
+// Describes a call that may change something.
+void api_audit_begin(struct api_call *call);
+// Writes the entry before the first of several steps. Returns 0, or an error: then the call must
+// not go on.
+int api_audit_first(struct api_call *call);
+// Names the subject of the change by its name, where the caller has used its ID. So the entry can
+// be read when the subject is gone.
+void api_audit_name(struct api_call *call, const char *tenant, const char *name);
+// Adds the entry to the transaction that makes the change.
+void api_audit_add(struct api_call *call, struct change *change);
+// Completes the entry, with the method's result `r`.
+void api_audit_end(struct api_call *call, int r);

@@ -1,0 +1,316 @@
+#include "api/events/event_feed.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "api/events/events.h"
+#include "base/background.h"
+#include "base/bytes.h"
+#include "base/clock.h"
+#include "base/log.h"
+
+enum { CHECK_STOP_MS = 500, RETRY_MS = 200 };
+
+// A machine, so that events of its other records can have its name and tenant. It is known until
+// its tombstone is deleted.
+struct known_machine {
+    char uuid[UUID_TEXT_SIZE];
+    char name[NAME_LIMIT + 1];
+    char tenant[NAME_LIMIT + 1];
+};
+
+// ---- machines ----
+
+// Returns where the machine is, or where it belongs.
+static size_t event_feed_place_of(const struct event_feed *feed, const char *uuid, bool *known)
+{
+    size_t low = 0, high = feed->machine_count;
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+        if (strcmp(feed->machines[middle].uuid, uuid) < 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    *known = low < feed->machine_count && strcmp(feed->machines[low].uuid, uuid) == 0;
+    return low;
+}
+
+static struct known_machine *insert_machine(struct event_feed *feed, size_t at, const char *uuid)
+{
+    if (feed->machine_count == feed->machine_capacity) {
+        size_t capacity = feed->machine_capacity ? 2 * feed->machine_capacity : 64;
+        struct known_machine *machines = reallocarray(feed->machines, capacity, sizeof(*machines));
+        if (!machines)
+            return NULL;
+        feed->machines = machines;
+        feed->machine_capacity = capacity;
+    }
+    struct known_machine *machine = &feed->machines[at];
+    memmove(machine + 1, machine, (feed->machine_count - at) * sizeof(*machine));
+    feed->machine_count++;
+    *machine = (struct known_machine){0};
+    snprintf(machine->uuid, sizeof(machine->uuid), "%.36s", uuid);
+    return machine;
+}
+
+// Learns a machine's name and tenant from its record, or from its tombstone. Returns 0 or -ENOMEM.
+static int learn_machine(struct event_feed *feed, const struct record *record)
+{
+    bool known, is_machine = record->key.kind == RECORD_MACHINE;
+    if (!is_machine && record->key.kind != RECORD_TOMBSTONE)
+        return 0;
+    size_t at = event_feed_place_of(feed, record->key.name, &known);
+    if (known && !is_machine)
+        return 0;
+    struct known_machine *machine =
+        known ? &feed->machines[at] : insert_machine(feed, at, record->key.name);
+    if (!machine)
+        return -ENOMEM;
+    const union record_value *value = &record->value;
+    snprintf(machine->name, sizeof(machine->name), "%s",
+             is_machine ? value->machine.name : value->tombstone.name);
+    snprintf(machine->tenant, sizeof(machine->tenant), "%s",
+             is_machine ? value->machine.tenant : value->tombstone.tenant);
+    return 0;
+}
+
+static void event_feed_forget_machine(struct event_feed *feed, const char *uuid)
+{
+    bool known;
+    size_t at = event_feed_place_of(feed, uuid, &known);
+    if (!known)
+        return;
+    feed->machine_count--;
+    memmove(feed->machines + at, feed->machines + at + 1,
+            (feed->machine_count - at) * sizeof(*feed->machines));
+}
+
+// ---- one revision ----
+
+// The events of the revision that is being read.
+struct events {
+    uint64_t revision;
+    struct logged_event *list;
+    size_t count, capacity;
+};
+
+static int event_feed_add_event(struct event_feed *feed, struct events *events,
+                                const struct record_change *change)
+{
+    const struct record_key *key = &change->record->key;
+    bool known = false;
+    size_t at = event_feed_place_of(feed, key->name, &known);
+    const struct known_machine *machine = known ? &feed->machines[at] : NULL;
+    json_t *event =
+        event_describe(change, machine ? machine->name : "", machine ? machine->tenant : "");
+    if (!event)
+        return 0;
+    if (events->count == events->capacity) {
+        size_t capacity = events->capacity ? 2 * events->capacity : 8;
+        struct logged_event *list = reallocarray(events->list, capacity, sizeof(*list));
+        if (!list) {
+            json_decref(event);
+            return -ENOMEM;
+        }
+        events->list = list;
+        events->capacity = capacity;
+    }
+    struct logged_event *logged = &events->list[events->count];
+    *logged = (struct logged_event){.text = json_dumps(event, JSON_COMPACT)};
+    json_decref(event);
+    if (!logged->text)
+        return -ENOMEM;
+    logged->length = strlen(logged->text);
+    if (machine) {
+        memcpy(logged->uuid, machine->uuid, sizeof(logged->uuid));
+        record_name_of(machine->tenant, machine->name, logged->name);
+        memcpy(logged->tenant, machine->tenant, sizeof(logged->tenant));
+    }
+    events->count++;
+    return 0;
+}
+
+static int flush_events(struct event_feed *feed, struct events *events)
+{
+    if (!events->count)
+        return 0;
+    int r = event_log_add(feed->log, events->revision, events->list, events->count);
+    if (!r && feed->added)
+        feed->added(feed->context);
+    events->count = 0;
+    return r;
+}
+
+static void free_events(struct events *events)
+{
+    for (size_t i = 0; i < events->count; i++)
+        free(events->list[i].text);
+    free(events->list);
+}
+
+static int take_change(struct event_feed *feed, struct events *events, bool gone,
+                       const struct store_key_value *kv)
+{
+    struct record record = {0};
+    struct error err;
+    if (record_key_parse(kv->key, &record.key) || !event_is_of_interest(record.key.kind) ||
+        (!gone && record_decode(record.key.kind, kv->value, &record.value, &err)))
+        return 0; // perhaps of a later version
+    const struct record_change change = {.record = &record,
+                                         .gone = gone,
+                                         .revision = kv->mod_revision,
+                                         .version = kv->version,
+                                         .written_ms = feed->written_ms};
+    int r = 0;
+    if (events->revision != kv->mod_revision)
+        r = flush_events(feed, events);
+    events->revision = kv->mod_revision;
+    if (!r && !gone)
+        r = learn_machine(feed, &record);
+    if (!r)
+        r = event_feed_add_event(feed, events, &change);
+    if (gone && record.key.kind == RECORD_TOMBSTONE)
+        event_feed_forget_machine(feed, record.key.name);
+    record_free(record.key.kind, &record.value);
+    return r;
+}
+
+// ---- the watch ----
+
+// Takes one frame of the watch. It has all changes of some revisions.
+static int event_feed_take_frame(struct event_feed *feed, struct byte_reader *r)
+{
+    enum store_status status = (enum store_status)byte_reader_u8(r);
+    uint64_t revision = byte_reader_u64(r);
+    if (status != STORE_OK)
+        return status == STORE_COMPACTED ? -ENODATA : -EAGAIN;
+    uint32_t count = byte_reader_u32(r);
+    struct events events = {0};
+    int error = 0;
+    for (uint32_t i = 0; i < count && !r->failed && !error; i++) {
+        struct store_key_value kv;
+        uint8_t kind = byte_reader_u8(r);
+        if (!store_key_value_decode(r, &kv))
+            break;
+        // Deletions have no time of their own. Hosts write renewals all the time, so the last
+        // change is close.
+        uint64_t written_ms = record_written_ms(kv.value);
+        feed->written_ms = written_ms ? written_ms : feed->written_ms;
+        error = take_change(feed, &events, kind != STORE_PUT, &kv);
+    }
+    if (!error)
+        error = r->failed ? -ENODATA : flush_events(feed, &events);
+    free_events(&events);
+    if (!error) {
+        feed->through = revision;
+        event_log_advance(feed->log, revision);
+    }
+    return error;
+}
+
+static int event_feed_follow(struct event_feed *feed)
+{
+    struct store_client *client;
+    struct error err = {0};
+    int r = record_client_watch(&feed->records, feed->through + 1, &client, &err);
+    while (!r && !atomic_load(&feed->stop)) {
+        struct byte_reader payload;
+        uint16_t type;
+        r = store_client_next(client, CHECK_STOP_MS * NSEC_PER_MSEC, &type, &payload, &err);
+        if (r == -ETIMEDOUT)
+            r = 0;
+        else if (!r && type == PROTOCOL_EVENTS)
+            r = event_feed_take_frame(feed, &payload);
+    }
+    store_client_destroy(client);
+    return r;
+}
+
+// ---- the beginning ----
+
+static int learn_one(void *opaque, const struct store_key_value *kv, struct error *err)
+{
+    struct record record = {0};
+    if (record_key_parse(kv->key, &record.key) ||
+        record_decode(record.key.kind, kv->value, &record.value, NULL))
+        return 0; // perhaps of a later version
+    int r = learn_machine(opaque, &record);
+    record_free(record.key.kind, &record.value);
+    return r;
+}
+
+// Begins with the oldest revision that the store has.
+static int event_feed_begin(struct event_feed *feed)
+{
+    struct record_client *records = &feed->records;
+    struct error err;
+    uint64_t revision = 1;
+    int r;
+    do {
+        feed->machine_count = 0;
+        r = record_client_scan(records, RECORD_MACHINE, revision, learn_one, feed, &err);
+        if (!r)
+            r = record_client_scan(records, RECORD_TOMBSTONE, revision, learn_one, feed, &err);
+        if (r == -ENODATA)
+            revision = records->oldest;
+    } while (r == -ENODATA && !atomic_load(&feed->stop));
+    record_client_close(records);
+    if (r)
+        return r;
+    feed->through = revision;
+    event_log_reset(feed->log, revision);
+    return 0;
+}
+
+static void *event_feed_run(void *opaque)
+{
+    struct event_feed *feed = opaque;
+    bool begun = false;
+    background_begin();
+    while (!atomic_load(&feed->stop)) {
+        int r = begun ? 0 : event_feed_begin(feed);
+        begun = begun || !r;
+        if (!r)
+            r = event_feed_follow(feed);
+        // The log has a gap now, so it begins again. Clients that are behind learn that.
+        if (r == -ENODATA || r == -ENOMEM)
+            begun = false;
+        if (r && !atomic_load(&feed->stop))
+            nanosleep(&(struct timespec){.tv_nsec = RETRY_MS * (long)NSEC_PER_MSEC}, NULL);
+    }
+    return NULL;
+}
+
+// ---- start and stop ----
+
+int event_feed_start(struct event_feed *feed, struct error *err)
+{
+    feed->log = event_log_create();
+    if (!feed->log)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = pthread_create(&feed->thread, NULL, event_feed_run, feed);
+    if (r)
+        return error_set_errno(err, r, "a thread for events");
+    feed->started = true;
+    return 0;
+}
+
+void event_feed_stop(struct event_feed *feed)
+{
+    atomic_store(&feed->stop, true);
+    if (feed->started)
+        pthread_join(feed->thread, NULL);
+    feed->started = false;
+}
+
+void event_feed_free(struct event_feed *feed)
+{
+    event_log_free(feed->log);
+    feed->log = NULL;
+    free(feed->machines);
+    feed->machines = NULL;
+}

@@ -1,0 +1,37 @@
+// Fills the event log from a watch of the store: one for this ferryd, however many clients follow
+// the events.
+//
+// The log begins with the oldest revision that the store has. So a client can continue on any host,
+// also if ferryd there has just started.
+#pragma once
+
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "api/events/event_log.h"
+#include "cluster/records/record_client.h"
+
+struct known_machine;
+
+struct event_feed {
+    // Set before the start, and constant afterwards.
+    struct record_client records; // addresses and certificates
+    // Called after new events were added, on the feed's thread.
+    void (*added)(void *context);
+    void *context;
+
+    struct event_log *log;
+    pthread_t thread;
+    atomic_bool stop;
+    bool started;
+    // For the thread only.
+    struct known_machine *machines; // sorted by UUID
+    size_t machine_count, machine_capacity;
+    uint64_t through;    // the log has all events up to this revision
+    uint64_t written_ms; // when the last change was made
+};
+
+int event_feed_start(struct event_feed *feed, struct error *err);
+// Waits for the thread. The log remains until event_feed_free().
+void event_feed_stop(struct event_feed *feed);
+void event_feed_free(struct event_feed *feed);

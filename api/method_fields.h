@@ -1,0 +1,362 @@
+// What the methods of method_table.h take and return.
+#pragma once
+
+#include "api/methods.h"
+
+// What an entry leaves out is zero.
+#pragma GCC diagnostic ignored "-Wmissing-field-initializers"
+
+// Lists of fields, in which `optional` is the fourth member. A macro can't have parentheses around
+// them.
+// NOLINTBEGIN(bugprone-macro-parentheses)
+#define FIELDS(...)                                                                                \
+    (const struct api_field[])                                                                     \
+    {                                                                                              \
+        __VA_ARGS__,                                                                               \
+        {                                                                                          \
+            0                                                                                      \
+        }                                                                                          \
+    }
+// NOLINTEND(bugprone-macro-parentheses)
+#define PARAMS(...) .params = FIELDS(__VA_ARGS__)
+#ifdef API_CLIENT // ferry, which only calls the methods
+#define METHOD(function)       NULL, NULL, NULL
+#define CHANGE(function, read) NULL, NULL, NULL
+#define RESULT(...)            .result = NULL
+#else
+#define METHOD(function)       function, NULL, NULL
+#define CHANGE(function, read) NULL, function, read
+#define RESULT(...)            .result = FIELDS(__VA_ARGS__)
+#endif
+#define RELAYED(method, who, text, ...)                                                            \
+    {                                                                                              \
+        "vm." method, METHOD(NULL), who, .machine = (method), .summary = (text), ##__VA_ARGS__     \
+    }
+
+enum { OPTIONAL = true };
+
+// ---- fields that several methods have ----
+
+#define MACHINE                                                                                    \
+    {                                                                                              \
+        "name", API_STRING, "the machine's name or UUID", .min = 1, .max = RECORD_NAME_SIZE - 1    \
+    }
+#define HOST                                                                                       \
+    {                                                                                              \
+        "host", API_STRING, "the host's name", .min = 1, .max = NAME_LIMIT                         \
+    }
+#define REVISION                                                                                   \
+    {                                                                                              \
+        "revision", API_INTEGER, "from `vm.show`: `changed` if it isn't the present one", OPTIONAL \
+    }
+#define TENANT                                                                                     \
+    {                                                                                              \
+        "tenant", API_STRING, "the tenant's name", .min = 1, .max = NAME_LIMIT                     \
+    }
+// Of the result, if `operation` is set.
+#define OPERATION                                                                                  \
+    {                                                                                              \
+        "operation", API_STRING, "the ID of an [operation](#operationshow) that follows it"        \
+    }
+#define OPERATION_ID                                                                               \
+    {                                                                                              \
+        "id", API_STRING, "of the operation", .min = 1, .max = RECORD_NAME_SIZE - 1                \
+    }
+#define SEEN_INCARNATION                                                                           \
+    {                                                                                              \
+        "incarnation", API_INTEGER, "of the host, as the operator was shown"                       \
+    }
+
+#define STATES "pending|starting|running|paused|lease-lost|failed|stopped|lost|deleting|deleted"
+
+// Also of a deleted machine.
+#define MACHINE_BASICS                                                                             \
+    {"name", API_STRING, "its name"}, {"tenant", API_STRING, "to whom it belongs, or \"\""},       \
+        {"uuid", API_STRING, "its UUID"},                                                          \
+        {"desired", API_STRING, "the desired state", .values = "running|stopped|deleted"},         \
+        {"state", API_STRING, "the present state", .values = STATES},                              \
+        {"host", API_STRING, "its host, or \"\""}, {"epoch", API_INTEGER, "of its owner record"},  \
+        {"reason", API_STRING, "why it is in this state, or \"\""},                                \
+        {"waits", API_STRING, "what it waits for, or \"\""},                                       \
+    {                                                                                              \
+        "stuck", API_BOOLEAN, "an operator has to do something about it"                           \
+    }
+#define MACHINE_DETAILS                                                                            \
+    {"incarnation", API_INTEGER, "of its host", OPTIONAL},                                         \
+        {"since_ms", API_INTEGER,                                                                  \
+         "when a host has reported this state, in ms since 1970; 0: never", OPTIONAL},             \
+        {"cpus", API_INTEGER, "number of vCPUs", OPTIONAL},                                        \
+        {"memory", API_INTEGER, "bytes", OPTIONAL},                                                \
+        {"restart", API_STRING, "what happens when it ends by itself", OPTIONAL,                   \
+         .values = "always|on-failure|never"},                                                     \
+        {"ha", API_BOOLEAN, "it starts elsewhere when its host is lost", OPTIONAL},                \
+        {"restarts", API_INTEGER, "after failures", OPTIONAL},                                     \
+        {"queue_position", API_INTEGER, "of its migration, from 1 on; 0: none waits", OPTIONAL},   \
+    {                                                                                              \
+        "pending_cleanup", API_STRINGS, "hosts that haven't cleaned up a deleted machine",         \
+            OPTIONAL                                                                               \
+    }
+
+static const struct api_field machine_fields[] = {MACHINE_BASICS, MACHINE_DETAILS, {0}};
+
+static const struct api_field migration_fields[] = {
+    {"stage", API_STRING, "", .values = "reserved|incoming|switching|done|aborted"},
+    {"id", API_STRING, ""},
+    {"target", API_STRING, "the host"},
+    {0},
+};
+
+static const struct api_field host_fields[] = {
+    {"name", API_STRING, "its name"},
+    {"state", API_STRING, "", .values = "alive|drained|dead|unreported|unknown"},
+    {"role", API_STRING,
+     "in the store: leader, voter, learner, leaving, joining, client, witness or \"\"", OPTIONAL},
+    {"incarnation", API_INTEGER, "grows when the host registers again", OPTIONAL},
+    {"cpus", API_INTEGER, "for machines", OPTIONAL},
+    {"cpus_used", API_INTEGER, "by its machines", OPTIONAL},
+    {"memory", API_INTEGER, "bytes for machines", OPTIONAL},
+    {"memory_used", API_INTEGER, "by its machines", OPTIONAL},
+    {"memory_reserved", API_INTEGER, "for machines that migrate to it", OPTIONAL},
+    {"machines", API_INTEGER, "how many it has", OPTIONAL},
+    {"version", API_STRING, "of ferryd", OPTIONAL},
+    {"address", API_STRING, "for clients", OPTIONAL},
+    {"labels", API_STRINGS, "", OPTIONAL},
+    {"nets", API_STRINGS, "", OPTIONAL},
+    {"pools", API_OBJECTS,
+     "`name`, `path`, `shared`, `type`, `closed` (to clients), `size`, `free`, `error`", OPTIONAL},
+    {"directories", API_OBJECTS, "what clients may name: `role`, `path`, `read_only`", OPTIONAL},
+    {"cpu_level", API_INTEGER, "of the x86-64 psABI", OPTIONAL},
+    {"cpu_id", API_STRING, "equal for CPUs of the same model", OPTIONAL},
+    {"cpu_ratio", API_INTEGER, "overcommit in thousandths", OPTIONAL},
+    {"memory_ratio", API_INTEGER, "overcommit in thousandths", OPTIONAL},
+    {0},
+};
+
+static const struct api_field settings_fields[] = {
+    {"cluster", API_STRING, "its ID"},
+    {"generation", API_INTEGER, "grows with each restore"},
+    {"held", API_BOOLEAN, "after a restore: machines don't start yet"},
+    {"lease_ns", API_INTEGER, "of a host"},
+    {"deadline_ns", API_INTEGER, "of its machines"},
+    {"renew_ns", API_INTEGER, "between renewals"},
+    {"stop_ns", API_INTEGER, "for a machine to stop"},
+    {"drift_ppm", API_INTEGER, "how much clocks may differ"},
+    {"failsafe", API_BOOLEAN, "machines may continue without the store"},
+    {0},
+};
+
+static const struct api_field member_fields[] = {
+    {"id", API_STRING, ""},
+    {"name", API_STRING, "of its host"},
+    {"role", API_STRING, "", .values = "leader|voter|learner|leaving|joining"},
+    {"desired_role", API_STRING, "what an operator has requested, or \"auto\"", OPTIONAL},
+    {"peer", API_STRING, "its address for members"},
+    {"client", API_STRING, "its address for clients"},
+    {"match", API_INTEGER, "the last entry of the log that it has stored", .nullable = true},
+    {"alive", API_BOOLEAN, "the leader has contact with it", OPTIONAL},
+    {0},
+};
+
+static const struct api_field client_fields[] = {
+    {"name", API_STRING, ""},
+    {"tenant", API_STRING, "whose machines it sees; \"\": all"},
+    {"id", API_STRING, ""},
+    {"read_only", API_BOOLEAN, ""},
+    {"revoked", API_BOOLEAN, ""},
+    {"made", API_INTEGER, "seconds since 1970"},
+    {"ends", API_INTEGER, "seconds since 1970"},
+    {0},
+};
+
+static const struct api_field limit_fields[] = {
+    {"machines", API_INTEGER, "number", OPTIONAL, .nullable = true},
+    {"cpus", API_INTEGER, "of running machines", OPTIONAL, .nullable = true},
+    {"memory", API_INTEGER, "bytes, of running machines", OPTIONAL, .nullable = true},
+    {"disk", API_INTEGER, "bytes", OPTIONAL, .nullable = true},
+    {"labels", API_OBJECT, "for each label a number of running machines", OPTIONAL,
+     .nullable = true},
+    {"networks", API_STRING,
+     "what its machines reach by `--net user`, such as `internet,10.1.0.0/16`; from their next "
+     "start on",
+     OPTIONAL, .nullable = true},
+    {0},
+};
+
+static const struct api_field tenant_fields[] = {
+    {"name", API_STRING, ""},
+    {"limits", API_OBJECT, "what its machines may use together; without a member there is no limit",
+     .fields = limit_fields},
+    {"use", API_OBJECT, "what they use", .fields = limit_fields},
+    {0},
+};
+
+static const struct api_field usage_fields[] = {
+    {"name", API_STRING, ""},
+    {"uuid", API_STRING, ""},
+    {"tenant", API_STRING, "or \"\""},
+    {"machine_hours", API_NUMBER, "in which it ran"},
+    {"vcpu_hours", API_NUMBER, "these hours, multiplied by its vCPUs"},
+    {"memory_gib_hours", API_NUMBER, "these hours, multiplied by its memory"},
+    {"disk_gib_hours", API_NUMBER, "the size of its disks times hours, also while it was stopped"},
+    {0},
+};
+
+#define TOKEN_BASICS                                                                               \
+    {"id", API_STRING, ""}, {"name", API_STRING, "for people"},                                    \
+        {"role", API_STRING, "", .values = "viewer|operator|admin"},                               \
+        {"tenant", API_STRING, "whose machines it sees; \"\": all"},                               \
+    {                                                                                              \
+        "ends", API_INTEGER, "seconds since 1970"                                                  \
+    }
+static const struct api_field token_fields[] = {
+    TOKEN_BASICS, {"made", API_INTEGER, "seconds since 1970"}, {0}};
+
+static const struct api_field audit_fields[] = {
+    {"id", API_STRING, "begins with the time"},
+    {"time_ms", API_INTEGER, "since 1970, by the clock of `host`"},
+    {"who", API_STRING, "a client, token or host, or `local user`"},
+    {"origin", API_STRING, "its address, or \"\""},
+    {"tenant", API_STRING, "to whom it belongs, or \"\""},
+    {"host", API_STRING, "that carried it out"},
+    {"method", API_STRING, ""},
+    {"target", API_STRING, "the machine, host, tenant or token"},
+    {"result", API_STRING, "`begun`: ferryd has ended before it knew the result",
+     .values = "begun|done|failed|refused"},
+    {"reason", API_STRING, "of a failure or refusal, or \"\""},
+    {0},
+};
+
+static const struct api_field verdict_fields[] = {
+    {"host", API_STRING, "its name"},
+    {"reason", API_STRING, "one of [placement's reasons](../internals/placement.md)"},
+    {"text", API_STRING, "the reason as a sentence"},
+    {"score", API_INTEGER, "the host with the highest one is the best"},
+    {0},
+};
+
+static const struct api_field image_fields[] = {
+    {"name", API_STRING, "such as `debian:12`"},
+    {"title", API_STRING, "or \"\""},
+    {"published", API_BOOLEAN, "hosts download it when they need it"},
+    {"stored", API_INTEGER, "bytes on the host that answers; 0: it isn't there"},
+    {0},
+};
+
+static const struct api_field copy_fields[] = {
+    {"host", API_STRING, "its name"},
+    {"address", API_STRING, "of the other computer"},
+    {"time_ms", API_INTEGER, "since 1970"},
+    {0},
+};
+
+static const struct api_field event_fields[] = {
+    {"event", API_STRING, "[what happened](cluster-api.md#methods)",
+     .values = "desired|owner|state|delete|gone|cleanup|cleaned-up|host-joined|host-changed|host-"
+               "alive|host-dead|declared-dead|host-removed|host-copied"},
+    {"time", API_STRING, "UTC, by the clock of the host that made the change; or \"\""},
+    {"revision", API_INTEGER, "of the store"},
+    {"uuid", API_STRING, "of the machine, or \"\""},
+    {"name", API_STRING, "of the machine, or \"\""},
+    {"tenant", API_STRING, "of the machine, if it has one", OPTIONAL},
+    {"desired", API_STRING, "", OPTIONAL},
+    {"migrate_to", API_STRING, "", OPTIONAL},
+    {"stage", API_STRING, "", OPTIONAL},
+    {"host", API_STRING, "", OPTIONAL},
+    {"epoch", API_INTEGER, "", OPTIONAL},
+    {"migration", API_STRING, "", OPTIONAL},
+    {"target", API_STRING, "", OPTIONAL},
+    {"state", API_STRING, "", OPTIONAL},
+    {"reason", API_STRING, "", OPTIONAL},
+    {"hosts", API_STRINGS, "", OPTIONAL},
+    {"draining", API_BOOLEAN, "", OPTIONAL},
+    {"incarnation", API_INTEGER, "", OPTIONAL},
+    {0},
+};
+
+#define OPERATION_FIELDS                                                                           \
+    {"id", API_STRING, ""}, {"method", API_STRING, "that began it"},                               \
+        {"name", API_STRING, "of its machine or host, or \"\""},                                   \
+        {"uuid", API_STRING, "of its machine, or \"\""},                                           \
+        {"state", API_STRING, "`cancelled` also if a later change has replaced it",                \
+         .values = OPERATION_STATES},                                                              \
+        {"message", API_STRING, "what it is doing, or why it has failed or was cancelled"},        \
+        {"percent", API_INTEGER, "of the work that is done, if known", OPTIONAL},                  \
+        {"begun_ms", API_INTEGER, "since 1970"}, {"ended_ms", API_INTEGER, "since 1970, or 0"},    \
+    {                                                                                              \
+        "result", API_OBJECT, "of the method", OPTIONAL                                            \
+    }
+#define OPERATION_STATES "running|done|failed|cancelled"
+
+static const struct api_field operation_fields[] = {OPERATION_FIELDS, {0}};
+
+// ---- live numbers ----
+
+#define SINCE_MS                                                                                   \
+    {                                                                                              \
+        "since_ms", API_INTEGER, "only samples after this time in ms since 1970", OPTIONAL         \
+    }
+#define INTERVAL                                                                                   \
+    {                                                                                              \
+        "interval_ms", API_INTEGER, "between two samples"                                          \
+    }
+
+// Each list has one value for each time.
+static const struct api_field host_samples[] = {
+    {"time_ms", API_INTEGERS, "since 1970"},
+    {"cpu_user", API_INTEGERS, "thousandths of a CPU, of all CPUs together"},
+    {"cpu_system", API_INTEGERS, "the same"},
+    {"cpu_steal", API_INTEGERS, "the same: taken by the host's own hypervisor"},
+    {"cpu_idle", API_INTEGERS, "the same"},
+    {"memory_used", API_INTEGERS, "bytes"},
+    {"disk_read", API_INTEGERS, "bytes per second"},
+    {"disk_written", API_INTEGERS, "bytes per second"},
+    {"net_received", API_INTEGERS, "bytes per second"},
+    {"net_sent", API_INTEGERS, "bytes per second"},
+    {0},
+};
+static const struct api_field machine_samples[] = {
+    {"time_ms", API_INTEGERS, "since 1970"},
+    {"cpu", API_INTEGERS, "thousandths of a CPU, of all vCPUs together"},
+    {"cpu_steal", API_INTEGERS, "the same: vCPUs that were ready, but waited for a CPU"},
+    {"memory_used", API_INTEGERS, "bytes that the host holds for it"},
+    {"disk", API_INTEGERS, "bytes per second"},
+    {"net_received", API_INTEGERS, "bytes per second"},
+    {"net_sent", API_INTEGERS, "bytes per second"},
+    {0},
+};
+static const struct api_field machine_now[] = {
+    {"uuid", API_STRING, ""},
+    {"name", API_STRING, ""},
+    {"state", API_STRING, "as its process reports it"},
+    {"cpu", API_INTEGER, "the last sample, as in the fields below", OPTIONAL},
+    {"cpu_steal", API_INTEGER, "", OPTIONAL},
+    {"memory_used", API_INTEGER, "", OPTIONAL},
+    {"disk", API_INTEGER, "", OPTIONAL},
+    {"net_received", API_INTEGER, "", OPTIONAL},
+    {"net_sent", API_INTEGER, "", OPTIONAL},
+    {0},
+};
+static const struct api_field finding_fields[] = {
+    {"kind", API_STRING, "what it is about, for programs"},
+    {"weight", API_NUMBER, "how much it slows the machine down: from 0 (not at all) to 1"},
+    {"text", API_STRING, "a sentence"},
+    {"action", API_STRING, "what to do, or \"\""},
+    {0},
+};
+
+static const struct api_field etcd_fields[] = {
+    {"endpoints", API_STRINGS, "http://HOST:PORT or https://HOST:PORT"},
+    {"prefix", API_STRING, "of all keys; ends with /", .min = 1, .max = 255},
+    {"user", API_STRING, "", OPTIONAL},
+    {"password", API_STRING, "", OPTIONAL},
+    {"ca", API_STRING, "certificate in PEM", OPTIONAL},
+    {"certificate", API_STRING, "of the client, in PEM", OPTIONAL},
+    {"key", API_STRING, "of the client, in PEM", OPTIONAL},
+    {0},
+};
+
+#define ETCD                                                                                       \
+    {                                                                                              \
+        "etcd", API_OBJECT, "where the cluster keeps its data (on its hosts)", OPTIONAL,           \
+            .fields = etcd_fields                                                                  \
+    }

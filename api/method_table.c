@@ -1,0 +1,1 @@
+#include "api/method_table.h"

@@ -1,0 +1,168 @@
+#include "api/methods.h"
+
+#include <string.h>
+
+#include "api/audit.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "cluster/agent/host_lease.h"
+
+// Logs changes that are requested from elsewhere.
+static void log_request(const struct api_caller *caller, const char *method, const json_t *params)
+{
+    const char *name = json_string_value(json_object_get(params, "name"));
+    if (!name)
+        name = json_string_value(json_object_get(params, "host"));
+    if (caller->name[0])
+        log_info("%s at %s: %s%s%s", caller->name, caller->origin, method, name ? " " : "",
+                 name ? name : "");
+}
+
+static int refuse_on_client_host(const struct api *api, const struct api_method_entry *method,
+                                 const json_t *params, struct error *err)
+{
+    const char *host = json_string_value(json_object_get(params, "host"));
+    bool other = host && strcmp(host, api->host) != 0;
+    if (!api->client_host || method->client_host == API_ALLOWED ||
+        (method->client_host == API_OWN_HOST && !other))
+        return 0;
+    return error_set(err, EPERM,
+                     "'%s' is a client host: do this on a host that is a member of the store "
+                     "(`ferry cluster hosts`), or with a client's certificate (--cluster)",
+                     api->host);
+}
+
+// Checks whether the caller may use the method at all.
+static int check_caller(const struct api_caller *caller, const struct api_method_entry *method,
+                        const json_t *params, struct error *err)
+{
+    if (method->role > caller->role) {
+        log_info("%s at %s: %s: refused", caller->name, caller->origin, method->name);
+        return error_set(err, EPERM,
+                         "%s may not do this (%s): its certificate doesn't allow it, or it must be "
+                         "done on a host",
+                         caller->name, method->name);
+    }
+    if (caller->tenant[0] && !method->for_tenants)
+        return error_set(err, EPERM, "%s belongs to the tenant '%s', which may not do this (%s)",
+                         caller->name, caller->tenant, method->name);
+    return refuse_on_client_host(caller->api, method, params, err);
+}
+
+static const char *list_names(const json_t *names, char *out, size_t size)
+{
+    size_t i, used = 0;
+    const json_t *name;
+    out[0] = 0;
+    json_array_foreach(names, i, name)
+    {
+        if (used < size)
+            used += (size_t)snprintf(out + used, size - used, "%s%s", i ? ", " : "",
+                                     json_string_value(name));
+    }
+    return out;
+}
+
+// The store didn't answer, or has no leader. Adds to the error what this host's own member knows
+// about the reason.
+static void explain_silence(struct api_call *call)
+{
+    struct error why = call->err;
+    if (why.answer || (why.code != EAGAIN && why.code != ETIMEDOUT))
+        return;
+    json_auto_t *status = call->api->client_host ? NULL : api_store_status(call);
+    bool silent = !status || json_is_null(json_object_get(status, "leader"));
+    const char *fault = json_string_value(json_object_get(status, "fault"));
+    call->err = why;
+    if (silent && fault)
+        error_set(&call->err, why.code, "etcd, which has this cluster's data: %s", fault);
+    char names[200];
+    list_names(json_object_get(status, "silent_voters"), names, sizeof(names));
+    silent = silent && !fault;
+    if (!silent)
+        return;
+    error_set(&call->err, why.code,
+              "%.300s; %s%s. Nothing can be changed until a majority of the voters is back "
+              "(docs/reference/cluster.md, \"the store has no majority\")",
+              why.message,
+              call->api->client_host ? "this host reaches no member that knows who leads"
+              : names[0]             ? "this host's member knows of no leader: it doesn't hear "
+                                     : "this host's member knows of no leader: it is cut off, or a "
+                                       "majority of the voters is down",
+              names);
+}
+
+// Adds to an error of the store that machines continue all the same.
+static void explain_confirmations(struct api_call *call)
+{
+    struct host_lease *lease = call->api->lease;
+    struct error why = call->err;
+    if ((why.code == EAGAIN || why.code == ETIMEDOUT) && lease && host_lease_is_confirmed(lease))
+        error_set(&call->err, why.code,
+                  "%.700s. This host's machines run on confirmations of all other hosts until the "
+                  "store is back (failsafe mode)",
+                  why.message);
+}
+
+// Calls the method, unless an earlier call with the same ID has made the change.
+static int call_once(struct api_call *call)
+{
+    int r = api_operation_begin(call);
+    if (!r && api_text(call, "request"))
+        r = api_operation_find(call);
+    if (r > 0)
+        call->audit_id[0] = 0; // the earlier call has an entry
+    if (r)
+        return r > 0 ? 0 : r;
+    r = api_audit_first(call);
+    call->read = call->method->read;
+    if (!r)
+        r = call->method->call ? call->method->call(call) : api_change(call, call->method->change);
+    return r ? r : api_operation_record(call);
+}
+
+// `refused` is an error in *err, because of which the method isn't called: then this only writes
+// the audit.
+static int call_method(const struct api_caller *caller, const struct api_method_entry *method,
+                       const json_t *params, int refused, json_t **result, struct error *err)
+{
+    struct api_call call;
+    api_call_open(&call, caller->api, 5 * NSEC_PER_SEC);
+    call.caller = caller;
+    call.method = method;
+    call.params = params;
+    call.err = *err;
+    api_audit_begin(&call);
+    int r = refused ? refused : call_once(&call);
+    if (r && !refused) {
+        explain_silence(&call);
+        explain_confirmations(&call);
+    }
+    api_audit_end(&call, r);
+    if (r) {
+        json_decref(call.result);
+    } else {
+        *result = call.result ? call.result : json_object();
+    }
+    *err = call.err;
+    api_call_close(&call);
+    return r;
+}
+
+int api_run(const struct api_caller *caller, const char *name, const json_t *params,
+            json_t **result, struct error *err)
+{
+    const struct api_method_entry *method = api_find_method(name);
+    *result = NULL;
+    *err = (struct error){0};
+    if (!method || !api_method_is_here(method))
+        return error_refuse(err, "unknown-method", ENOSYS, "there is no method '%s'", name);
+    int r = check_caller(caller, method, params, err);
+    if (!r)
+        r = api_check_params(method, params, err);
+    if (!r && api_method_changes(method))
+        log_request(caller, name, params);
+    if (!r || api_method_changes(method))
+        r = call_method(caller, method, params, r, result, err);
+    return r;
+}

@@ -1,0 +1,149 @@
+// The methods of ferryd's API. One table has all that is known about them (method_table.h). The
+// checks of the socket and of HTTPS, the rights, the audit, the HTTP routes, /openapi.json, the
+// reference page, `ferry api` and what `ferry relay` passes on to machines come from it.
+//
+// To add a method, add an entry to the table and write its function (api.h has what it needs).
+#pragma once
+
+#include "api/api.h"
+
+enum api_type {
+    API_STRING,
+    API_INTEGER,
+    API_NUMBER, // also with a fraction
+    API_BOOLEAN,
+    API_OBJECT,
+    API_STRINGS,  // a list
+    API_INTEGERS, // a list
+    API_OBJECTS,  // a list
+};
+
+// A parameter, or a field of a result.
+struct api_field {
+    const char *name; // NULL ends a list of fields
+    enum api_type type;
+    const char *help;               // a phrase for the reference page
+    bool optional;                  // may be left out
+    bool nullable;                  // may be null
+    int64_t min, max;               // of a number, or a string's length; max 0: no upper limit
+    const char *values;             // the only values of a string: "always|never"
+    const struct api_field *fields; // of an object, or of the objects in a list; NULL: not listed
+};
+
+// What a client host may do with a method. Its certificate allows less than a member's.
+enum api_client_rule {
+    API_ALLOWED,
+    API_OWN_HOST, // only if the parameter "host" names it
+    API_MEMBERS_ONLY,
+};
+
+// Returns 0, or a negative errno and the message in call->err.
+typedef int api_method(struct api_call *call);
+// Fills in the transaction that makes the method's change, after the view was read. It may be
+// called several times. Returns 0, or 1 if nothing is left to do, or a negative errno.
+typedef int api_fill(struct api_call *call, struct change *change);
+
+struct api_method_entry {
+    const char *name; // NULL ends the table
+    // NULL: ferryd's socket has it elsewhere (struct api, `more`), because it passes descriptors,
+    // or only `machine` has it.
+    api_method *call;
+    api_fill *change;                 // instead, for a method that is one transaction
+    api_method *read;                 // what that needs to know; NULL: api_read()
+    enum api_role role;               // that the caller needs
+    enum api_client_rule client_host; // what a client host may do
+    bool slow;                        // it waits for programs or other hosts
+    bool reads;                       // it changes nothing, though it isn't for viewers
+    bool several_steps;               // its change isn't one transaction (audit.h)
+    bool for_tenants;                 // callers with a tenant may use it, and it shows only theirs
+    bool operation;                   // its change takes a while after it has returned
+    const char *verb, *path;          // of HTTP: "POST", "/v1/hosts/{host}/drain"; NULL: none
+    const char *summary;              // a sentence for the reference page
+    // The method of the machine's own process that does this (docs/reference/control.md). NULL:
+    // none. `ferry relay` passes it on for callers on other hosts.
+    const char *machine;
+    const char *reads_without; // the machine's method changes nothing without this parameter
+    const char *here_only;     // a parameter that only callers on the machine's host may use
+    bool is_frequent;          // one command calls it many times, so it isn't in the audit
+    const struct api_field *params, *result; // NULL: none
+};
+
+extern const struct api_method_entry api_methods[];
+
+// Returns NULL if there is none.
+const struct api_method_entry *api_find_method(const char *name);
+// Finds the entry of a method of machines' own processes. NULL: callers elsewhere can't use it.
+const struct api_method_entry *api_find_machine_method(const char *name);
+static inline bool api_method_changes(const struct api_method_entry *method)
+{
+    return method->role != API_VIEWER && !method->reads;
+}
+// Whether the table has the method's function.
+static inline bool api_method_is_here(const struct api_method_entry *method)
+{
+    return method->call || method->change;
+}
+// Whether ferryd has the method, and not only the machine's process.
+static inline bool api_method_is_served(const struct api_method_entry *method)
+{
+    return method->path || !method->machine;
+}
+// Whether the caller's role and tenant allow the method at all.
+static inline bool api_may_call(const struct api_caller *caller,
+                                const struct api_method_entry *method)
+{
+    return method->role <= caller->role && (!caller->tenant[0] || method->for_tenants);
+}
+// Compares a path with a pattern, such as "/v1/machines/{name}/start". Returns the part that
+// matches "{...}", which is never empty, or "" if the pattern has none. There can be one.
+bool api_match_path(const char *pattern, const char *path, const char **part, size_t *length);
+// Finds the method for an HTTP request, by its verb and decoded path, and adds the parameters in
+// the path to `params`. Returns NULL if there is none. Then `*allowed` is "" if nothing is at that
+// path, or the verbs that are possible there, as the header Allow has them.
+enum { API_ALLOWED_SIZE = 64 };
+const struct api_method_entry *api_find_route(const char *verb, const char *path, json_t *params,
+                                              char allowed[API_ALLOWED_SIZE]);
+// Adds a parameter that came as text, in a query or a header. Fails if the method has no such
+// parameter, or if the text doesn't suit its type.
+int api_add_text(const struct api_method_entry *method, const char *name, const char *text,
+                 json_t *params, struct error *err);
+// Whether the method has the parameter `request`, which the table doesn't list.
+bool api_takes_request(const struct api_method_entry *method);
+// Checks the names, types and limits of all parameters. `params` may be NULL.
+int api_check_params(const struct api_method_entry *method, const json_t *params,
+                     struct error *err);
+
+// Runs a method in the calling thread, which may have to wait for the store. Checks first whether
+// the caller may do it, and the parameters (an object, or NULL). Returns 0 and the result, which
+// the caller releases. Otherwise it returns a negative errno, and the error. No other thread may
+// use `params` meanwhile.
+int api_run(const struct api_caller *caller, const char *method, const json_t *params,
+            json_t **result, struct error *err);
+
+// Describes the methods that HTTP offers as an OpenAPI 3.1 document. NULL without memory.
+json_t *api_openapi(void);
+
+// Describes a new machine from the image that the parameters of vm.create name. The caller releases
+// *description.
+int api_image_describe(struct api_call *call, json_t **description);
+
+api_fill api_cluster_set, api_cluster_drain, api_cluster_undrain;
+api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
+api_fill api_vm_start, api_vm_restore, api_vm_stop, api_vm_delete;
+api_fill api_vm_migrate, api_vm_cancel_migration;
+api_method api_cluster_init, api_cluster_join, api_cluster_restore, api_cluster_release;
+api_method api_cluster_status, api_cluster_hosts;
+api_method api_cluster_remove, api_cluster_leave, api_cluster_voter, api_cluster_declare_dead;
+api_method api_cluster_token, api_cluster_clients, api_cluster_client_certificate;
+api_method api_cluster_client_revoke, api_cluster_tenants;
+api_method api_vm_list, api_vm_show, api_vm_explain, api_vm_events;
+api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
+api_method api_image_list;
+api_method api_operation_list, api_operation_show, api_operation_cancel;
+api_method api_usage_show;
+api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;
+api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migration;
+api_method api_vm_cpu;
+// Calls the machine's own method with the same parameters.
+api_method api_vm_forward;
+api_method api_cluster_audit, api_audit_write;

@@ -1,0 +1,677 @@
+// cluster.init, status, hosts, token, drain, undrain, remove
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/methods.h"
+#include "base/clock.h"
+#include "base/hex.h"
+#include "base/json_fields.h"
+#include "cluster/agent/host_lease.h"
+#include "cluster/manager/migration_queue.h"
+#include "cluster/records/facts.h"
+#include "store/client/store_admin.h"
+
+// ---- init ----
+
+static void api_cluster_take_time(const json_t *params, const char *name, uint64_t *ns)
+{
+    const json_t *value = json_object_get(params, name);
+    if (value)
+        *ns = (uint64_t)json_integer_value(value);
+}
+
+int api_take_settings(const json_t *params, uint64_t election_max_ns,
+                      struct settings_record *settings, struct error *err)
+{
+    settings_default(settings);
+    api_cluster_take_time(params, "lease_ns", &settings->lease_ns);
+    api_cluster_take_time(params, "deadline_ns", &settings->deadline_ns);
+    api_cluster_take_time(params, "renew_ns", &settings->renew_ns);
+    api_cluster_take_time(params, "stop_ns", &settings->stop_ns);
+    return settings_check_new(settings, election_max_ns, err);
+}
+
+int api_cluster_init(struct api_call *call)
+{
+    struct settings_record settings;
+    struct change change;
+    struct uuid uuid;
+    uint64_t revision;
+    int r = api_take_settings(call->params, call->api->election_max_ns, &settings, &call->err);
+    if (!r && uuid_generate_random(&uuid))
+        r = error_set(&call->err, EIO, "this host gives no random bytes");
+    if (r)
+        return r;
+    uuid_format(&uuid, settings.cluster);
+    change_clear(&change);
+    change_compare(&change, RECORD_SETTINGS, "", 0);
+    change_put(&change, RECORD_SETTINGS, "")->settings = settings;
+    switch (record_client_commit(&call->records, &change, &revision, &call->err)) {
+    case CHANGE_COMMITTED:
+        call->result = json_pack("{s:s}", "cluster", settings.cluster);
+        return 0;
+    case CHANGE_REFUSED:
+        return error_set(&call->err, EBUSY, "this cluster is set up already");
+    default:
+        return error_prefix(&call->err, "the outcome is unknown");
+    }
+}
+
+// ---- reading ----
+
+static json_t *settings_json(const struct settings_record *s)
+{
+    return json_from_fields((struct json_field[]){
+        {"cluster", json_string(s->cluster)},
+        {"generation", json_integer(s->generation)},
+        {"held", json_boolean(s->held)},
+        {"lease_ns", json_integer(s->lease_ns)},
+        {"deadline_ns", json_integer(s->deadline_ns)},
+        {"renew_ns", json_integer(s->renew_ns)},
+        {"stop_ns", json_integer(s->stop_ns)},
+        {"drift_ppm", json_integer(s->drift_ppm)},
+        {"failsafe", json_boolean(s->failsafe == FAILSAFE_ON)},
+        {NULL, NULL},
+    });
+}
+
+static const char *host_state(const struct host_entry *host)
+{
+    if (!host->status.mod)
+        return "unknown";
+    if (host->status.unreported && !host->status.declared_dead)
+        return "unreported";
+    if (host->status.fenced)
+        return "dead";
+    return host->host.draining ? "drained" : "alive";
+}
+
+// Hosts of the time before a restore that haven't joined again.
+static json_t *unreported_json(const struct record_view *view)
+{
+    json_t *list = json_array();
+    for (size_t i = 0; i < view->host_count; i++)
+        if (strcmp(host_state(&view->hosts[i]), "unreported") == 0)
+            json_array_append_new(list, json_string(view->hosts[i].name));
+    return list;
+}
+
+// Computers that were started with a copy of a host's disk, during the last day.
+static json_t *copies_json(const struct record_view *view)
+{
+    const uint64_t day_ms = 24 * 3600 * 1000;
+    uint64_t now = clock_realtime_ns() / NSEC_PER_MSEC;
+    json_t *list = json_array();
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_copy_record *copy = &view->hosts[i].copy;
+        if (copy->mod && now < copy->time_ms + day_ms)
+            json_array_append_new(list, json_pack("{s:s, s:s, s:I}", "host", view->hosts[i].name,
+                                                  "address", copy->address, "time_ms",
+                                                  (json_int_t)copy->time_ms));
+    }
+    return list;
+}
+
+// Returns the role of a host's member of the store: "leader", "voter", "learner", "leaving" or
+// "joining". It is "client" for a client host, and "" if the store doesn't know the host.
+static const char *role_of(const json_t *members, const char *name)
+{
+    const json_t *member = api_find_name(json_object_get(members, "members"), name);
+    if (member)
+        return json_string_value(json_object_get(member, "role"));
+    return api_find_name(json_object_get(members, "client_hosts"), name) ? "client" : "";
+}
+
+// Adds the host's facts, without the long list of CPU features.
+static void add_facts(json_t *object, const struct host_record *about)
+{
+    static const char *const shown[] = {"labels",    "pools",  "directories", "nets",
+                                        "cpu_level", "cpu_id", "cpu_ratio",   "memory_ratio"};
+    json_auto_t *facts = about->facts ? json_loads(about->facts, 0, NULL) : NULL;
+    for (size_t i = 0; i < sizeof(shown) / sizeof(shown[0]); i++)
+        if (json_object_get(facts, shown[i]))
+            json_object_set(object, shown[i], json_object_get(facts, shown[i]));
+}
+
+struct host_sums *api_host_sums(const struct record_view *view)
+{
+    struct host_sums *sums = calloc(view->host_count + 1, sizeof(*sums));
+    for (size_t i = 0; sums && i < view->machine_count; i++) {
+        const struct machine_record *machine = &view->machines[i].machine;
+        const struct owner_record *owner = &view->machines[i].owner;
+        bool migrates = owner->mod && migration_is_under_way(owner);
+        const struct host_entry *target =
+            migrates ? record_view_host(view, owner->migration.target) : NULL;
+        const struct host_entry *host = owner->mod ? record_view_host(view, owner->host) : NULL;
+        if (target)
+            sums[target - view->hosts].reserved += machine->memory;
+        if (!host)
+            continue;
+        struct host_sums *sum = &sums[host - view->hosts];
+        sum->machines++;
+        sum->cpus += machine->cpus;
+        sum->memory += machine->memory;
+    }
+    return sums;
+}
+
+static json_t *host_json(const struct host_entry *host, const struct host_sums *sums,
+                         const json_t *members)
+{
+    const struct host_record *about = &host->host;
+    json_t *object = json_from_fields((struct json_field[]){
+        {"name", json_string(host->name)},
+        {"state", json_string(host_state(host))},
+        {"role", json_string(role_of(members, host->name))},
+        {"incarnation", json_integer(host->status.incarnation)},
+        {"cpus", json_integer(about->cpus)},
+        {"cpus_used", json_integer(sums->cpus)},
+        {"memory", json_integer(about->memory)},
+        {"memory_used", json_integer(sums->memory)},
+        {"memory_reserved", json_integer(sums->reserved)},
+        {"machines", json_integer(sums->machines)},
+        {"version", json_string(about->version)},
+        {"address", json_string(about->address)},
+        {NULL, NULL},
+    });
+    add_facts(object, about);
+    return object;
+}
+
+// Adds the witnesses: voters that run no machines, and so have no record of a host. One that has
+// just joined has no record yet, either, but the cluster chooses whether it votes.
+static void add_witnesses(json_t *list, const struct record_view *view, const json_t *members)
+{
+    const json_t *member;
+    size_t i;
+    json_array_foreach(json_object_get(members, "members"), i, member)
+    {
+        const char *name = json_string_value(json_object_get(member, "name"));
+        const char *desired = json_string_value(json_object_get(member, "desired_role"));
+        if (!name || !desired || strcmp(desired, "voter") != 0 || record_view_host(view, name))
+            continue;
+        struct host_entry witness = {.name = ""};
+        json_t *object = host_json(&witness, &(struct host_sums){0}, members);
+        json_object_set_new(object, "name", json_string(name));
+        json_object_set_new(object, "state",
+                            json_string(api_member_is_alive(member) ? "alive" : "dead"));
+        json_object_set_new(object, "role", json_string("witness"));
+        json_array_append_new(list, object);
+    }
+}
+
+// What a tenant needs for its own machines. What hosts are, and who uses them, isn't its business.
+static json_t *host_for_tenants(const struct host_entry *host)
+{
+    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_t *pools = json_array(), *pool;
+    size_t i;
+    json_array_foreach(json_object_get(facts, "pools"), i, pool) json_array_append_new(
+        pools, json_pack("{s:O, s:O, s:O*}", "name", json_object_get(pool, "name"), "shared",
+                         json_object_get(pool, "shared"), "type", json_object_get(pool, "type")));
+    return json_pack("{s:s, s:s, s:o}", "name", host->name, "state", host_state(host), "pools",
+                     pools);
+}
+
+int api_cluster_hosts(struct api_call *call)
+{
+    json_t *members = api_store_json(call, REQUEST_MEMBERS), *list;
+    if (!members)
+        return -call->err.code;
+    int r = api_read(call);
+    struct host_sums *sums = r ? NULL : api_host_sums(&call->view);
+    if (!r && !sums)
+        r = error_set(&call->err, ENOMEM, "out of memory");
+    list = json_array();
+    for (size_t i = 0; !r && i < call->view.host_count; i++)
+        json_array_append_new(list, call->caller->tenant[0]
+                                        ? host_for_tenants(&call->view.hosts[i])
+                                        : host_json(&call->view.hosts[i], &sums[i], members));
+    if (!r && !call->caller->tenant[0])
+        add_witnesses(list, &call->view, members);
+    free(sums);
+    json_decref(members);
+    call->result = json_pack("{s:o}", "hosts", list);
+    return r;
+}
+
+// This host is a member already, so it can't join.
+int api_cluster_join(struct api_call *call)
+{
+    return error_set(&call->err, EBUSY,
+                     "this host is a %s of a cluster already (`ferry cluster status`). To join "
+                     "another one, stop ferryd, empty its data directory, and start it again",
+                     call->api->client_host ? "client" : "member");
+}
+
+int api_cluster_restore(struct api_call *call)
+{
+    return error_set(
+        &call->err, EBUSY,
+        "this host belongs to a cluster: restore on one whose ferryd has an empty data "
+        "directory");
+}
+
+// Reads the members of the store. While machines run on confirmations, etcd doesn't answer. Then
+// the status is that of this host's copy.
+static json_t *read_members(struct api_call *call, bool confirmed)
+{
+    json_t *status = confirmed && !call->api->client_host ? api_store_status(call) : NULL;
+    call->records.stale = json_object_get(status, "etcd") != NULL;
+    if (call->records.stale)
+        return status;
+    json_decref(status);
+    return api_store_json(call, REQUEST_MEMBERS);
+}
+
+// Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
+// though their machines do.
+static json_t *warnings_json(struct api_call *call, const json_t *members)
+{
+    const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
+    const struct settings_record *settings = &call->view.settings;
+    json_t *list = json_array();
+    struct error err = {0};
+    uint64_t revision, began = clock_monotonic_ns();
+    if (!call->records.stale && record_client_revision(&call->records, &revision, &err) == 0) {
+        uint64_t took = clock_monotonic_ns() - began;
+        if (took > settings->renew_ns / 4)
+            json_array_append_new(
+                list,
+                json_sprintf("the store is too slow for these settings: it has answered after "
+                             "%lu ms, so a lost host's machines start late elsewhere",
+                             took / NSEC_PER_MSEC));
+    }
+    if (lost)
+        json_array_append_new(
+            list,
+            json_sprintf("etcd has lost changes, as host '%s' has noticed: no machine starts, "
+                         "and no host is fenced (docs/guide/etcd.md, \"After etcd has lost "
+                         "changes\")",
+                         lost));
+    if (call->api->unprotected)
+        json_array_append_new(list, json_string(API_UNPROTECTED));
+    if (settings->failsafe == FAILSAFE_ON && settings_check_failsafe(settings, &err))
+        json_array_append_new(list, json_string(err.message));
+    for (size_t i = 0; i < call->view.host_count; i++) {
+        const struct host_entry *host = &call->view.hosts[i];
+        if (host->host.problems[0] && !host->status.fenced)
+            json_array_append_new(list, json_sprintf("%s: %s", host->name, host->host.problems));
+    }
+    return list;
+}
+
+int api_cluster_status(struct api_call *call)
+{
+    struct host_lease *lease = call->api->lease;
+    bool confirmed = lease && host_lease_is_confirmed(lease);
+    json_auto_t *members = read_members(call, confirmed);
+    if (!members)
+        return -call->err.code;
+    int r = api_read(call);
+    const struct record_view *view = &call->view;
+    int alive = 0, running = 0, voters = 0, voters_alive = 0, machines = 0, deleted = 0;
+    struct migration_queue queue = {0};
+    if (!r && migration_queue_read(&queue, view))
+        r = error_set(&call->err, ENOMEM, "out of memory");
+    size_t i;
+    const json_t *member;
+    for (i = 0; i < view->host_count; i++)
+        alive += view->hosts[i].status.mod && !view->hosts[i].status.fenced;
+    for (i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        machines += entry->machine.mod != 0;
+        deleted += entry->tombstone.mod && !entry->machine.mod;
+        running += entry->machine.mod && strcmp(api_machine_state(view, entry), "running") == 0;
+    }
+    json_t *store = json_object_get(members, "etcd");
+    if (!store)
+        store = json_object_get(members, "members");
+    json_array_foreach(store, i, member)
+    {
+        bool votes = api_member_votes(member);
+        voters += votes;
+        voters_alive += votes && api_member_is_alive(member);
+    }
+    int needed = voters / 2 + 1;
+    if (!r) {
+        call->result = json_from_fields((struct json_field[]){
+            {"unreported", unreported_json(view)},
+            {"copies", copies_json(view)},
+            {"settings", settings_json(&view->settings)},
+            {"revision", json_integer(view->revision)},
+            {"host", json_string(call->api->host)},
+            {"drain_at_shutdown_ns", json_integer(call->api->drain_at_shutdown_ns)},
+            {"manager", json_string(view->manager.host)},
+            {"on_confirmations", json_boolean(confirmed)},
+            {"warnings", warnings_json(call, members)},
+            {"members", json_incref(store)},
+            {"client_hosts",
+             json_integer(json_array_size(json_object_get(members, "client_hosts")))},
+            {"voters", json_integer(voters)},
+            {"voters_alive", json_integer(voters_alive)},
+            {"may_fail", json_integer(voters_alive > needed ? voters_alive - needed : 0)},
+            {"hosts", json_integer(view->host_count)},
+            {"hosts_alive", json_integer(alive)},
+            {"machines", json_integer(machines)},
+            {"machines_running", json_integer(running)},
+            {"machines_deleted", json_integer(deleted)},
+            {"migrations", json_integer(queue.under_way)},
+            {"migrations_waiting", json_integer(queue.waiting_count)},
+            {NULL, NULL},
+        });
+    }
+    migration_queue_free(&queue);
+    return r;
+}
+
+// ---- after a restore ----
+
+static int fill_release(struct api_call *call, struct change *change)
+{
+    const struct settings_record *old = &call->view.settings;
+    if (!old->held)
+        return 1;
+    change_compare(change, RECORD_SETTINGS, "", call->view.settings.mod);
+    struct settings_record *new = &change_put(change, RECORD_SETTINGS, "")->settings;
+    *new = *old;
+    new->held = false;
+    return 0;
+}
+
+// An operator confirms that no host of the old cluster runs any machine. The old cluster's last
+// leases must be over as well. This ferryd was started after it had ended.
+int api_cluster_release(struct api_call *call)
+{
+    int r = api_read(call);
+    if (r)
+        return r;
+    const struct settings_record *settings = &call->view.settings;
+    uint64_t up = clock_boottime_ns() - call->api->started_at;
+    if (settings->held && up < settings->lease_ns)
+        return error_refuse(&call->err, "wrong-state", EAGAIN,
+                            "leases of the old cluster may still be valid: try again in %.1f s",
+                            (double)(settings->lease_ns - up) / 1e9);
+    return api_change(call, fill_release);
+}
+
+// ---- settings ----
+
+int api_cluster_set(struct api_call *call, struct change *change)
+{
+    const struct settings_record *old = &call->view.settings;
+    bool on = json_is_true(json_object_get(call->params, "failsafe"));
+    if (on == (old->failsafe == FAILSAFE_ON))
+        return 1;
+    int r = on ? settings_check_failsafe(old, &call->err) : 0;
+    if (r)
+        return r;
+    change_compare(change, RECORD_SETTINGS, "", old->mod);
+    struct settings_record *new = &change_put(change, RECORD_SETTINGS, "")->settings;
+    *new = *old;
+    new->failsafe = on ? FAILSAFE_ON : FAILSAFE_OFF;
+    return 0;
+}
+
+// ---- members and drains ----
+
+int api_cluster_token(struct api_call *call)
+{
+    char token[STORE_TOKEN_SIZE];
+    uint64_t ttl = api_number(call, "ttl_ns", 3600 * NSEC_PER_SEC);
+    struct record none;
+    int r = record_client_get(&call->records, RECORD_SETTINGS, "", &none, &call->err);
+    if (r)
+        return r;
+    enum store_status status = store_admin_token(call->records.client, ttl / NSEC_PER_SEC,
+                                                 call->api->records.ca, token, &call->err);
+    if (status != STORE_OK)
+        return call->err.code
+                   ? -call->err.code
+                   : error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
+    call->result = json_pack("{s:s, s:s}", "token", token, "address", call->api->address);
+    return 0;
+}
+
+// What the machines of a host have to copy when they leave it.
+static uint64_t sum_own_disks(const struct record_view *view, const struct host_entry *host)
+{
+    json_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    uint64_t mib = 0;
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        if (entry->owner.stage != OWNER_STARTED || strcmp(entry->owner.host, host->name) != 0)
+            continue;
+        char *sizes = (char *)(uintptr_t)entry->owner.usage.disks;
+        for (uint32_t disks = facts_list_local(facts, entry->machine.description); disks;
+             disks >>= 1) {
+            uint64_t size = strtoul(sizes, &sizes, 10);
+            mib += disks & 1 ? size : 0;
+        }
+    }
+    json_decref(facts);
+    return mib << 20;
+}
+
+static int change_drain(struct api_call *call, struct change *change, bool draining)
+{
+    const char *name = api_text(call, "host");
+    const struct host_entry *host = record_view_host(&call->view, name);
+    if (!host || !host->host.mod)
+        return api_refuse_host(call, name);
+    bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
+    bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
+    uint64_t stopping = stops ? host->status.incarnation : 0;
+    // The operator's drain doesn't end with a boot.
+    bool lasts = host->host.draining && !host->host.drain_incarnation;
+    if (host->host.draining == draining && host->host.stop_incarnation == stopping &&
+        (until_boot || lasts || !draining))
+        return 1;
+    change_compare(change, RECORD_HOST, name, host->host.mod);
+    struct host_record *new = &change_put(change, RECORD_HOST, name)->host;
+    *new = host->host;
+    new->draining = draining;
+    new->drain_incarnation = until_boot && !lasts ? host->status.incarnation : 0;
+    new->stop_incarnation = stopping;
+    json_decref(call->result);
+    call->result =
+        draining ? json_pack("{s:I}", "disk_bytes", (json_int_t)sum_own_disks(&call->view, host))
+                 : NULL;
+    return 0;
+}
+
+int api_cluster_drain(struct api_call *call, struct change *change)
+{
+    return change_drain(call, change, true);
+}
+
+int api_cluster_undrain(struct api_call *call, struct change *change)
+{
+    return change_drain(call, change, false);
+}
+
+// ---- removing a host ----
+
+// Refuses the certificate of a removed host, if another CA has made it. The cluster's own
+// certificates carry the member's ID, which is refused anyway. A certificate that another host also
+// uses stays valid.
+static void refuse_certificate(struct api_call *call, const struct host_entry *host,
+                               struct change *change)
+{
+    static const char digest[] = "sha256:";
+    const char *certificate = host->host.certificate;
+    if (!host->host.mod || strncmp(certificate, digest, sizeof(digest) - 1) != 0)
+        return;
+    for (size_t i = 0; i < call->view.host_count; i++)
+        if (&call->view.hosts[i] != host && call->view.hosts[i].host.mod &&
+            strcmp(call->view.hosts[i].host.certificate, certificate) == 0)
+            return;
+    struct refused_record *refused =
+        &change_put(change, RECORD_REFUSED, certificate + sizeof(digest) - 1)->refused;
+    snprintf(refused->host, sizeof(refused->host), "%s", host->name);
+}
+
+static int refuse_removal_with(struct api_call *call, const struct machine_entry *entry)
+{
+    const char *host = entry->owner.host, *name = entry->machine.name;
+    if (entry->owner.unbounded)
+        return error_set(&call->err, EBUSY,
+                         "host '%s' may still run '%s', which has no deadline: `ferry vm "
+                         "declare-dead %s` if it certainly doesn't",
+                         host, name, name);
+    if (strcmp(entry->machine.host, host) == 0)
+        return error_set(&call->err, EBUSY,
+                         "'%s' may only run on host '%s': `ferry vm set %s --any-host`, or delete "
+                         "it",
+                         name, host, name);
+    return error_set(&call->err, EBUSY,
+                     "host '%s' still has a machine, '%s', which fits nowhere else (`ferry vm "
+                     "explain %s`)",
+                     host, name, name);
+}
+
+static bool has_own_disks(const json_t *facts, const char *text)
+{
+    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
+    bool found = false;
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        found |= json_is_false(json_object_get(facts_find_pool(facts, path), "shared"));
+    }
+    json_decref(description);
+    return found;
+}
+
+int api_check_disks(struct api_call *call, const struct host_entry *host)
+{
+    char names[RECORD_TEXT_SIZE] = "";
+    json_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        size_t length = strlen(names);
+        if (entry->owner.mod && entry->machine.mod && entry->owner.ran &&
+            strcmp(owner_last_host(&entry->owner), host->name) == 0 &&
+            has_own_disks(facts, entry->machine.description))
+            snprintf(names + length, sizeof(names) - length, "%s'%s'", length ? ", " : "",
+                     entry->machine.name);
+    }
+    json_decref(facts);
+    return names[0] ? error_set(&call->err, EBUSY,
+                                "host '%s' has the only disks of %s: start and migrate these "
+                                "machines, or delete them (if the host is lost for good: `ferry "
+                                "cluster declare-dead %s`)",
+                                host->name, names, host->name)
+                    : 0;
+}
+
+// Removes a host only if it is fenced and no owner record names it. No record can name it later,
+// because such a change compares that the host isn't fenced.
+static int fill_removal(struct api_call *call, struct change *change)
+{
+    const char *name = call->removed;
+    const struct host_entry *host = record_view_host(&call->view, name);
+    if (!host || (!host->host.mod && !host->status.mod))
+        return 1;
+    if (host->status.unreported && !host->status.declared_dead)
+        return error_set(&call->err, EBUSY,
+                         "host '%s' hasn't joined since the restore: `ferry cluster declare-dead "
+                         "%s` says that it never will",
+                         name, name);
+    if (host->status.mod && !host->status.fenced)
+        return error_set(&call->err, EBUSY,
+                         "host '%s' is alive: drain it, switch its ferryd off, and wait until it "
+                         "counts as dead",
+                         name);
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct owner_record *owner = &call->view.machines[i].owner;
+        if (call->view.machines[i].owner.mod && strcmp(owner->host, name) == 0)
+            return refuse_removal_with(call, &call->view.machines[i]);
+    }
+    int r = api_check_disks(call, host);
+    if (r)
+        return r;
+    change_compare(change, RECORD_HOST_STATUS, name, host->status.mod);
+    change_remove(change, RECORD_HOST_STATUS, name);
+    change_remove(change, RECORD_RENEWAL, name);
+    change_remove(change, RECORD_HOST, name);
+    change_remove(change, RECORD_HOST_COPY, name);
+    refuse_certificate(call, host, change);
+    return 0;
+}
+
+int api_remove_host(struct api_call *call, const char *name)
+{
+    call->removed = name;
+    return api_change(call, fill_removal);
+}
+
+enum { REMOVED_AT_ONCE = 16 };
+
+// Adds the IDs of the host's members in `list`. `host` is NULL for a witness. A host is known by
+// the ID in its certificate. Without one, members that are alive belong to another host, which had
+// the same name once.
+static unsigned ids_of(const json_t *list, const struct host_entry *host, const char *name,
+                       uint64_t *ids, unsigned count)
+{
+    const char *certificate = host ? host->host.certificate : "";
+    const json_t *member;
+    size_t i;
+    json_array_foreach(list, i, member)
+    {
+        const char *other = json_string_value(json_object_get(member, "name"));
+        const char *hex = json_string_value(json_object_get(member, "id"));
+        if (!other || !hex || count == REMOVED_AT_ONCE)
+            continue;
+        bool is_own = strncmp(certificate, "id:", 3) == 0
+                          ? hex_parse_id(certificate + 3) == hex_parse_id(hex)
+                          : strcmp(other, name) == 0 &&
+                                (!host || !json_is_true(json_object_get(member, "alive")));
+        if (is_own)
+            ids[count++] = hex_parse_id(hex);
+    }
+    return count;
+}
+
+// The view is from before the removal, so it still has a host that was removed just now.
+static bool host_existed(const struct api_call *call, const char *name)
+{
+    const struct host_entry *host = record_view_host(&call->view, name);
+    return host && (host->host.mod || host->status.mod);
+}
+
+// Removes the host's member of the store too, so that it doesn't count for a majority any more.
+static int api_cluster_remove_member(struct api_call *call, const char *name)
+{
+    uint64_t ids[REMOVED_AT_ONCE];
+    json_auto_t *members = api_store_json(call, REQUEST_MEMBERS);
+    if (!members)
+        return -call->err.code;
+    const struct host_entry *host = record_view_host(&call->view, name);
+    unsigned count = ids_of(json_object_get(members, "members"), host, name, ids, 0);
+    count = ids_of(json_object_get(members, "client_hosts"), host, name, ids, count);
+    if (!count && !host_existed(call, name))
+        return api_refuse_host(call, name);
+    if (!count)
+        return 0;
+    enum store_status status = store_admin_remove(call->records.client, ids, count, &call->err);
+    if (status == STORE_OK || status == STORE_MEMBER_NOT_FOUND)
+        return 0;
+    return error_set(&call->err, EAGAIN,
+                     "the host is removed, but its member of the store isn't yet (%s): try again",
+                     store_status_text(status));
+}
+
+int api_cluster_remove(struct api_call *call)
+{
+    const char *name = api_text(call, "host");
+    json_auto_t *answer = api_store_json(call, REQUEST_MEMBERS);
+    if (!answer)
+        return -call->err.code;
+    int r = api_check_removal(call, json_object_get(answer, "members"), name);
+    if (!r)
+        r = api_remove_host(call, name);
+    return r ? r : api_cluster_remove_member(call, name);
+}

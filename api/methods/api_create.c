@@ -1,0 +1,158 @@
+// vm.create
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/methods.h"
+#include "cluster/records/constraints.h"
+#include "cluster/records/quota.h"
+
+// A machine for a host that doesn't exist would wait without an end.
+static int check_host(struct api_call *call, const char *name)
+{
+    struct record record;
+    if (!name_is_valid(name))
+        return error_set(&call->err, EINVAL, "'%s' is not the name of a host", name);
+    // A host has this record as soon as it has joined.
+    int r = record_client_get(&call->records, RECORD_HOST_STATUS, name, &record, &call->err);
+    if (r)
+        return r;
+    bool exists = record.value.mod != 0;
+    record_free(RECORD_HOST_STATUS, &record.value);
+    if (exists)
+        return 0;
+    return api_refuse_host(call, name);
+}
+
+// Reads the parameters of vm.create. The caller frees the record's strings, also after an error.
+static int api_create_read_request(struct api_call *call, const json_t *description,
+                                   struct machine_record *machine)
+{
+    const json_t *placement = json_object_get(call->params, "placement");
+    const char *name = api_text(call, "name"), *host = api_text(call, "host");
+    const char *restart = api_text(call, "restart");
+    const json_t *cpus = json_object_get(description, "cpus");
+    const json_t *memory = json_object_get(description, "memory");
+    if (!json_is_integer(cpus) || !json_is_integer(memory) || json_integer_value(cpus) < 1 ||
+        json_integer_value(cpus) > 1024 || json_integer_value(memory) < 1)
+        return error_set(&call->err, EINVAL,
+                         "\"description\" must have \"cpus\" and \"memory\" as numbers");
+    *machine = (struct machine_record){
+        .restart = CLUSTER_RESTART_ON_FAILURE,
+        .desired = json_is_false(json_object_get(call->params, "start")) ? DESIRED_STOPPED
+                                                                         : DESIRED_RUNNING,
+        .no_ha = json_is_false(json_object_get(call->params, "ha")),
+        .cpus = (uint32_t)json_integer_value(cpus),
+        .memory = (uint64_t)json_integer_value(memory),
+    };
+    int r = constraints_check(placement, description, &call->err);
+    if (r)
+        return r;
+    if (restart)
+        cluster_restart_parse(restart, &machine->restart);
+    if (host && check_host(call, host))
+        return -call->err.code;
+    snprintf(machine->name, sizeof(machine->name), "%s", name);
+    snprintf(machine->host, sizeof(machine->host), "%s", host ? host : "");
+    machine->description = json_dumps(description, JSON_COMPACT);
+    machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
+    machine->origins = origins_follow(NULL, machine, api_origin(call));
+    return machine->description && machine->origins && (machine->placement || !placement)
+               ? api_check_texts(call, machine)
+               : error_set(&call->err, ENOMEM, "out of memory");
+}
+
+// A tenant's machines begin as an image in a pool. Any other disk could belong to another tenant.
+static int check_tenant_request(struct api_call *call)
+{
+    const char *pool = api_text(call, "pool");
+    if (!call->caller->tenant[0])
+        return 0;
+    if (api_text(call, "image") && (!pool || name_is_valid(pool)))
+        return api_check_description(call, json_object_get(call->params, "description"));
+    return error_set(&call->err, EPERM,
+                     "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
+}
+
+// Describes the machine: as the client does, or from the image that it names.
+static int api_create_read_machine(struct api_call *call, struct machine_record *machine)
+{
+    static const char *const for_images[] = {"pool", "disk_size", "user", "ssh_keys", "user_data"};
+    const char *name = api_text(call, "name");
+    json_t *description = json_incref(json_object_get(call->params, "description"));
+    int r = 0;
+    if (!name_is_free(name))
+        r = error_set(&call->err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
+                      name);
+    else if (api_text(call, "image")) {
+        json_decref(description);
+        r = api_image_describe(call, &description);
+    }
+    for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
+        if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
+            r = error_set(&call->err, EINVAL, "\"%s\" is for machines from an \"image\"",
+                          for_images[i]);
+    if (!r)
+        r = api_create_read_request(call, description, machine);
+    json_decref(description);
+    return r;
+}
+
+// A machine of a tenant also needs room in its quotas, and hosts that know tenants.
+static int read_view(struct api_call *call)
+{
+    const char *tenant = call->changed->tenant;
+    return tenant[0] ? api_read_machines_of(call, tenant) : api_read_machine(call);
+}
+
+static int fill_creation(struct api_call *call, struct change *change)
+{
+    const struct machine_record *machine = call->changed;
+    const char *uuid = call->operation.uuid;
+    char name[RECORD_NAME_SIZE]; // with its tenant, as in the store
+    struct record record;
+    record_name_of(machine->tenant, machine->name, name);
+    int r = record_client_get(&call->records, RECORD_NAME, name, &record, &call->err);
+    if (!r && record.value.mod)
+        return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s'",
+                            machine->name);
+    if (r)
+        return r;
+    change_compare(change, RECORD_NAME, name, 0);
+    snprintf(change_put(change, RECORD_NAME, name)->uuid.uuid, UUID_TEXT_SIZE, "%s", uuid);
+    change_put(change, RECORD_MACHINE, uuid)->machine = *machine;
+    change_put(change, RECORD_OWNER, uuid);
+    json_decref(call->result);
+    call->result = json_pack("{s:s, s:s, s:s}", "uuid", uuid, "name", machine->name, "tenant",
+                             machine->tenant);
+    if (!machine->tenant[0])
+        return 0;
+    r = api_check_tenant(call, machine->tenant);
+    return r ? r : api_reserve(call, uuid, machine, change);
+}
+
+int api_vm_create(struct api_call *call)
+{
+    struct machine_record machine = {0};
+    struct uuid random;
+    int r = check_tenant_request(call);
+    if (!r)
+        r = api_create_read_machine(call, &machine);
+    const char *tenant = r ? NULL : api_choose_tenant(call);
+    if (!r && !tenant)
+        r = -call->err.code;
+    snprintf(machine.tenant, sizeof(machine.tenant), "%s", tenant ? tenant : "");
+    if (!r && uuid_generate_random(&random))
+        r = error_set(&call->err, EIO, "this host gives no random bytes");
+    if (!r) {
+        uuid_format(&random, call->operation.uuid);
+        snprintf(call->operation.name, sizeof(call->operation.name), "%s", machine.name);
+        call->changed = &machine;
+        call->read = read_view;
+        r = api_change(call, fill_creation);
+    }
+    free(machine.description);
+    free(machine.placement);
+    free(machine.origins);
+    return r;
+}

@@ -1,0 +1,62 @@
+// image.list, and new machines from an image. Storage and servers of images may not answer, so a
+// worker does it (host/make/worker_program.h).
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "api/methods.h"
+#include "base/run_program.h"
+#include "host/make/worker_program.h"
+
+enum { LIMIT_MS = 60000 };
+
+// Returns the worker's result, or NULL with an error. Takes ownership of `request`.
+static json_t *api_images_ask_worker(struct api_call *call, const char *task, json_t *request)
+{
+    char file[40], *output = NULL;
+    int fd = memfd_create("request", MFD_CLOEXEC);
+    int r = fd < 0 || json_dumpfd(request, fd, JSON_COMPACT) != 0
+                ? error_set(&call->err, ENOMEM, "out of memory")
+                : 0;
+    json_decref(request);
+    snprintf(file, sizeof(file), "/proc/%d/fd/%d", getpid(), fd);
+    const char *const words[] = {WORKER_PATH, WORKER_PROGRAM, task, file, NULL};
+    if (!r)
+        r = run_program_within(words, "ferry", LIMIT_MS, &output, &call->err);
+    if (r == -ETIMEDOUT)
+        error_set(&call->err, ETIMEDOUT, "looking up the image takes too long");
+    json_t *answer = r ? NULL : json_loads(output, 0, NULL);
+    json_t *result = json_incref(json_object_get(answer, "result"));
+    const char *text = json_string_value(json_object_get(answer, "text"));
+    if (!r && !result)
+        error_set(&call->err, EINVAL, "%s", text ? text : "the worker has sent no answer");
+    json_decref(answer);
+    free(output);
+    if (fd >= 0)
+        close(fd);
+    return result;
+}
+
+int api_image_list(struct api_call *call)
+{
+    json_t *images = api_images_ask_worker(call, "images", json_object());
+    if (images)
+        call->result = json_pack("{s:o}", "images", images);
+    return images ? 0 : -call->err.code;
+}
+
+int api_image_describe(struct api_call *call, json_t **description)
+{
+    int r = api_cluster_hosts(call);
+    json_t *request = json_copy((json_t *)(uintptr_t)call->params);
+    json_object_update(request, call->result);
+    json_decref(call->result);
+    call->result = NULL;
+    if (r) {
+        json_decref(request);
+        return r;
+    }
+    *description = api_images_ask_worker(call, "describe", request);
+    return *description ? 0 : -call->err.code;
+}

@@ -1,0 +1,56 @@
+// cluster.leave: this host leaves its cluster
+#include <string.h>
+
+#include "api/methods.h"
+#include "cluster/agent/host_lease.h"
+
+// Fences this host, so that it gets no more machines. It has none, so nothing has to stop.
+static int fill_end(struct api_call *call, struct change *change)
+{
+    const char *name = call->api->host;
+    const struct host_entry *host = record_view_host(&call->view, name);
+    unsigned machines = 0;
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct owner_record *owner = &call->view.machines[i].owner;
+        machines += owner->mod && strcmp(owner->host, name) == 0;
+    }
+    if (machines)
+        return error_set(&call->err, EBUSY,
+                         "host '%s' still has machines (%u): `ferry cluster drain %s --wait` first",
+                         name, machines, name);
+    if (!host || !host->status.mod || host->status.fenced)
+        return 1;
+    int r = api_check_disks(call, host);
+    if (r)
+        return r;
+    change_compare(change, RECORD_HOST_STATUS, name, host->status.mod);
+    struct host_status_record *status = &change_put(change, RECORD_HOST_STATUS, name)->host_status;
+    *status = host->status;
+    status->fenced = true;
+    return 0;
+}
+
+int api_cluster_leave(struct api_call *call)
+{
+    struct host_lease *lease = call->api->lease;
+    json_t *answer = lease ? api_store_json(call, REQUEST_MEMBERS) : NULL;
+    const json_t *members = json_object_get(answer, "members");
+    if (!answer)
+        return lease ? -call->err.code : error_set(&call->err, EAGAIN, "this host is starting");
+    int r = json_array_size(members) > 1
+                ? api_check_removal(call, members, call->api->host)
+                : error_set(&call->err, EINVAL,
+                            "this is the last host: to give up the cluster, stop ferryd and empty "
+                            "'%s'",
+                            lease->data);
+    json_decref(answer);
+    if (r)
+        return r;
+    host_lease_leave(lease, HOST_LEAVES);
+    r = api_change(call, fill_end);
+    if (!r)
+        r = api_remove_host(call, call->api->host);
+    // ferryd ends when its member is removed, so the answer comes first.
+    host_lease_leave(lease, r ? HOST_STAYS : HOST_HAS_LEFT);
+    return r;
+}

@@ -1,0 +1,275 @@
+// Methods about running machines and hosts: live numbers, logs, and what `ferry pause`, `why` and
+// others do. A machine's host answers, wherever it is.
+#include <errno.h>
+#include <poll.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "api/methods.h"
+#include "api/metrics/metrics.h"
+#include "api/metrics/sampler.h"
+#include "api/reach.h"
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "vmm/runtime_dir.h"
+
+enum {
+    CALL_MS = 15000,
+    OUTPUT_LIMIT = 512 * 1024, // bytes of a log; JSON may need six for each of them
+    LOG_LINES = 100,
+    WHY_MS = 3000,
+};
+
+static const struct machine_entry *find_running(struct api_call *call)
+{
+    return api_read_machine(call) ? NULL : api_find_machine(call);
+}
+
+// Calls a method of the machine's control socket, and returns its result. Takes ownership of
+// `params`, which may be NULL.
+static int call_machine(struct api_call *call, const char *method, json_t *params)
+{
+    const struct machine_entry *entry = find_running(call);
+    struct control_client *client = NULL;
+    int r = entry ? reach_control(call, entry, &client) : -call->err.code;
+    if (r) {
+        json_decref(params);
+        return r;
+    }
+    r = control_client_call(client, method, params, NULL, 0, CALL_MS, &call->result, &call->err);
+    control_client_close(client);
+    return r;
+}
+
+int api_vm_forward(struct api_call *call)
+{
+    json_t *params = json_copy((json_t *)(uintptr_t)call->params);
+    json_object_del(params, "name");
+    json_object_del(params, "request");
+    return call_machine(call, call->method->machine, params);
+}
+
+// The running machine comes first, because it checks the settings. The record keeps them over
+// migrations and failures.
+int api_vm_cpu(struct api_call *call)
+{
+    const struct machine_entry *entry = find_running(call);
+    bool runs = entry && entry->owner.stage == OWNER_STARTED;
+    int r = entry ? 0 : -call->err.code;
+    if (runs)
+        r = call_machine(call, "cpu",
+                         json_pack("{s:O}", "cpu_time", json_object_get(call->params, "cpu_time")));
+    json_decref(call->result);
+    call->result = json_pack("{s:b}", "running", runs);
+    return r ? r : api_set_cpu_time(call);
+}
+
+// ---- what commands print ----
+
+// Keeps the last OUTPUT_LIMIT bytes, and only whole lines of them.
+static void cut_output(char *text, size_t *length)
+{
+    if (*length <= OUTPUT_LIMIT)
+        return;
+    const char *from = text + *length - OUTPUT_LIMIT;
+    const char *newline = memchr(from, '\n', OUTPUT_LIMIT - 1);
+    from = newline ? newline + 1 : from;
+    *length -= (size_t)(from - text);
+    memmove(text, from, *length);
+}
+
+// Reads all that the other end sends, and returns the last OUTPUT_LIMIT bytes. NULL is an error.
+static char *read_output(struct api_call *call, int fd, uint64_t timeout_ms, size_t *length)
+{
+    enum { SPACE = 2 * OUTPUT_LIMIT };
+    uint64_t end = clock_monotonic_ns() + timeout_ms * NSEC_PER_MSEC;
+    char *text = malloc(SPACE + 1);
+    ssize_t n = 1;
+    *length = 0;
+    while (text && n > 0) {
+        uint64_t now = clock_monotonic_ns();
+        struct pollfd state = {.fd = fd, .events = POLLIN};
+        if (now >= end || poll(&state, 1, clock_poll_ms(end - now)) == 0) {
+            free(text);
+            error_set(&call->err, ETIMEDOUT, "the machine's host doesn't answer");
+            return NULL;
+        }
+        if (*length == SPACE)
+            cut_output(text, length);
+        n = read(fd, text + *length, SPACE - *length);
+        *length += n > 0 ? (size_t)n : 0;
+        n = n < 0 && errno == EINTR ? 1 : n;
+    }
+    if (!text) {
+        error_set(&call->err, ENOMEM, "out of memory");
+        return NULL;
+    }
+    cut_output(text, length);
+    text[*length] = 0;
+    return text;
+}
+
+// Returns the number of bytes of the character at `text`, or 0 if it is no valid UTF-8 (RFC 3629).
+static size_t character_length(const uint8_t *text, size_t left)
+{
+    static const uint32_t smallest[] = {0, 0, 0x80, 0x800, 0x10000};
+    size_t length = text[0] < 0x80   ? 1
+                    : text[0] < 0xc0 ? 0
+                    : text[0] < 0xe0 ? 2
+                    : text[0] < 0xf0 ? 3
+                    : text[0] < 0xf8 ? 4
+                                     : 0;
+    if (length < 2 || length > left)
+        return length > left ? 0 : length;
+    uint32_t value = text[0] & (0x7fu >> length);
+    for (size_t i = 1; i < length; i++) {
+        if ((text[i] & 0xc0) != 0x80)
+            return 0;
+        value = value << 6 | (text[i] & 0x3f);
+    }
+    bool valid = value >= smallest[length] && value <= 0x10ffff && (value & ~0x7ffu) != 0xd800;
+    return valid ? length : 0;
+}
+
+// A guest may print any bytes. Those that aren't UTF-8 become question marks.
+static json_t *guest_string(char *text, size_t length)
+{
+    for (size_t at = 0, n; at < length; at += n ? n : 1) {
+        n = character_length((const uint8_t *)text + at, length - at);
+        if (!n)
+            text[at] = '?';
+    }
+    return json_stringn(text, length);
+}
+
+int api_vm_log(struct api_call *call)
+{
+    const struct machine_entry *entry = find_running(call);
+    bool vmm = json_is_true(json_object_get(call->params, "vmm"));
+    size_t length;
+    if (!entry)
+        return -call->err.code;
+    if (vmm && call->caller->tenant[0])
+        return error_set(&call->err, EPERM, "this log tells about the host, and isn't for tenants");
+    int fd = reach_logs(call, entry,
+                        json_pack("{s:s, s:I}", "what", vmm ? "vmm-log" : "log", "tail",
+                                  (json_int_t)api_number(call, "tail", LOG_LINES)));
+    if (fd < 0)
+        return fd;
+    char *text = read_output(call, fd, CALL_MS, &length);
+    close(fd);
+    if (text)
+        call->result = json_pack("{s:o}", "text", guest_string(text, length));
+    free(text);
+    return text ? 0 : -call->err.code;
+}
+
+int api_vm_why(struct api_call *call)
+{
+    const struct machine_entry *entry = find_running(call);
+    uint64_t interval_ns = api_number(call, "interval_ns", WHY_MS * NSEC_PER_MSEC);
+    size_t length;
+    if (!entry)
+        return -call->err.code;
+    int fd = reach_machine(
+        call, entry,
+        json_pack("{s:s, s:I}", "what", "why", "interval_ns", (json_int_t)interval_ns));
+    if (fd < 0)
+        return fd;
+    uint64_t interval_ms = interval_ns / NSEC_PER_MSEC;
+    auto_free char *text = read_output(call, fd, CALL_MS + interval_ms, &length);
+    close(fd);
+    if (!text)
+        return -call->err.code;
+    call->result = json_loadb(text, length, 0, NULL);
+    if (!json_is_object(call->result))
+        return error_set(&call->err, EPROTO, "host '%s' has sent no result", entry->owner.host);
+    // Its host only knows it by its UUID.
+    json_object_set_new(call->result, "name", json_string(entry->machine.name));
+    json_object_del(call->result, "seconds");
+    return 0;
+}
+
+// ---- live numbers ----
+
+static int no_memory(struct api_call *call)
+{
+    return call->result ? 0 : error_set(&call->err, ENOMEM, "out of memory");
+}
+
+// Calls a method on another host, whatever runs there. Takes ownership of `params`.
+static int ask_host(struct api_call *call, const char *host, const char *method, json_t *params)
+{
+    struct record record;
+    int r = record_client_get(&call->records, RECORD_HOST, host, &record, &call->err);
+    if (!r && !record.value.mod)
+        r = api_refuse_host(call, host);
+    if (!r && record_view_add(&call->view, &record))
+        r = error_set(&call->err, ENOMEM, "out of memory");
+    if (!r)
+        return reach_host(call, host, method, params);
+    json_decref(params);
+    return r;
+}
+
+int api_host_stats(struct api_call *call)
+{
+    const char *host = api_text(call, "host");
+    if (strcmp(host, call->api->host) != 0)
+        return ask_host(call, host, "host.stats", json_deep_copy(call->params));
+    uint64_t since_ms = api_number(call, "since_ms", 0);
+    call->result = sampler_host(call->api->sampler, since_ms);
+    if (call->result && !since_ms) // those who continue know it
+        json_object_set_new(
+            call->result, "certificate_ends",
+            json_integer((json_int_t)metrics_certificate_end(call->api->records.certificate)));
+    return no_memory(call);
+}
+
+int api_vm_stats(struct api_call *call)
+{
+    const struct machine_entry *entry = find_running(call);
+    if (!entry)
+        return -call->err.code;
+    const char *host = entry->owner.host;
+    if (entry->owner.stage != OWNER_STARTED)
+        return reach_machine(call, entry, json_object()); // says that it is on no host
+    if (strcmp(host, call->api->host) != 0)
+        return reach_host(call, host, "vm.stats",
+                          json_pack("{s:s, s:I}", "name", entry->uuid, "since_ms",
+                                    (json_int_t)api_number(call, "since_ms", 0)));
+    call->result =
+        sampler_machine(call->api->sampler, entry->uuid, api_number(call, "since_ms", 0));
+    if (call->result)
+        return 0;
+    return error_set(&call->err, EBUSY, "'%s' has no process on '%s' yet", entry->machine.name,
+                     host);
+}
+
+// ---- migrations ----
+
+// The process that has sent a machine has ended. What it reported last is on its host.
+static int read_ended_migration(struct api_call *call, const char *uuid)
+{
+    json_auto_t *end = runtime_dir_read_exit(call->api->dir, uuid);
+    call->result = json_incref(json_object_get(end, "migration"));
+    if (call->result)
+        return 0;
+    return error_refuse(&call->err, "no-migration", ENOENT,
+                        "no migration of this machine has begun on '%s'", call->api->host);
+}
+
+int api_vm_migration(struct api_call *call)
+{
+    const char *from = api_text(call, "from");
+    const struct machine_entry *entry = from ? find_running(call) : NULL;
+    if (!from)
+        return call_machine(call, call->method->machine, NULL);
+    if (!entry)
+        return -call->err.code;
+    if (strcmp(from, call->api->host) == 0)
+        return read_ended_migration(call, entry->uuid);
+    return ask_host(call, from, "vm.migration",
+                    json_pack("{s:s, s:s}", "name", entry->uuid, "from", from));
+}

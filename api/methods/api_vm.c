@@ -1,0 +1,618 @@
+// vm.list, show, start, stop, delete, migrate, explain
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/audit.h"
+#include "api/methods.h"
+#include "api/methods/api_waits.h"
+#include "base/json_fields.h"
+#include "cluster/manager/placer.h"
+#include "cluster/records/facts.h"
+#include "host/pools/pools.h"
+
+enum { LIST_LIMIT = 1000 }; // of one answer, which is a line
+
+// ---- finding ----
+
+bool api_sees(const struct api_call *call, const char *tenant)
+{
+    return !call->caller->tenant[0] || strcmp(call->caller->tenant, tenant) == 0;
+}
+
+void api_full_name(const struct api_call *call, const char *name, char out[RECORD_NAME_SIZE])
+{
+    record_name_of(strchr(name, '/') ? "" : call->caller->tenant, name, out);
+}
+
+const struct machine_entry *api_search_machine(const struct api_call *call, const char *name)
+{
+    char full[RECORD_NAME_SIZE], other[RECORD_NAME_SIZE];
+    // A machine of an older version may be named like another one's UUID.
+    const struct machine_entry *exact = record_view_machine(&call->view, name);
+    if (exact && exact->machine.mod && api_sees(call, exact->machine.tenant))
+        return exact;
+    api_full_name(call, name, full);
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        if (!entry->machine.mod || !api_sees(call, entry->machine.tenant))
+            continue;
+        record_name_of(entry->machine.tenant, entry->machine.name, other);
+        if (strcmp(other, full) == 0)
+            return entry;
+    }
+    return NULL;
+}
+
+const struct machine_entry *api_find_machine(struct api_call *call)
+{
+    const char *name = api_text(call, "name");
+    const struct machine_entry *entry = api_search_machine(call, name);
+    if (entry) {
+        api_operation_note(call, entry);
+        if (strcmp(entry->uuid, name) == 0)
+            api_audit_name(call, entry->machine.tenant, entry->machine.name);
+        return entry;
+    }
+    error_refuse(&call->err, "not-found", ENOENT,
+                 "there is no machine '%s' (`ferry vm ls` lists them)", name);
+    return NULL;
+}
+
+// ---- reading ----
+
+const char *api_machine_state(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct state_record *state = &entry->state;
+    if (entry->tombstone.mod)
+        return "deleting";
+    if (record_view_owner_is_over(view, owner))
+        return "lost";
+    if (owner->stage == OWNER_NONE && entry->machine.desired == DESIRED_RUNNING)
+        return "pending";
+    // It has no owner, so the last state that a lost host has reported is outdated.
+    if (owner->stage == OWNER_NONE)
+        return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
+    return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
+}
+
+static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
+{
+    char text[RECORD_TEXT_SIZE];
+    bool stuck = waits_text(waits, entry, text);
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    const struct state_record *state = &entry->state;
+    const char *now = api_machine_state(waits->view, entry);
+    // The reason why it was pending is outdated once it is stopped.
+    bool stale = strcmp(now, "stopped") == 0 && strcmp(state->state, "pending") == 0;
+    return json_from_fields((struct json_field[]){
+        {"name", json_string(machine->name)},
+        {"tenant", json_string(machine->tenant)},
+        {"uuid", json_string(entry->uuid)},
+        {"desired", json_string(desired_state_name(machine->desired))},
+        {"state", json_string(now)},
+        {"host", json_string(owner->host)},
+        {"incarnation", json_integer(owner->incarnation)},
+        {"epoch", json_integer(owner->epoch)},
+        {"cpus", json_integer(machine->cpus)},
+        {"memory", json_integer(machine->memory)},
+        {"restart", json_string(cluster_restart_name(machine->restart))},
+        {"ha", json_boolean(!machine->no_ha)},
+        {"reason", json_string(stale ? "" : state->reason)},
+        {"since_ms", json_integer(state->since_ms)},
+        {"restarts", json_integer(state->restarts)},
+        {"waits", json_string(text)},
+        {"stuck", json_boolean(stuck)},
+        {"queue_position",
+         json_integer(waits->hidden ? 0
+                                    : migration_queue_position(&waits->queue, waits->view, entry))},
+        {NULL, NULL},
+    });
+}
+
+// The machine is deleted, but a lost host may still have something of it.
+static bool is_deleted(const struct machine_entry *entry)
+{
+    return entry->tombstone.mod && !entry->machine.mod;
+}
+
+static json_t *deleted_json(const struct machine_entry *entry)
+{
+    const struct tombstone_record *tombstone = &entry->tombstone;
+    json_t *pending_cleanup = json_array();
+    char hosts[RECORD_TEXT_SIZE] = "";
+    size_t length = 0;
+    for (unsigned i = 0; i < tombstone->pending_cleanup.count; i++) {
+        json_array_append_new(pending_cleanup,
+                              json_string(tombstone->pending_cleanup.hosts[i].host));
+        if (length < sizeof(hosts))
+            length += (size_t)snprintf(hosts + length, sizeof(hosts) - length, "%s'%s'",
+                                       i ? ", " : "", tombstone->pending_cleanup.hosts[i].host);
+    }
+    char text[2 * RECORD_TEXT_SIZE];
+    snprintf(text, sizeof(text), "for host %s to confirm the cleanup", hosts);
+    return json_from_fields((struct json_field[]){
+        {"name", json_string(tombstone->name)},
+        {"tenant", json_string(tombstone->tenant)},
+        {"uuid", json_string(entry->uuid)},
+        {"desired", json_string("deleted")},
+        {"state", json_string("deleted")},
+        {"host", json_string("")},
+        {"epoch", json_integer(tombstone->epoch)},
+        {"pending_cleanup", pending_cleanup},
+        {"reason", json_string(tombstone->reason)},
+        {"waits", json_string(text)},
+        {"stuck", json_false()},
+        {NULL, NULL},
+    });
+}
+
+// One page of a list of machines.
+struct page {
+    bool all, more;
+    const char *host, *state, *prefix; // of machines to list; NULL: all
+    const char *after;
+    char last[UUID_TEXT_SIZE]; // the last machine, if there are `more`
+    unsigned limit;            // 0: none
+};
+
+static struct page api_vm_take_page(const struct api_call *call)
+{
+    const char *after = api_text(call, "after"), *host = api_text(call, "host");
+    const char *state = api_text(call, "state"), *prefix = api_text(call, "prefix");
+    uint64_t limit = api_number(call, "limit", 0);
+    return (struct page){
+        .host = host,
+        .state = state,
+        .prefix = prefix,
+        .after = after ? after : "",
+        .all = json_is_true(json_object_get(call->params, "all")),
+        .limit = limit < LIST_LIMIT ? (unsigned)limit : LIST_LIMIT,
+    };
+}
+
+static bool is_in_page(const struct api_call *call, const struct page *page,
+                       const struct machine_entry *entry)
+{
+    if (!api_sees(call, entry->machine.mod ? entry->machine.tenant : entry->tombstone.tenant))
+        return false;
+    bool deleted = !entry->machine.mod;
+    const char *name = deleted ? entry->tombstone.name : entry->machine.name;
+    if (deleted && (!page->all || !is_deleted(entry)))
+        return false;
+    if (page->prefix && strncmp(name, page->prefix, strlen(page->prefix)) != 0)
+        return false;
+    if (page->state &&
+        strcmp(deleted ? "deleted" : api_machine_state(&call->view, entry), page->state) != 0)
+        return false;
+    return !page->host || (!deleted && strcmp(entry->owner.host, page->host) == 0);
+}
+
+// Sets page->last if there are more machines.
+static json_t *list_page(struct api_call *call, struct page *page, struct waits *waits)
+{
+    json_t *list = json_array();
+    for (size_t i = record_view_machines_after(&call->view, page->after);
+         i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        if (!is_in_page(call, page, entry))
+            continue;
+        if (page->limit && json_array_size(list) == page->limit) {
+            page->more = true;
+            break;
+        }
+        json_array_append_new(list, entry->machine.mod ? machine_json(waits, entry)
+                                                       : deleted_json(entry));
+        snprintf(page->last, sizeof(page->last), "%s", entry->uuid);
+    }
+    return list;
+}
+
+int api_vm_list(struct api_call *call)
+{
+    struct waits waits = {0};
+    struct page page = api_vm_take_page(call);
+    int r = api_read(call);
+    if (!r && waits_init(&waits, &call->view))
+        r = error_set(&call->err, ENOMEM, "out of memory");
+    waits.hidden = call->caller->tenant[0];
+    json_t *list = r ? NULL : list_page(call, &page, &waits); // sets what follows
+    if (!r)
+        call->result = json_pack("{s:o, s:s, s:I, s:b, s:s}", "machines", list, "tenant",
+                                 call->caller->tenant, "revision", (json_int_t)call->view.revision,
+                                 "more", page.more, "last", page.more ? page.last : "");
+    waits_free(&waits);
+    return r;
+}
+
+// A deleted machine is found only by its UUID, because another one may have its name.
+static const struct machine_entry *find_deleted(struct api_call *call)
+{
+    const struct machine_entry *entry = record_view_machine(&call->view, api_text(call, "name"));
+    return entry && is_deleted(entry) && api_sees(call, entry->tombstone.tenant) ? entry : NULL;
+}
+
+// Leaves out what a file for cloud-init says: it can have passwords.
+static json_t *readable_description(const char *text)
+{
+    json_t *description = json_loads(text, 0, NULL);
+    json_object_del(json_object_get(json_object_get(description, "image"), "seed"), "user_data");
+    return description;
+}
+
+int api_vm_show(struct api_call *call)
+{
+    int r = api_read_machine(call);
+    const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
+    // The position in the queue depends on all machines.
+    if (entry && !call->caller->tenant[0] && waits_may(&call->view, entry))
+        r = api_read(call);
+    entry = r ? NULL : find_deleted(call);
+    if (entry) {
+        call->result = deleted_json(entry);
+        return 0;
+    }
+    entry = r ? NULL : api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    struct waits waits;
+    int ready = waits_init(&waits, &call->view);
+    waits.hidden = call->caller->tenant[0];
+    if (ready == 0)
+        call->result = machine_json(&waits, entry);
+    waits_free(&waits);
+    if (!call->result)
+        return error_set(&call->err, ENOMEM, "out of memory");
+    const char *description = entry->machine.description;
+    const char *placement = entry->machine.placement;
+    if (description)
+        json_object_set_new(call->result, "description", readable_description(description));
+    if (placement)
+        json_object_set_new(call->result, "placement", json_loads(placement, 0, NULL));
+    if (entry->machine.origins && !call->caller->tenant[0])
+        json_object_set_new(call->result, "origins", json_loads(entry->machine.origins, 0, NULL));
+    if (entry->machine.next)
+        json_object_set_new(call->result, "next", readable_description(entry->machine.next));
+    json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));
+    const struct migration_record *migration = &entry->owner.migration;
+    if (migration->stage != MIGRATION_NONE)
+        json_object_set_new(call->result, "migration",
+                            json_pack("{s:s, s:s, s:s}", "stage",
+                                      migration_stage_name(migration->stage), "id", migration->id,
+                                      "target", migration->target));
+    // Its logs stay where it ran last.
+    const struct owner_record *owner = &entry->owner;
+    const char *place = owner->host[0] ? owner->host : owner->home;
+    if (!owner->host[0] && place[0])
+        json_object_set_new(call->result, "last_host", json_string(place));
+    const struct host_entry *host = record_view_host(&call->view, place);
+    if (host && host->host.mod)
+        json_object_set_new(call->result, "address", json_string(host->host.address));
+    json_object_set_new(call->result, "here", json_boolean(strcmp(place, call->api->host) == 0));
+    if (entry->machine.migrate_to[0])
+        json_object_set_new(call->result, "migrate_to", json_string(entry->machine.migrate_to));
+    if (entry->machine.host[0])
+        json_object_set_new(call->result, "only_host", json_string(entry->machine.host));
+    return 0;
+}
+
+// ---- changing ----
+
+static int change_desired_state(struct api_call *call, struct change *change,
+                                enum desired_state desired)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    if (entry->tombstone.mod)
+        return error_set(&call->err, EBUSY, "it is being deleted");
+    if (entry->machine.desired == desired)
+        return 1;
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    machine->desired = desired;
+    machine->desired_version++;
+    if (desired == DESIRED_RUNNING)
+        return api_reserve(call, entry->uuid, machine, change);
+    // Else the next start would do what was asked for before.
+    machine->migrate_to[0] = machine->restore[0] = 0;
+    return 0;
+}
+
+int api_vm_start(struct api_call *call, struct change *change)
+{
+    return change_desired_state(call, change, DESIRED_RUNNING);
+}
+
+int api_vm_stop(struct api_call *call, struct change *change)
+{
+    return change_desired_state(call, change, DESIRED_STOPPED);
+}
+
+// Adds a line to the places, unless it is there already.
+static void add_place(char out[RECORD_FILES_SIZE], const char *path, size_t length)
+{
+    size_t used = strlen(out);
+    for (const char *line = out; *line; line += strcspn(line, "\n"), line += *line == '\n')
+        if (strcspn(line, "\n") == length && memcmp(line, path, length) == 0)
+            return;
+    if (used + length + 2 <= RECORD_FILES_SIZE)
+        snprintf(out + used, RECORD_FILES_SIZE - used, "%s%.*s", used ? "\n" : "", (int)length,
+                 path);
+}
+
+// Finds what cluster_disk_make() has made: the directory of a machine from an image, and volumes in
+// pools. Disks elsewhere aren't the cluster's.
+static void find_own_files(const char *text, char out[RECORD_FILES_SIZE])
+{
+    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
+    bool from_image = json_object_get(description, "image");
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        const char *last = path ? strrchr(path, '/') : NULL;
+        size_t pool = path ? pool_name_length(path) : 0;
+        if (from_image && last && strcmp(last, "/disk") == 0)
+            add_place(out, path, (size_t)(last - path));
+        else if (pool && pool_volume_is_generated(path + pool + 1))
+            add_place(out, path, pool + 1);
+    }
+    json_decref(description);
+}
+
+// Adds all writable disks. Those that stay belong to no machine any more.
+static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
+{
+    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
+    char line[RECORD_FILES_SIZE];
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        int n = path && !json_is_true(json_object_get(disk, "read_only"))
+                    ? snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", path)
+                    : 0;
+        if (n > 0 && (size_t)n < sizeof(line))
+            add_place(out, line, (size_t)n);
+    }
+    json_decref(description);
+}
+
+int api_vm_delete(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    bool keeps_disks = json_is_true(json_object_get(call->params, "keep_disks"));
+    if (!entry)
+        return -call->err.code;
+    if (call->caller->tenant[0] && keeps_disks)
+        return error_set(&call->err, EPERM,
+                         "a tenant can't keep the disk of a deleted machine, because no limit "
+                         "would count it");
+    if (entry->tombstone.mod)
+        return 1;
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    change_compare(change, RECORD_TOMBSTONE, entry->uuid, 0);
+    struct tombstone_record *tombstone =
+        &change_put(change, RECORD_TOMBSTONE, entry->uuid)->tombstone;
+    tombstone->epoch = entry->owner.epoch;
+    snprintf(tombstone->name, sizeof(tombstone->name), "%s", entry->machine.name);
+    snprintf(tombstone->tenant, sizeof(tombstone->tenant), "%s", entry->machine.tenant);
+    if (!keeps_disks) {
+        find_own_files(entry->machine.description, tombstone->files);
+        find_own_files(entry->machine.next, tombstone->files);
+    }
+    find_disks(entry->machine.description, tombstone->files);
+    find_disks(entry->machine.next, tombstone->files);
+    if (entry->owner.mod) // from now on nothing is counted for it
+        change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
+    return 0;
+}
+
+int api_vm_restore(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    const char *file = api_text(call, "file");
+    if (!entry)
+        return -call->err.code;
+    if (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file)))
+        return error_set(&call->err, EINVAL,
+                         "'%.60s': hosts find the snapshot by an absolute path, or as POOL:FILE",
+                         file);
+    if (entry->tombstone.mod || entry->owner.stage != OWNER_NONE)
+        return error_set(&call->err, EBUSY,
+                         "'%s' isn't stopped: `ferry vm stop %s --wait` does that",
+                         entry->machine.name, entry->machine.name);
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    snprintf(machine->restore, sizeof(machine->restore), "%s", file);
+    machine->restore_force = json_is_true(json_object_get(call->params, "force"));
+    free(call->text);
+    machine->origins = call->text = origins_follow(&entry->machine, machine, api_origin(call));
+    if (!call->text)
+        return error_set(&call->err, ENOMEM, "out of memory");
+    machine->desired = DESIRED_RUNNING;
+    machine->desired_version++;
+    return entry->machine.desired == DESIRED_RUNNING
+               ? 0
+               : api_reserve(call, entry->uuid, machine, change);
+}
+
+static int refuse_migration(struct api_call *call, const struct machine_entry *entry,
+                            const char *to)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *target = record_view_host(&call->view, to);
+    enum migration_stage stage = owner->migration.stage;
+    if (!target || !target->host.mod)
+        return api_refuse_host(call, to);
+    if (target->status.fenced || target->host.draining)
+        return error_set(&call->err, EBUSY, "host '%s' is %s", to,
+                         target->status.fenced ? "dead" : "drained");
+    if (entry->tombstone.mod || machine->desired != DESIRED_RUNNING ||
+        owner->stage != OWNER_STARTED)
+        return error_set(&call->err, EBUSY, "'%s' doesn't run", machine->name);
+    if (machine->host[0] && strcmp(machine->host, to) != 0)
+        return error_set(&call->err, EINVAL,
+                         "'%s' may run on '%s' only (`ferry vm set %s --any-host` changes that)",
+                         machine->name, machine->host, machine->name);
+    if (stage != MIGRATION_NONE && stage != MIGRATION_ABORTED)
+        return error_set(&call->err, EBUSY, "'%s' is migrating to '%s'", machine->name,
+                         owner->migration.target);
+    return 0;
+}
+
+// Sets `chosen` to the target: `to`, if placement allows it, or the best host if `to` is NULL.
+static int choose_target(struct api_call *call, const struct machine_entry *entry, const char *to,
+                         char chosen[NAME_LIMIT + 1])
+{
+    struct placement *placement = placer_create(&call->view);
+    struct placement_decision decision = {0};
+    struct placement_verdict verdict = {0};
+    char summary[RECORD_TEXT_SIZE];
+    int r = !placement ? -ENOMEM
+            : to       ? placement_explain_host(placement, entry->uuid, to, &verdict)
+                       : placement_decide(placement, entry->uuid, &decision);
+    snprintf(chosen, NAME_LIMIT + 1, "%s", to ? to : decision.host ? decision.host : "");
+    if (r) {
+        error_set_errno(&call->err, -r, "placement");
+    } else if (to && verdict.reason != PLACEMENT_FITS) {
+        waits_name_machine(&call->view, verdict.text, sizeof(verdict.text));
+        r = error_set(&call->err, EBUSY, "'%s' can't go to host '%s': %s", entry->machine.name, to,
+                      verdict.text);
+    } else if (!to && !decision.host) {
+        r = error_set(&call->err, EBUSY, "'%s' can't migrate: %s", entry->machine.name,
+                      placement_summary(&decision, summary, sizeof(summary)));
+    }
+    placement_destroy(placement);
+    return r;
+}
+
+// The machine is on the requested host already. This withdraws an earlier request.
+static int fill_stay(const struct machine_entry *entry, struct change *change)
+{
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    machine->migrate_to[0] = 0;
+    return 0;
+}
+
+// Records the request. The manager begins the migration, and tries it once.
+int api_vm_migrate(struct api_call *call, struct change *change)
+{
+    char chosen[NAME_LIMIT + 1];
+    const char *to = api_text(call, "to");
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    if (to && strcmp(entry->owner.host, to) == 0)
+        return entry->machine.migrate_to[0] ? fill_stay(entry, change) : 1;
+    int r = to ? refuse_migration(call, entry, to) : 0;
+    if (!r)
+        r = choose_target(call, entry, to, chosen);
+    if (!r && !to)
+        r = refuse_migration(call, entry, chosen);
+    if (r)
+        return r;
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    // A repeated request keeps its position in the queue.
+    if (strcmp(machine->migrate_to, chosen) != 0)
+        machine->migrate_revision = call->view.revision;
+    snprintf(machine->migrate_to, sizeof(machine->migrate_to), "%s", chosen);
+    json_decref(call->result);
+    call->result = json_pack("{s:s}", "to", chosen);
+    return 0;
+}
+
+// Records the request. The source's agent aborts the migration if the machine hasn't switched yet.
+int api_vm_cancel_migration(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    const struct machine_record *machine = &entry->machine;
+    const struct migration_record *migration = &entry->owner.migration;
+    bool migrating = migration_is_under_way(&entry->owner);
+    if (!migrating && !machine->migrate_to[0])
+        return error_set(&call->err, EBUSY, "'%s' isn't migrating", machine->name);
+    if (!machine->migrate_to[0] && strcmp(machine->cancel_migration, migration->id) == 0)
+        return 1;
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *after = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *after = *machine;
+    after->migrate_to[0] = 0;
+    if (migrating)
+        memcpy(after->cancel_migration, migration->id, sizeof(after->cancel_migration));
+    return 0;
+}
+
+// ---- explaining placement ----
+
+struct verdicts {
+    const struct record_view *view;
+    json_t *list;
+};
+
+static int add_verdict(void *opaque, const struct placement_verdict *verdict)
+{
+    const struct verdicts *verdicts = opaque;
+    char text[PLACEMENT_REASON_SIZE];
+    snprintf(text, sizeof(text), "%s", verdict->text);
+    waits_name_machine(verdicts->view, text, sizeof(text));
+    json_t *one = json_pack("{s:s, s:s, s:s, s:I}", "host", verdict->host, "reason",
+                            placement_reason_name(verdict->reason), "text", text, "score",
+                            (json_int_t)verdict->score);
+    return one && json_array_append_new(verdicts->list, one) == 0 ? 0 : -ENOMEM;
+}
+
+int api_vm_explain(struct api_call *call)
+{
+    struct placement_decision decision;
+    char summary[RECORD_TEXT_SIZE] = "";
+    int r = api_read(call);
+    const struct machine_entry *entry = r ? NULL : api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    struct placement *placement = placer_create(&call->view);
+    json_t *hosts = json_array();
+    struct verdicts verdicts = {.view = &call->view, .list = hosts};
+    r = !placement ? -ENOMEM
+        : call->caller->tenant[0]
+            ? 0
+            : placement_explain(placement, entry->uuid, add_verdict, &verdicts);
+    if (!r)
+        r = placement_decide(placement, entry->uuid, &decision);
+    if (r) {
+        json_decref(hosts);
+        placement_destroy(placement);
+        return error_set_errno(&call->err, -r, "placement");
+    }
+    if (!decision.host)
+        placement_summary(&decision, summary, sizeof(summary));
+    struct waits waits;
+    char text[RECORD_TEXT_SIZE] = "";
+    bool hidden = call->caller->tenant[0]; // what hosts have, and who else uses them
+    if (waits_init(&waits, &call->view) == 0 && !hidden)
+        waits_text(&waits, entry, text);
+    waits_free(&waits);
+    // The host that should run it has reported why it doesn't run.
+    const char *state = api_machine_state(&call->view, entry);
+    if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
+        snprintf(text, sizeof(text), "%s", entry->state.reason);
+    call->result =
+        json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
+                  "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",
+                  "why_not", summary, "hosts", hosts);
+    placement_destroy(placement);
+    return 0;
+}

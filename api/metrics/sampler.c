@@ -1,0 +1,314 @@
+#include "api/metrics/sampler.h"
+
+#include <bsd/sys/queue.h>
+#include <errno.h>
+#include <pthread.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "api/metrics/measure.h"
+#include "base/background.h"
+#include "base/clock.h"
+#include "base/control/control_client.h"
+
+enum {
+    INTERVAL_MS = 2000,
+    FIRST_MS = 300,       // from the first measurement, which has no rates, to the second one
+    LINGER_SECONDS = 300, // after the last question
+    WAIT_MS = 3000,       // for the first sample
+    ANSWER_MS = 500,      // of a machine
+    SILENT_ROUNDS = 10,   // without a machine that didn't answer
+};
+
+struct machine {
+    LIST_ENTRY(machine) link;
+    char uuid[UUID_TEXT_SIZE], name[NAME_LIMIT + 1], state[24];
+    struct control_client *client; // for the thread only, as the next ones
+    unsigned silent;               // rounds until it is asked again
+    bool seen;
+    struct series series;
+};
+
+struct sampler {
+    const struct runtime_dir *dir;
+    pthread_t thread;
+    pthread_mutex_t lock; // guards all below, except what is for the thread only
+    pthread_cond_t changed;
+    bool stop;
+    uint64_t wanted_ns; // when the last question came; 0: never
+    unsigned rounds;    // since the thread last began to measure
+    struct series host;
+    LIST_HEAD(, machine) machines; // only the thread changes the list
+};
+
+// ---- one machine ----
+
+static int sampler_call(struct machine *machine, const char *method, json_t **result)
+{
+    struct error err = {0};
+    return control_client_call(machine->client, method, NULL, NULL, 0, ANSWER_MS, result, &err);
+}
+
+static int sampler_connect_machine(struct sampler *sampler, struct machine *machine)
+{
+    char path[PATH_MAX];
+    struct error err = {0};
+    json_auto_t *query = NULL;
+    int r = runtime_dir_path(sampler->dir, machine->uuid, "control.sock", path);
+    if (!r)
+        r = control_client_connect(&machine->client, path, ANSWER_MS, &err);
+    if (!r)
+        r = sampler_call(machine, "query", &query);
+    const char *name = json_string_value(json_object_get(json_object_get(query, "lease"), "name"));
+    pthread_mutex_lock(&sampler->lock);
+    snprintf(machine->name, sizeof(machine->name), "%s", name ? name : "");
+    pthread_mutex_unlock(&sampler->lock);
+    return r;
+}
+
+static void sampler_disconnect(struct machine *machine)
+{
+    control_client_close(machine->client);
+    machine->client = NULL;
+}
+
+static void sample_machine(struct sampler *sampler, struct machine *machine)
+{
+    struct measurement measurement = {0};
+    json_t *stats = NULL;
+    if (machine->silent && --machine->silent)
+        return;
+    int r = machine->client ? 0 : sampler_connect_machine(sampler, machine);
+    if (!r)
+        r = sampler_call(machine, "stats", &stats);
+    if (r) { // it hangs, ends, or has only begun to start
+        sampler_disconnect(machine);
+        machine->silent = r == -ETIMEDOUT ? SILENT_ROUNDS : 0;
+        return;
+    }
+    const char *state = json_string_value(json_object_get(stats, "state"));
+    measure_machine(stats, &measurement);
+    pthread_mutex_lock(&sampler->lock);
+    snprintf(machine->state, sizeof(machine->state), "%s", state ? state : "");
+    series_add(&machine->series, &measurement);
+    pthread_mutex_unlock(&sampler->lock);
+    json_decref(stats);
+}
+
+// ---- the list ----
+
+static struct machine *find_machine(const struct sampler *sampler, const char *uuid)
+{
+    struct machine *machine;
+    LIST_FOREACH (machine, &sampler->machines, link)
+        if (strcmp(machine->uuid, uuid) == 0)
+            return machine;
+    return NULL;
+}
+
+static void sampler_forget_machine(struct sampler *sampler, struct machine *machine)
+{
+    pthread_mutex_lock(&sampler->lock);
+    LIST_REMOVE(machine, link);
+    pthread_mutex_unlock(&sampler->lock);
+    sampler_disconnect(machine);
+    free(machine);
+}
+
+static int sampler_visit(const char *name, bool alive, void *opaque)
+{
+    struct sampler *sampler = opaque;
+    struct uuid uuid;
+    if (!alive || uuid_parse(name, &uuid)) // the cluster's machines have their UUID as name
+        return 0;
+    struct machine *machine = find_machine(sampler, name);
+    if (!machine) {
+        machine = calloc(1, sizeof(*machine));
+        if (!machine)
+            return -ENOMEM;
+        snprintf(machine->uuid, sizeof(machine->uuid), "%.36s", name);
+        machine->series.columns = measure_machine_columns;
+        pthread_mutex_lock(&sampler->lock);
+        LIST_INSERT_HEAD(&sampler->machines, machine, link);
+        pthread_mutex_unlock(&sampler->lock);
+    }
+    machine->seen = true;
+    return 0;
+}
+
+static void sample(struct sampler *sampler)
+{
+    struct measurement measurement = {0};
+    struct machine *machine, *next;
+    struct error err = {0};
+    measure_host("/proc", "/sys", &measurement);
+    runtime_dir_list(sampler->dir, sampler_visit, sampler, &err);
+    LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
+        if (!machine->seen) {
+            sampler_forget_machine(sampler, machine);
+            continue;
+        }
+        machine->seen = false;
+        sample_machine(sampler, machine);
+    }
+    pthread_mutex_lock(&sampler->lock);
+    series_add(&sampler->host, &measurement);
+    sampler->rounds++;
+    pthread_mutex_unlock(&sampler->lock);
+}
+
+// ---- the thread ----
+
+static struct timespec in_ms(uint64_t ms)
+{
+    uint64_t at = clock_monotonic_ns() + ms * NSEC_PER_MSEC;
+    return (struct timespec){.tv_sec = (time_t)(at / NSEC_PER_SEC),
+                             .tv_nsec = (long)(at % NSEC_PER_SEC)};
+}
+
+static bool is_wanted(const struct sampler *sampler)
+{
+    return sampler->wanted_ns &&
+           clock_monotonic_ns() - sampler->wanted_ns < LINGER_SECONDS * NSEC_PER_SEC;
+}
+
+// No client asks any more, so the history ends.
+static void rest(struct sampler *sampler)
+{
+    struct machine *machine, *next;
+    LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
+        sampler_forget_machine(sampler, machine);
+    }
+    pthread_mutex_lock(&sampler->lock);
+    sampler->host = (struct series){.columns = measure_host_columns};
+    sampler->rounds = 0;
+    while (!sampler->stop && !is_wanted(sampler))
+        pthread_cond_wait(&sampler->changed, &sampler->lock);
+    pthread_mutex_unlock(&sampler->lock);
+}
+
+static void *sampler_run(void *opaque)
+{
+    struct sampler *sampler = opaque;
+    bool stop = false, wanted = false;
+    background_begin();
+    while (!stop) {
+        if (!wanted)
+            rest(sampler);
+        sample(sampler);
+        pthread_mutex_lock(&sampler->lock);
+        pthread_cond_broadcast(&sampler->changed);
+        struct timespec next = in_ms(sampler->rounds == 1 ? FIRST_MS : INTERVAL_MS);
+        while (!sampler->stop &&
+               pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
+            ;
+        stop = sampler->stop;
+        wanted = is_wanted(sampler);
+        pthread_mutex_unlock(&sampler->lock);
+    }
+    return NULL;
+}
+
+// ---- interface ----
+
+int sampler_create(struct sampler **out, const struct runtime_dir *dir, struct error *err)
+{
+    struct sampler *sampler = calloc(1, sizeof(*sampler));
+    pthread_condattr_t attributes;
+    if (!sampler)
+        return error_set(err, ENOMEM, "out of memory");
+    sampler->dir = dir;
+    sampler->host.columns = measure_host_columns;
+    pthread_mutex_init(&sampler->lock, NULL);
+    pthread_condattr_init(&attributes);
+    pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC);
+    pthread_cond_init(&sampler->changed, &attributes);
+    pthread_condattr_destroy(&attributes);
+    int r = pthread_create(&sampler->thread, NULL, sampler_run, sampler);
+    if (r) {
+        free(sampler);
+        return error_set_errno(err, r, "a thread for live numbers");
+    }
+    *out = sampler;
+    return 0;
+}
+
+void sampler_stop(struct sampler *sampler)
+{
+    if (!sampler)
+        return;
+    pthread_mutex_lock(&sampler->lock);
+    sampler->stop = true;
+    pthread_cond_broadcast(&sampler->changed);
+    pthread_mutex_unlock(&sampler->lock);
+    pthread_join(sampler->thread, NULL);
+}
+
+void sampler_free(struct sampler *sampler)
+{
+    struct machine *machine, *next;
+    if (!sampler)
+        return;
+    LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
+        sampler_forget_machine(sampler, machine);
+    }
+    pthread_cond_destroy(&sampler->changed);
+    pthread_mutex_destroy(&sampler->lock);
+    free(sampler);
+}
+
+// Notes the question, and waits for the first rates. Returns with the lock.
+static void await_sample(struct sampler *sampler)
+{
+    struct timespec end = in_ms(WAIT_MS);
+    pthread_mutex_lock(&sampler->lock);
+    sampler->wanted_ns = clock_monotonic_ns();
+    if (sampler->rounds == 0)
+        pthread_cond_broadcast(&sampler->changed);
+    while (sampler->rounds < 2 && !sampler->stop &&
+           pthread_cond_timedwait(&sampler->changed, &sampler->lock, &end) == 0)
+        ;
+}
+
+static json_t *describe_machine(const struct machine *machine)
+{
+    const struct series *series = &machine->series;
+    json_t *object = json_pack("{s:s, s:s, s:s}", "uuid", machine->uuid, "name", machine->name,
+                               "state", machine->state);
+    unsigned last = (series->first + series->count + SERIES_LENGTH - 1) % SERIES_LENGTH;
+    for (unsigned i = 0; series->count && series->columns[i].name; i++)
+        json_object_set_new(object, series->columns[i].name,
+                            json_integer((json_int_t)series->list[last].values[i]));
+    return object;
+}
+
+json_t *sampler_host(struct sampler *sampler, uint64_t since_ms)
+{
+    json_t *machines = json_array();
+    const struct machine *machine;
+    await_sample(sampler);
+    LIST_FOREACH (machine, &sampler->machines, link)
+        json_array_append_new(machines, describe_machine(machine));
+    json_t *result = json_pack("{s:i, s:I, s:I, s:o, s:o}", "interval_ms", INTERVAL_MS, "cpus",
+                               (json_int_t)sysconf(_SC_NPROCESSORS_ONLN), "memory",
+                               (json_int_t)measure_host_memory("/proc"), "samples",
+                               series_json(&sampler->host, since_ms), "machines", machines);
+    pthread_mutex_unlock(&sampler->lock);
+    return result;
+}
+
+json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t since_ms)
+{
+    json_t *result = NULL;
+    await_sample(sampler);
+    const struct machine *machine = find_machine(sampler, uuid);
+    if (machine)
+        result = json_pack("{s:i, s:o}", "interval_ms", INTERVAL_MS, "samples",
+                           series_json(&machine->series, since_ms));
+    pthread_mutex_unlock(&sampler->lock);
+    return result;
+}

@@ -1,0 +1,30 @@
+// Live numbers of this host and its machines of the cluster: sampled every two seconds, but only
+// while clients ask for them, with a history of five minutes.
+//
+// Everything runs on a thread of its own, because a machine may be slow to answer. The functions
+// are safe to call from several threads, but not from the loop's: the first question has to wait
+// until there is a sample.
+#pragma once
+
+#include <jansson.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "vmm/runtime_dir.h"
+
+struct sampler;
+
+// `dir` must outlive the sampler.
+int sampler_create(struct sampler **sampler, const struct runtime_dir *dir, struct error *err);
+// Ends the thread, and waits for it. Questions are still allowed, and get what there is.
+// NULL is allowed.
+void sampler_stop(struct sampler *sampler);
+// Frees the stopped sampler. NULL is allowed.
+void sampler_free(struct sampler *sampler);
+
+// Returns `interval_ms`, `cpus`, `memory`, `samples` after `since_ms`, and `machines` with their
+// last values. NULL without memory.
+json_t *sampler_host(struct sampler *sampler, uint64_t since_ms);
+// Returns `interval_ms` and the `samples` of a machine after `since_ms`. NULL if it isn't on this
+// host.
+json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t since_ms);

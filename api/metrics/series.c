@@ -1,0 +1,53 @@
+#include "api/metrics/series.h"
+
+#include "base/clock.h"
+
+static uint64_t rate(enum series_kind kind, uint64_t before, uint64_t now, uint64_t ns)
+{
+    if (kind == SERIES_VALUE)
+        return now;
+    // A counter that has begun again says nothing about this interval.
+    double growth = now > before ? (double)(now - before) : 0;
+    double scale = kind == SERIES_CPU_TIME ? 1000 : (double)NSEC_PER_SEC;
+    return (uint64_t)(growth * scale / (double)ns + 0.5);
+}
+
+void series_add(struct series *series, const struct measurement *measurement)
+{
+    const struct measurement before = series->last;
+    series->last = *measurement;
+    if (!before.time_ns || measurement->time_ns <= before.time_ns)
+        return;
+    struct measurement *to = &series->list[(series->first + series->count) % SERIES_LENGTH];
+    if (series->count < SERIES_LENGTH)
+        series->count++;
+    else
+        series->first = (series->first + 1) % SERIES_LENGTH;
+    *to = *measurement;
+    for (unsigned i = 0; series->columns[i].name; i++)
+        to->values[i] = rate(series->columns[i].kind, before.values[i], measurement->values[i],
+                             measurement->time_ns - before.time_ns);
+}
+
+json_t *series_json(const struct series *series, uint64_t since_ms)
+{
+    json_t *object = json_object(), *times = json_array();
+    json_t *columns[SERIES_COLUMNS];
+    int failed = json_object_set_new(object, "time_ms", times);
+    for (unsigned c = 0; series->columns[c].name; c++) {
+        columns[c] = json_array();
+        failed |= json_object_set_new(object, series->columns[c].name, columns[c]);
+    }
+    for (unsigned i = 0; i < series->count && !failed; i++) {
+        const struct measurement *one = &series->list[(series->first + i) % SERIES_LENGTH];
+        if (one->time_ms <= since_ms)
+            continue;
+        failed |= json_array_append_new(times, json_integer((json_int_t)one->time_ms));
+        for (unsigned c = 0; series->columns[c].name; c++)
+            failed |= json_array_append_new(columns[c], json_integer((json_int_t)one->values[c]));
+    }
+    if (!failed)
+        return object;
+    json_decref(object);
+    return NULL;
+}

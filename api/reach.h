@@ -1,0 +1,20 @@
+// How the methods of ferryd's API reach machines and other hosts. The calls block, so they are for
+// threads that can wait.
+//
+// All connections go through this ferryd's own socket (`vm.stream`): it starts `ferry relay` for a
+// machine on this host, and connects to other hosts with this host's certificate (stream.h).
+#pragma once
+
+#include "api/api.h"
+#include "base/control/control_client.h"
+
+// Connects to a machine, which `question` describes as for `vm.stream` ("what", "tail", ...). Takes
+// ownership of `question`. Returns a stream socket, or -errno with call->err.
+int reach_machine(struct api_call *call, const struct machine_entry *entry, json_t *question);
+// The same for its logs, which the last host of a machine has after its end.
+int reach_logs(struct api_call *call, const struct machine_entry *entry, json_t *question);
+// Connects to the control socket of a machine, wherever it is. The caller closes the client.
+int reach_control(struct api_call *call, const struct machine_entry *entry,
+                  struct control_client **client);
+// Calls a method on another host. Takes ownership of `params`. Sets call->result.
+int reach_host(struct api_call *call, const char *host, const char *method, json_t *params);

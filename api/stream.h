@@ -1,0 +1,74 @@
+// Consoles, logs and control sockets over the network: of machines on this host for callers
+// elsewhere, and of machines elsewhere for callers on this host. The hosts connect directly, with
+// TLS (PROTOCOL_STREAM):
+//
+//   caller: {"machine": UUID, "what": "console" | "log" | "vmm-log" | "control", "follow": true}
+//   host:   {"ok": true}   or   {"error": {"code": "...", "message": "..."}}, and it closes
+//
+// Another host may also send {"what": "confirm", ...} (confirmations.h).
+//
+// Each of these is one line, and the caller waits for the answer. The bytes follow, in both
+// directions for a console and for control.
+//
+// For machines on this host, streams_call() connects the caller directly with the processes below.
+// With "what": "ferryd" it connects the caller with another host's ferryd, which has the methods of
+// methods.h for it (remote.h).
+//
+// All functions run on the loop's thread. Separate processes read a log (`ferry logs`) and pass
+// requests on to the machine (`ferry relay`, which has the list of methods that callers may use):
+// stream_command.h.
+#pragma once
+
+#include <bsd/sys/queue.h>
+
+#include "base/control/control_server.h"
+#include "base/tls/tls.h"
+#include "cluster/records/record_client.h"
+#include "store/net/connection.h"
+#include "vmm/runtime_dir.h"
+
+enum {
+    STREAMS_MAX = 320, // at a time: all consoles of the web server, and others. Each machine has
+                       // its part
+    // Further ones of hosts, which may only confirm each other. So clients can't prevent that.
+    STREAMS_CONFIRM_MAX = 64,
+    STREAMS_EACH_MAX = 16, // with one client's certificate, or those of one tenant
+};
+
+struct stream;
+
+struct streams {
+    // Set before the start, and constant afterwards.
+    uv_loop_t *loop;
+    const char *host; // this one
+    const struct runtime_dir *dir;
+    const char *program;          // ferry
+    struct record_client records; // addresses and certificates
+    // Connects to another host's address for clients, with this host's certificate, to speak
+    // `protocol` there. Returns NULL if the cluster has no certificates.
+    struct connection *(*dial)(void *context, const char *address, const char *protocol,
+                               const struct connection_callbacks *callbacks, void *owner);
+    // Returns why a certificate isn't valid any more, or NULL if it is.
+    const char *(*fault)(void *context, const struct tls_subject *subject);
+    // Promises another host not to fence it for the length of a lease. Returns false if this host
+    // can't, because it belongs to another cluster or generation than `store`.
+    bool (*confirm)(void *context, const char *host, const char *store);
+    void *confirm_context;
+    void *context;
+    uv_timer_t *timer; // calls streams_check() while there are streams
+    LIST_HEAD(, stream) all;
+    unsigned count;
+};
+
+// Sends {"`what`": {"code": ..., "message": ...}} as one line, and closes the connection.
+void stream_refuse(struct connection *connection, const char *what, const char *code,
+                   const char *message);
+// Serves a connection whose certificate is valid.
+void streams_accept(struct streams *streams, struct connection *connection,
+                    const struct tls_subject *subject);
+// The method "vm.stream" of the local socket (docs/reference/cluster.md); `opaque` is the streams.
+void streams_call(void *opaque, struct control_request *request, json_t *params);
+// Ends streams that take too long to begin, or whose certificates aren't valid any more.
+void streams_check(struct streams *streams);
+// Ends all streams. The loop must run on until their handles are closed.
+void streams_stop(struct streams *streams);

@@ -1,0 +1,372 @@
+// Who may use the API: clients with a certificate of the cluster, a token, or the cookie of
+// /v1/session, which holds a token. Each is checked again after a moment, so that one that is taken
+// back soon stops working, also for open streams.
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/tokens.h"
+#include "api/web/web_internal.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "base/secret_digest.h"
+#include "cluster/member/member.h"
+#include "cluster/member/subject.h"
+
+#define CHECK_NS  (200 * NSEC_PER_MSEC)
+#define FORGET_NS (60 * NSEC_PER_SEC)
+
+// ---- shares ----
+
+struct web_share *web_share_use(struct web *web, struct web_share *share)
+{
+    pthread_mutex_lock(&web->access_lock);
+    share->users++;
+    pthread_mutex_unlock(&web->access_lock);
+    return share;
+}
+
+// Call it with the lock.
+static void leave_share(struct web_share *share)
+{
+    if (!share || --share->users)
+        return;
+    LIST_REMOVE(share, link);
+    free(share);
+}
+
+void web_share_release(struct web *web, struct web_share *share)
+{
+    pthread_mutex_lock(&web->access_lock);
+    leave_share(share);
+    pthread_mutex_unlock(&web->access_lock);
+}
+
+// A tenant has one share, however many tokens it has. Returns NULL without memory. Call it with the
+// lock.
+static struct web_share *join_share(struct web *web, const struct web_identity *identity)
+{
+    const char *tenant = identity->caller.tenant, *name = tenant[0] ? tenant : identity->key;
+    struct web_share *share;
+    LIST_FOREACH (share, &web->shares, link)
+        if (strcmp(share->name, name) == 0)
+            break;
+    if (!share && (share = calloc(1, sizeof(*share)))) {
+        snprintf(share->name, sizeof(share->name), "%s", name);
+        LIST_INSERT_HEAD(&web->shares, share, link);
+    }
+    if (share)
+        share->users++;
+    return share;
+}
+
+// ---- identities ----
+
+static struct web_identity *access_find(struct web *web, const char *key)
+{
+    struct web_identity *identity;
+    LIST_FOREACH (identity, &web->identities, link)
+        if (strcmp(identity->key, key) == 0)
+            return identity;
+    return NULL;
+}
+
+struct web_identity *web_identity_use(struct web *web, struct web_identity *identity)
+{
+    pthread_mutex_lock(&web->access_lock);
+    identity->users++;
+    pthread_mutex_unlock(&web->access_lock);
+    return identity;
+}
+
+// Call it with the lock.
+static void drop(struct web_identity *identity)
+{
+    leave_share(identity->share);
+    explicit_bzero(identity->token, sizeof(identity->token));
+    free(identity);
+}
+
+void web_identity_release(struct web *web, struct web_identity *identity)
+{
+    if (!identity)
+        return;
+    pthread_mutex_lock(&web->access_lock);
+    if (--identity->users == 0 && !identity->listed)
+        drop(identity);
+    pthread_mutex_unlock(&web->access_lock);
+}
+
+void web_identities_forget(struct web *web, bool all)
+{
+    struct web_identity *identity, *next;
+    uint64_t now = clock_monotonic_ns();
+    pthread_mutex_lock(&web->access_lock);
+    LIST_FOREACH_SAFE (identity, &web->identities, link, next) {
+        if (identity->users || (!all && now - identity->checked_ns < FORGET_NS))
+            continue;
+        LIST_REMOVE(identity, link);
+        drop(identity);
+    }
+    pthread_mutex_unlock(&web->access_lock);
+}
+
+// ---- certificates ----
+
+struct question {
+    struct web *web;
+    const struct tls_subject *subject;
+    const char *fault;
+};
+
+static void ask_for_fault(void *opaque)
+{
+    struct question *question = opaque;
+    const struct web_options *o = &question->web->options;
+    question->fault = o->fault(o->context, question->subject);
+}
+
+// The same rules as for the API at the port for clients (api/remote.h).
+static int check_certificate(struct web *web, struct web_identity *identity, struct error *err)
+{
+    const struct tls_subject *subject = &identity->subject;
+    struct question question = {.web = web, .subject = subject};
+    if (subject_is_client_host(subject))
+        question.fault = "a client host's certificate is only for the store";
+    else
+        loop_call(web->calls, ask_for_fault, &question);
+    if (question.fault)
+        return error_set(err, EPERM, "the certificate of '%s' isn't accepted: %s", subject->name,
+                         question.fault);
+    identity->caller = api_caller_of(web->options.api, subject);
+    return 0;
+}
+
+// `may_ask`: the store may be asked for a token that is unknown here.
+static int access_check(struct web *web, struct web_identity *identity, bool may_ask,
+                        struct error *err)
+{
+    if (!identity->token[0])
+        return check_certificate(web, identity, err);
+    return api_token_check(web->options.api, identity->token, may_ask, &identity->caller, err);
+}
+
+static void unlist(struct web *web, struct web_identity *identity)
+{
+    pthread_mutex_lock(&web->access_lock);
+    if (identity->listed)
+        LIST_REMOVE(identity, link);
+    identity->listed = false;
+    pthread_mutex_unlock(&web->access_lock);
+}
+
+bool web_identity_is_valid(struct web *web, struct web_identity *identity)
+{
+    struct error err = {0};
+    uint64_t now = clock_monotonic_ns();
+    pthread_mutex_lock(&web->access_lock);
+    bool listed = identity->listed, recent = now - identity->checked_ns < CHECK_NS;
+    if (!recent)
+        identity->checked_ns = now; // so that other threads don't check it as well
+    pthread_mutex_unlock(&web->access_lock);
+    if (!listed || recent)
+        return listed;
+    struct web_identity again = {.subject = identity->subject};
+    strcpy(again.token, identity->token);
+    int r = access_check(web, &again, true, &err);
+    if (!r && again.caller.role == identity->caller.role &&
+        strcmp(again.caller.tenant, identity->caller.tenant) == 0)
+        return true;
+    log_info("%s has lost its access: %s", identity->caller.name,
+             r ? err.message : "its role or tenant has changed");
+    unlist(web, identity);
+    return false;
+}
+
+// Whether this address may present a token that is unknown here. Otherwise guesses would keep the
+// store busy. Tokens that are known here are good at any time, because others may use the same
+// address, such as that of a proxy.
+static bool may_try(struct web_request *request)
+{
+    pthread_mutex_lock(&request->web->lock);
+    bool may = limits_may_try(request->peer->address, clock_monotonic_ns());
+    pthread_mutex_unlock(&request->web->lock);
+    return may;
+}
+
+static void access_count_failure(struct web_request *request, const struct error *err)
+{
+    pthread_mutex_lock(&request->web->lock);
+    limits_failed(request->peer->address);
+    pthread_mutex_unlock(&request->web->lock);
+    log_info("a client at %s was refused: %s", request->peer->origin, err->message);
+}
+
+// Finds the identity for a key, or checks it for the first time. Returns NULL on an error.
+static struct web_identity *access_identify(struct web_request *request,
+                                            const struct web_identity *shown, struct error *err)
+{
+    struct web *web = request->web;
+    pthread_mutex_lock(&web->access_lock);
+    struct web_identity *identity = access_find(web, shown->key);
+    if (identity)
+        identity->users++;
+    pthread_mutex_unlock(&web->access_lock);
+    if (identity && web_identity_is_valid(web, identity))
+        return identity;
+    web_identity_release(web, identity);
+    bool may_ask = may_try(request);
+    identity = malloc(sizeof(*identity));
+    if (!identity) {
+        error_set(err, ENOMEM, "out of memory");
+        return NULL;
+    }
+    *identity = *shown;
+    int r = access_check(web, identity, may_ask, err);
+    if (r == -EPERM && may_ask)
+        access_count_failure(request, err);
+    else if (r == -EPERM)
+        r = error_set(err, EDQUOT, "this address was refused too often: try again in a minute");
+    pthread_mutex_lock(&web->access_lock);
+    if (!r && !(identity->share = join_share(web, identity)))
+        r = error_set(err, ENOMEM, "out of memory");
+    if (r) {
+        drop(identity);
+        identity = NULL;
+    } else {
+        identity->users = 1;
+        identity->listed = true;
+        identity->checked_ns = clock_monotonic_ns();
+        LIST_INSERT_HEAD(&web->identities, identity, link);
+    }
+    pthread_mutex_unlock(&web->access_lock);
+    return identity;
+}
+
+// ---- what a request shows ----
+
+static int set_token_key(struct web_identity *shown, struct error *err)
+{
+    char digest[SECRET_DIGEST_SIZE];
+    if (!secret_digest(shown->token, digest))
+        return error_set(err, EIO, "no SHA-256");
+    snprintf(shown->key, sizeof(shown->key), "token:%s", digest);
+    return 0;
+}
+
+// Reads the certificate that was shown in the handshake, at the first request of a connection.
+static void read_certificate(struct web_request *request)
+{
+    struct web_peer *peer = request->peer;
+    gnutls_session_t session =
+        MHD_get_connection_info(request->connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)
+            ->tls_session;
+    if (!tls_session_subject(session, &peer->subject))
+        peer->certificate = WEB_NO_CERTIFICATE;
+    else if (tls_session_verify_client(session, peer->fault))
+        peer->certificate = WEB_CERTIFICATE;
+    else
+        peer->certificate = WEB_WRONG_CERTIFICATE;
+}
+
+static int access_take_certificate(struct web_request *request, struct web_identity *shown,
+                                   struct error *err)
+{
+    struct web_peer *peer = request->peer;
+    if (peer->certificate == WEB_UNREAD)
+        read_certificate(request);
+    if (peer->certificate == WEB_NO_CERTIFICATE)
+        return error_set(err, EPERM,
+                         "this needs a token (Authorization: Bearer TOKEN) or a client's "
+                         "certificate of this cluster");
+    if (peer->certificate == WEB_WRONG_CERTIFICATE)
+        return error_set(err, EPERM, "the certificate of '%s' isn't accepted: %s",
+                         peer->subject.name, peer->fault);
+    shown->subject = peer->subject;
+    snprintf(shown->key, sizeof(shown->key), "certificate:%s", peer->subject.digest);
+    return 0;
+}
+
+// A token that the client sends itself counts first, then the cookie, then the certificate.
+static int take_shown(struct web_request *request, struct web_identity *shown, struct error *err)
+{
+    const char *header = web_request_header(request, "Authorization");
+    const char *cookie =
+        MHD_lookup_connection_value(request->connection, MHD_COOKIE_KIND, WEB_COOKIE);
+    request->is_explicit = header != NULL;
+    if (header && !web_parse_bearer(header, shown->token))
+        return error_set(err, EPERM, "the header must be: Authorization: Bearer TOKEN");
+    if (!header && cookie && *cookie && strlen(cookie) < WEB_TOKEN_SIZE)
+        strcpy(shown->token, cookie);
+    if (!shown->token[0])
+        return access_take_certificate(request, shown, err);
+    return set_token_key(shown, err);
+}
+
+bool web_is_from_elsewhere(const struct web_request *request)
+{
+    const char *site = web_request_header(request, "Sec-Fetch-Site");
+    const char *origin = web_request_header(request, "Origin");
+    if (request->is_explicit)
+        return false; // no page of another origin has the token
+    if (site)
+        return strcmp(site, "same-origin") != 0;
+    // Some proxies replace the host's name, and say here what it was. Browsers let no page of
+    // another origin send this header.
+    return origin && !web_origin_is(origin, web_request_header(request, "Host")) &&
+           !web_origin_is(origin, web_request_header(request, "X-Forwarded-Host"));
+}
+
+// ---- requests ----
+
+void web_refuse(struct web_request *request, const struct error *err)
+{
+    if (err->code == EPERM)
+        web_answer_problem(request, MHD_HTTP_UNAUTHORIZED, "not-authenticated", "%s", err->message);
+    else if (err->code == EDQUOT)
+        web_answer_problem(request, MHD_HTTP_TOO_MANY_REQUESTS, "busy", "%s", err->message);
+    else if (err->code == EAGAIN)
+        web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy", "%s", err->message);
+    else
+        web_answer_error(request, err);
+}
+
+struct web_identity *web_identify_token(struct web_request *request, const char *token,
+                                        struct error *err)
+{
+    struct web_identity shown = {0};
+    if (!*token || strlen(token) >= WEB_TOKEN_SIZE) {
+        error_set(err, EPERM, "this isn't a token");
+        return NULL;
+    }
+    strcpy(shown.token, token);
+    return set_token_key(&shown, err) ? NULL : access_identify(request, &shown, err);
+}
+
+bool web_authenticate(struct web_request *request)
+{
+    struct web_identity shown = {0};
+    struct error err = {0};
+    // The body may have taken long to arrive.
+    if (request->identity && web_identity_is_valid(request->web, request->identity))
+        return true;
+    if (request->identity) {
+        error_set(&err, EPERM, "the access was taken back meanwhile");
+        web_refuse(request, &err);
+        return false;
+    }
+    if (!take_shown(request, &shown, &err))
+        request->identity = access_identify(request, &shown, &err);
+    if (!request->identity) {
+        web_refuse(request, &err);
+        return false;
+    }
+    request->share = request->identity->share;
+    if (!web_peer_know(request)) {
+        web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
+                           "too many clients are connected: try again later");
+        return false;
+    }
+    request->caller = request->identity->caller;
+    snprintf(request->caller.origin, sizeof(request->caller.origin), "%s", request->peer->origin);
+    return true;
+}

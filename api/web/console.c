@@ -1,0 +1,264 @@
+// GET /v1/machines/{name}/console: a machine's console as a WebSocket. Binary messages carry its
+// bytes in both directions. A client first gets the last output, and then what follows.
+//
+// Each console has a thread, which transfers bytes between the client's frames (libwslay) and the
+// machine's control socket, wherever the machine is.
+#include "api/web/console.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+#include <wslay/wslay.h>
+
+#include "api/methods.h"
+#include "api/reach.h"
+#include "base/clock.h"
+
+enum {
+    SCROLLBACK_BYTES = 64 * 1024,
+    PIECE_BYTES = 16 * 1024,
+    INPUT_BYTES = 64 * 1024, // that the guest hasn't read yet, such as a pasted file
+    PING_SECONDS = 20,       // proxies close connections that are silent for longer
+    UNREAD_MESSAGES = 16,    // that the client may leave; each of its pings needs an answer
+    STACK_BYTES = 256 * 1024,
+    CALL_MS = 15000,
+};
+
+struct console {
+    struct web_stream *stream;
+    wslay_event_context_ptr frames;
+    int client, machine; // sockets
+    bool is_control;     // the frame that arrives is no part of a message
+    bool ended;          // one of the sockets is closed
+    size_t input_length;
+    uint8_t input[INPUT_BYTES]; // for the machine
+};
+
+// ---- the client's frames ----
+
+// How many bytes the client may send now. So a fast client has to wait for the guest, and one that
+// doesn't read its answers gets no further ones. After its closing frame nothing is read.
+static size_t space_for_input(const struct console *console)
+{
+    return wslay_event_want_read(console->frames) &&
+                   wslay_event_get_queued_msg_count(console->frames) < UNREAD_MESSAGES
+               ? INPUT_BYTES - console->input_length
+               : 0;
+}
+
+static ssize_t web_console_receive(wslay_event_context_ptr frames, uint8_t *bytes, size_t length,
+                                   int flags, void *opaque)
+{
+    struct console *console = opaque;
+    size_t space = space_for_input(console);
+    ssize_t n = space ? recv(console->client, bytes, length < space ? length : space, 0) : -1;
+    if (n > 0)
+        return n;
+    wslay_event_set_error(frames, !space || (n < 0 && errno == EAGAIN)
+                                      ? WSLAY_ERR_WOULDBLOCK
+                                      : WSLAY_ERR_CALLBACK_FAILURE);
+    return -1;
+}
+
+static ssize_t send_bytes(wslay_event_context_ptr frames, const uint8_t *bytes, size_t length,
+                          int flags, void *opaque)
+{
+    const struct console *console = opaque;
+    ssize_t n = send(console->client, bytes, length, MSG_NOSIGNAL);
+    if (n >= 0)
+        return n;
+    wslay_event_set_error(frames,
+                          errno == EAGAIN ? WSLAY_ERR_WOULDBLOCK : WSLAY_ERR_CALLBACK_FAILURE);
+    return -1;
+}
+
+static void begin_frame(wslay_event_context_ptr frames,
+                        const struct wslay_event_on_frame_recv_start_arg *frame, void *opaque)
+{
+    ((struct console *)opaque)->is_control = wslay_is_ctrl_frame(frame->opcode);
+}
+
+static void console_take_input(wslay_event_context_ptr frames,
+                               const struct wslay_event_on_frame_recv_chunk_arg *chunk,
+                               void *opaque)
+{
+    struct console *console = opaque;
+    size_t space = INPUT_BYTES - console->input_length;
+    size_t length = chunk->data_length < space ? chunk->data_length : space;
+    if (console->is_control) // libwslay answers those itself
+        return;
+    memcpy(console->input + console->input_length, chunk->data, length);
+    console->input_length += length;
+}
+
+static void send_message(struct console *console, uint8_t opcode, const void *bytes, size_t length)
+{
+    const struct wslay_event_msg message = {.opcode = opcode, .msg = bytes, .msg_length = length};
+    wslay_event_queue_msg(console->frames, &message);
+}
+
+// ---- the machine ----
+
+// Reads output when the client has taken the previous one. So a slow client needs no further
+// memory.
+static void console_read_machine(struct console *console)
+{
+    uint8_t piece[PIECE_BYTES];
+    static const char gone[] = "the machine has ended, or has left its host";
+    if (wslay_event_get_queued_msg_count(console->frames))
+        return;
+    ssize_t n = recv(console->machine, piece, sizeof(piece), MSG_DONTWAIT);
+    if (n > 0) {
+        send_message(console, WSLAY_BINARY_FRAME, piece, (size_t)n);
+    } else if (n == 0 || errno != EAGAIN) {
+        wslay_event_queue_close(console->frames, WSLAY_CODE_GOING_AWAY, (const uint8_t *)gone,
+                                sizeof(gone) - 1);
+        wslay_event_send(console->frames);
+        console->ended = true;
+    }
+}
+
+static void write_machine(struct console *console)
+{
+    if (!console->input_length)
+        return;
+    ssize_t n =
+        send(console->machine, console->input, console->input_length, MSG_DONTWAIT | MSG_NOSIGNAL);
+    if (n < 0 && errno == EAGAIN)
+        return;
+    if (n < 0) // it is closed, which console_read_machine() notices after the last output
+        n = (ssize_t)console->input_length;
+    console->input_length -= (size_t)n;
+    memmove(console->input, console->input + n, console->input_length);
+}
+
+// ---- the thread ----
+
+static void wait_for_both(struct console *console)
+{
+    bool sending = wslay_event_want_write(console->frames);
+    struct pollfd places[] = {
+        {.fd = console->client,
+         .events = (short)((space_for_input(console) ? POLLIN : 0) | (sending ? POLLOUT : 0))},
+        // A machine that has ended would wake up the thread all the time, while its client still
+        // has to read the last output.
+        {.fd = sending && !console->input_length ? -1 : console->machine,
+         .events = (short)((sending ? 0 : POLLIN) | (console->input_length ? POLLOUT : 0))},
+    };
+    if (poll(places, 2, PING_SECONDS * 1000) == 0)
+        send_message(console, WSLAY_PING, NULL, 0);
+    // The client is gone, and the guest doesn't take its input.
+    if (places[0].revents & POLLHUP && !space_for_input(console))
+        console->ended = true;
+}
+
+static void *console_run(void *opaque)
+{
+    struct console *console = opaque;
+    while (!console->ended &&
+           (wslay_event_want_read(console->frames) || wslay_event_want_write(console->frames))) {
+        wait_for_both(console);
+        if (wslay_event_recv(console->frames))
+            break; // the client is gone
+        write_machine(console);
+        console_read_machine(console);
+        if (wslay_event_send(console->frames))
+            break;
+    }
+    wslay_event_context_free(console->frames);
+    close(console->machine);
+    web_stream_close(console->stream);
+    free(console);
+    return NULL;
+}
+
+static int console_start_thread(struct console *console, struct error *err)
+{
+    pthread_attr_t attributes;
+    pthread_t thread;
+    pthread_attr_init(&attributes);
+    pthread_attr_setstacksize(&attributes, STACK_BYTES);
+    pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
+    int r = pthread_create(&thread, &attributes, console_run, console);
+    pthread_attr_destroy(&attributes);
+    return r ? error_set_errno(err, r, "a thread for the console") : 0;
+}
+
+// ---- opening ----
+
+// Connects to the machine's console. Returns a socket, or -errno.
+static int console_connect_machine(struct api_call *call)
+{
+    struct control_client *client = NULL;
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    int r = entry ? reach_control(call, entry, &client) : -call->err.code;
+    if (r)
+        return r;
+    r = control_client_call(client, "console.connect",
+                            json_pack("{s:i}", "scrollback", SCROLLBACK_BYTES), NULL, 0, CALL_MS,
+                            NULL, &call->err);
+    if (r) {
+        control_client_close(client);
+        return r;
+    }
+    int fd = control_client_release(client);
+    // The output begins when the relay gets this byte.
+    if (send(fd, "", 1, MSG_NOSIGNAL) == 1)
+        return fd;
+    error_set_errno(&call->err, errno, "console");
+    close(fd);
+    return -call->err.code;
+}
+
+static int find_console(const struct api_caller *caller, const char *name, struct error *err)
+{
+    struct api_call call;
+    json_auto_t *params = json_pack("{s:s}", "name", name);
+    api_call_open(&call, caller->api, CALL_MS * NSEC_PER_MSEC);
+    call.caller = caller;
+    call.params = params;
+    int fd = console_connect_machine(&call);
+    *err = call.err;
+    api_call_close(&call);
+    return fd;
+}
+
+int console_open(struct web_stream *stream, const struct web_request *request, struct error *err)
+{
+    static const struct wslay_event_callbacks callbacks = {
+        .recv_callback = web_console_receive,
+        .send_callback = send_bytes,
+        .on_frame_recv_start_callback = begin_frame,
+        .on_frame_recv_chunk_callback = console_take_input,
+    };
+    const struct api_caller *caller = web_stream_caller(stream);
+    if (caller->role < API_OPERATOR)
+        return error_set(err, EPERM, "%s may only read, and a console is for changes",
+                         caller->name);
+    int fd = find_console(caller, web_request_part(request), err);
+    if (fd < 0)
+        return fd;
+    struct console *console = calloc(1, sizeof(*console));
+    int r = console ? wslay_event_context_server_init(&console->frames, &callbacks, console)
+                    : WSLAY_ERR_NOMEM;
+    if (!r) {
+        wslay_event_config_set_no_buffering(console->frames, 1);
+        console->stream = stream;
+        console->client = web_stream_socket(stream);
+        console->machine = fd;
+        r = console_start_thread(console, err);
+        if (r)
+            wslay_event_context_free(console->frames);
+    } else {
+        r = error_set(err, ENOMEM, "out of memory");
+    }
+    if (r) {
+        free(console);
+        close(fd);
+    }
+    return r;
+}

@@ -1,0 +1,7 @@
+// GET /v1/machines/{name}/console: a machine's console as a WebSocket.
+#pragma once
+
+#include "api/web/web_stream.h"
+
+// For web_stream_routes.
+int console_open(struct web_stream *stream, const struct web_request *request, struct error *err);

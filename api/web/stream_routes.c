@@ -1,0 +1,14 @@
+#include "api/web/console.h"
+#include "api/web/events.h"
+#include "api/web/web_stream.h"
+
+const struct web_stream_route web_stream_routes[] = {
+    {.path = "/v1/events",
+     .summary = "Everything that happens, as server-sent events.",
+     .open = events_open},
+    {.path = "/v1/machines/{name}/console",
+     .summary = "The serial console, as a WebSocket with binary frames.",
+     .open = console_open,
+     .is_socket = true},
+    {0},
+};

@@ -1,0 +1,277 @@
+// What the files of the web server share.
+//
+// Locks, in the order in which a thread may take them:
+//   web_stream.lock    one stream
+//   web.queue_lock     the requests that wait for a worker
+//   libmicrohttpd's    its functions take it, and some callbacks run with it
+//   web.lock           the list of connections, and the limits
+//   web.access_lock    the list of identities
+#pragma once
+
+#include <bsd/sys/queue.h>
+#include <microhttpd.h>
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "api/web/limits.h"
+#include "api/web/parse.h"
+#include "api/web/turns.h"
+#include "api/web/web.h"
+#include "api/web/web_stream.h"
+#include "base/files/file_watch.h"
+#include "base/ids.h"
+#include "base/loop_call.h"
+#include "base/sleeper.h"
+
+// Holds the token of a page's user. Browsers accept this prefix only with HTTPS and for one host.
+#define WEB_COOKIE "__Host-ferry"
+
+enum {
+    WEB_WORKERS = TURNS,
+    WEB_QUEUE_EACH_MAX = 64,        // requests of one caller that wait for a worker
+    WEB_HEADER_MAX = 16 * 1024,     // bytes of a request's line and headers
+    WEB_BODY_MAX = 1024 * 1024,     // as on the Unix socket
+    WEB_STRANGERS_BODY_MAX = 4096,  // of requests that need no access
+    WEB_BUFFERS_MAX = 128 << 20,    // bodies, answers and queues of streams together
+    WEB_STREAM_QUEUE_MAX = 1 << 20, // for one client that reads slowly
+    WEB_SOCKETS_MAX = 256,          // WebSockets; each caller has its part
+    WEB_TENANT_SOCKETS_MAX = 16,    // WebSockets of one tenant; each needs a process
+    WEB_IDLE_SECONDS = 60,          // without a byte in either direction
+    WEB_STRANGERS_SECONDS = 30,     // for all that a client does before it has authenticated itself
+    WEB_REQUEST_SECONDS = 120,      // for a request and its answer
+    WEB_UNREAD_MAX = 64,            // connections whose body is thrown away after the answer
+    WEB_METRICS_CONNECTIONS = 512,  // if there is nothing else; an eighth is for strangers
+};
+
+// What one caller uses of the server: a tenant, or a token or certificate of the whole cluster.
+struct web_share {
+    LIST_ENTRY(web_share) link;
+    unsigned users;         // guarded by access_lock
+    unsigned connections;   // guarded by web.lock
+    atomic_size_t buffered; // its part of web.buffered
+    char name[TLS_NAME_SIZE + 16];
+};
+
+// Who sends requests, by one certificate or token. Connections and requests share it.
+struct web_identity {
+    LIST_ENTRY(web_identity) link;
+    unsigned users;               // guarded by access_lock, as are the next two
+    bool listed;                  // it was valid when it was last checked
+    uint64_t checked_ns;          // when that was
+    char key[TLS_NAME_SIZE + 16]; // identifies the certificate or token: its kind and its digest
+    char token[WEB_TOKEN_SIZE];   // "": a certificate
+    struct tls_subject subject;   // of the certificate
+    struct api_caller caller;     // without its origin
+    struct web_share *share;
+};
+
+// One connection of a client.
+struct web_peer {
+    LIST_ENTRY(web_peer) link;
+    int fd;
+    struct limits_address *address;
+    char origin[CONNECTION_ADDRESS_TEXT];
+    struct web_share *share; // of the last request's caller. NULL: none has authenticated itself
+    bool ended;              // to make place for others
+    bool answered_early;     // before the request's body had arrived
+    // What the client has shown in the handshake. A worker reads it for the first request.
+    enum { WEB_UNREAD, WEB_NO_CERTIFICATE, WEB_CERTIFICATE, WEB_WRONG_CERTIFICATE } certificate;
+    struct tls_subject subject;
+    char fault[TLS_FAILURE_SIZE];  // why the certificate is wrong
+    uint64_t deadline_ns;          // the guard disconnects the client then; 0: never
+    struct web_identity *identity; // of the open stream
+    struct web_stream *stream;     // that is open, or NULL
+    bool was_cut;                  // because the server stops
+};
+
+enum web_stage {
+    WEB_BEGUN,          // its first line is here
+    WEB_AUTHENTICATING, // before the body is accepted
+    WEB_RECEIVING,      // the body arrives
+    WEB_WORKING,        // a worker has it
+    WEB_ANSWERED,
+};
+
+struct web_request {
+    TAILQ_ENTRY(web_request) link;
+    struct web *web;
+    struct web_peer *peer;
+    struct MHD_Connection *connection;
+    enum web_stage stage;
+    const char *verb; // libmicrohttpd's
+    char part[WEB_PART_SIZE];
+    char *body;
+    size_t length, capacity, body_max;
+    size_t charged; // bytes in web.buffered
+    uint64_t begun_ns;
+    struct web_identity *identity;
+    struct web_share *share; // of the identity. NULL for what needs no access
+    bool is_explicit;        // the client has sent a token itself, and not its browser
+    struct api_caller caller;
+    struct turn turn; // guarded by queue_lock once it is in `turns`
+    enum { WEB_NO_TURN, WEB_DEFERRED, WEB_RUNS } has_turn;
+    struct MHD_Response *response;
+    unsigned status;
+    struct web_socket *socket; // the accepted WebSocket
+    char path[];               // decoded (web_decode_path())
+};
+
+// A connection that libmicrohttpd has closed while the client still sent a body. See peers.c.
+struct web_unread {
+    int fd;
+    uint64_t deadline_ns;
+};
+
+struct web_certificate;
+
+struct web {
+    struct web_options options;
+    struct loop_call *calls;
+    struct MHD_Daemon *daemon;
+    char *trust;                                   // the CA's certificate
+    _Atomic(struct web_certificate *) certificate; // the guard replaces it
+    struct file_watch files;                       // of the certificate
+    int page;                                      // directory, or -1
+    atomic_bool stopping;                          // written with queue_lock
+    atomic_size_t buffered;
+
+    pthread_mutex_t lock;
+    struct limits limits;
+    struct limits_address *admitted; // of the connection that is being accepted
+    LIST_HEAD(, web_peer) peers;
+    struct web_unread unread[WEB_UNREAD_MAX];
+    unsigned unread_count;
+
+    pthread_mutex_t access_lock;
+    LIST_HEAD(, web_identity) identities;
+    LIST_HEAD(, web_share) shares;
+
+    pthread_mutex_t queue_lock;
+    pthread_cond_t queue_changed;
+    TAILQ_HEAD(, web_request) queue;
+    struct turns turns; // the requests that run
+    pthread_t workers[WEB_WORKERS], guard;
+    unsigned worker_count;
+    bool guarded;
+    struct sleeper guard_sleeper; // new connections end it
+    int sockets;                  // WebSockets that are open; guarded by queue_lock
+    int sockets_stop;             // they end when this can be read
+};
+
+// ---- server.c ----
+
+// Reserves memory within WEB_BUFFERS_MAX, and within the caller's part of it. Returns false if that
+// isn't possible. `share` is NULL for clients without access, which get little.
+bool web_reserve(struct web *web, struct web_share *share, size_t bytes);
+void web_release(struct web *web, struct web_share *share, size_t bytes);
+
+// ---- peers.c ----
+
+// Callbacks of libmicrohttpd: whether a client may connect, and that it has or is gone.
+enum MHD_Result web_peer_admit(void *opaque, const struct sockaddr *address, socklen_t length);
+void web_peer_notice(void *opaque, struct MHD_Connection *connection, void **context,
+                     enum MHD_ConnectionNotificationCode code);
+// Throws away what clients still send after an early answer. With `all`, ends those connections.
+void web_unread_discard(struct web *web, bool all);
+// Counts the connection as that of the request's caller. Returns false if there are too many.
+bool web_peer_know(struct web_request *request);
+
+// ---- workers.c ----
+
+int web_workers_start(struct web *web, struct error *err);
+// Waits until the workers have answered all requests, and ends them and the guard.
+void web_workers_stop(struct web *web);
+// Suspends the connection until a worker has served the request. Returns false if the server stops.
+bool web_submit(struct web_request *request);
+// Whether the worker may serve this request of an authenticated client now. Otherwise the worker
+// must leave it unanswered. It is served again from the beginning when it is its caller's turn.
+bool web_take_turn(struct web_request *request, bool slow);
+
+// ---- access.c ----
+
+// Finds out who sends the request. Returns false after it has answered with an error.
+bool web_authenticate(struct web_request *request);
+// Returns whether an identity is still valid. Checks it again if the last check is old.
+bool web_identity_is_valid(struct web *web, struct web_identity *identity);
+struct web_identity *web_identity_use(struct web *web, struct web_identity *identity);
+void web_identity_release(struct web *web, struct web_identity *identity);
+struct web_share *web_share_use(struct web *web, struct web_share *share);
+// NULL is allowed.
+void web_share_release(struct web *web, struct web_share *share);
+// Forgets identities that weren't used for a while, or all.
+void web_identities_forget(struct web *web, bool all);
+// Finds out whose token it is. Returns NULL if it isn't valid.
+struct web_identity *web_identify_token(struct web_request *request, const char *token,
+                                        struct error *err);
+// Answers a request that isn't authenticated.
+void web_refuse(struct web_request *request, const struct error *err);
+// Whether a page of another origin may have caused the request. Browsers send certificates and
+// cookies with such requests, too.
+bool web_is_from_elsewhere(const struct web_request *request);
+
+// ---- answer.c ----
+
+// Each request gets one of these. They own `text` (malloc) and `body`.
+void web_answer_text(struct web_request *request, unsigned status, const char *type, char *text);
+void web_answer_json(struct web_request *request, unsigned status, json_t *body);
+// An error as in RFC 9457. `code` may be NULL for "failed".
+void web_answer_problem(struct web_request *request, unsigned status, const char *code,
+                        const char *format, ...) __attribute__((format(printf, 4, 5)));
+// An error of a method. Its code gives the status.
+void web_answer_error(struct web_request *request, const struct error *err);
+// Takes over a response of libmicrohttpd and adds the headers that all answers have.
+void web_answer(struct web_request *request, unsigned status, struct MHD_Response *response);
+
+// ---- files.c ----
+
+// Opens the directory with the files of the page. Returns -1 if there is none.
+int web_page_open(void);
+// Answers with a file of the page.
+void web_answer_file(struct web_request *request);
+
+// ---- routes.c ----
+
+// Whether the path belongs to the API. All others name files of the page.
+bool web_path_is_api(const char *path);
+// Whether a client may send the request without access: only to log in.
+bool web_is_login(const struct web_request *request);
+// Authenticates a request whose body is still to come, on a worker. Answers it if the client may
+// not send it. So the body takes no memory.
+void web_serve_head(struct web_request *request);
+// Authenticates and serves a request, on a worker.
+void web_serve(struct web_request *request);
+
+// ---- certificate.c ----
+
+int web_certificate_check(const struct web_options *options, struct error *err);
+int web_certificate_load(struct web *web, struct error *err);
+void web_certificate_free(struct web_certificate *certificate);
+// Reads the files again if they have changed.
+void web_certificate_refresh(struct web *web);
+// The callback for MHD_OPTION_HTTPS_CERT_CALLBACK.
+int web_certificate_choose(gnutls_session_t session, const gnutls_datum_t *names, int name_count,
+                           const gnutls_pk_algorithm_t *algorithms, int algorithm_count,
+                           gnutls_pcert_st **chain, unsigned *chain_length, gnutls_privkey_t *key);
+
+// ---- sockets.c ----
+
+// Ends all WebSockets.
+void web_sockets_stop(struct web *web);
+// Prepares request->socket, which transfers bytes between the client and `fd`, and owns `fd`.
+void web_socket_accept(struct web_request *request, int fd, const char *accept);
+// Begins with that. The connection then belongs to the WebSocket, and stays suspended until its
+// end.
+void web_socket_start(struct web_socket *socket);
+
+// ---- web_stream.c ----
+
+// Opens a stream for the request. Answers it.
+void web_stream_open(struct web_request *request, const struct web_stream_route *route);
+// Disconnects all clients with streams, because the server stops.
+void web_streams_cut(struct web *web);
+// The connection has ended.
+void web_stream_disconnected(struct web_stream *stream);
+// Ends the stream from the server's side. The caller has a reference.
+void web_stream_cut(struct web_stream *stream);
+void web_stream_use(struct web_stream *stream);
+void web_stream_release(struct web_stream *stream);

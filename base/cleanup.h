@@ -1,0 +1,25 @@
+// Releases a local variable when its scope ends, on every way out:
+//
+//   auto_close int fd = open(...);      closed, unless it is negative
+//   auto_free char *text = strdup(...); freed
+//
+// jansson has the same for JSON: json_auto_t. Use them for what never leaves the function.
+// Initialise the variable where it is declared.
+#pragma once
+
+#include <stdlib.h>
+#include <unistd.h>
+
+#define auto_close __attribute__((cleanup(cleanup_close)))
+#define auto_free  __attribute__((cleanup(cleanup_free)))
+
+static inline void cleanup_close(const int *fd)
+{
+    if (*fd >= 0)
+        close(*fd);
+}
+
+static inline void cleanup_free(void *variable)
+{
+    free(*(void **)variable);
+}

@@ -1,0 +1,27 @@
+// Opens a migration's connections for a machine. The machine's process runs in its own network
+// namespace, and its filters forbid connect(): otherwise a guest that has taken over the process
+// could reach whatever the host reaches. So the client that requests the migration starts a
+// connector, and passes its socket to the machine.
+//
+// A connector connects only to the host of the migration's target: to the port of the control
+// connection, and to one other port, which the target chooses for the data. If a Unix socket leads
+// to the target, all connections go there. It ends when the machine closes the socket. A guest that
+// has taken over the process would not do so. Therefore it also ends by itself after a day, or
+// after more connections than a migration needs.
+#pragma once
+
+#include <stdatomic.h>
+#include <stdint.h>
+#include <sys/socket.h>
+
+#include "base/error.h"
+
+// Serves the machine at the other end of `socket` (SOCK_SEQPACKET). `target` is a struct
+// sockaddr_storage with the port of the control connection. Returns when the connector has ended.
+void connector_serve(int socket, const void *target);
+// The same in a thread. *socket is the machine's end.
+int connector_start_thread(const struct sockaddr_storage *target, int *socket, struct error *err);
+
+// The machine's side: returns a new connection to that port of the target, or -errno. -ECANCELED
+// soon after *cancelled (NULL for never) became true. One thread at a time.
+int connector_connect(int socket, uint16_t port, uint64_t limit_ns, const atomic_bool *cancelled);

@@ -1,0 +1,51 @@
+#include "base/files/bounded_read.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/types.h>
+#include <unistd.h>
+
+enum { FIRST_BYTES = 4096 };
+
+// The program that writes a file may share its position.
+static ssize_t bounded_read_at(int fd, char *out, size_t size, size_t at)
+{
+    ssize_t n;
+    do {
+        n = pread(fd, out, size, (off_t)at);
+        if (n < 0 && errno == ESPIPE)
+            n = read(fd, out, size);
+    } while (n < 0 && errno == EINTR);
+    return n < 0 ? -errno : n;
+}
+
+int bounded_read(int fd, size_t limit, char **text, size_t *length)
+{
+    size_t capacity = 0, used = 0;
+    char *bytes = NULL;
+    ssize_t n = 1;
+    while (n > 0 && used <= limit) {
+        if (capacity - used < 2) {
+            capacity = capacity ? 2 * capacity : FIRST_BYTES;
+            char *grown = realloc(bytes, capacity);
+            if (!grown) {
+                n = -ENOMEM;
+                break;
+            }
+            bytes = grown;
+        }
+        n = bounded_read_at(fd, bytes + used, capacity - used - 1, used);
+        used += n > 0 ? (size_t)n : 0;
+    }
+    int r = n < 0 ? (int)n : used > limit ? -EFBIG : 0;
+    if (r) {
+        free(bytes);
+        *text = NULL;
+        return r;
+    }
+    bytes[used] = 0;
+    *text = bytes;
+    if (length)
+        *length = used;
+    return 0;
+}

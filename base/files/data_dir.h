@@ -1,0 +1,24 @@
+// The data directory contains what belongs to machines beyond one run:
+//
+//   DIR/images/         the image store (host/images/image_store.h)
+//   DIR/machines/NAME/  a machine's description, disk and seed, until `ferry rm`
+//   DIR/ssh/            ferry's own SSH key (host/make/login.h)
+//
+// DIR is the first of these that applies: $FERRY_DATA_DIR, /var/lib/ferry for root,
+// $XDG_DATA_HOME/ferry, ~/.local/share/ferry.
+#pragma once
+
+#include <limits.h>
+
+#include "base/error.h"
+
+// Writes the path of an entry, such as "machines/web", to `out`, which has PATH_MAX bytes. Returns
+// 0, or -errno with a message.
+int data_dir_path(const char *entry, char *out, struct error *err);
+// Checks a directory with data of machines. Another user who can write there could replace a
+// machine's disk, or the commands of its SSH configuration. Returns 0, also if the directory does
+// not exist, or -errno with a message.
+int data_dir_check_owner(const char *path, struct error *err);
+// Creates a directory and those above it. Other users can't read it. Returns 0 or -errno; 0 if it
+// exists.
+int data_dir_create(const char *path);

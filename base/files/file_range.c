@@ -1,0 +1,35 @@
+#include "base/files/file_range.h"
+
+#include <errno.h>
+#include <unistd.h>
+
+ssize_t file_range_read(int fd, void *bytes, size_t length, uint64_t offset)
+{
+    size_t done = 0;
+    while (done < length) {
+        ssize_t n = pread(fd, (char *)bytes + done, length - done, (off_t)(offset + done));
+        if (n == 0)
+            break;
+        if (n < 0 && errno != EINTR)
+            return -errno;
+        done += n > 0 ? (size_t)n : 0;
+    }
+    return (ssize_t)done;
+}
+
+int file_range_read_all(int fd, void *bytes, size_t length, uint64_t offset)
+{
+    ssize_t n = file_range_read(fd, bytes, length, offset);
+    return n < 0 ? (int)n : (size_t)n < length ? -EIO : 0;
+}
+
+int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset)
+{
+    for (size_t done = 0; done < length;) {
+        ssize_t n = pwrite(fd, (const char *)bytes + done, length - done, (off_t)(offset + done));
+        if (n == 0 || (n < 0 && errno != EINTR))
+            return n < 0 ? -errno : -EIO;
+        done += n > 0 ? (size_t)n : 0;
+    }
+    return 0;
+}

@@ -1,0 +1,14 @@
+// Reads and writes ranges of files completely, also if signals interrupt that.
+#pragma once
+
+#include <stddef.h>
+#include <stdint.h>
+#include <sys/types.h>
+
+// Returns the number of bytes, which is smaller than `length` only at the end of the file, or
+// -errno.
+ssize_t file_range_read(int fd, void *bytes, size_t length, uint64_t offset);
+// Returns 0, -EIO if the file ends before, or another -errno.
+int file_range_read_all(int fd, void *bytes, size_t length, uint64_t offset);
+// Returns 0 or -errno.
+int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset);

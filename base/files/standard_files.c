@@ -1,0 +1,26 @@
+#include "base/files/standard_files.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+void standard_files_occupy(void)
+{
+    for (int fd = 0; fd <= STDERR_FILENO; fd++) {
+        // Opens standard output and error for reading, so that writing to them fails, as it does
+        // with a closed descriptor. Only standard input differs: it is empty.
+        if (fcntl(fd, F_GETFD) < 0 && errno == EBADF)
+            (void)!open("/dev/null", O_RDONLY);
+    }
+}
+
+const char *standard_output_end(void)
+{
+    errno = 0;
+    if (fflush(stdout) == 0 && !ferror(stdout))
+        return NULL;
+    // If errno is 0, an earlier write failed, and its reason is no longer known.
+    return errno ? strerror(errno) : "the disk is full, or its reader has gone";
+}

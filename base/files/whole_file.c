@@ -1,0 +1,127 @@
+#include "base/files/whole_file.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/files/sync_directory.h"
+
+// The file to remove if a signal ends this process, or "". A command writes only one such file at a
+// time.
+static char unfinished[PATH_MAX];
+
+static void remove_unfinished(int number)
+{
+    if (unfinished[0])
+        unlink(unfinished);
+    raise(number); // SA_RESETHAND restored the default action, so the signal ends the process when
+                   // this returns
+}
+
+static void remove_on_end_signals(void)
+{
+    static const int numbers[] = {SIGINT, SIGTERM, SIGHUP};
+    struct sigaction action = {.sa_handler = remove_unfinished, .sa_flags = SA_RESETHAND}, before;
+    for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++) {
+        // Leave signals that the caller ignores (nohup) or that the command handles itself.
+        if (sigaction(numbers[i], NULL, &before) == 0 && before.sa_handler == SIG_DFL)
+            sigaction(numbers[i], &action, NULL);
+    }
+}
+
+// Refuses a path that isn't a file: rename() would replace a device or a socket with a file.
+static int check_place(const char *path, struct error *err)
+{
+    struct stat there;
+    if (lstat(path, &there) < 0)
+        return 0; // the path is free, or creating the file reports the error
+    if (S_ISDIR(there.st_mode))
+        return error_set(err, EISDIR, "'%s' is a directory: name a file in it", path);
+    if (!S_ISREG(there.st_mode) && !S_ISLNK(there.st_mode))
+        return error_set(err, EINVAL,
+                         "'%s' is there and is no file: it would be replaced by one, so name "
+                         "another",
+                         path);
+    return 0;
+}
+
+// Opens and empties the file, and locks it through this open file description. A child that
+// inherits the descriptor keeps the lock, even if this process is killed. Returns -EWOULDBLOCK if
+// another process holds the lock, or -errno.
+static int open_alone(const char *path)
+{
+    for (;;) {
+        struct stat here, there;
+        int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+        int r = fd < 0 || flock(fd, LOCK_EX | LOCK_NB) < 0 || fstat(fd, &here) < 0 ? -errno : 0;
+        // Refuse a file that another user created in advance: that user could read it. Refuse one
+        // with other links too, because the data would stay visible under them.
+        if (r == 0 && (here.st_uid != geteuid() || here.st_nlink > 1 || !S_ISREG(here.st_mode)))
+            r = -EEXIST;
+        if (r == 0 && stat(path, &there) == 0 && here.st_ino == there.st_ino) {
+            if (fchmod(fd, 0600) == 0 && ftruncate(fd, 0) == 0)
+                return fd;
+            r = -errno;
+        }
+        if (fd >= 0)
+            close(fd);
+        // Otherwise its last owner renamed or removed the file after it was opened here. Try again.
+        if (r < 0)
+            return r;
+    }
+}
+
+int whole_file_open(struct whole_file *file, const char *path, struct error *err)
+{
+    file->path = path;
+    int r = check_place(path, err);
+    if (r)
+        return r;
+    if (snprintf(file->partial, sizeof(file->partial), "%s.partial", path) >=
+        (int)sizeof(file->partial))
+        return error_set(err, ENAMETOOLONG, "'%s' is too long", path);
+    int fd = open_alone(file->partial);
+    if (fd == -EWOULDBLOCK)
+        return error_set(err, EBUSY,
+                         "another process is writing '%s': wait for it, or choose "
+                         "another file",
+                         path);
+    if (fd == -EEXIST)
+        return error_set(err, EEXIST,
+                         "'%s' is there already and isn't a file of this user's alone: remove it, "
+                         "or choose another file",
+                         file->partial);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "'%s' can't be made", file->partial);
+    file->stream = fdopen(fd, "r+b");
+    if (file->stream) {
+        memcpy(unfinished, file->partial, sizeof(unfinished));
+        remove_on_end_signals();
+        return 0;
+    }
+    r = error_set_errno(err, errno, "'%s' can't be made", file->partial);
+    unlink(file->partial);
+    close(fd);
+    return r;
+}
+
+int whole_file_end(struct whole_file *file, int error, struct error *err)
+{
+    int r = 0;
+    if (!error && (fflush(file->stream) || fsync(fileno(file->stream))))
+        r = -errno;
+    unfinished[0] = 0; // the name is free soon, and another process may then use it
+    if (!error && !r && rename(file->partial, file->path))
+        r = -errno;
+    // Remove the file while it is locked: afterwards it may belong to another process.
+    if (error || r)
+        unlink(file->partial);
+    fclose(file->stream);
+    if (!error && !r)
+        r = sync_directory_of(file->path);
+    return error ? error : r ? error_set_errno(err, -r, "'%s' can't be written", file->path) : 0;
+}

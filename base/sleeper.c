@@ -1,0 +1,68 @@
+#include "base/sleeper.h"
+
+#include <errno.h>
+#include <sys/epoll.h>
+#include <sys/eventfd.h>
+#include <sys/timerfd.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+
+#define LEAST_NS (20 * NSEC_PER_MSEC)
+
+int sleeper_open(struct sleeper *sleeper, struct error *err)
+{
+    *sleeper = (struct sleeper){
+        .set = epoll_create1(EPOLL_CLOEXEC),
+        .event = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK),
+        .timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK),
+    };
+    int r = sleeper_add(sleeper, sleeper->event);
+    if (!r)
+        r = sleeper_add(sleeper, sleeper->timer);
+    if (!r)
+        return 0;
+    sleeper_close(sleeper);
+    return error_set_errno(err, -r, "preparing a thread that waits for events");
+}
+
+void sleeper_close(struct sleeper *sleeper)
+{
+    const int fds[] = {sleeper->set, sleeper->event, sleeper->timer};
+    for (int i = 0; i < 3; i++)
+        if (fds[i] >= 0)
+            close(fds[i]);
+    *sleeper = (struct sleeper){-1, -1, -1};
+}
+
+int sleeper_add(const struct sleeper *sleeper, int fd)
+{
+    struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.fd = fd};
+    return epoll_ctl(sleeper->set, EPOLL_CTL_ADD, fd, &event) == 0 ? 0 : -errno;
+}
+
+void sleeper_wake(const struct sleeper *sleeper)
+{
+    eventfd_write(sleeper->event, 1);
+}
+
+bool sleeper_sleep(const struct sleeper *sleeper, uint64_t until_ns)
+{
+    // A time of 0 would stop the timer.
+    const struct itimerspec when = {.it_value = {.tv_sec = (time_t)(until_ns / NSEC_PER_SEC),
+                                                 .tv_nsec = (long)(until_ns % NSEC_PER_SEC) | 1}};
+    struct epoll_event ready;
+    timerfd_settime(sleeper->timer, TFD_TIMER_ABSTIME, &when, NULL);
+    return epoll_wait(sleeper->set, &ready, 1, -1) == 1 && ready.data.fd != sleeper->timer;
+}
+
+bool sleeper_await_changes(const struct sleeper *sleeper, uint64_t until_ns)
+{
+    uint64_t began = clock_boottime_ns();
+    bool woken = sleeper_sleep(sleeper, until_ns);
+    uint64_t slept = clock_boottime_ns() - began;
+    if (woken && slept < LEAST_NS)
+        nanosleep(&(struct timespec){.tv_nsec = (long)(LEAST_NS - slept)}, NULL);
+    return woken;
+}

@@ -1,0 +1,29 @@
+// Lets a thread sleep until something happens: another thread wakes it, a descriptor becomes
+// readable, or a time has come. Use it instead of short sleeps between two checks.
+//
+// Only one thread sleeps with a sleeper. Times are on CLOCK_BOOTTIME, so that they also pass while
+// the host is suspended.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+
+struct sleeper {
+    int set, event, timer; // the set has all descriptors that end the sleep
+};
+
+// Returns 0 or -errno with a message.
+int sleeper_open(struct sleeper *sleeper, struct error *err);
+void sleeper_close(struct sleeper *sleeper);
+// Lets `fd` end a sleep each time when something arrives there, until it is closed. Read all of it
+// before the next sleep, because what is left doesn't end that. Returns 0 or -errno.
+int sleeper_add(const struct sleeper *sleeper, int fd);
+// Ends the present sleep, or else the next one. For any thread.
+void sleeper_wake(const struct sleeper *sleeper);
+// Sleeps until `until_ns` at most. Returns false if nothing but the time has ended the sleep.
+bool sleeper_sleep(const struct sleeper *sleeper, uint64_t until_ns);
+// The same for a thread that follows changes. These often come together, so a sleep that they end
+// lasts for 20 ms at least.
+bool sleeper_await_changes(const struct sleeper *sleeper, uint64_t until_ns);

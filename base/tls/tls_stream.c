@@ -1,0 +1,216 @@
+#include "base/tls/tls_stream.h"
+
+#include <netdb.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/byte_relay.h"
+#include "base/tcp.h"
+#include "base/wait_ready.h"
+
+enum { SILENCE_MS = 30000 };
+
+static int connect_one(struct tls_stream *stream, const struct addrinfo *to, uint64_t deadline)
+{
+    int one = 1, fd = tcp_connect(to->ai_addr, to->ai_addrlen, deadline);
+    if (fd < 0)
+        return fd;
+    stream->fd = fd;
+    setsockopt(stream->fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
+    tcp_limit_silence(stream->fd, SILENCE_MS, true); // the guest behind a console may pause too
+    return 0;
+}
+
+int tls_stream_connect(struct tls_stream *stream, const char *host, const char *port,
+                       uint64_t deadline, struct error *err)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
+    struct addrinfo *found = NULL;
+    int code = getaddrinfo(host, port, &hints, &found), r = -EHOSTUNREACH;
+    if (code)
+        return error_set(err, EHOSTUNREACH, "%s:%s: %s", host, port, gai_strerror(code));
+    for (const struct addrinfo *one = found; one && r; one = one->ai_next)
+        r = connect_one(stream, one, deadline);
+    freeaddrinfo(found);
+    return r ? error_set_errno(err, -r, "%s:%s: no connection", host, port) : 0;
+}
+
+static bool is_again(ssize_t code)
+{
+    return code == GNUTLS_E_AGAIN || code == GNUTLS_E_INTERRUPTED ||
+           code == GNUTLS_E_WARNING_ALERT_RECEIVED;
+}
+
+static int tls_stream_failed(struct tls_stream *stream, ssize_t code)
+{
+    tls_describe_failure(stream->session, (int)code, stream->fault);
+    return -EPROTO;
+}
+
+int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
+                    const struct tls_credentials *credentials, const char *protocol,
+                    uint64_t deadline_ns, struct error *err)
+{
+    struct tls_stream *stream = calloc(1, sizeof(*stream));
+    if (!stream)
+        return error_set(err, ENOMEM, "out of memory");
+    stream->fd = -1;
+    int r = tls_stream_connect(stream, host, port, deadline_ns, err);
+    if (!r && tls_session_open(&stream->session, credentials, false, GNUTLS_NONBLOCK, NULL)) {
+        stream->session = NULL;
+        r = error_set(err, ENOMEM, "TLS: out of memory");
+    }
+    if (r) {
+        tls_stream_close(stream);
+        return r;
+    }
+    gnutls_transport_set_int2(stream->session, stream->fd, stream->fd);
+    tls_session_offer(stream->session, &protocol, 1);
+    r = tls_handshake(stream->session, stream->fd, deadline_ns, stream->fault);
+    if (r == -EPROTO)
+        error_set(err, EPROTO, "%s:%s: TLS: %s", host, port, stream->fault);
+    else if (r)
+        error_set_errno(err, -r, "%s:%s: TLS", host, port);
+    else if (!tls_session_speaks(stream->session, protocol))
+        r = error_set(
+            err, EPROTO,
+            "%s:%s: what listens there doesn't speak '%s': it isn't a ferryd's address for "
+            "clients (`ferry cluster hosts`), or of an older one",
+            host, port, protocol);
+    if (r)
+        tls_stream_close(stream);
+    else
+        *out = stream;
+    return r;
+}
+
+int tls_stream_accept(struct tls_stream **out, int fd, const struct tls_credentials *credentials,
+                      const char *protocol, uint64_t deadline_ns)
+{
+    struct tls_stream *stream = calloc(1, sizeof(*stream));
+    int one = 1;
+    if (!stream || tls_session_open(&stream->session, credentials, true, GNUTLS_NONBLOCK, NULL)) {
+        free(stream);
+        close(fd);
+        return -ENOMEM;
+    }
+    stream->fd = fd;
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
+    tcp_limit_silence(fd, SILENCE_MS, true);
+    gnutls_transport_set_int2(stream->session, fd, fd);
+    tls_session_offer(stream->session, &protocol, 1);
+    int r = tls_handshake(stream->session, fd, deadline_ns, stream->fault);
+    if (r == 0 && !tls_session_speaks(stream->session, protocol))
+        r = -EPROTO;
+    if (r)
+        tls_stream_close(stream);
+    else
+        *out = stream;
+    return r;
+}
+
+void tls_stream_relay(struct tls_stream *stream, int plain, int stop)
+{
+    const struct byte_relay_end ends[2] = {
+        {.in = stream->fd, .out = stream->fd, .session = stream->session},
+        {.in = plain, .out = plain}};
+    byte_relay_run(ends, stop);
+}
+
+void tls_stream_close(struct tls_stream *stream)
+{
+    if (stream)
+        tls_stream_end(stream);
+    free(stream);
+}
+
+void tls_stream_end(struct tls_stream *stream)
+{
+    if (stream->session)
+        gnutls_deinit(stream->session);
+    stream->session = NULL;
+    if (stream->fd >= 0)
+        close(stream->fd);
+    stream->fd = -1;
+}
+
+// Reads or writes a plain socket. The other side takes some time, so reading waits first.
+static ssize_t transfer_plain(struct tls_stream *stream, void *in, const void *out, size_t length,
+                              uint64_t deadline_ns)
+{
+    for (bool waits = in != NULL;; waits = true) {
+        int r = waits ? wait_ready(stream->fd, in ? POLLIN : POLLOUT, deadline_ns) : 0;
+        if (r)
+            return r;
+        ssize_t n = in ? recv(stream->fd, in, length, MSG_DONTWAIT)
+                       : send(stream->fd, out, length, MSG_NOSIGNAL | MSG_DONTWAIT);
+        if (n >= 0 || (errno != EAGAIN && errno != EINTR))
+            return n < 0 ? -errno : n;
+    }
+}
+
+ssize_t tls_stream_read(struct tls_stream *stream, void *bytes, size_t length, uint64_t deadline_ns)
+{
+    if (!stream->session)
+        return transfer_plain(stream, bytes, NULL, length, deadline_ns);
+    for (;;) {
+        ssize_t n = gnutls_record_recv(stream->session, bytes, length);
+        if (n >= 0)
+            return n;
+        if (n == GNUTLS_E_PREMATURE_TERMINATION)
+            return 0; // ferry's own framing detects missing data
+        if (n == GNUTLS_E_PULL_ERROR)
+            return -ECONNRESET;
+        if (!is_again(n))
+            return tls_stream_failed(stream, n);
+        int r = tls_wait_ready(stream->session, stream->fd, deadline_ns);
+        if (r)
+            return r;
+    }
+}
+
+int tls_stream_read_all(struct tls_stream *stream, void *bytes, size_t length, uint64_t deadline_ns)
+{
+    for (size_t got = 0; got < length;) {
+        ssize_t n = tls_stream_read(stream, (char *)bytes + got, length - got, deadline_ns);
+        if (n <= 0)
+            return n < 0 ? (int)n : -ECONNRESET;
+        got += (size_t)n;
+    }
+    return 0;
+}
+
+int tls_stream_write(struct tls_stream *stream, const void *bytes, size_t length,
+                     uint64_t deadline_ns)
+{
+    const char *at = bytes;
+    while (length) {
+        ssize_t n = stream->session ? gnutls_record_send(stream->session, at, length)
+                                    : transfer_plain(stream, NULL, at, length, deadline_ns);
+        if (n == GNUTLS_E_PUSH_ERROR)
+            return -ECONNRESET;
+        if (n < 0 && !stream->session)
+            return (int)n;
+        if (n < 0 && !is_again(n))
+            return tls_stream_failed(stream, n);
+        if (n < 0) {
+            int r = tls_wait_ready(stream->session, stream->fd, deadline_ns);
+            if (r)
+                return r;
+            continue;
+        }
+        at += n;
+        length -= (size_t)n;
+    }
+    return 0;
+}
+
+const char *tls_stream_fault(const struct tls_stream *stream)
+{
+    return stream->fault;
+}

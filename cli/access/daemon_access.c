@@ -1,0 +1,197 @@
+#include "cli/access/daemon_access.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/control/control_client.h"
+#include "cli/cluster/cluster_access.h"
+#include "cli/text/output.h"
+#include "vmm/runtime_dir.h"
+
+enum { CALL_TIMEOUT_MS = 30000, HINT_TIMEOUT_MS = 1000 };
+// While daemon_await() waits, a host that doesn't answer is soon given up for the next one.
+enum { CALL_TIMEOUT_MAX_MS = 10000, CALL_TIMEOUT_MIN_MS = 1000, POLL_MS = 100 };
+
+// An ordinary user has another runtime directory than root, whose ferryd can't be seen from there.
+static bool is_roots(const char *runtime_dir)
+{
+    const char *chosen = getenv("FERRY_RUNTIME_DIR");
+    return geteuid() != 0 && !runtime_dir && !(chosen && *chosen) &&
+           access(RUNTIME_DIR_OF_ROOT, F_OK) == 0;
+}
+
+static int daemon_access_connect_here(const char *runtime_dir, int timeout_ms,
+                                      struct control_client **client, struct error *err)
+{
+    struct runtime_dir dir;
+    char path[PATH_MAX + 16];
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    snprintf(path, sizeof(path), "%s/.ferryd.sock", dir.path);
+    r = control_client_connect(client, path, timeout_ms, err);
+    if ((r == -ENOENT || r == -ECONNREFUSED) && is_roots(runtime_dir))
+        error_set(err, EACCES,
+                  "the ferryd of this host answers only root: use `sudo ferry ...`, or a client's "
+                  "certificate (`ferry cluster client-certificate`)");
+    else if (r == -ENOENT || r == -ECONNREFUSED)
+        error_set(err, ENOENT,
+                  "no ferryd runs for '%s': start it on this host first (`man ferryd`)", dir.path);
+    runtime_dir_close(&dir);
+    return r;
+}
+
+// In a cluster that is reached from outside, `first` is the index of the host to try first.
+static int daemon_access_call(const struct common_options *common, unsigned first, int timeout_ms,
+                              const char *method, json_t *params, json_t **result,
+                              struct error *err)
+{
+    struct control_client *client = NULL;
+    struct cluster_access access = {0};
+    bool elsewhere = cluster_access_is_elsewhere(common);
+    int r = 0;
+    if (elsewhere) {
+        r = cluster_access_open(&access, common, err);
+        access.first = first;
+        if (!r)
+            r = cluster_access_control(&access, &client, timeout_ms, err);
+    } else {
+        r = daemon_access_connect_here(common->runtime_dir, timeout_ms, &client, err);
+    }
+    if (r)
+        json_decref(params);
+    else
+        r = control_client_call(client, method, params, NULL, 0, timeout_ms, result, err);
+    if (r && client && r != -EREMOTEIO && !elsewhere)
+        error_prefix(err, "ferryd");
+    control_client_close(client);
+    cluster_access_close(&access);
+    return r;
+}
+
+int daemon_call(const struct common_options *common, const char *method, json_t *params,
+                json_t **result, struct error *err)
+{
+    return daemon_access_call(common, 0, CALL_TIMEOUT_MS, method, params, result, err);
+}
+
+json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
+                          const char *list, struct error *err)
+{
+    json_t *all = NULL, *page = NULL;
+    bool more = true;
+    while (more && daemon_call(common, method, json_incref(params), &page, err) == 0) {
+        json_t *last = json_object_get(page, "last"), *announced = json_object_get(page, "more");
+        more = announced ? json_is_true(announced) : output_text(last)[0] != 0;
+        json_object_set(params, "after", last);
+        json_array_extend(json_object_get(all, list), json_object_get(page, list));
+        all = all ? all : json_incref(page);
+        json_decref(page);
+        page = NULL;
+    }
+    json_decref(params);
+    if (more) {
+        json_decref(all);
+        return NULL;
+    }
+    return all;
+}
+
+json_t *daemon_call_briefly(const struct common_options *common, const char *method, json_t *params)
+{
+    struct error ignored = {0};
+    json_t *result = NULL;
+    daemon_access_call(common, 0, HINT_TIMEOUT_MS, method, params, &result, &ignored);
+    return result;
+}
+
+// The timeout of one call: the time that is left, but at least enough for an answer.
+static int timeout_of(uint64_t left)
+{
+    uint64_t ms = left / NSEC_PER_MSEC;
+    return ms > CALL_TIMEOUT_MAX_MS   ? CALL_TIMEOUT_MAX_MS
+           : ms < CALL_TIMEOUT_MIN_MS ? CALL_TIMEOUT_MIN_MS
+                                      : (int)ms;
+}
+
+// Reports a timeout. The last answer explains more than the error of a later call without an
+// answer, so the message begins with it.
+static int report_timeout(const struct error *seen, struct error *err)
+{
+    struct error now = *err;
+    if (seen->code && strcmp(seen->message, now.message) != 0)
+        return error_set(err, ETIMEDOUT, "%.350s (then: %.200s)", seen->message, now.message);
+    return error_set(err, ETIMEDOUT, "%s", now.message);
+}
+
+int daemon_await(const struct common_options *common, uint64_t timeout_ns, const char *method,
+                 json_t *params,
+                 int (*check)(void *opaque, const json_t *result, struct error *err), void *opaque,
+                 struct error *err)
+{
+    uint64_t now = clock_monotonic_ns(), wait = timeout_ns ? timeout_ns : 60 * NSEC_PER_SEC;
+    uint64_t limit = wait > UINT64_MAX - now ? UINT64_MAX : now + wait;
+    struct error seen = {0};
+    unsigned first = 0;
+    for (;;) {
+        json_t *result = NULL;
+        *err = (struct error){0};
+        int r = daemon_access_call(common, first, timeout_of(limit - now), method,
+                                   json_incref(params), &result, err);
+        if (r && r != -EREMOTEIO) {
+            first++;
+            r = 1;
+        } else {
+            r = check(opaque, r ? NULL : result, err);
+            seen = *err;
+        }
+        json_decref(result);
+        now = clock_monotonic_ns();
+        if (r == 1 && now + POLL_MS * NSEC_PER_MSEC < limit) {
+            nanosleep(&(struct timespec){.tv_nsec = POLL_MS * (long)NSEC_PER_MSEC}, NULL);
+            now = clock_monotonic_ns();
+            if (now < limit)
+                continue;
+        }
+        json_decref(params);
+        return r == 1 ? report_timeout(&seen, err) : r;
+    }
+}
+
+int daemon_has_machine(const struct common_options *common, const char *name, bool is_hint,
+                       struct error *err)
+{
+    // Answers of a cluster that doesn't have it, or isn't set up yet.
+    static const char *const negative[] = {"not-found", "invalid-params", "wrong-state"};
+    int r = daemon_access_call(common, 0, is_hint ? HINT_TIMEOUT_MS : CALL_TIMEOUT_MS, "vm.show",
+                               json_pack("{s:s}", "name", name), NULL, err);
+    for (size_t i = 0; i < sizeof(negative) / sizeof(negative[0]); i++)
+        if (r && error_is(err, negative[i]))
+            return 0;
+    return r ? r : 1;
+}
+
+const char *daemon_name_of(const json_t *answer, const json_t *machine, char out[DAEMON_NAME_SIZE])
+{
+    const char *name = output_text_of(machine, "name"), *tenant = output_text_of(machine, "tenant");
+    bool own = strcmp(tenant, output_text_of(answer, "tenant")) == 0;
+    snprintf(out, DAEMON_NAME_SIZE, "%s%s%s", own ? "" : tenant, own ? "" : "/", name);
+    return out;
+}
+
+int daemon_call_with(const struct common_options *common, const char *method, json_t *params,
+                     int fd, struct error *err)
+{
+    struct control_client *client = NULL;
+    int r = daemon_access_connect_here(common->runtime_dir, CALL_TIMEOUT_MS, &client, err);
+    if (r)
+        json_decref(params);
+    else
+        r = control_client_call(client, method, params, &fd, 1, CALL_TIMEOUT_MS, NULL, err);
+    control_client_close(client);
+    return r;
+}

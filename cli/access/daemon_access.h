@@ -1,0 +1,47 @@
+// How subcommands reach a ferryd: on this host by its socket in the runtime directory, in another
+// cluster by TLS (cluster_access.h).
+#pragma once
+
+#include <jansson.h>
+
+#include "base/ids.h"
+#include "cli/options.h"
+
+// Calls one method. Takes ownership of `params`. *result becomes a new object; `result` may be
+// NULL. Returns 0, or -errno with a message.
+int daemon_call(const struct common_options *common, const char *method, json_t *params,
+                json_t **result, struct error *err);
+
+// Calls a method that answers in pages, and reads all of them. Takes ownership of `params`. Returns
+// the first page, whose array `list` also has the members of the others, or NULL with a message.
+json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
+                          const char *list, struct error *err);
+
+// The same as daemon_call() for hints, which must not take long: returns NULL if there is no answer
+// soon.
+json_t *daemon_call_briefly(const struct common_options *common, const char *method,
+                            json_t *params);
+
+// Calls `method` repeatedly until check() accepts the result. check() returns 0 to accept it, 1 to
+// go on waiting (with the reason in *err), or an error that ends the wait. When ferryd answers with
+// an error, check() gets NULL, and *err has the message. A call without an answer in time is
+// repeated; in a cluster that is reached from outside, the next host gets it. Takes ownership of
+// `params`. Returns -ETIMEDOUT with the last reason after `timeout_ns` (0: one minute;
+// DAEMON_WAIT_FOR_EVER: never).
+#define DAEMON_WAIT_FOR_EVER UINT64_MAX
+int daemon_await(const struct common_options *common, uint64_t timeout_ns, const char *method,
+                 json_t *params,
+                 int (*check)(void *opaque, const json_t *result, struct error *err), void *opaque,
+                 struct error *err);
+// Writes the name by which the caller can name a machine of ferryd's answer: "web", or "acme/web"
+// if it belongs to a tenant that isn't the caller's.
+enum { DAEMON_NAME_SIZE = 2 * NAME_LIMIT + 2 };
+const char *daemon_name_of(const json_t *answer, const json_t *machine, char out[DAEMON_NAME_SIZE]);
+// Whether the cluster has the machine. Returns 1 or 0, or -errno with a message if the cluster
+// doesn't answer. -ENOENT: this host has no ferryd. `is_hint`: waits only for a short time.
+int daemon_has_machine(const struct common_options *common, const char *name, bool is_hint,
+                       struct error *err);
+// Like daemon_call() to the ferryd of this host, but also sends a descriptor, which the parameters
+// name as {"fd": 0}. The caller keeps its descriptor. There is no result.
+int daemon_call_with(const struct common_options *common, const char *method, json_t *params,
+                     int fd, struct error *err);

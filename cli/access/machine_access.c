@@ -1,0 +1,205 @@
+#include "cli/access/machine_access.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#include "base/clock.h"
+#include "base/ids.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster_access.h"
+#include "cli/text/output.h"
+#include "host/life/saved_machine.h"
+
+struct search {
+    struct runtime_dir dir;
+    const char *name;           // in the cluster
+    char local[NAME_LIMIT + 1]; // on this host, once it is found
+};
+
+static int machine_access_compare_name(const char *local, bool alive, void *opaque)
+{
+    struct search *search = opaque;
+    struct error ignored = {0};
+    struct uuid uuid;
+    json_auto_t *machine = NULL;
+    // On its host, a machine of a cluster has its UUID as name.
+    if (alive && uuid_parse(local, &uuid) == 0 &&
+        machine_access_call(&search->dir, local, "query", &machine, &ignored) == 0 &&
+        strcmp(output_text_of(json_object_get(machine, "lease"), "name"), search->name) == 0)
+        snprintf(search->local, sizeof(search->local), "%s", local);
+    return 0;
+}
+
+// `ferry ps` shows machines of a cluster by their names there, also while ferryd doesn't answer.
+// Returns 0 if there is none with this name.
+static int explain_without_cluster(const struct common_options *common, const char *name,
+                                   struct error *err)
+{
+    struct search search = {.name = name};
+    struct error ignored = {0};
+    if (runtime_dir_open(&search.dir, common->runtime_dir, &ignored) != 0)
+        return 0;
+    runtime_dir_list(&search.dir, machine_access_compare_name, &search, &ignored);
+    runtime_dir_close(&search.dir);
+    return search.local[0]
+               ? error_set(err, ENOENT,
+                           "'%s' is a machine of a cluster, which doesn't answer here. On this "
+                           "host its name is %s",
+                           name, search.local)
+               : 0;
+}
+
+static bool machine_access_is_here(const struct common_options *common, const char *name)
+{
+    struct runtime_dir dir;
+    struct error ignored = {0};
+    if (!name_is_valid(name)) // TENANT/NAME
+        return false;
+    bool found = saved_machine_has_directory(common->runtime_dir, name);
+    if (!found && runtime_dir_open(&dir, common->runtime_dir, &ignored) == 0) {
+        found = runtime_dir_is_alive(&dir, name) != -ENOENT;
+        runtime_dir_close(&dir);
+    }
+    return found;
+}
+
+// Asks the cluster about a name. `here`: this host has a machine with it.
+static int machine_access_ask_cluster(const struct subcommand *command,
+                                      struct common_options *common, const char *name, bool here,
+                                      struct error *err)
+{
+    struct error silent = {0};
+    int r = daemon_has_machine(common, name, here, &silent);
+    if (here && r == 1)
+        return error_set(err, EEXIST,
+                         "this host and the cluster both have a machine '%s': use `ferry vm %s` "
+                         "for that of the cluster, or `--cluster none` for that of this host",
+                         name, command->name);
+    common->in_cluster = r == 1;
+    if (r >= 0 || here)
+        return 0;
+    r = explain_without_cluster(common, name, err);
+    if (r || !(cluster_access_is_elsewhere(common) || silent.answer || silent.code == ETIMEDOUT))
+        return r; // without a cluster, there is no such machine
+    *err = silent;
+    return error_prefix(err, "'%s' isn't on this host, and the cluster doesn't answer", name);
+}
+
+// Refuses options that are for machines elsewhere.
+static int machine_access_check_options(const struct subcommand *command,
+                                        const struct common_options *common, const char *name,
+                                        struct error *err)
+{
+    const enum option_scope other = common->in_cluster ? OPTION_HERE : OPTION_IN_CLUSTER;
+    for (unsigned i = 0; command->options[i].name; i++)
+        if (common->given[i] && command->options[i].scope == other)
+            return error_set(err, EINVAL, "'%s' is a machine of %s, and --%s isn't for those", name,
+                             common->in_cluster ? "the cluster" : "this host",
+                             command->options[i].name);
+    return 0;
+}
+
+int machine_access_find(const struct subcommand *command, struct common_options *common,
+                        const char *name, struct error *err)
+{
+    struct uuid uuid;
+    common->in_cluster = command->cluster_only || cluster_access_is_chosen(common);
+    bool here = !common->in_cluster && machine_access_is_here(common, name);
+    // On its host, a machine of a cluster has its UUID as name, and needs no ferryd.
+    bool asks = !common->in_cluster && !cluster_access_is_none(common) &&
+                !(here && uuid_parse(name, &uuid) == 0);
+    int r = asks ? machine_access_ask_cluster(command, common, name, here, err) : 0;
+    return r || !(here || common->in_cluster)
+               ? r
+               : machine_access_check_options(command, common, name, err);
+}
+
+// Explains why the machine isn't running.
+static int machine_access_describe_dead(const struct runtime_dir *dir, const char *name,
+                                        struct error *err)
+{
+    json_auto_t *status = runtime_dir_read_exit(dir, name);
+    const char *reason = json_string_value(json_object_get(status, "reason"));
+    char death[RUNTIME_DEATH_SIZE];
+    if (reason)
+        error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
+    else {
+        runtime_dir_read_death(dir, name, death);
+        error_set(err, ESRCH, "'%s' is not running (its process %s)", name, death);
+    }
+    return -ESRCH;
+}
+
+int machine_access_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
+                           struct control_client **client, struct error *err)
+{
+    char path[PATH_MAX];
+    int alive = name_is_valid(name) ? runtime_dir_is_alive(dir, name) : -ENOENT;
+    if (alive == -ENOENT)
+        return error_set(
+            err, ENOENT,
+            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
+            name);
+    if (alive < 0)
+        return error_set_errno(err, -alive, "checking '%s'", name);
+    if (!alive)
+        return machine_access_describe_dead(dir, name, err);
+    if (runtime_dir_path(dir, name, "control.sock", path) != 0)
+        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+    int r = control_client_connect(client, path, timeout_ms, err);
+    if (r == -ENOENT || r == -ECONNREFUSED)
+        return error_set(err, EAGAIN, "'%s' is still starting, or about to end: try again", name);
+    return r ? error_prefix(err, "'%s'", name) : 0;
+}
+
+int machine_access_call(const struct runtime_dir *dir, const char *name, const char *method,
+                        json_t **result, struct error *err)
+{
+    struct control_client *client = NULL;
+    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (r)
+        return r;
+    r = control_client_call(client, method, NULL, NULL, 0, ACCESS_TIMEOUT_MS, result, err);
+    if (r)
+        error_prefix(err, "'%s'", name);
+    control_client_close(client);
+    return r;
+}
+
+bool machine_access_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms)
+{
+    uint64_t limit =
+        timeout_ms < 0 ? UINT64_MAX : clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
+    long pause_ns = NSEC_PER_MSEC;
+    while (runtime_dir_is_alive(dir, name) == 1) {
+        if (clock_monotonic_ns() >= limit)
+            return false;
+        nanosleep(&(struct timespec){.tv_nsec = pause_ns}, NULL);
+        if (pause_ns < (long)(50 * NSEC_PER_MSEC))
+            pause_ns += pause_ns / 4;
+    }
+    return true;
+}
+
+int machine_access_each(const struct subcommand *command, struct common_options *common,
+                        char **names, machine_act_here *here, machine_act_in_cluster *in_cluster,
+                        void *opaque)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    int status = STATUS_OK;
+    if (runtime_dir_open(&dir, common->runtime_dir, &err) != 0)
+        return command_fail(command, &err);
+    for (char **name = names; *name; name++) {
+        err = (struct error){0};
+        int r = machine_access_find(command, common, *name, &err);
+        if (!r)
+            r = common->in_cluster ? in_cluster(*name, opaque, &err)
+                                   : here(&dir, *name, opaque, &err);
+        if (r)
+            status = err.code ? command_fail(command, &err) : STATUS_FAILED;
+    }
+    runtime_dir_close(&dir);
+    return status;
+}

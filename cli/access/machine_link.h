@@ -1,0 +1,36 @@
+// A connection to a machine: on this host to its control socket, and to one of a cluster through
+// ferryd and `ferry relay`, on any host. Commands use both in the same way.
+#pragma once
+
+#include "cli/access/machine_access.h"
+#include "cli/cluster/vm_stream.h"
+
+struct machine_link {
+    const char *name; // as the user calls the machine
+    struct control_client *client;
+    bool is_relayed; // it is one of a cluster, and `ferry relay` on its host passes the requests on
+    bool is_here;    // the same, and this is its host
+    struct runtime_dir dir;    // of this host, unless it is relayed
+    struct vm_stream stream;   // if it is relayed
+    char uuid[UUID_TEXT_SIZE]; // of a machine of the cluster, or ""
+    uint64_t epoch;            // the same, when it was found
+};
+
+// Finds the machine and connects to it. Returns 0, or -errno with a message.
+int machine_link_open(struct machine_link *link, const struct common_options *common,
+                      const char *name, struct error *err);
+// The caller has closed or released the client before, if it has set it to NULL.
+void machine_link_close(struct machine_link *link);
+// Whether a machine of the cluster has another process now, perhaps on another host, than when it
+// was found.
+bool machine_link_has_moved(const struct machine_link *link, const struct common_options *common);
+// Calls one method that a running machine answers at once. Takes ownership of `params`.
+int machine_link_call(struct machine_link *link, const char *method, json_t *params,
+                      json_t **result, struct error *err);
+
+// Connects to each machine in `names`, wherever it is, calls act() and prints the errors. If a
+// machine of the cluster has left its host meanwhile, act() is called again with a connection to
+// the new process.
+int machine_link_each(const struct subcommand *command, struct common_options *common, char **names,
+                      int (*act)(struct machine_link *link, void *opaque, struct error *err),
+                      void *opaque);

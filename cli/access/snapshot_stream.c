@@ -1,0 +1,99 @@
+#include "cli/access/snapshot_stream.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/bytes.h"
+
+enum { HEADER = 16, CHUNK = 1 << 18, SILENCE_MS = 60000 };
+
+static int send_header(uint64_t offset, uint64_t length, FILE *out)
+{
+    uint8_t header[HEADER];
+    bytes_put_u64(header, offset);
+    bytes_put_u64(header + 8, length);
+    return fwrite(header, 1, HEADER, out) == HEADER ? 0 : -EPIPE;
+}
+
+static int send_part(int fd, off_t at, off_t end, char *buffer, FILE *out)
+{
+    int r = send_header((uint64_t)at, (uint64_t)(end - at), out);
+    while (at < end && !r) {
+        ssize_t n = pread(fd, buffer, end - at < CHUNK ? (size_t)(end - at) : CHUNK, at);
+        if (n <= 0)
+            return n ? -errno : -EIO;
+        r = fwrite(buffer, 1, (size_t)n, out) == (size_t)n ? 0 : -EPIPE;
+        at += n;
+    }
+    return r;
+}
+
+int snapshot_stream_send(int fd, FILE *out)
+{
+    struct stat st;
+    char *buffer = malloc(CHUNK);
+    int r = !buffer ? -ENOMEM : fstat(fd, &st) < 0 ? -errno : 0;
+    for (off_t at = 0; !r && (at = lseek(fd, at, SEEK_DATA)) >= 0;) {
+        off_t end = lseek(fd, at, SEEK_HOLE);
+        r = end < 0 ? -errno : send_part(fd, at, end, buffer, out);
+        at = end;
+    }
+    if (!r)
+        r = send_header((uint64_t)st.st_size, 0, out);
+    free(buffer);
+    return fflush(out) && !r ? -EPIPE : r;
+}
+
+static int snapshot_stream_write_all(int fd, const char *bytes, size_t length, uint64_t offset)
+{
+    while (length) {
+        ssize_t n = pwrite(fd, bytes, length, (off_t)offset);
+        if (n < 0 && errno == EINTR)
+            continue;
+        if (n <= 0)
+            return n ? -errno : -EIO;
+        bytes += n;
+        length -= (size_t)n;
+        offset += (uint64_t)n;
+    }
+    return 0;
+}
+
+static int cli_snapshot_stream_receive(struct control_client *client, int fd, char *buffer,
+                                       struct error *err)
+{
+    for (;;) {
+        uint8_t header[HEADER];
+        int r = control_client_read(client, header, HEADER, SILENCE_MS);
+        uint64_t offset = bytes_get_u64(header), length = bytes_get_u64(header + 8);
+        if (!r && (offset > INT64_MAX || length > INT64_MAX - offset))
+            return error_set(err, EPROTO, "the snapshot from its host makes no sense");
+        if (!r && !length) {
+            // The host ends the connection when its audit has the result.
+            control_client_read(client, buffer, 1, SILENCE_MS);
+            return ftruncate(fd, (off_t)offset) ? error_set_errno(err, errno, "writing it") : 0;
+        }
+        while (!r && length) {
+            size_t n = length < CHUNK ? (size_t)length : CHUNK;
+            r = control_client_read(client, buffer, n, SILENCE_MS);
+            int w = r ? 0 : snapshot_stream_write_all(fd, buffer, n, offset);
+            if (w)
+                return error_set_errno(err, -w, "writing the snapshot");
+            offset += n;
+            length -= n;
+        }
+        if (r)
+            return error_set_errno(err, -r, "the snapshot didn't arrive completely");
+    }
+}
+
+int snapshot_stream_receive(struct control_client *client, int fd, struct error *err)
+{
+    char *buffer = malloc(CHUNK);
+    int r = buffer ? cli_snapshot_stream_receive(client, fd, buffer, err)
+                   : error_set(err, ENOMEM, "out of memory");
+    free(buffer);
+    return r;
+}

@@ -1,0 +1,14 @@
+// A snapshot on its way from another host. Only the parts of the file that aren't holes are sent:
+// each as its offset and length (u64, little-endian) and its bytes. The last part has the length 0,
+// and its offset is the size of the file.
+#pragma once
+
+#include <stdio.h>
+
+#include "base/control/control_client.h"
+
+// Returns 0, or -errno if the file can't be read or sent completely.
+int snapshot_stream_send(int fd, FILE *out);
+// Reads what follows the answer to "snapshot" into an empty file. Returns 0, or -errno with a
+// message.
+int snapshot_stream_receive(struct control_client *client, int fd, struct error *err);

@@ -1,0 +1,19 @@
+// Where this host reaches a machine's SSH server: at a forwarded port of 127.0.0.1, or else at the
+// address that the machine has got in a named network.
+#pragma once
+
+#include <netinet/in.h>
+#include <stdbool.h>
+
+#include "base/control/control_client.h"
+#include "vmm/config/machine_config.h"
+
+#define SSH_GREETING "SSH-2.0-ferry\r\n" // of a client that only asks whether a server answers
+
+// Whether the machine has such a network.
+bool ssh_server_is_reachable(const struct machine_config *config);
+// Returns false if the machine has no address yet. `config` is a struct machine_config.
+bool ssh_server_find(const void *config, struct sockaddr_in *server);
+// Connects to the SSH server of a running machine of this host. Returns a socket, -EAGAIN if the
+// server doesn't answer yet, or another -errno with a message.
+int ssh_server_connect(struct control_client *machine, struct error *err);

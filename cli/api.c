@@ -1,0 +1,67 @@
+// ferry api: calls any method of a cluster by its name
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/access/daemon_access.h"
+#include "cli/commands.h"
+#include "cli/text/output.h"
+
+#define API_CLIENT
+#include "api/method_table.h"
+
+static void list_methods(void)
+{
+    for (const struct api_method_entry *method = api_methods; method->name; method++)
+        if (api_method_is_served(method))
+            printf("%-28s %s\n", method->name, method->summary);
+}
+
+// Adds parameters of the form NAME=VALUE.
+static int api_read_params(const struct api_method_entry *method, char **words, json_t *params,
+                           struct error *err)
+{
+    int r = 0;
+    for (; *words && !r; words++) {
+        char *value = strchr(*words, '=');
+        if (!value)
+            return error_set(err, EINVAL, "'%s': write NAME=VALUE", *words);
+        *value = 0;
+        r = api_add_text(method, *words, value + 1, params, err);
+    }
+    return r ? r : api_check_params(method, params, err);
+}
+
+static int api(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char **words = common->arguments;
+    if (!*words) {
+        list_methods();
+        return STATUS_OK;
+    }
+    const struct api_method_entry *method = api_find_method(*words);
+    if (!method || !api_method_is_served(method))
+        return options_usage_error(command, "there is no method '%s': `ferry api` lists them",
+                                   *words);
+    json_t *result = NULL, *params = json_object();
+    if (api_read_params(method, words + 1, params, err)) {
+        json_decref(params);
+        return options_usage_error(command, "%s", err->message);
+    }
+    int r = daemon_call(common, method->name, params, &result, err);
+    if (!r)
+        output_answer(result, common->format, NULL);
+    return r;
+}
+
+const struct subcommand command_api = {
+    .name = "api",
+    .arguments = "[METHOD [PARAMETER=VALUE]...]",
+    .summary = "calls a method of the cluster's API, or lists the methods",
+    .details = "docs/reference/methods.md describes them. Objects and lists of objects are written "
+               "as JSON. A list of\n"
+               "strings is a parameter that is repeated. Example:\n"
+               "  ferry api vm.log name=web tail=20",
+    .options = options_common,
+    .act = api,
+};

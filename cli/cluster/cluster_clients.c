@@ -1,0 +1,183 @@
+// ferry cluster client-certificate, clients, client-revoke: who may use the cluster from outside
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/files/whole_file.h"
+#include "base/utc.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster.h"
+#include "cli/command.h"
+#include "cli/text/output.h"
+
+struct client_options {
+    struct common_options common;
+    const char *out, *tenant;
+    uint64_t ttl;
+    bool read_only;
+};
+
+// ---- client-certificate ----
+
+static const struct option_spec make_options[] = {
+    {.name = "out",
+     .letter = 'o',
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct client_options, out),
+     .argument = "DIR",
+     .help = "the directory to create (NAME)"},
+    {.name = "ttl",
+     .kind = OPTION_DURATION,
+     .offset = offsetof(struct client_options, ttl),
+     .argument = "TIME",
+     .help = "how long it is valid (8760h, a year)"},
+    {.name = "read-only",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct client_options, read_only),
+     .help = "it can read, and changes nothing"},
+    {.name = "tenant",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct client_options, tenant),
+     .argument = "TENANT",
+     .help = "it sees only this tenant's machines"},
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static int cluster_clients_write_file(const char *directory, const char *name, const char *text,
+                                      struct error *err)
+{
+    char path[PATH_MAX];
+    struct whole_file file;
+    int n = snprintf(path, sizeof(path), "%s/%s", directory, name);
+    if (n < 0 || (size_t)n >= sizeof(path))
+        return error_set(err, ENAMETOOLONG, "'%s': the path is too long", directory);
+    int r = whole_file_open(&file, path, err);
+    if (r)
+        return r;
+    if (fputs(text, file.stream) < 0)
+        r = error_set_errno(err, errno, "'%s' can't be written", path);
+    return whole_file_end(&file, r, err);
+}
+
+static int write_addresses(const char *directory, const json_t *addresses, struct error *err)
+{
+    char text[4096] = "";
+    size_t i, used = 0;
+    const json_t *one;
+    json_array_foreach(addresses, i, one)
+    {
+        const char *address = json_string_value(one);
+        if (address && used + strlen(address) + 2 < sizeof(text))
+            used += (size_t)snprintf(text + used, sizeof(text) - used, "%s\n", address);
+    }
+    return cluster_clients_write_file(directory, "addresses", text, err);
+}
+
+static int cluster_clients_write_directory(const char *directory, const json_t *result,
+                                           struct error *err)
+{
+    static const struct {
+        const char *name, *member;
+    } files[] = {{"ca.pem", "ca"}, {"cert.pem", "certificate"}, {"key.pem", "key"}};
+    int r = write_addresses(directory, json_object_get(result, "addresses"), err);
+    for (size_t i = 0; !r && i < sizeof(files) / sizeof(files[0]); i++) {
+        const char *text = json_string_value(json_object_get(result, files[i].member));
+        r = cluster_clients_write_file(directory, files[i].name, text ? text : "", err);
+    }
+    return r;
+}
+
+static int cluster_clients_make(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct client_options *o = values;
+    const char *name = o->common.arguments[0], *directory = o->out ? o->out : name;
+    json_auto_t *result = NULL;
+    // The directory comes first, because a certificate that can't be stored would be useless.
+    if (mkdir(directory, 0700) != 0)
+        return error_set_errno(err, errno, "directory '%s' can't be made", directory);
+    int r = daemon_call(&o->common, "cluster.client_certificate",
+                        json_pack("{s:s, s:b, s:I, s:s*}", "name", name, "read_only", o->read_only,
+                                  "ttl_ns", (json_int_t)o->ttl, "tenant", o->tenant),
+                        &result, err);
+    if (!r)
+        r = cluster_clients_write_directory(directory, result, err);
+    if (r)
+        rmdir(directory); // fails if the directory isn't empty
+    else
+        output_name(directory, "made", o->common.format);
+    return r;
+}
+
+const struct subcommand cluster_client_certificate = {
+    .name = "cluster client-certificate",
+    .arguments = "NAME",
+    .summary = "gives access to the cluster from another computer",
+    .details =
+        "Creates a directory with a key, a certificate, the cluster's CA and the addresses of its "
+        "hosts. With it\n`ferry vm` and `ferry cluster` work from anywhere: --cluster DIR, or "
+        "FERRY_CLUSTER=DIR. Hosts can't\nuse this certificate. `ferry cluster client-revoke "
+        "NAME` revokes it.",
+    .options = make_options,
+    OPTION_VALUES(struct client_options, .ttl = 365 * 24 * 3600 * NSEC_PER_SEC),
+    .act = cluster_clients_make,
+};
+
+// ---- clients ----
+
+static void add_client(struct table *table, const json_t *client)
+{
+    char ends[32];
+    time_t when = (time_t)output_number_of(client, "ends");
+    utc_format((uint64_t)when, "%Y-%m-%d %H:%M", ends, sizeof(ends));
+    const char *state = json_is_true(json_object_get(client, "revoked")) ? "revoked"
+                        : when < time(NULL)                              ? "expired"
+                                                                         : "good";
+    table_add(table, "%s", output_text_of(client, "name"));
+    table_add(table, "%s", output_text_of(client, "tenant"));
+    table_add(table, "%s", state);
+    table_add(table, "%s",
+              json_is_true(json_object_get(client, "read_only")) ? "read-only" : "all");
+    table_add(table, "%s", ends);
+    table_add(table, "%s", output_text_of(client, "id"));
+}
+
+static const struct table_column columns[] = {{.title = "NAME"},
+                                              {.title = "TENANT", .optional = true},
+                                              {.title = "STATE"},
+                                              {.title = "MAY"},
+                                              {.title = "UNTIL (UTC)"},
+                                              {.title = "ID"},
+                                              {0}};
+
+const struct subcommand cluster_clients = {
+    .name = "cluster clients",
+    .arguments = "",
+    .summary = "lists the certificates of clients",
+    .options = options_here,
+    .calls = &(const struct method_command){.method = "cluster.clients",
+                                            .list = "clients",
+                                            .columns = columns,
+                                            .add_row = add_client},
+};
+
+// ---- client-revoke ----
+
+const struct subcommand cluster_client_revoke = {
+    .name = "cluster client-revoke",
+    .arguments = "NAME|ID",
+    .summary = "revokes certificates of a client",
+    .details =
+        "All with that name, or the one with that ID. Hosts then refuse them, and end connections "
+        "that use them.",
+    .options = options_here,
+    .calls = &(const struct method_command){.method = "cluster.client_revoke", .done = "revoked"},
+};

@@ -1,0 +1,299 @@
+// ferry cluster init, join, restore and release
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster.h"
+#include "cli/cluster/etcd_options.h"
+#include "cli/text/output.h"
+
+struct join_options {
+    struct common_options common;
+    uint64_t lease, deadline, renew, stop, timeout;
+    const char *role;
+    struct etcd_place etcd;
+};
+
+#define TIME_OPTION(option, type, member, text)                                                    \
+    {                                                                                              \
+        .name = (option), .kind = (type), .offset = offsetof(struct join_options, member),         \
+        .argument = "TIME", .help = (text)                                                         \
+    }
+
+static int cluster_join_take_answer(void *opaque, const json_t *answer, struct error *err)
+{
+    (void)err; // daemon_await() reports the last error
+    *(json_t **)opaque = json_incref((json_t *)(uintptr_t)answer);
+    return answer ? 0 : 1;
+}
+
+// Repeats the call until it succeeds or the time is up. A ferryd that has just become a member
+// answers only when there is a leader.
+static int call_until(const struct join_options *o, const char *method, json_t *params,
+                      json_t **result, struct error *err)
+{
+    return daemon_await(&o->common, o->timeout, method, params, cluster_join_take_answer, result,
+                        err);
+}
+
+// What a host has comes a moment after its state. A witness has nothing.
+static bool is_ready(const json_t *host)
+{
+    const char *state = output_text_of(host, "state");
+    return (strcmp(state, "alive") == 0 || strcmp(state, "drained") == 0) &&
+           (output_number_of(host, "memory") ||
+            strcmp(output_text_of(host, "role"), "witness") == 0);
+}
+
+static int check_here(void *opaque, const json_t *result, struct error *err)
+{
+    const json_t *host;
+    size_t i;
+    json_array_foreach(json_object_get(result, "hosts"), i, host)
+    {
+        if (strcmp(output_text_of(host, "name"), opaque) == 0 && is_ready(host))
+            return 0;
+    }
+    if (result)
+        error_set(err, EAGAIN, "it isn't among the hosts that are alive");
+    return 1;
+}
+
+// Waits until this host is a host of its cluster, so that the next command sees it. `*status`
+// returns the cluster's status.
+static int await_here(const struct join_options *o, json_t **status, struct error *err)
+{
+    int r = call_until(o, "cluster.status", json_object(), status, err);
+    if (r)
+        return r;
+    char *name = (char *)(uintptr_t)output_text_of(*status, "host");
+    r = daemon_await(&o->common, o->timeout, "cluster.hosts", json_object(), check_here, name, err);
+    return r ? error_prefix(err, "this host belongs to the cluster, but doesn't work yet; its "
+                                 "ferryd's log says why")
+             : 0;
+}
+
+static void cluster_print_joined(const json_t *status)
+{
+    printf("This host belongs to cluster %s now.\n",
+           output_text_of(json_object_get(status, "settings"), "cluster"));
+}
+
+static void cluster_print_restored(const json_t *status)
+{
+    printf("restored, and held: make sure that no host of the old cluster runs machines, and let "
+           "its hosts join again, or use `ferry cluster declare-dead` or `ferry cluster "
+           "release`\n");
+}
+
+// ---- init ----
+
+static const struct option_spec init_options[] = {
+    TIME_OPTION("lease", OPTION_DURATION, lease,
+                "a host that is silent for longer is fenced (10s)"),
+    TIME_OPTION("deadline", OPTION_DURATION, deadline,
+                "how long machines run after a renewal (8s)"),
+    TIME_OPTION("renew", OPTION_DURATION, renew, "time between two renewals (1s)"),
+    TIME_OPTION("stop", OPTION_DURATION, stop, "how long a machine may take to stop (1s)"),
+    TIME_OPTION("timeout", OPTION_TIMEOUT, timeout, "how long to wait for the first leader (60s)"),
+    ETCD_OPTIONS(struct join_options, etcd),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static json_t *times_of(const struct join_options *o)
+{
+    json_t *params = json_object();
+    const struct {
+        const char *name;
+        uint64_t value;
+    } times[] = {{"lease_ns", o->lease},
+                 {"deadline_ns", o->deadline},
+                 {"renew_ns", o->renew},
+                 {"stop_ns", o->stop}};
+    for (size_t i = 0; i < sizeof(times) / sizeof(times[0]); i++)
+        if (times[i].value)
+            json_object_set_new(params, times[i].name, json_integer((json_int_t)times[i].value));
+    return params;
+}
+
+// Adds where the new cluster keeps its data. Takes ownership of `given`.
+static int init_params(const struct join_options *o, json_t *given, json_t **params,
+                       struct error *err)
+{
+    json_t *etcd;
+    int r = etcd_place_read(&o->etcd, &etcd, err);
+    if (r) {
+        json_decref(given);
+        return r;
+    }
+    if (etcd)
+        json_object_set_new(given, "etcd", etcd);
+    *params = given;
+    return 0;
+}
+
+// The cluster exists, so it is no failure if there is no token yet.
+static void print_next_steps(const struct join_options *o, const char *cluster)
+{
+    struct error err = {0};
+    json_auto_t *token = NULL;
+    printf("This host is the first member of cluster %s.\n", cluster);
+    if (call_until(o, "cluster.token", json_object(), &token, &err) == 0) {
+        printf("Start ferryd on the next host, and run this there within an hour:\n\n  ");
+        cluster_print_join(token);
+        printf("\n`ferry cluster token` prints such a command for each further host.\n");
+    } else {
+        printf("`ferry cluster token` prints the command for the next host.\n");
+    }
+}
+
+static int init(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct join_options *o = values;
+    json_t *params, *result = NULL, *there = NULL;
+    int r = init_params(o, times_of(o), &params, err);
+    if (!r)
+        r = daemon_call(&o->common, "cluster.init", params, &result, err);
+    if (!r && json_object_get(result, "prepared")) {
+        // The store exists now. Write the cluster's settings into it.
+        json_decref(result);
+        result = NULL;
+        r = call_until(o, "cluster.init", times_of(o), &result, err);
+    }
+    if (!r)
+        r = await_here(o, &there, err);
+    json_decref(there);
+    if (!r && o->common.format == OUTPUT_JSON)
+        output_json(result);
+    else if (!r)
+        print_next_steps(o, output_text_of(result, "cluster"));
+    json_decref(result);
+    return r;
+}
+
+const struct subcommand cluster_init = {
+    .name = "cluster init",
+    .arguments = "",
+    .summary = "creates a cluster with this host as its first member",
+    .details =
+        "This host's ferryd creates the store, if there is none yet, and makes the cluster's CA "
+        "and its own\ncertificate (docs/reference/cluster.md). Times that could let a machine run "
+        "twice are refused.",
+    .options = init_options,
+    OPTION_VALUES(struct join_options),
+    .act = init,
+};
+
+// ---- join ----
+
+static const struct option_spec join_options[] = {
+    {.name = "role",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct join_options, role),
+     .argument = "ROLE",
+     .help = "auto, member, learner, client or witness (that of ferryd, or auto)"},
+    TIME_OPTION("timeout", OPTION_TIMEOUT, timeout,
+                "how long to wait until the cluster knows this host (60s)"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static int join(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct join_options *o = values;
+    json_t *status = NULL;
+    int r = daemon_call(&o->common, "cluster.join",
+                        json_pack("{s:s, s:s*}", "token", o->common.arguments[0], "role", o->role),
+                        NULL, err);
+    if (!r)
+        r = await_here(o, &status, err);
+    if (!r)
+        output_answer(status, o->common.format, cluster_print_joined);
+    return r;
+}
+
+const struct subcommand cluster_join = {
+    .name = "cluster join",
+    .arguments = "TOKEN@HOST:PORT",
+    .summary = "adds this host to a cluster",
+    .details =
+        "`ferry cluster token` on a host of the cluster prints the whole command. HOST:PORT is "
+        "that "
+        "host's\naddress for clients. The token proves to this host's ferryd that it has reached "
+        "that cluster.\nferryd then makes a key, and gets a certificate for it. If this is "
+        "interrupted, repeat the command\nwith the same token.\n\n"
+        "member   has the whole store, and votes if that makes an odd number of voters, up to "
+        "seven\n"
+        "learner  has the whole store, and doesn't vote by itself\n"
+        "client   has no store, and asks the members: for most hosts of a large cluster\n"
+        "witness  votes, and runs no machines: with it, either of two hosts may fail\n"
+        "auto     a member while there are fewer than nine, then a client",
+    .options = join_options,
+    OPTION_VALUES(struct join_options),
+    .act = join,
+};
+
+// ---- restore, release ----
+
+static const struct option_spec restore_options[] = {
+    TIME_OPTION("timeout", OPTION_TIMEOUT, timeout, "how long to wait for the new cluster (60s)"),
+    ETCD_OPTIONS(struct join_options, etcd),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static int cluster_join_restore(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct join_options *o = values;
+    const char *file = o->common.arguments[0];
+    char path[PATH_MAX];
+    json_t *params = NULL, *status = NULL;
+    int r = realpath(file, path) ? init_params(o, json_pack("{s:s}", "file", path), &params, err)
+                                 : error_set_errno(err, errno, "backup '%s' can't be opened", file);
+    if (!r)
+        r = daemon_call(&o->common, "cluster.restore", params, NULL, err);
+    if (!r)
+        r = call_until(o, "cluster.status", json_object(), &status, err);
+    if (!r)
+        output_answer(status, o->common.format, cluster_print_restored);
+    return r;
+}
+
+const struct subcommand cluster_restore = {
+    .name = "cluster restore",
+    .arguments = "FILE",
+    .summary = "creates a new cluster from a backup, with this host as its first member",
+    .details =
+        "This host's ferryd must have an empty data directory. The other hosts of the old cluster "
+        "have to join\nagain, with empty directories. Machines start when each of them has joined "
+        "or "
+        "was declared dead (`ferry\ncluster declare-dead`), or after `ferry cluster "
+        "release`.",
+    .options = restore_options,
+    OPTION_VALUES(struct join_options),
+    .act = cluster_join_restore,
+};
+
+static int cluster_join_release(const struct subcommand *command, void *values, struct error *err)
+{
+    return daemon_call(values, "cluster.release", NULL, NULL, err);
+}
+
+const struct subcommand cluster_release = {
+    .name = "cluster release",
+    .arguments = "",
+    .summary = "after a restore: confirms that no host of the old cluster runs machines",
+    .details =
+        "Then machines start. Use it only when each host of the old cluster is off, has joined "
+        "this one, or is\nlost for good. `ferry cluster status` lists those that haven't "
+        "joined.",
+    .options = options_here,
+    .act = cluster_join_release,
+};

@@ -1,0 +1,237 @@
+// ferry cluster tenant: ls, show, set, remove
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster.h"
+#include "cli/command.h"
+#include "cli/text/output.h"
+#include "vmm/net_reach.h"
+
+struct tenant_options {
+    struct common_options common;
+    json_t *limits;
+};
+
+// ---- ls, show ----
+
+static bool is_size(const char *limit)
+{
+    return strcmp(limit, "memory") == 0 || strcmp(limit, "disk") == 0;
+}
+
+static void add_amount(struct table *table, const char *limit, const json_t *value)
+{
+    char text[32];
+    if (!value)
+        table_add(table, "no limit");
+    else if (is_size(limit))
+        table_add(table, "%s",
+                  units_format_size((uint64_t)json_integer_value(value), text, sizeof(text)));
+    else
+        table_add(table, "%" JSON_INTEGER_FORMAT, json_integer_value(value));
+}
+
+// Prints one line for each limit of a tenant, with what its machines use.
+static void add_tenant(struct table *table, const json_t *tenant)
+{
+    const json_t *use = json_object_get(tenant, "use"), *limits = json_object_get(tenant, "limits");
+    const char *key;
+    json_t *value;
+    json_object_foreach((json_t *)(uintptr_t)use, key, value)
+    {
+        if (json_is_object(value))
+            continue;
+        table_add(table, "%s", output_text_of(tenant, "name"));
+        table_add(table, "%s", key);
+        add_amount(table, key, value);
+        add_amount(table, key, json_object_get(limits, key));
+    }
+    const char *networks = json_string_value(json_object_get(limits, "networks"));
+    if (networks) {
+        table_add(table, "%s", output_text_of(tenant, "name"));
+        table_add(table, "networks");
+        table_add(table, "%s", "");
+        table_add(table, "%s", networks);
+    }
+    json_object_foreach(json_object_get(use, "labels"), key, value)
+    {
+        table_add(table, "%s", output_text_of(tenant, "name"));
+        table_add(table, "%s", key);
+        add_amount(table, "", value);
+        add_amount(table, "", json_object_get(json_object_get(limits, "labels"), key));
+    }
+}
+
+static const struct table_column columns[] = {{.title = "TENANT", .least = 8},
+                                              {.title = "LIMIT", .least = 8},
+                                              {.title = "USED", .right = true},
+                                              {.title = "MAY USE", .right = true},
+                                              {0}};
+static const struct method_command list_tenants = {
+    .method = "cluster.tenants", .list = "tenants", .columns = columns, .add_row = add_tenant};
+
+static const struct subcommand tenant_ls = {
+    .name = "cluster tenant ls",
+    .arguments = "",
+    .summary = "lists tenants, with what their machines use and may use",
+    .options = options_common,
+    .calls = &list_tenants,
+};
+
+static const struct subcommand tenant_show = {
+    .name = "cluster tenant show",
+    .arguments = "TENANT",
+    .summary = "shows what the machines of a tenant use and may use",
+    .options = options_common,
+    .calls = &list_tenants,
+};
+
+// ---- set, remove ----
+
+// "none" removes the limit.
+static int take_limit(json_t *limits, const char *key, bool size, const char *text,
+                      struct error *err)
+{
+    uint64_t number = 0;
+    bool none = strcmp(text, "none") == 0;
+    if (!none && (size ? units_parse_size(text, &number)
+                       : units_parse_number(text, INT64_MAX, &number)) != 0)
+        return error_set(err, EINVAL, "'%s' is neither a %s nor \"none\"", text,
+                         size ? "size" : "number");
+    if (number > INT64_MAX)
+        return error_set(err, ERANGE, "'%s' is too large", text);
+    json_object_set_new(limits, key, none ? json_null() : json_integer((json_int_t)number));
+    return 0;
+}
+
+static int set_machines(void *values, const char *text, struct error *err)
+{
+    return take_limit(((struct tenant_options *)values)->limits, "machines", false, text, err);
+}
+
+static int cluster_tenant_set_cpus(void *values, const char *text, struct error *err)
+{
+    return take_limit(((struct tenant_options *)values)->limits, "cpus", false, text, err);
+}
+
+static int set_memory(void *values, const char *text, struct error *err)
+{
+    return take_limit(((struct tenant_options *)values)->limits, "memory", true, text, err);
+}
+
+static int cluster_tenant_set_disk(void *values, const char *text, struct error *err)
+{
+    return take_limit(((struct tenant_options *)values)->limits, "disk", true, text, err);
+}
+
+// The label can contain '=' itself, so the last one counts.
+static int set_label(void *values, const char *text, struct error *err)
+{
+    json_t *limits = ((struct tenant_options *)values)->limits;
+    json_t *labels = json_object_get(limits, "labels");
+    const char *equals = strrchr(text, '=');
+    char label[128];
+    if (!equals || equals == text || (size_t)(equals - text) >= sizeof(label))
+        return error_set(err, EINVAL, "'%s': a limit for a label is LABEL=NUMBER", text);
+    snprintf(label, sizeof(label), "%.*s", (int)(equals - text), text);
+    if (!labels) {
+        labels = json_object();
+        json_object_set_new(limits, "labels", labels);
+    }
+    return take_limit(labels, label, false, equals + 1, err);
+}
+
+static int set_networks(void *values, const char *text, struct error *err)
+{
+    struct net_reach reach;
+    json_t *limits = ((struct tenant_options *)values)->limits;
+    bool none = strcmp(text, "default") == 0;
+    json_object_set_new(limits, "networks", none ? json_null() : json_string(text));
+    return none ? 0 : net_reach_parse(&reach, text, err);
+}
+
+static int cluster_tenant_set(const struct subcommand *command, int argc, char **argv);
+static const struct option_spec set_options[] = {
+    {.name = "machines",
+     .kind = OPTION_CALL,
+     .argument = "NUMBER",
+     .call = set_machines,
+     .help = "how many machines it may have"},
+    {.name = "cpus",
+     .kind = OPTION_CALL,
+     .argument = "NUMBER",
+     .call = cluster_tenant_set_cpus,
+     .help = "how many vCPUs its running machines may have together"},
+    {.name = "memory",
+     .kind = OPTION_CALL,
+     .argument = "SIZE",
+     .call = set_memory,
+     .help = "how much memory they may have"},
+    {.name = "disk",
+     .kind = OPTION_CALL,
+     .argument = "SIZE",
+     .call = cluster_tenant_set_disk,
+     .help = "how large the disks of all its machines may be together"},
+    {.name = "label",
+     .kind = OPTION_CALL,
+     .argument = "LABEL=NUMBER",
+     .call = set_label,
+     .help = "how many machines with this label may run, such as license:sql=4; can be repeated"},
+    {.name = "networks",
+     .kind = OPTION_CALL,
+     .argument = "NET[,NET]...",
+     .call = set_networks,
+     .help = "what its machines reach, as `--net user,allow=...` names it, from their next start "
+             "on; default removes the rule (internet,private)"},
+    OPTIONS_COMMON,
+    {0},
+};
+static const struct subcommand tenant_set = {
+    .name = "cluster tenant set",
+    .arguments = "TENANT",
+    .summary = "creates a tenant, or changes its limits",
+    .details = "\"none\" instead of a number removes a limit. Other limits stay. Machines that "
+               "exist are never stopped.",
+    .options = set_options,
+    .run = cluster_tenant_set,
+};
+
+static int cluster_tenant_set(const struct subcommand *command, int argc, char **argv)
+{
+    struct tenant_options o = {.limits = json_object()};
+    struct error err = {0};
+    char **arguments;
+    int status = options_parse(command, argc, argv, &o, &arguments);
+    if (status != OPTIONS_GO) {
+        json_decref(o.limits);
+        return status;
+    }
+    json_t *params = json_pack("{s:s, s:o}", "tenant", arguments[0], "limits", o.limits);
+    if (daemon_call(&o.common, "cluster.tenant_set", params, NULL, &err))
+        return command_fail(command, &err);
+    output_name(arguments[0], "set", o.common.format);
+    return STATUS_OK;
+}
+
+static const struct subcommand tenant_remove = {
+    .name = "cluster tenant remove",
+    .arguments = "TENANT",
+    .summary = "removes a tenant without machines, tokens and certificates",
+    .options = options_common,
+    .calls = &(const struct method_command){.method = "cluster.tenant_remove", .done = "removed"},
+};
+
+// ---- the group ----
+
+static const struct subcommand *const commands[] = {&tenant_ls, &tenant_show, &tenant_set,
+                                                    &tenant_remove, NULL};
+
+const struct subcommand cluster_tenant = {
+    .name = "cluster tenant",
+    .arguments = "COMMAND ...",
+    .summary = "manages tenants, and what their machines may use together",
+    .group = commands,
+};

@@ -1,0 +1,125 @@
+// ferry cluster voter: add, remove, replace
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster.h"
+#include "cli/text/output.h"
+
+struct voter_options {
+    struct common_options common;
+    uint64_t timeout;
+    bool detach;
+};
+
+static const struct option_spec options[] = {
+    {.name = "timeout",
+     .kind = OPTION_TIMEOUT,
+     .offset = offsetof(struct voter_options, timeout),
+     .argument = "TIME",
+     .help = "how long to wait (60s); the change continues afterwards"},
+    {.name = "detach",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct voter_options, detach),
+     .help = "don't wait"},
+    OPTIONS_COMMON,
+    {0},
+};
+
+static bool is_among(const json_t *list, const char *name)
+{
+    size_t i;
+    const json_t *value;
+    json_array_foreach(list, i, value)
+    {
+        if (strcmp(json_string_value(value), name) == 0)
+            return true;
+    }
+    return false;
+}
+
+struct awaited {
+    const json_t *add, *remove;
+};
+
+// While the leader changes, there may be no answer for a moment.
+static int check_voters(void *opaque, const json_t *status, struct error *err)
+{
+    const struct awaited *awaited = opaque;
+    const json_t *member;
+    size_t i;
+    if (!status)
+        return 1;
+    json_array_foreach(json_object_get(status, "members"), i, member)
+    {
+        const char *name = output_text_of(member, "name"), *role = output_text_of(member, "role");
+        bool now = strcmp(role, "voter") == 0 || strcmp(role, "leader") == 0;
+        bool leaving = strcmp(role, "leaving") == 0;
+        if ((!is_among(awaited->add, name) || now) &&
+            (!is_among(awaited->remove, name) || (!now && !leaving)))
+            continue;
+        error_set(err, EAGAIN,
+                  "'%s' isn't what was asked for yet: a host that is added must be up, to copy "
+                  "everything; it goes on (`ferry cluster status`)",
+                  name);
+        return 1;
+    }
+    return 0;
+}
+
+static int cluster_voter_await(const struct voter_options *o, const json_t *add,
+                               const json_t *remove, struct error *err)
+{
+    struct awaited awaited = {.add = add, .remove = remove};
+    return daemon_await(&o->common, o->timeout, "cluster.status", NULL, check_voters, &awaited,
+                        err);
+}
+
+static void cluster_print_voters(const json_t *result)
+{
+    uint64_t voters = output_number_of(result, "voters");
+    printf("%" PRIu64 " voter%s\n", voters, voters == 1 ? "" : "s");
+}
+
+static int voter(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct voter_options *o = values;
+    char **arguments = o->common.arguments;
+    const char *action = arguments[0];
+    bool replace = strcmp(action, "replace") == 0, remove = strcmp(action, "remove") == 0;
+    if (replace ? !arguments[2] || arguments[3] : !remove && strcmp(action, "add") != 0)
+        return options_usage_error(command, "add HOST..., remove HOST..., or replace OLD NEW");
+    if (replace && strcmp(arguments[1], arguments[2]) == 0)
+        return options_usage_error(command, "'%s' can't be replaced by itself", arguments[1]);
+    json_t *result = NULL, *added = json_array(), *removed = json_array();
+    for (int i = 1; arguments[i]; i++)
+        json_array_append_new(remove || (replace && i == 1) ? removed : added,
+                              json_string(arguments[i]));
+    int r = daemon_call(&o->common, "cluster.voter",
+                        json_pack("{s:O, s:O}", "add", added, "remove", removed), &result, err);
+    if (!r && !o->detach)
+        r = cluster_voter_await(o, added, removed, err);
+    if (r)
+        json_decref(result);
+    else
+        output_answer(result, o->common.format, cluster_print_voters);
+    json_decref(added);
+    json_decref(removed);
+    return r;
+}
+
+const struct subcommand cluster_voter = {
+    .name = "cluster voter",
+    .arguments = "add HOST... | remove HOST... | replace OLD NEW",
+    .summary = "changes which hosts vote in the store",
+    .details =
+        "There are 1, 3, 5 or 7 voters. The other members are learners, which have the whole "
+        "store and decide\nnothing. Of three voters one may fail, of five two, of seven three. "
+        "New voters first copy everything.\nThen all changes happen in one step. Hosts that "
+        "join become voters by themselves if that makes an\nodd number, up to seven, unless they "
+        "were removed here.",
+    .options = options,
+    OPTION_VALUES(struct voter_options),
+    .act = voter,
+};

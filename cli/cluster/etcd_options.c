@@ -1,0 +1,95 @@
+#include "cli/cluster/etcd_options.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/host_port.h"
+
+enum { FILE_MAX = 256 << 10 };
+
+static const char scheme[] = "etcd://";
+
+static int etcd_options_read_text(json_t *place, const char *name, const char *path,
+                                  struct error *err)
+{
+    if (!path)
+        return 0;
+    char *text = calloc(1, FILE_MAX + 2);
+    FILE *file = text ? fopen(path, "re") : NULL;
+    int r = !text   ? error_set(err, ENOMEM, "out of memory")
+            : !file ? error_set_errno(err, errno, "'%s' can't be read", path)
+                    : 0;
+    if (!r && (fread(text, 1, FILE_MAX + 1, file) > FILE_MAX || ferror(file)))
+        r = error_set(err, EFBIG, "'%s' can't be read, or is too large", path);
+    if (file)
+        fclose(file);
+    if (!r && strcmp(name, "password") == 0)
+        text[strcspn(text, "\r\n")] = 0;
+    if (!r && json_object_set_new(place, name, json_string(text)))
+        r = error_set(err, EINVAL, "'%s' is no text", path);
+    free(text);
+    return r;
+}
+
+// Adds the endpoints and the prefix of a URL.
+static int take_url(const struct etcd_place *options, json_t *place, struct error *err)
+{
+    bool tls = options->ca || options->certificate;
+    const char *at = options->url + sizeof(scheme) - 1;
+    json_t *endpoints = json_array();
+    struct host_port known;
+    size_t length = 0;
+    json_object_set_new(place, "endpoints", endpoints);
+    if (strncmp(options->url, scheme, sizeof(scheme) - 1) != 0)
+        return error_set(err, EINVAL, "--store '%s': it begins with etcd://", options->url);
+    for (; *at && *at != '/'; at += length + (at[length] == ',')) {
+        char one[300];
+        length = strcspn(at, ",/");
+        snprintf(one, sizeof(one), "%.*s", (int)length, at);
+        if (strchr(one, '@'))
+            return error_set(err, EINVAL,
+                             "--store has no login: use --store-user and --store-password");
+        if (!host_port_parse(one, &known))
+            return error_set(err, EINVAL, "--store: '%s' is not of the form HOST:PORT", one);
+        json_array_append_new(endpoints, json_sprintf("%s://%s", tls ? "https" : "http", one));
+    }
+    if (!json_array_size(endpoints) || !at[0] || !at[1])
+        return error_set(err, EINVAL,
+                         "--store '%s': it must name endpoints and a prefix, as in "
+                         "etcd://10.0.0.1:2379/ferry",
+                         options->url);
+    json_object_set_new(place, "prefix",
+                        json_sprintf("%s%s", at, at[strlen(at) - 1] == '/' ? "" : "/"));
+    return 0;
+}
+
+int etcd_place_read(const struct etcd_place *options, json_t **out, struct error *err)
+{
+    *out = NULL;
+    if (!options->url)
+        return options->ca || options->certificate || options->key || options->user ||
+                       options->password
+                   ? error_set(err, EINVAL, "--store is missing, to which the other options belong")
+                   : 0;
+    json_t *place = json_object();
+    int r = take_url(options, place, err);
+    if (!r && !options->certificate != !options->key)
+        r = error_set(err, EINVAL, "--store-cert and --store-key belong together");
+    if (!r)
+        r = etcd_options_read_text(place, "ca", options->ca, err);
+    if (!r)
+        r = etcd_options_read_text(place, "certificate", options->certificate, err);
+    if (!r)
+        r = etcd_options_read_text(place, "key", options->key, err);
+    if (!r)
+        r = etcd_options_read_text(place, "password", options->password, err);
+    if (!r && options->user)
+        json_object_set_new(place, "user", json_string(options->user));
+    if (r)
+        json_decref(place);
+    else
+        *out = place;
+    return r;
+}

@@ -1,0 +1,66 @@
+#include "cli/cluster/placement_options.h"
+
+#include <string.h>
+
+#include "base/units.h"
+
+static int placement_add_constraint(void *values, const char *key, json_t *value, struct error *err)
+{
+    struct placement_options *o = values;
+    if (!o->constraints)
+        o->constraints = json_object();
+    json_t *list = json_object_get(o->constraints, key);
+    if (!list) {
+        list = json_array();
+        json_object_set_new(o->constraints, key, list);
+    }
+    return json_array_append_new(list, value)
+               ? error_set(err, EINVAL, "placement: \"%s\" must be a list", key)
+               : 0;
+}
+
+int placement_add_label(void *values, const char *text, struct error *err)
+{
+    return placement_add_constraint(values, "labels", json_string(text), err);
+}
+
+int placement_add_host_label(void *values, const char *text, struct error *err)
+{
+    return placement_add_constraint(values, "host_labels", json_string(text), err);
+}
+
+int placement_add_pool(void *values, const char *text, struct error *err)
+{
+    return placement_add_constraint(values, "pools", json_string(text), err);
+}
+
+int placement_add_net(void *values, const char *text, struct error *err)
+{
+    return placement_add_constraint(values, "nets", json_string(text), err);
+}
+
+// The syntax is WHOM[,soft[=WEIGHT]]. ferryd checks WHOM.
+static int placement_add_rule(void *values, const char *direction, const char *text,
+                              struct error *err)
+{
+    const char *comma = strchr(text, ',');
+    uint64_t weight = 1;
+    size_t length = comma ? (size_t)(comma - text) : strlen(text);
+    if (comma && strcmp(comma, ",soft") != 0 &&
+        (strncmp(comma, ",soft=", 6) != 0 || units_parse_number(comma + 6, 1000, &weight)))
+        return error_set(err, EINVAL, "'%s': a rule is KIND:NAME[,soft[=WEIGHT]]", text);
+    json_t *rule = json_pack("{s:s%, s:b}", direction, text, length, "strict", !comma);
+    if (comma)
+        json_object_set_new(rule, "weight", json_integer((json_int_t)weight));
+    return placement_add_constraint(values, "rules", rule, err);
+}
+
+int placement_add_with(void *values, const char *text, struct error *err)
+{
+    return placement_add_rule(values, "with", text, err);
+}
+
+int placement_add_away(void *values, const char *text, struct error *err)
+{
+    return placement_add_rule(values, "away", text, err);
+}

@@ -1,0 +1,356 @@
+// ferry vm ls, show and explain, and how other commands change machines of a cluster.
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/ids.h"
+#include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/vm.h"
+#include "cli/command.h"
+#include "cli/commands.h"
+#include "cli/text/output.h"
+
+// ---- waiting ----
+
+// So many failed starts show that the next one won't succeed either.
+enum { FAILED_STARTS = 3 };
+
+struct awaited {
+    const char *state; // NULL: the deletion
+    bool shows, terminal;
+    bool begun;
+    uint64_t restarts;  // when the wait began
+    struct error shown; // the last status
+};
+
+// Shows what the machine waits for: on a terminal in one line that changes, elsewhere in a line for
+// each step, without the percentages.
+static void vm_show_status(struct awaited *awaited, const struct error *status)
+{
+    const char *text = status->message;
+    size_t step = strcspn(text, ",");
+    if (!awaited->shows || strcmp(awaited->shown.message, text) == 0)
+        return;
+    if (awaited->terminal)
+        fprintf(stderr, "\r%-78.78s", text);
+    else if (strncmp(awaited->shown.message, text, step) != 0)
+        fprintf(stderr, "%.*s\n", (int)step, text);
+    awaited->shown = *status;
+}
+
+// Whether the machine fails again and again, or ferry doesn't try any more.
+static bool is_hopeless(struct awaited *awaited, const json_t *machine)
+{
+    uint64_t restarts = output_number_of(machine, "restarts");
+    if (!awaited->begun)
+        awaited->restarts = restarts;
+    awaited->begun = true;
+    return strcmp(output_text_of(machine, "state"), "failed") == 0 &&
+           restarts >= awaited->restarts + FAILED_STARTS;
+}
+
+static int vm_check_state(void *opaque, const json_t *machine, struct error *err)
+{
+    struct awaited *awaited = opaque;
+    const char *wanted = awaited->state ? awaited->state : "deleted";
+    if (!machine && error_is(err, "not-found"))
+        return awaited->state ? -ENOENT : 0;
+    if (!machine)
+        return 1;
+    const char *state = output_text_of(machine, "state");
+    const char *why = output_text_of(machine, "waits");
+    why = why[0] ? why : output_text_of(machine, "reason");
+    error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
+    vm_show_status(awaited, err);
+    // A machine whose start has failed is on no host once it is to be stopped.
+    if (strcmp(wanted, "stopped") == 0 && strcmp(state, "failed") == 0 &&
+        strcmp(output_text_of(machine, "desired"), "stopped") == 0)
+        return output_text_of(machine, "host")[0] != 0;
+    if (strcmp(wanted, "running") == 0 && is_hopeless(awaited, machine))
+        return -EIO;
+    return strcmp(state, wanted) != 0;
+}
+
+int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
+                   struct error *err)
+{
+    struct awaited awaited = {
+        .state = gone ? NULL : state, .shows = o->shows, .terminal = isatty(STDERR_FILENO)};
+    int r = daemon_await(&o->common, o->timeout == VM_TIMEOUT_UNSET ? 0 : o->timeout, "vm.show",
+                         json_pack("{s:s}", "name", name), vm_check_state, &awaited, err);
+    if (awaited.shown.code && awaited.terminal)
+        fputc('\n', stderr);
+    if (r == -EIO)
+        return error_prefix(err, "'%s' doesn't start", name);
+    return r == -ETIMEDOUT
+               ? error_prefix(err, "'%s' is not %s in time", name, gone ? "gone" : state)
+               : r;
+}
+
+// ---- ls, show ----
+
+enum { PAGE = 1000 }; // machines in one answer
+
+static const struct option_spec list_options[] = {
+    {.name = "all",
+     .letter = 'a',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct vm_options, all),
+     .help = "also deleted ones that a lost host hasn't cleaned up yet"},
+    OPTIONS_WIDE,
+    OPTIONS_COMMON,
+    {0},
+};
+
+static const struct table_column columns[] = {
+    {.title = "NAME", .least = 12},
+    {.title = "DESIRED"},
+    {.title = "STATE", .is_state = true},
+    {.title = "HOST", .least = 8},
+    {.title = "CPUS", .right = true},
+    {.title = "MEMORY", .right = true},
+    {.title = "WHY", .optional = true, .least = 20},
+    {.title = "UUID", .wide = true},
+    {0},
+};
+
+static void vm_print_table(const json_t *answer, bool wide)
+{
+    const json_t *machines = json_object_get(answer, "machines");
+    struct table *table = table_create(columns, wide);
+    const json_t *machine;
+    size_t i;
+    json_array_foreach(machines, i, machine)
+    {
+        char memory[32], name[DAEMON_NAME_SIZE];
+        const char *waits = output_text_of(machine, "waits");
+        table_add(table, "%s", daemon_name_of(answer, machine, name));
+        table_add(table, "%s", output_text_of(machine, "desired"));
+        table_add(table, "%s", output_text_of(machine, "state"));
+        table_add(table, "%s", output_text_of(machine, "host"));
+        table_add(table, "%" PRIu64, output_number_of(machine, "cpus"));
+        table_add(table, "%s",
+                  units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory)));
+        table_add(table, "%s", waits[0] ? waits : output_text_of(machine, "reason"));
+        table_add(table, "%s", output_text_of(machine, "uuid"));
+    }
+    table_print(table);
+}
+
+static int vm_list(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct vm_options *o = values;
+    // The revision is that of the first page, so that the events since then include all later
+    // changes.
+    json_auto_t *result =
+        daemon_read_pages(&o->common, "vm.list",
+                          json_pack("{s:b, s:i}", "all", o->all, "limit", PAGE), "machines", err);
+    if (!result)
+        return -err->code;
+    if (o->common.format == OUTPUT_JSON)
+        output_json_list(result, "machines");
+    else
+        vm_print_table(result, o->common.wide);
+    return 0;
+}
+
+static const struct subcommand vm_ls = {
+    .name = "vm ls",
+    .arguments = "",
+    .summary = "lists machines with their desired and present state",
+    .options = list_options,
+    OPTION_VALUES(struct vm_options),
+    .act = vm_list,
+};
+
+static const struct subcommand vm_show = {
+    .name = "vm show",
+    .arguments = "NAME",
+    .summary = "shows everything about a machine",
+    .options = options_common,
+    .calls = &(const struct method_command){.method = "vm.show"},
+};
+
+// ---- start, stop, delete ----
+
+int vm_change(const struct vm_options *o, const char *name, const char *method, const char *state,
+              struct error *err)
+{
+    json_t *params = json_pack("{s:s}", "name", name);
+    if (o->keep_disks)
+        json_object_set_new(params, "keep_disks", json_true());
+    int r = daemon_call(&o->common, method, params, NULL, err);
+    return r || !o->wait ? r : vm_await_state(o, name, state, strcmp(state, "deleted") == 0, err);
+}
+
+int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
+                        const char *state, struct error *err)
+{
+    int r = vm_change(o, name, method, state, err);
+    if (!r)
+        output_name(name, state, o->common.format);
+    return r;
+}
+
+// ---- migrate ----
+
+enum { REASON_POLLS = 30 };
+
+struct awaited_migration {
+    const char *name, *to;
+    unsigned aborted;   // polls since the migration was aborted
+    const char *before; // id of an earlier migration that was aborted, or ""
+};
+
+// The host reports the reason shortly after the end of the migration.
+static int report_abort(struct awaited_migration *awaited, const json_t *machine, struct error *err)
+{
+    const char *host = output_text_of(machine, "host"), *why = output_text_of(machine, "reason");
+    if (why[0])
+        return error_set(err, ECANCELED, "%s; '%s' runs on '%s' as before", why, awaited->name,
+                         host);
+    error_set(err, ECANCELED,
+              "the migration was aborted, and '%s' runs on '%s' (see the log of ferryd there)",
+              awaited->name, host);
+    return ++awaited->aborted < REASON_POLLS ? 1 : -ECANCELED;
+}
+
+static int vm_check_migration(void *opaque, const json_t *machine, struct error *err)
+{
+    struct awaited_migration *awaited = opaque;
+    if (!machine)
+        return error_is(err, "not-found") ? -ENOENT : 1;
+    const json_t *migration = json_object_get(machine, "migration");
+    const char *host = output_text_of(machine, "host"), *state = output_text_of(machine, "state");
+    const char *stage = output_text_of(migration, "stage");
+    if (strcmp(stage, "aborted") == 0 &&
+        strcmp(output_text_of(migration, "id"), awaited->before) != 0)
+        return report_abort(awaited, machine, err);
+    // A paused machine stays paused.
+    if (strcmp(host, awaited->to) == 0 &&
+        (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0))
+        return 0;
+    const char *waits = output_text_of(machine, "waits");
+    error_set(err, EAGAIN, "it is %s on '%s', %s%s", state, host,
+              waits[0]   ? "and waits "
+              : stage[0] ? "its migration is "
+                         : "the manager hasn't begun it yet",
+              waits[0] ? waits : stage);
+    return 1;
+}
+
+static int await_migration(const struct vm_options *o, const char *name, const char *before,
+                           struct error *err)
+{
+    struct awaited_migration awaited = {.name = name, .to = o->host, .before = before};
+    int r = daemon_await(&o->common, o->timeout, "vm.show", json_pack("{s:s}", "name", name),
+                         vm_check_migration, &awaited, err);
+    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, o->host)
+                           : r;
+}
+
+int vm_migrate(struct vm_options *o, const char *name, struct error *err)
+{
+    json_t *machine = NULL, *result = NULL, *params = json_pack("{s:s}", "name", name);
+    char to[NAME_LIMIT + 1];
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (o->host)
+        json_object_set_new(params, "to", json_string(o->host));
+    if (!r)
+        r = daemon_call(&o->common, "vm.migrate", params, &result, err);
+    else
+        json_decref(params);
+    snprintf(to, sizeof(to), "%s", o->host ? o->host : output_text_of(result, "to"));
+    o->host = to;
+    if (!r && o->wait)
+        r = await_migration(o, name, output_text_of(json_object_get(machine, "migration"), "id"),
+                            err);
+    o->host = NULL;
+    if (!r)
+        output_name(name, o->wait ? "running" : "migrating", o->common.format);
+    json_decref(machine);
+    json_decref(result);
+    return r;
+}
+
+// ---- explain ----
+
+static void vm_print_explanation(const json_t *result)
+{
+    const char *here = output_text_of(result, "host"), *best = output_text_of(result, "best");
+    const json_t *host;
+    size_t i;
+    printf("%s is %s%s\n", output_text_of(result, "name"), here[0] ? "on " : "nowhere", here);
+    if (best[0])
+        printf("it %s go to %s\n", here[0] ? "could" : "should", best);
+    else if (here[0])
+        printf("no other host fits\n");
+    else
+        printf("%s\n", output_text_of(result, "why_not"));
+    if (output_text_of(result, "waits")[0])
+        printf("it waits: %s\n", output_text_of(result, "waits"));
+    printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
+    json_array_foreach(json_object_get(result, "hosts"), i, host)
+    {
+        bool fits = strcmp(output_text_of(host, "reason"), "fits") == 0;
+        char score[24] = "-";
+        if (fits)
+            snprintf(score, sizeof(score), "%" PRId64, (int64_t)output_number_of(host, "score"));
+        printf("%-16s %8s  %s\n", output_text_of(host, "host"), score,
+               output_text_of(host, "text"));
+    }
+}
+
+static const struct subcommand vm_explain = {
+    .name = "vm explain",
+    .arguments = "NAME",
+    .summary = "explains for each host why a machine fits there or not",
+    .options = options_common,
+    .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
+};
+
+// Most commands for a machine are those of this host. Here they only find machines of the cluster.
+static const struct subcommand *const subcommands[] = {
+    &vm_create,
+    &vm_ls,
+    &vm_show,
+    &command_start,
+    &command_stop,
+    &command_restart,
+    &command_kill,
+    &vm_delete,
+    &command_migrate,
+    &vm_explain,
+    &command_events,
+    &command_wait,
+    &command_logs,
+    &command_console,
+    &command_exec,
+    &command_ssh,
+    &vm_restore,
+    &command_cp,
+    &command_pause,
+    &command_resume,
+    &command_reset,
+    &command_set,
+    &command_cpu,
+    &command_device,
+    &command_balloon,
+    &command_stats,
+    &command_why,
+    &command_snapshot,
+    &vm_declare_dead,
+    &vm_prepare,
+    NULL,
+};
+
+const struct subcommand command_vm = {
+    .name = "vm",
+    .arguments = "COMMAND ...",
+    .summary = "machines that the cluster places on its hosts",
+    .group = subcommands,
+    .cluster_only = true,
+};

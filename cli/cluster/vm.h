@@ -1,0 +1,66 @@
+// Shared by the files of `ferry vm`.
+#pragma once
+
+#include <jansson.h>
+
+#include "base/error.h"
+#include "cli/options.h"
+#include "vmm/config/machine_config.h"
+
+struct vm_options {
+    struct common_options common;
+    const char *host;
+    bool wait, cancel, all, keep_disks, force;
+    bool shows;       // vm_await_state() shows what the machine waits for
+    uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
+};
+#define VM_TIMEOUT_UNSET UINT64_MAX
+
+// For commands that always wait, unless they are called as `ferry vm ...`.
+#define VM_OPTION_WAIT                                                                             \
+    {                                                                                              \
+        .name = "wait", .letter = 'w', .kind = OPTION_FLAG,                                        \
+        .offset = offsetof(struct vm_options, wait),                                               \
+        .help = "return when that has happened. Only `ferry vm` needs this: without `vm`, ferry "  \
+                "always waits"                                                                     \
+    }
+// --wait and --timeout, for commands with vm_options.
+#define VM_OPTIONS_WAIT(until)                                                                     \
+    {.name = "wait",                                                                               \
+     .letter = 'w',                                                                                \
+     .kind = OPTION_FLAG,                                                                          \
+     .offset = offsetof(struct vm_options, wait),                                                  \
+     .help = (until)},                                                                             \
+        VM_OPTION_TIMEOUT
+#define VM_OPTION_TIMEOUT                                                                          \
+    {                                                                                              \
+        .name = "timeout", .kind = OPTION_TIMEOUT, .offset = offsetof(struct vm_options, timeout), \
+        .argument = "TIME", .help = "how long to wait (60s)"                                       \
+    }
+
+// Waits until the machine has that state, or, with `gone`, until it is deleted.
+int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
+                   struct error *err);
+
+// Calls a method that changes the desired state, such as "vm.stop". With o->wait, waits until the
+// machine has `state`, or is "deleted".
+int vm_change(const struct vm_options *o, const char *name, const char *method, const char *state,
+              struct error *err);
+// The same, and prints the machine's name.
+int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
+                        const char *state, struct error *err);
+
+// Migrates a machine to o->host, or to the best one, and prints its name.
+int vm_migrate(struct vm_options *o, const char *name, struct error *err);
+
+struct set_options;
+// Changes a machine of the cluster, and prints when that takes effect.
+int vm_set(struct set_options *o, const char *name, struct error *err);
+// Changes a machine's record as `ferry set` does. *running returns whether the machine runs.
+int vm_set_record(const struct set_options *o, const char *name, bool *running, struct error *err);
+// Changes the settings of `ferry cpu`, in a running machine and in the store. `changes` are those
+// of CPU_OPTIONS (cli/options/cpu_options.h). *running returns whether the machine runs.
+int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
+                    bool *running, struct error *err);
+
+extern const struct subcommand vm_create, vm_prepare, vm_declare_dead, vm_delete, vm_restore;

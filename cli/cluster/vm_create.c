@@ -1,0 +1,338 @@
+// ferry vm create: makes a machine's description and its placement constraints from options and a
+// file
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster_access.h"
+#include "cli/cluster/placement_options.h"
+#include "cli/cluster/vm.h"
+#include "cli/text/image_progress.h"
+#include "cli/text/other_names.h"
+#include "cli/text/output.h"
+#include "host/make/cluster_machine.h"
+#include "host/make/machine_options.h"
+
+// Machines from an image may have to wait for its download.
+#define IMAGE_TIMEOUT (15 * 60 * NSEC_PER_SEC)
+
+struct create_options {
+    struct vm_options vm;
+    struct cluster_machine machine;
+    const char *file, *restart, *request, *tenant;
+    struct placement_options placement;
+    bool stopped, no_ha, dry_run;
+};
+
+// ---- the file ----
+
+// Applies a file as for `ferry run --config`, which can also have "placement" and "ha".
+static int apply_object(struct create_options *o, json_t *object, struct error *err)
+{
+    json_t *placement = json_object_get(object, "placement"), *ha = json_object_get(object, "ha");
+    if (placement && !json_is_object(placement))
+        return error_set(err, EINVAL, "%s: \"placement\" must be an object", o->file);
+    if (ha && !json_is_boolean(ha))
+        return error_set(err, EINVAL, "%s: \"ha\" must be true or false", o->file);
+    json_object_update(o->placement.constraints, placement);
+    o->no_ha = json_is_false(ha);
+    json_object_del(object, "placement");
+    json_object_del(object, "ha");
+    return cluster_machine_read(&o->machine, object, err) ? error_prefix(err, "%s", o->file) : 0;
+}
+
+// With `disks` or `nets`, the file's are left out, because options replace them.
+static int vm_create_read_file(struct create_options *o, bool disks, bool nets, struct error *err)
+{
+    json_error_t why;
+    json_auto_t *object = json_load_file(o->file, JSON_REJECT_DUPLICATES, &why);
+    if (!object && why.line < 1)
+        return error_set(err, EINVAL, "%s", why.text);
+    if (!object)
+        return error_set(err, EINVAL, "%s, line %d: %s", o->file, why.line, why.text);
+    if (disks)
+        json_object_del(object, "disks");
+    if (nets)
+        json_object_del(object, "nets");
+    return apply_object(o, object, err);
+}
+
+// ---- everything together ----
+
+static int vm_create_check_name(const char *name, struct error *err)
+{
+    const char *slash = strchr(name, '/');
+    if (slash)
+        return error_set(err, EINVAL, "'%s': to create a tenant's machine, use `%s --tenant %.*s`",
+                         name, slash + 1, (int)(slash - name), name);
+    return name_is_free(name)
+               ? 0
+               : error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
+}
+
+// Adds the keys of the user who runs ferry.
+static void add_own_keys(struct login_options *login)
+{
+    login_keys_add_own(&login->keys);
+    if (!login->keys.count && !login->user_data)
+        fprintf(stderr, "ferry: vm create: you have no SSH key (~/.ssh/*.pub), so only `ferry vm "
+                        "console` lets you in: --ssh-key FILE names a key\n");
+}
+
+static int request_image(struct cluster_machine *machine, json_t *params, struct error *err)
+{
+    struct login_options *login = &machine->options.login;
+    char *data = NULL;
+    size_t length = 0;
+    int r = login->user_data ? login_read_user_data(login->user_data, &data, &length, err) : 0;
+    if (r)
+        return r;
+    json_t *keys = json_array();
+    for (unsigned i = 0; i < login->keys.count; i++)
+        json_array_append_new(keys, json_string(login->keys.lines[i]));
+    json_object_update_new(params, json_pack("{s:s, s:s, s:o, s:s*}", "image", machine->image,
+                                             "user", login_find_user(login), "ssh_keys", keys,
+                                             "pool", machine->pool));
+    if (machine->options.disk_size)
+        json_object_set_new(params, "disk_size",
+                            json_integer((json_int_t)machine->options.disk_size));
+    if (data && json_object_set_new(params, "user_data", json_stringn(data, length)))
+        r = error_set(err, EINVAL, "user data '%s': it isn't valid UTF-8", login->user_data);
+    free(data);
+    return r;
+}
+
+// Adds to the request what ferryd needs to describe a tenant's machine: the image, and all that
+// differs from other new machines.
+static int request_description(struct create_options *o, json_t *params, struct error *err)
+{
+    struct machine_config *config = &o->machine.config, usual;
+    const char *key;
+    json_t *value;
+    void *next;
+    if (!o->machine.image)
+        return error_set(err, EINVAL, "a tenant's machines begin as an image: say --image");
+    int r = new_machine_publish(&o->machine.options, config, err);
+    if (!r)
+        r = request_image(&o->machine, params, err);
+    if (!r && machine_config_init(&usual))
+        r = error_set(err, ENOMEM, "out of memory");
+    if (r)
+        return r;
+    new_machine_set_agent(&o->machine.options, config);
+    usual.memory = 0;
+    json_t *description = machine_config_to_json(config), *same = machine_config_to_json(&usual);
+    json_object_foreach_safe(description, next, key, value)
+    {
+        if (json_equal(value, json_object_get(same, key)))
+            json_object_del(description, key);
+    }
+    json_object_set_new(description, "guest_agent", json_boolean(config->guest_agent));
+    json_object_set_new(params, "description", description);
+    json_decref(same);
+    machine_config_free(&usual);
+    return 0;
+}
+
+// ---- create ----
+
+static int create(const struct subcommand *command, int argc, char **argv);
+static const struct option_spec create_options[] = {
+    {.name = "file",
+     .letter = 'f',
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct create_options, file),
+     .argument = "FILE",
+     .help = "its description, as for `ferry run --config`, \"placement\" and \"ha\""},
+    {.name = "image",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct create_options, machine.image),
+     .argument = "IMAGE",
+     .help = "start from this image, such as debian:12: the machine gets a disk of its own, and "
+             "hosts download the image when they need it"},
+    {.name = "pool",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct create_options, machine.pool),
+     .argument = "POOL|/DIRECTORY",
+     .help = "with an image: where the machine's disk will be (the only shared pool)"},
+    OPTIONS_MACHINE(struct create_options, machine.config),
+    OPTIONS_NEW_MACHINE(struct create_options, machine.config, machine.options),
+    OPTIONS_PLACEMENT(struct create_options, placement),
+    {.name = "restart",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct create_options, restart),
+     .argument = "always|on-failure|never",
+     .help = "whether it starts again when it ends by itself (on-failure)"},
+    {.name = "no-ha",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct create_options, no_ha),
+     .help = "it runs on when its host doesn't answer, and never starts elsewhere without "
+             "`ferry vm declare-dead`"},
+    {.name = "request",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct create_options, request),
+     .argument = "ID",
+     .help = "an ID of your choice: a request with the same ID makes no second machine"},
+    {.name = "tenant",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct create_options, tenant),
+     .argument = "TENANT",
+     .help = "the tenant that it belongs to; for others its name is TENANT/NAME"},
+    {.name = "stopped",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct create_options, stopped),
+     .help = "don't start it"},
+    {.name = "dry-run",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct create_options, dry_run),
+     .help = "only print the request to the cluster, as JSON"},
+    OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
+    VM_OPTIONS_WAIT("return when it runs"),
+    OPTIONS_COMMON,
+    {0},
+};
+// What `ferry run` can do, and a cluster can't.
+#define NO_SHARES                                                                                  \
+    "a cluster can't share folders, because they are on one host only: let the guest mount a "     \
+    "folder of the network, such as NFS"
+static const struct option_hint hints[] = {
+    {"--share", NO_SHARES},
+    {"--volume", NO_SHARES},
+    {"-v", NO_SHARES},
+    {"-d", "leave it out: the machine runs on a host of the cluster anyway"},
+    {"--detach", "leave it out: the machine runs on a host of the cluster anyway"},
+    {"--name", "the name is the argument: `ferry vm create NAME`"},
+    {0},
+};
+
+const struct subcommand vm_create = {
+    .name = "vm create",
+    .arguments = "NAME",
+    .summary = "makes a machine, which the cluster starts on one of its hosts",
+    .details = "Hosts find files by absolute paths, which are the same on all of them, or as "
+               "POOL:FILE.\n"
+               "Options override the file's settings, and replace its disks and networks.\n"
+               "With an image, --wait waits up to 15 minutes.",
+    .options = create_options,
+    .hints = hints,
+    .more_hints = other_machine_options,
+    .run = create,
+};
+
+// Describes the machine. One from an image also needs to know the cluster's pools.
+static json_t *vm_create_describe(struct create_options *o, const char *name, struct error *err)
+{
+    struct cluster_machine *machine = &o->machine;
+    struct image_progress_display display;
+    json_auto_t *hosts = NULL;
+    // Without an answer, the creation fails later, unless the pool must be chosen now.
+    if (machine->image && !(machine->pool && *machine->pool == '/') &&
+        daemon_call(&o->vm.common, "cluster.hosts", NULL, &hosts, err) && !machine->pool)
+        return NULL;
+    *err = (struct error){0};
+    machine->hosts = json_object_get(hosts, "hosts");
+    machine->transfer =
+        (struct image_pull_options){.progress = image_progress_show, .opaque = &display};
+    // ferryd 0.1 describes machines from images with --dry-run, also for clients of the cluster.
+    machine->for_others = o->dry_run && machine->image;
+    image_progress_begin(&display);
+    json_t *description = cluster_machine_describe(machine, name, err);
+    image_progress_end(&display);
+    return description;
+}
+
+static int create_machine(struct create_options *o, const char *name, struct error *err)
+{
+    json_t *result = NULL, *params = json_pack("{s:s}", "name", name);
+    int r = vm_create_check_name(name, err);
+    if (!r && o->machine.image)
+        add_own_keys(&o->machine.options.login);
+    if (!r && cluster_access_is_tenant(&o->vm.common))
+        r = request_description(o, params, err);
+    else if (!r && json_object_set_new(params, "description", vm_create_describe(o, name, err)))
+        r = -err->code;
+    if (r) {
+        json_decref(params);
+        return r;
+    }
+    json_object_set_new(params, "start", json_boolean(!o->stopped));
+    if (json_object_size(o->placement.constraints))
+        json_object_set(params, "placement", o->placement.constraints);
+    if (o->placement.host)
+        json_object_set_new(params, "host", json_string(o->placement.host));
+    if (o->no_ha)
+        json_object_set_new(params, "ha", json_false());
+    if (o->restart) // "no" is the word of `ferry run`
+        json_object_set_new(params, "restart",
+                            json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
+    if (o->request)
+        json_object_set_new(params, "request", json_string(o->request));
+    if (o->tenant)
+        json_object_set_new(params, "tenant", json_string(o->tenant));
+    if (o->dry_run) {
+        output_json(params);
+        json_decref(params);
+        return 0;
+    }
+    r = daemon_call(&o->vm.common, "vm.create", params, &result, err);
+    char full[DAEMON_NAME_SIZE];
+    snprintf(full, sizeof(full), "%s%s%s", o->tenant ? o->tenant : "", o->tenant ? "/" : "", name);
+    o->vm.shows = o->machine.image;
+    if (o->machine.image && !o->vm.timeout)
+        o->vm.timeout = IMAGE_TIMEOUT;
+    if (!r && o->vm.wait && !o->stopped)
+        r = vm_await_state(&o->vm, full, "running", false, err);
+    if (!r && o->vm.common.format == OUTPUT_JSON)
+        output_json_line(result);
+    else if (!r)
+        printf("%s\n", output_text_of(result, "uuid"));
+    json_decref(result);
+    return r;
+}
+
+static int init_options(struct create_options *o)
+{
+    *o = (struct create_options){.placement.constraints = json_object()};
+    return cluster_machine_init(&o->machine);
+}
+
+static void vm_create_free_options(struct create_options *o)
+{
+    cluster_machine_free(&o->machine);
+    json_decref(o->placement.constraints);
+}
+
+// Reads the file, and parses the options again: they override the file wherever they stand. Returns
+// what options_parse() returns.
+static int parse_over_file(struct create_options *o, int argc, char **argv, char ***arguments)
+{
+    const char *file = o->file;
+    bool disks = o->machine.config.disk_count, nets = o->machine.config.net_count;
+    struct error err = {0};
+    vm_create_free_options(o);
+    int r = init_options(o);
+    o->file = file;
+    r = r ? error_set(&err, ENOMEM, "out of memory") : vm_create_read_file(o, disks, nets, &err);
+    return r ? command_fail(&vm_create, &err) : options_parse(&vm_create, argc, argv, o, arguments);
+}
+
+static int create(const struct subcommand *command, int argc, char **argv)
+{
+    struct create_options o;
+    struct error err = {0};
+    char **arguments;
+    if (init_options(&o)) {
+        error_set(&err, ENOMEM, "out of memory");
+        return command_fail(command, &err);
+    }
+    int status = options_parse(command, argc, argv, &o, &arguments);
+    if (status == OPTIONS_GO && o.file)
+        status = parse_over_file(&o, argc, argv, &arguments);
+    // `err` can also have a message after success, of an attempt that was repeated.
+    if (status == OPTIONS_GO)
+        status = create_machine(&o, arguments[0], &err) ? command_fail(command, &err) : STATUS_OK;
+    vm_create_free_options(&o);
+    return status;
+}

@@ -1,0 +1,15 @@
+// What only a machine's host can show of a machine of the cluster: its console, its logs, and what
+// slows it down.
+#pragma once
+
+#include <jansson.h>
+
+#include "cli/access/machine_access.h"
+
+// Finds the machine's host. If that is this one, calls here() with the machine's name on it.
+// Otherwise calls elsewhere() with a connection that has the host's answer to `question`
+// (vm_stream_open()), which elsewhere() closes. Takes ownership of `question`. Returns 0, or -errno
+// with a message.
+int vm_follow(const struct common_options *common, const char *name, json_t *question,
+              machine_act_here *here, int (*elsewhere)(int fd, void *opaque, struct error *err),
+              void *opaque, struct error *err);

@@ -1,0 +1,174 @@
+// Changes a machine of the cluster, for `ferry set`. ferryd changes the CPU time at once, all else
+// with the machine's next start.
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "cli/access/daemon_access.h"
+#include "cli/access/machine_link.h"
+#include "cli/cluster/vm.h"
+#include "cli/options/set_options.h"
+#include "cli/text/output.h"
+#include "host/make/cluster_machine.h"
+#include "host/pools/volumes.h"
+
+enum { TRIES = 10 }; // others may change the machine at the same time
+
+// ---- the record ----
+
+// Applies the options to the description of the next start.
+static int vm_set_edit(const struct set_options *o, const char *name, const json_t *stored,
+                       struct machine_config *config, struct error *err)
+{
+    json_t *description = json_deep_copy(stored);
+    json_object_del(description, "image"); // only the hosts know it
+    int r = machine_config_from_json(config, description, err);
+    json_decref(description);
+    snprintf(config->name, sizeof(config->name), "machine"); // the description has none
+    if (!r)
+        r = set_options_edit(o, config, err);
+    if (!r)
+        r = volumes_choose_names(config, name, err);
+    return r ? r : machine_config_check(config, err);
+}
+
+// Returns the members of the stored description that change, or NULL with a message. A member that
+// is left out, because it has its default, becomes null.
+static json_t *make_changes(const struct set_options *o, const char *name, const json_t *stored,
+                            struct error *err)
+{
+    const bool devices = set_options_change_devices(o);
+    const struct {
+        const char *key;
+        bool changes;
+    } members[] = {{"memory", o->memory}, {"cpus", o->cpus}, {"disks", devices}, {"nets", devices}};
+    struct machine_config config;
+    if (machine_config_init(&config)) {
+        error_set(err, ENOMEM, "out of memory");
+        return NULL;
+    }
+    int r = vm_set_edit(o, name, stored, &config, err);
+    json_auto_t *description = r ? NULL : machine_config_to_json(&config);
+    json_t *changes = r ? NULL : json_object();
+    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]) && changes; i++) {
+        json_t *value = json_object_get(description, members[i].key);
+        if (members[i].changes)
+            json_object_set_new(changes, members[i].key, value ? json_incref(value) : json_null());
+    }
+    machine_config_free(&config);
+    return changes;
+}
+
+static int change_once(const struct set_options *o, const char *name, json_t **result,
+                       struct error *err)
+{
+    json_t *machine = NULL;
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (r)
+        return r;
+    json_t *present = json_object_get(machine, "description"),
+           *next = json_object_get(machine, "next");
+    json_t *changes = make_changes(o, output_text_of(machine, "name"), next ? next : present, err);
+    if (changes)
+        r = daemon_call(&o->common, "vm.set",
+                        json_pack("{s:s, s:O, s:o}", "name", name, "revision",
+                                  json_object_get(machine, "revision"), "next", changes),
+                        result, err);
+    else
+        r = error_prefix(err, "'%s'", name);
+    json_decref(machine);
+    return r;
+}
+
+int vm_set_record(const struct set_options *o, const char *name, bool *running, struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = -EAGAIN;
+    for (int i = 0; r && i < TRIES && (!i || error_is(err, "changed")); i++)
+        r = change_once(o, name, &result, err);
+    *running = json_is_true(json_object_get(result, "running"));
+    return r;
+}
+
+// ---- CPU time ----
+
+int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
+                    bool *running, struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = daemon_call(common, "vm.cpu",
+                        json_pack("{s:s, s:O}", "name", name, "cpu_time", changes), &result, err);
+    *running = json_is_true(json_object_get(result, "running"));
+    return r;
+}
+
+// Changes the CPU time first, because a running machine can refuse it. *running returns whether it
+// runs.
+static int set_machine(const struct set_options *o, const char *name, bool *running,
+                       struct error *err)
+{
+    struct set_options later = *o;
+    int r = o->cpu_time ? vm_set_cpu_time(&o->common, name, o->cpu_time, running, err) : 0;
+    later.cpu_time = NULL;
+    return r || set_options_are_empty(&later) ? r : vm_set_record(&later, name, running, err);
+}
+
+// ---- the host ----
+
+// Changes where the machine may run, and when it starts again.
+static int vm_set_rules(const struct set_options *o, const char *name, struct error *err)
+{
+    json_t *result = NULL, *params = json_pack("{s:s}", "name", name);
+    json_t *placement = o->no_rules ? json_pack("{s:n, s:n, s:n, s:n, s:n}", "labels",
+                                                "host_labels", "pools", "nets", "rules")
+                                    : json_object();
+    json_object_update(placement, o->placement.constraints);
+    if (json_object_size(placement))
+        json_object_set(params, "placement", placement);
+    json_decref(placement);
+    if (o->placement.host || o->any_host || o->no_rules)
+        json_object_set_new(params, "host",
+                            json_string(o->placement.host ? o->placement.host : ""));
+    if (o->restart)
+        json_object_set_new(params, "restart",
+                            json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
+    int r = daemon_call(&o->common, "vm.rules", params, &result, err);
+    json_decref(result);
+    return r;
+}
+
+// ---- the command ----
+
+static void report_changes(const struct set_options *o, const char *name, bool running)
+{
+    json_auto_t *list = json_array();
+    if (o->restart || set_options_rule(o))
+        set_options_report(o, list, name, true, "rules of its placement");
+    if (o->memory)
+        set_options_report_memory(o, list, name, false);
+    if (o->cpus)
+        set_options_report_cpus(o, list, name);
+    for (unsigned i = 0; i < o->removal_count; i++)
+        set_options_report(o, list, name, false, "%.10s removed", o->removals[i]);
+    for (unsigned i = 0; i < o->added.disk_count; i++)
+        set_options_report(o, list, name, false, "disk added");
+    for (unsigned i = 0; i < o->added.net_count; i++)
+        set_options_report(o, list, name, false, "network added");
+    if (o->cpu_time)
+        set_options_report(o, list, name, running, "CPU time");
+    if (o->common.format == OUTPUT_JSON)
+        output_json(list);
+}
+
+int vm_set(struct set_options *o, const char *name, struct error *err)
+{
+    bool running = false;
+    int r = cluster_machine_check_files(&o->added, err);
+    if (!r && (o->restart || set_options_rule(o)))
+        r = vm_set_rules(o, name, err);
+    if (!r && !set_options_are_empty(o))
+        r = set_machine(o, name, &running, err);
+    if (!r)
+        report_changes(o, name, running);
+    return r;
+}

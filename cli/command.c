@@ -1,0 +1,95 @@
+#include "cli/command.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/methods.h"
+#include "cli/access/daemon_access.h"
+#include "cli/command_group.h"
+#include "cli/text/output.h"
+
+int command_run_on_machines(const struct subcommand *command, struct common_options *options)
+{
+    const struct machine_command *machines = command->machines;
+    char **names = options->arguments, *first[] = {names[0], NULL};
+    if (strncmp(command->arguments, "NAME...", 7) != 0)
+        names = first; // the other arguments are something else
+    return machines->on_link
+               ? machine_link_each(command, options, names, machines->on_link, options)
+               : machine_access_each(command, options, names, machines->here, machines->in_cluster,
+                                     options);
+}
+
+// ---- methods ----
+
+void command_print_table(const struct method_command *calls, const json_t *list, bool wide)
+{
+    struct table *table = table_create(calls->columns, wide);
+    const json_t *row;
+    size_t i;
+    json_array_foreach(list, i, row) calls->add_row(table, row);
+    table_print(table);
+}
+
+static int command_call_method(const struct subcommand *command, struct common_options *options,
+                               struct error *err)
+{
+    const struct method_command *calls = command->calls;
+    const struct api_field *param = api_find_method(calls->method)->params;
+    json_t *result = NULL, *params = json_object();
+    for (char **argument = options->arguments; *argument; argument++, param++)
+        json_object_set_new(params, param->name, json_string(*argument));
+    int r = daemon_call(options, calls->method, params, &result, err);
+    if (r)
+        return r;
+    const json_t *list = calls->list ? json_object_get(result, calls->list) : NULL;
+    if (calls->done)
+        output_name(options->arguments[0], calls->done, options->format);
+    else if (!list)
+        output_answer(json_incref(result), options->format, calls->print);
+    else if (options->format != OUTPUT_JSON)
+        command_print_table(calls, list, options->wide);
+    else
+        output_json(options->arguments[0] ? json_array_get(list, 0) : list);
+    json_decref(result);
+    return 0;
+}
+
+// ---- all ----
+
+const struct option_spec options_common[] = {OPTIONS_COMMON, {0}};
+const struct option_spec options_here[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+
+int command_fail(const struct subcommand *command, const struct error *err)
+{
+    fprintf(stderr, "ferry: %s: %s\n", command->name, err->message);
+    return STATUS_FAILED;
+}
+
+int command_execute(const struct subcommand *command, int argc, char **argv)
+{
+    if (command->group && (!command->act || (argc > 1 && argv[1][0] != '-')))
+        return command_group_run(command, argc, argv);
+    if (command->run)
+        return command->run(command, argc, argv);
+    struct error err = {0};
+    const size_t size = command->values ? command->size : sizeof(struct common_options);
+    struct common_options *options = calloc(1, size);
+    if (!options) {
+        error_set(&err, ENOMEM, "out of memory");
+        return command_fail(command, &err);
+    }
+    if (command->values)
+        memcpy(options, command->values, size);
+    int status =
+        options_parse_given(command, argc, argv, options, &options->arguments, options->given);
+    if (status == OPTIONS_GO)
+        status = command->act        ? command->act(command, options, &err)
+                 : command->machines ? command_run_on_machines(command, options)
+                                     : command_call_method(command, options, &err);
+    free(options);
+    if (status >= 0)
+        return status;
+    return err.code ? command_fail(command, &err) : STATUS_FAILED;
+}

@@ -1,0 +1,44 @@
+// How subcommands run. The entry of a subcommand (struct subcommand) has its options and their
+// struct, and one of these:
+//
+//   .machines  what it does with each machine that its arguments name
+//   .calls     the method of the cluster's API that it calls, and how to print the answer
+//   .act       anything else: a function that gets the parsed options
+//
+// command_execute() parses the options and prints the errors. The table of methods
+// (api/method_table.h) knows the parameters of the methods.
+#pragma once
+
+#include <jansson.h>
+
+#include "cli/access/machine_link.h"
+#include "cli/options.h"
+#include "cli/text/table.h"
+
+// `opaque` is the command's struct of options. The functions return 0, or -errno with a message.
+struct machine_command {
+    machine_act_here *here;
+    machine_act_in_cluster *in_cluster;
+    // Or, if both are reached by their control sockets:
+    int (*on_link)(struct machine_link *link, void *opaque, struct error *err);
+};
+
+// The arguments are the method's first parameters.
+struct method_command {
+    const char *method;
+    // What --format json calls the state of the argument afterwards, such as "removed". NULL: the
+    // method's result is printed.
+    const char *done;
+    void (*print)(const json_t *result); // as text; NULL: one value per line
+    // Of a result with a list: its member, and how to print it as a table.
+    const char *list;
+    const struct table_column *columns;
+    void (*add_row)(struct table *table, const json_t *row);
+};
+
+// Runs a subcommand with the arguments that follow it. Returns the exit status.
+int command_execute(const struct subcommand *command, int argc, char **argv);
+// Acts on machines as `command` says. Without `names`, on all that the arguments name.
+int command_run_on_machines(const struct subcommand *command, struct common_options *options);
+// Prints the rows of a list as a table.
+void command_print_table(const struct method_command *calls, const json_t *list, bool wide);

@@ -1,0 +1,72 @@
+#include "cli/options/cpu_options.h"
+
+#include <stdio.h>
+#include <string.h>
+
+// Checks "N=VALUE" or "VALUE", and adds it to *changes.
+static int cpu_option_add(json_t **changes, const char *key, const char *text, struct error *err)
+{
+    struct cpu_settings scratch = {0};
+    int r = cpu_settings_parse(&scratch, key, text, err);
+    if (r)
+        return r;
+    if (!*changes)
+        *changes = json_object();
+    json_t *to = *changes;
+    const char *equals = strchr(text, '=');
+    if (equals) {
+        char number[16];
+        snprintf(number, sizeof(number), "%.*s", (int)(equals - text), text);
+        if (!json_object_get(to, "vcpus"))
+            json_object_set_new(to, "vcpus", json_object());
+        json_t *vcpus = json_object_get(to, "vcpus");
+        if (!json_object_get(vcpus, number))
+            json_object_set_new(vcpus, number, json_object());
+        to = json_object_get(vcpus, number);
+        text = equals + 1;
+    }
+    return json_object_set_new(to, key, json_string(text)) == 0
+               ? 0
+               : error_set(err, ENOMEM, "out of memory");
+}
+
+// The same for settings of the whole machine.
+static int cpu_option_add_whole(json_t **changes, const char *key, const char *text,
+                                struct error *err)
+{
+    struct cpu_settings scratch = {0};
+    if (!*changes)
+        *changes = json_object();
+    json_object_set_new(*changes, key, json_string(text));
+    return cpu_settings_from_json(&scratch, *changes, err);
+}
+
+int cpu_option_weight(void *changes, const char *text, struct error *err)
+{
+    return cpu_option_add(changes, "weight", text, err);
+}
+
+int cpu_option_cap(void *changes, const char *text, struct error *err)
+{
+    return cpu_option_add(changes, "cap", text, err);
+}
+
+int cpu_option_slice(void *changes, const char *text, struct error *err)
+{
+    return cpu_option_add(changes, "slice", text, err);
+}
+
+int cpu_option_affinity(void *changes, const char *text, struct error *err)
+{
+    return cpu_option_add(changes, "affinity", text, err);
+}
+
+int cpu_option_backend(void *changes, const char *text, struct error *err)
+{
+    return cpu_option_add_whole(changes, "backend", text, err);
+}
+
+int cpu_option_group(void *changes, const char *text, struct error *err)
+{
+    return cpu_option_add_whole(changes, "group", text, err);
+}

@@ -1,0 +1,24 @@
+// --lease: with this option, which isn't for users, ferryd 0.1 starts the machines of a cluster.
+// Later versions send a start request (host/process/start_document.h).
+#pragma once
+
+#include "cli/options.h"
+#include "vmm/machine_lease.h"
+
+// Parses into a struct machine_lease_params:
+// uuid=UUID,epoch=N,deadline=NS|none[,name=NAME][,boot=ID][,keep=TIME][,new-disks][,trace=DIR]
+// [,accept=NS]. Returns 0, or -errno with a message.
+int lease_option_parse(void *lease, const char *text, struct error *err);
+
+// `member` of the command's values is a struct machine_lease_params. Its epoch is 0 without the
+// option.
+#define OPTION_LEASE(type, member)                                                                 \
+    {                                                                                              \
+        .name = "lease", .kind = OPTION_CALL, .offset = offsetof(type, member),                    \
+        .argument = "LEASE", .call = lease_option_parse                                            \
+    }
+static inline const struct machine_lease_params *
+lease_option_params(const struct machine_lease_params *lease)
+{
+    return lease->epoch ? lease : NULL;
+}

@@ -1,0 +1,41 @@
+// What `ferry set` changes in a description, also in that of a machine of a cluster.
+#pragma once
+
+#include <jansson.h>
+
+#include "cli/cluster/placement_options.h"
+#include "cli/options.h"
+#include "host/make/machine_options.h"
+#include "vmm/config/machine_config.h"
+
+enum { SET_REMOVALS_LIMIT = MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT };
+
+struct set_options {
+    struct common_options common;
+    struct machine_config added; // disks and networks
+    uint64_t memory;             // 0: unchanged
+    unsigned cpus;               // 0: unchanged
+    json_t *cpu_time;            // NULL: unchanged
+    const char *removals[SET_REMOVALS_LIMIT];
+    unsigned removal_count;
+    const char *restart; // as the user has given it; NULL: unchanged
+    // Rules for the cluster about the machine's host.
+    struct placement_options placement;
+    bool any_host, no_rules;
+};
+
+bool set_options_change_devices(const struct set_options *o);
+// Whether the description stays as it is, apart from the restart policy.
+bool set_options_are_empty(const struct set_options *o);
+// Whether they change rules about the machine's host.
+bool set_options_rule(const struct set_options *o);
+// Changes memory, CPUs, disks and networks of a description. Added ones are the last.
+int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err);
+// Says what has changed and when that takes effect: prints it, or with --format json adds it to
+// `list`.
+__attribute__((format(printf, 5, 6))) void set_options_report(const struct set_options *o,
+                                                              json_t *list, const char *name,
+                                                              bool now, const char *format, ...);
+void set_options_report_memory(const struct set_options *o, json_t *list, const char *name,
+                               bool now);
+void set_options_report_cpus(const struct set_options *o, json_t *list, const char *name);

@@ -1,0 +1,325 @@
+#include "cli/snapshots.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/units.h"
+#include "cli/commands.h"
+#include "cli/kill.h"
+#include "cli/start.h"
+#include "cli/text/output.h"
+#include "cli/text/table.h"
+#include "host/life/saved_machine.h"
+#include "host/life/snapshots.h"
+#include "host/make/snapshot_clone.h"
+#include "host/make/snapshot_export.h"
+#include "host/process/machine_launch.h"
+
+// ---- ferry snapshot MACHINE SNAPSHOT ----
+
+// Returns the description of the running machine, which devices may have joined since its start; or
+// that of the next start.
+static int find_description(const struct common_options *common, struct control_client *client,
+                            const char *machine, struct machine_config *config, struct error *err)
+{
+    json_t *description = NULL;
+    if (!client)
+        return saved_machine_read(common->runtime_dir, machine, config, err);
+    int r =
+        control_client_call(client, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &description, err);
+    if (!r)
+        r = machine_config_from_json(config, description, err);
+    json_decref(description);
+    return r;
+}
+
+// `client` is NULL if the machine doesn't run.
+static int copy_machine(const struct common_options *common, struct control_client *client,
+                        const char *machine, const char *name, bool disks_only, struct error *err)
+{
+    struct machine_config config;
+    struct snapshot_copy copy;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = find_description(common, client, machine, &config, err);
+    if (!r) {
+        r = snapshot_copy_begin(&copy, common->runtime_dir, &config, name, err);
+        if (!r)
+            r = client ? snapshot_copy_running(&copy, client, !disks_only, err)
+                       : snapshot_copy_stopped(&copy, err);
+        r = snapshot_copy_end(&copy, r, err);
+    }
+    machine_config_free(&config);
+    return r;
+}
+
+static int cli_snapshots_take(const struct common_options *common, const struct runtime_dir *dir,
+                              const char *machine, const char *name, bool disks_only,
+                              struct error *err)
+{
+    struct control_client *client = NULL;
+    int record = -1;
+    if (!saved_machine_exists(common->runtime_dir, machine))
+        return error_set(err, ENOENT,
+                         "'%s' has no data directory for snapshots, because it was started without "
+                         "a name, or belongs to a cluster: name a file (ferry snapshot %s ./%s)",
+                         machine, machine, name);
+    int r = machine_access_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
+    if (r == -ESRCH) { // no other command may start it meanwhile
+        *err = (struct error){0};
+        record = saved_migration_open(common->runtime_dir, machine, false, err);
+        r = record < 0 ? record : snapshot_restore_finish(common->runtime_dir, machine, err);
+    }
+    if (!r)
+        r = copy_machine(common, client, machine, name, disks_only, err);
+    control_client_close(client);
+    if (record >= 0)
+        close(record);
+    return r;
+}
+
+int snapshots_take(const struct subcommand *command, const struct common_options *common,
+                   const char *machine, const char *name, bool disks_only)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    int r = runtime_dir_open(&dir, common->runtime_dir, &err);
+    if (!r) {
+        r = cli_snapshots_take(common, &dir, machine, name, disks_only, &err);
+        runtime_dir_close(&dir);
+    }
+    if (r)
+        return command_fail(command, &err);
+    output_name(name, "saved", common->format);
+    return STATUS_OK;
+}
+
+// ---- ferry restore MACHINE SNAPSHOT ----
+
+static int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err)
+{
+    char line[16] = "";
+    if (yes)
+        return 0;
+    if (!isatty(STDIN_FILENO))
+        return error_set(err, EPERM,
+                         "this throws away all that '%s' has done since the snapshot '%s': say "
+                         "--yes if you are sure, or save the present state first (ferry snapshot "
+                         "%s NAME)",
+                         machine, name, machine);
+    fprintf(stderr, "All that '%s' has done since the snapshot '%s' will be lost. Continue? [y/N] ",
+            machine, name);
+    if (!fgets(line, sizeof(line), stdin) || (line[0] != 'y' && line[0] != 'Y'))
+        return error_set(err, ECANCELED, "nothing was changed");
+    return 0;
+}
+
+// The machine continues from its memory. `record` keeps all others from starting it.
+static int launch(const struct common_options *common, const char *machine, const char *state,
+                  int record, struct error *err)
+{
+    struct start_request request = {.runtime_dir = common->runtime_dir,
+                                    .started = output_running,
+                                    .opaque = (void *)&common->format,
+                                    .save = true,
+                                    .again = true,
+                                    .record = record};
+    int r = snapshot_open(&request.snapshot, state, err);
+    if (r)
+        return r;
+    struct machine_config *config = snapshot_config(request.snapshot);
+    // Since the snapshot, `ferry set` may have changed what doesn't fit the memory.
+    r = saved_machine_write(common->runtime_dir, config, err);
+    if (!r && machine_launch(config, &request, err) != STATUS_OK)
+        r = err->code ? -err->code : -EIO;
+    snapshot_close(request.snapshot);
+    return r ? error_prefix(err, "the disks of '%s' are those of the snapshot now", machine) : 0;
+}
+
+// The machine continues from the snapshot's memory, or stays stopped if there is none.
+static int continue_from(const struct common_options *common, const struct runtime_dir *dir,
+                         const char *machine, const char *name, int record, bool runs,
+                         struct error *err)
+{
+    char state[PATH_MAX];
+    int r = snapshot_file_path(common->runtime_dir, machine, name, "state", state, err);
+    if (!r && access(state, F_OK) != 0) {
+        output_name(machine, "stopped", common->format);
+        return 0;
+    }
+    if (!r)
+        r = launch(common, machine, state, record, err);
+    if (!r && runs) // it was paused for the snapshot
+        r = machine_access_call(dir, machine, "resume", NULL, err);
+    return r;
+}
+
+static int cli_snapshots_restore(const struct common_options *common, const struct runtime_dir *dir,
+                                 const char *machine, const char *name, bool yes, struct error *err)
+{
+    struct snapshot_restore restore;
+    if (!snapshot_is_saved(common->runtime_dir, machine, name))
+        return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
+                         name, machine);
+    int r = snapshots_make_sure(machine, name, yes, err);
+    if (r)
+        return r;
+    int record = -1;
+    r = snapshot_restore_begin(&restore, common->runtime_dir, machine, name, err);
+    if (!r && runtime_dir_is_alive(dir, machine) == 1)
+        r = kill_machine(dir, machine, err);
+    if (!r)
+        r = record = saved_migration_open(common->runtime_dir, machine, false, err);
+    if (record >= 0)
+        r = saved_migration_check(common->runtime_dir, machine, err);
+    if (!r)
+        r = snapshot_restore_commit(&restore, err);
+    snapshot_restore_end(&restore);
+    if (!r)
+        r = continue_from(common, dir, machine, name, record, restore.was_running, err);
+    if (record >= 0)
+        close(record);
+    return r;
+}
+
+int snapshots_restore(const struct subcommand *command, const struct common_options *common,
+                      const char *machine, const char *name, bool yes)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    int r = runtime_dir_open(&dir, common->runtime_dir, &err);
+    if (!r) {
+        r = cli_snapshots_restore(common, &dir, machine, name, yes, &err);
+        runtime_dir_close(&dir);
+    }
+    return r ? command_fail(command, &err) : STATUS_OK;
+}
+
+int snapshots_clone(const struct subcommand *command, const struct common_options *common,
+                    const char *machine, const char *snapshot, const char *name)
+{
+    struct error err = {0};
+    return snapshot_clone(common->runtime_dir, machine, snapshot, name, &err)
+               ? command_fail(command, &err)
+               : start_machine(common, name, command);
+}
+
+// ---- ferry snapshot ls, rm ----
+
+static void print_snapshots(const json_t *list)
+{
+    static const struct table_column columns[] = {
+        {.title = "SNAPSHOT"}, {.title = "CREATED"}, {.title = "SIZE", .right = true},
+        {.title = "MEMORY"},   {.title = "AFTER"},   {0},
+    };
+    struct table *table = table_create(columns, false);
+    const json_t *snapshot;
+    size_t i;
+    json_array_foreach(list, i, snapshot)
+    {
+        char date[24], size[32];
+        time_t created = (time_t)output_number_of(snapshot, "created");
+        struct tm local;
+        localtime_r(&created, &local);
+        strftime(date, sizeof(date), "%Y-%m-%d %H:%M", &local);
+        table_add(table, "%s%s", output_text_of(snapshot, "name"),
+                  json_is_true(json_object_get(snapshot, "present")) ? " *" : "");
+        table_add(table, "%s", date);
+        table_add(table, "%s",
+                  units_format_size(output_number_of(snapshot, "bytes"), size, sizeof(size)));
+        table_add(table, "%s", json_is_true(json_object_get(snapshot, "memory")) ? "yes" : "no");
+        table_add(table, "%s", output_text_of(snapshot, "parent"));
+    }
+    table_print(table);
+}
+
+static int list_snapshots(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char **arguments = common->arguments;
+    json_t *list = snapshot_list(common->runtime_dir, arguments[0], err);
+    if (!list)
+        return -err->code;
+    if (common->format == OUTPUT_JSON)
+        output_json(list);
+    else
+        print_snapshots(list);
+    json_decref(list);
+    return STATUS_OK;
+}
+
+static const struct subcommand snapshot_ls = {
+    .name = "snapshot ls",
+    .arguments = "MACHINE",
+    .summary = "lists a machine's snapshots",
+    .details =
+        "AFTER is the snapshot that the disks came from. The present disks come from the one "
+        "with *.",
+    .options = options_here,
+    .act = list_snapshots,
+};
+
+static int remove_snapshots(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char **arguments = common->arguments;
+    int status = STATUS_OK;
+    for (char **name = arguments + 1; *name; name++) {
+        *err = (struct error){0};
+        if (snapshot_remove(common->runtime_dir, arguments[0], *name, err) != 0)
+            status = command_fail(command, err);
+        else
+            output_name(*name, "removed", common->format);
+    }
+    return status;
+}
+
+static const struct subcommand snapshot_rm = {
+    .name = "snapshot rm",
+    .arguments = "MACHINE SNAPSHOT...",
+    .summary = "removes snapshots of a machine, which may run",
+    .options = options_here,
+    .act = remove_snapshots,
+};
+
+static int export_snapshot(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char **arguments = common->arguments;
+    int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], err);
+    if (r)
+        return r;
+    output_name(arguments[2], "written", common->format);
+    return STATUS_OK;
+}
+
+static const struct subcommand snapshot_export_command = {
+    .name = "snapshot export",
+    .arguments = "MACHINE SNAPSHOT FILE",
+    .summary = "writes a snapshot's disks to an archive for other hosts",
+    .details =
+        "FILE is an OVA archive. `ferry snapshot import FILE --name NAME` makes a machine of it "
+        "and starts it,\n"
+        "as `ferry run` does. Other systems can import it, too. The memory stays here.",
+    .options = options_here,
+    .act = export_snapshot,
+};
+
+const struct subcommand *snapshots_command(const char *word)
+{
+    static const struct {
+        const char *word;
+        const struct subcommand *command;
+    } commands[] = {{"ls", &snapshot_ls},
+                    {"rm", &snapshot_rm},
+                    {"export", &snapshot_export_command},
+                    {"import", &command_run}};
+    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]); i++)
+        if (strcmp(word, commands[i].word) == 0)
+            return commands[i].command;
+    return NULL;
+}

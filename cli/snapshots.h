@@ -1,0 +1,18 @@
+// Named snapshots, which have the machine's disks: `ferry snapshot web before-upgrade`.
+#pragma once
+
+#include "cli/options.h"
+
+// Finds `ferry snapshot ls`, `rm`, `export` and `import`. Returns NULL for other words, which may
+// be names of machines.
+const struct subcommand *snapshots_command(const char *word);
+// Makes a snapshot of a machine of this host. Returns the command's exit status.
+int snapshots_take(const struct subcommand *command, const struct common_options *common,
+                   const char *machine, const char *name, bool disks_only);
+// Makes a second machine `name` from a snapshot, and starts it.
+int snapshots_clone(const struct subcommand *command, const struct common_options *common,
+                    const char *machine, const char *snapshot, const char *name);
+// Brings a machine of this host back to a snapshot. Without `yes`, asks before it throws away what
+// came later.
+int snapshots_restore(const struct subcommand *command, const struct common_options *common,
+                      const char *machine, const char *name, bool yes);

@@ -1,0 +1,378 @@
+// ferry store status, members, move-leader, snapshot, restore, check
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/files/whole_file.h"
+#include "base/ids.h"
+#include "cli/store/store.h"
+#include "cli/text/output.h"
+#include "cli/text/table.h"
+#include "cluster/member/member.h"
+#include "store/client/store_admin.h"
+#include "store/wal/wal.h"
+
+static int store_admin_print_json(const struct store_options *o, json_t *object)
+{
+    if (!object)
+        return STATUS_FAILED;
+    output_answer(object, o->common.format, NULL);
+    return STATUS_OK;
+}
+
+static int status_main(const struct subcommand *command, struct store_options *o,
+                       struct store_client *client)
+{
+    store_client_set_sticky(client, true);
+    return store_admin_print_json(o, store_ask_json(command, client, REQUEST_STATUS));
+}
+
+const struct subcommand store_status = {
+    .name = "store status",
+    .arguments = "",
+    .summary = "what one member says of itself",
+    .options = store_plain_options,
+    STORE_COMMAND(status_main),
+};
+
+// ---- Members ----
+
+static const struct table_column member_columns[] = {
+    {.title = "ID"},
+    {.title = "NAME"},
+    {.title = "ROLE"},
+    {.title = "PEERS"},
+    {.title = "CLIENTS"},
+    {.title = "STORED", .right = true},
+    {0},
+};
+
+static int list_members(const struct store_options *o, struct store_client *client)
+{
+    struct error err = {0};
+    struct store_members list;
+    if (o->common.format == OUTPUT_JSON) {
+        json_t *answer = store_ask_json(&store_members, client, REQUEST_MEMBERS);
+        if (!answer)
+            return STATUS_FAILED;
+        output_json_list(answer, "members");
+        json_decref(answer);
+        return STATUS_OK;
+    }
+    enum store_status status = store_admin_members(client, &list, &err);
+    if (status != STORE_OK)
+        return store_fail_status(&store_members, status, 0, &err);
+    struct table *table = table_create(member_columns, true);
+    for (unsigned i = 0; i < list.count; i++) {
+        const struct store_member *m = &list.members[i];
+        table_add(table, "%016" PRIx64, m->id);
+        table_add(table, "%s", m->name);
+        table_add(table, "%s", m->role);
+        table_add(table, "%s", m->peer);
+        table_add(table, "%s", m->client);
+        table_add(table, "%" PRIu64, m->stored);
+    }
+    table_print(table);
+    return STATUS_OK;
+}
+
+static int make_token(const struct store_options *o, struct store_client *client)
+{
+    struct error err = {0};
+    char token[STORE_TOKEN_SIZE];
+    enum store_status status = store_admin_token(client, store_seconds(o->ttl), o->ca, token, &err);
+    if (status != STORE_OK)
+        return store_fail_status(&store_members, status, 0, &err);
+    printf("%s\n", token);
+    return STATUS_OK;
+}
+
+// Finds a member by id or name, as `ferry store members` shows them. Returns 0 if there is none, or
+// more than one.
+static uint64_t find_member(const struct store_members *list, const char *what)
+{
+    uint64_t found = 0;
+    for (unsigned i = 0; i < list->count; i++) {
+        char id[17];
+        snprintf(id, sizeof(id), "%016" PRIx64, list->members[i].id);
+        if (strcmp(id, what) == 0)
+            return list->members[i].id;
+        if (strcmp(list->members[i].name, what) == 0) {
+            if (found)
+                return 0;
+            found = list->members[i].id;
+        }
+    }
+    return found;
+}
+
+static int find_members(const struct subcommand *command, struct store_client *client, char **names,
+                        unsigned count, uint64_t *ids)
+{
+    struct error err = {0};
+    struct store_members list;
+    enum store_status status = store_admin_members(client, &list, &err);
+    if (status != STORE_OK)
+        return store_fail_status(command, status, 0, &err);
+    for (unsigned i = 0; i < count; i++) {
+        ids[i] = find_member(&list, names[i]);
+        if (!ids[i]) {
+            error_set(&err, ENOENT, "'%s': no such member, or several of that name (give its id)",
+                      names[i]);
+            return command_fail(command, &err);
+        }
+    }
+    return STATUS_OK;
+}
+
+static int remove_members(struct store_client *client, char **names)
+{
+    struct error err = {0};
+    uint64_t ids[STORE_MEMBERS_MAX];
+    unsigned count = 0;
+    while (count < STORE_MEMBERS_MAX && names[count])
+        count++;
+    int status = find_members(&store_members, client, names, count, ids);
+    if (status != STATUS_OK)
+        return status;
+    enum store_status done = store_admin_remove(client, ids, count, &err);
+    return done == STORE_OK ? STATUS_OK : store_fail_status(&store_members, done, 0, &err);
+}
+
+static int members_main(const struct subcommand *command, struct store_options *o,
+                        struct store_client *client)
+{
+    char **arguments = o->common.arguments;
+    if (!arguments[0] || strcmp(arguments[0], "list") == 0)
+        return list_members(o, client);
+    if (strcmp(arguments[0], "token") == 0)
+        return make_token(o, client);
+    if (strcmp(arguments[0], "remove") == 0 && arguments[1])
+        return remove_members(client, arguments + 1);
+    options_print_help(command);
+    return STATUS_USAGE;
+}
+
+static const struct option_spec members_options[] = {
+    {.name = "ttl",
+     .kind = OPTION_DURATION,
+     .offset = offsetof(struct store_options, ttl),
+     .argument = "TIME",
+     .help = "token: how long it can be used (1h)"},
+    STORE_OPTIONS,
+};
+
+const struct subcommand store_members = {
+    .name = "store members",
+    .arguments = "[list | token | remove MEMBER...]",
+    .summary = "lists members, makes tokens to join with, removes members",
+    .details =
+        "A token admits one member: ferryd --join TOKEN@HOST:PORT. It becomes a voter when it "
+        "has caught up.\nSeveral members are removed in one step.",
+    .options = members_options,
+    STORE_COMMAND(members_main, .ttl = 3600 * NSEC_PER_SEC),
+};
+
+static int move_leader(const struct subcommand *command, struct store_options *o,
+                       struct store_client *client)
+{
+    struct error err = {0};
+    uint64_t id = 0;
+    int status = find_members(command, client, o->common.arguments, 1, &id);
+    if (status != STATUS_OK)
+        return status;
+    enum store_status done = store_admin_move_leader(client, id, &err);
+    return done == STORE_OK ? STATUS_OK : store_fail_status(command, done, 0, &err);
+}
+
+const struct subcommand store_move_leader = {
+    .name = "store move-leader",
+    .arguments = "MEMBER",
+    .summary = "makes that member the leader",
+    .options = store_plain_options,
+    STORE_COMMAND(move_leader),
+};
+
+// ---- Snapshots ----
+
+static int store_admin_write_piece(void *context, const void *bytes, size_t length)
+{
+    return fwrite(bytes, 1, length, context) == length ? 0 : -errno;
+}
+
+static int snapshot_main(const struct subcommand *command, struct store_options *o,
+                         struct store_client *client)
+{
+    struct error err = {0};
+    struct whole_file file;
+    store_client_set_sticky(client, true);
+    int r = whole_file_open(&file, o->common.arguments[0], &err);
+    if (!r) {
+        r = store_admin_snapshot(client, store_admin_write_piece, file.stream, &err);
+        if (r && !err.code)
+            error_set_errno(&err, -r, "'%s' can't be written", file.partial);
+        r = whole_file_end(&file, r, &err);
+    }
+    return r ? command_fail(command, &err) : STATUS_OK;
+}
+
+const struct subcommand store_snapshot = {
+    .name = "store snapshot",
+    .arguments = "FILE",
+    .summary = "saves all keys of one member to a file",
+    .options = store_plain_options,
+    STORE_COMMAND(snapshot_main),
+};
+
+static uint8_t *store_admin_read_file(const char *path, size_t *length, struct error *err)
+{
+    struct byte_writer w;
+    FILE *in = fopen(path, "rbe");
+    if (!in) {
+        error_set_errno(err, errno, "'%s' can't be opened", path);
+        return NULL;
+    }
+    byte_writer_init(&w);
+    int r = byte_writer_stream(&w, in);
+    fclose(in);
+    *length = w.length;
+    if (r)
+        error_set_errno(err, -r, "'%s' can't be read", path);
+    else if (w.length == 0)
+        error_set(err, EINVAL, "'%s' is empty", path);
+    return w.data;
+}
+
+static int restore_main(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct store_options *o = values;
+    struct member_record self = {0};
+    size_t length;
+    if (!o->data || !o->name || !o->peer || !o->client || !name_is_valid(o->name)) {
+        options_print_help(command);
+        return STATUS_USAGE;
+    }
+    snprintf(self.name, sizeof(self.name), "%s", o->name);
+    snprintf(self.peer, sizeof(self.peer), "%s", o->peer);
+    snprintf(self.client, sizeof(self.client), "%s", o->client);
+    while (!self.id) {
+        int r = random_bytes(&self.id, sizeof(self.id));
+        if (r)
+            return error_set_errno(err, -r, "no random numbers");
+        self.id &= INT64_MAX;
+    }
+    uint8_t *bytes = store_admin_read_file(o->common.arguments[0], &length, err);
+    if (bytes && !err->code)
+        member_restore(o->data, NULL, &self, bytes, length, NULL, NULL, err);
+    free(bytes);
+    return -err->code;
+}
+
+static const struct option_spec restore_options[] = {
+    {.name = "data",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct store_options, data),
+     .argument = "DIR",
+     .help = "the new member's directory"},
+    {.name = "name",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct store_options, name),
+     .argument = "NAME",
+     .help = "the new member's name"},
+    {.name = "peer",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct store_options, peer),
+     .argument = "HOST:PORT",
+     .help = "where other members will reach it"},
+    {.name = "client",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct store_options, client),
+     .argument = "ADDRESS",
+     .help = "where clients will"},
+    {0},
+};
+
+const struct subcommand store_restore_command = {
+    .name = "store restore",
+    .arguments = "FILE",
+    .summary = "makes a new one-member cluster of a snapshot",
+    .details = "The keys come back, the members don't: others join the new member. New revisions "
+               "are larger "
+               "than all earlier ones,\nand those count as compacted, so clients that watch the "
+               "store read "
+               "its keys again.",
+    .options = restore_options,
+    OPTION_VALUES(struct store_options),
+    .act = restore_main,
+};
+
+// ---- Checking a directory ----
+
+static int check_log(const struct files *files, struct error *err, json_t **report)
+{
+    struct wal_options options;
+    struct wal_status status;
+    struct raft_stored stored;
+    struct wal_snapshot_reader *reader;
+    uint8_t buffer[65536];
+    size_t got = 1;
+    struct wal *wal;
+    wal_options_default(&options, files);
+    options.read_only = true;
+    int r = wal_open(&wal, &options, err);
+    if (r)
+        return r;
+    wal_storage(wal)->load(wal_storage(wal)->context, &stored);
+    wal_inspect(wal, &status);
+    r = wal_snapshot_load(wal, stored.snapshot.last, &reader, err);
+    for (uint64_t at = 0; !r && got; at += got) {
+        r = wal_snapshot_read(reader, at, buffer, sizeof(buffer), &got);
+        if (r)
+            error_set_errno(err, -r,
+                            "snapshot 'snap-%016" PRIx64 "-%016" PRIx64
+                            "': damaged near byte %" PRIu64 " of its contents",
+                            stored.snapshot.last.index, stored.snapshot.last.term, at);
+    }
+    if (!r) {
+        *report = json_pack("{s:o, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "member",
+                            json_sprintf("%016" PRIx64, wal_identity(wal)->member), "term",
+                            (json_int_t)stored.hard_state.term, "snapshot",
+                            (json_int_t)stored.snapshot.last.index, "log_first",
+                            (json_int_t)stored.before.index + 1, "log_last",
+                            (json_int_t)stored.last_index, "segments",
+                            (json_int_t)(status.last_segment - status.first_segment + 1),
+                            "torn_tail_bytes", (json_int_t)status.cut_bytes, "members",
+                            (json_int_t)stored.snapshot.configuration.count);
+        wal_snapshot_reader_free(reader);
+    }
+    wal_close(wal);
+    return r;
+}
+
+static int check_main(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct store_options *o = values;
+    const char *directory = o->common.arguments[0];
+    struct files files;
+    json_t *report = NULL;
+    int r = files_posix_open(&files, directory);
+    if (r)
+        return error_set_errno(err, -r, "'%s' can't be opened%s", directory,
+                               r == -EWOULDBLOCK ? " (a member uses it)" : "");
+    r = check_log(&files, err, &report);
+    files_posix_close(&files);
+    return r ? r : store_admin_print_json(o, report);
+}
+
+static const struct option_spec check_options[] = {OPTIONS_FORMAT, {0}};
+
+const struct subcommand store_check = {
+    .name = "store check",
+    .arguments = "DIR",
+    .summary = "checks the directory of a member that isn't running",
+    .options = check_options,
+    OPTION_VALUES(struct store_options),
+    .act = check_main,
+};

@@ -1,0 +1,143 @@
+#include "cli/text/output.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/json_fields.h"
+#include "base/printable.h"
+#include "cli/options.h"
+
+const char *const output_format_names[] = {"text", "json", NULL};
+
+// JSON escapes control characters only up to U+001F. A terminal knows others, too.
+static size_t escapes(void)
+{
+    return isatty(STDOUT_FILENO) ? JSON_ENSURE_ASCII : 0;
+}
+
+void output_json(const json_t *value)
+{
+    json_dumpf(value, stdout, JSON_INDENT(2) | JSON_SHORT_NUMBERS | escapes());
+    putchar('\n');
+    fflush(stdout);
+}
+
+void output_json_list(const json_t *answer, const char *key)
+{
+    json_t *none = json_array(), *list = json_object_get(answer, key);
+    output_json(list ? list : none);
+    json_decref(none);
+}
+
+void output_json_line(const json_t *value)
+{
+    json_dumpf(value, stdout, JSON_COMPACT | JSON_ENCODE_ANY | JSON_SHORT_NUMBERS | escapes());
+    putchar('\n');
+    fflush(stdout);
+}
+
+static void print_leaf(char *path, const json_t *value)
+{
+    printable_make(path, strlen(path), false);
+    if (json_is_string(value)) {
+        printf("%-40s %s\n", path, output_text(value));
+        return;
+    }
+    char *text = json_dumps(value, JSON_ENCODE_ANY | JSON_COMPACT | JSON_ENSURE_ASCII);
+    printf("%-40s %s\n", path, text ? text : "?");
+    free(text);
+}
+
+// `path` is a buffer of `size` bytes, of which `used` are in use.
+static void print_flat(char *path, size_t used, size_t size, json_t *value)
+{
+    if (json_is_object(value)) {
+        const char *key;
+        json_t *member;
+        json_object_foreach(value, key, member)
+        {
+            snprintf(path + used, size - used, "%s%s", used ? "." : "", key);
+            print_flat(path, strlen(path), size, member);
+        }
+    } else if (json_is_array(value)) {
+        size_t i;
+        json_t *element;
+        json_array_foreach(value, i, element)
+        {
+            snprintf(path + used, size - used, "[%zu]", i);
+            print_flat(path, strlen(path), size, element);
+        }
+    } else {
+        path[used] = 0;
+        print_leaf(path, value);
+    }
+}
+
+void output_flat(const json_t *value)
+{
+    char path[256] = "";
+    print_flat(path, 0, sizeof(path), (json_t *)value);
+    fflush(stdout);
+}
+
+void output_answer(json_t *answer, int format, void (*print)(const json_t *answer))
+{
+    if (format == OUTPUT_JSON)
+        output_json(answer);
+    else if (print)
+        print(answer);
+    else
+        output_flat(answer);
+    json_decref(answer);
+}
+
+const char *output_text(const json_t *value)
+{
+    char *text = (char *)(uintptr_t)json_string_value(value);
+    if (text) // in place: the length stays the same
+        printable_make(text, json_string_length(value), false);
+    return text ? text : "";
+}
+
+const char *output_text_of(const json_t *object, const char *key)
+{
+    return output_text(json_object_get(object, key));
+}
+
+uint64_t output_number_of(const json_t *object, const char *key)
+{
+    return (uint64_t)json_integer_value(json_object_get(object, key));
+}
+
+static void print_state(const char *name, const char *state)
+{
+    json_auto_t *object = json_pack("{s:s, s:s}", "name", name, "state", state);
+    output_json_line(object);
+}
+
+void output_name(const char *name, const char *state, int format)
+{
+    if (format == OUTPUT_JSON) {
+        print_state(name, state);
+        return;
+    }
+    puts(name);
+    fflush(stdout);
+}
+
+void output_running(void *format, const char *name)
+{
+    output_name(name, "running", *(const int *)format);
+}
+
+void output_ended(const char *name, const char *how, int format)
+{
+    if (format == OUTPUT_JSON) {
+        print_state(name, how);
+    } else {
+        printf("%s: %s\n", name, how);
+        fflush(stdout);
+    }
+}

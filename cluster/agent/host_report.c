@@ -1,0 +1,68 @@
+#include "cluster/agent/host_report.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "cluster/agent/host_networks.h"
+
+static bool same_about(const struct host_record *a, const struct host_record *b)
+{
+    return strcmp(a->address, b->address) == 0 && strcmp(a->version, b->version) == 0 &&
+           a->cpus == b->cpus && a->memory == b->memory && a->client == b->client &&
+           a->format == b->format && strcmp(a->certificate, b->certificate) == 0 &&
+           strcmp(a->problems, b->problems) == 0 &&
+           strcmp(a->facts ? a->facts : "", b->facts ? b->facts : "") == 0;
+}
+
+void host_report_commit(struct agent_driver *driver, const struct agent_self *self)
+{
+    const struct host_entry *entry = record_view_host(&driver->view, driver->host);
+    struct change change;
+    struct error err;
+    uint64_t revision;
+    bool known = entry && entry->host.mod;
+    bool has_booted =
+        known && entry->host.drain_incarnation && entry->host.drain_incarnation < self->incarnation;
+    if (known && !has_booted && same_about(&entry->host, &driver->options->about))
+        return;
+    driver->busy = true;
+    change_clear(&change);
+    change_compare(&change, RECORD_HOST, driver->host, entry ? entry->host.mod : 0);
+    struct host_record *host = &change_put(&change, RECORD_HOST, driver->host)->host;
+    *host = driver->options->about;
+    if (known && !has_booted) {
+        host->draining = entry->host.draining;
+        host->drain_incarnation = entry->host.drain_incarnation;
+        host->stop_incarnation = entry->host.stop_incarnation;
+    }
+    if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
+        record_view_apply(&driver->view, &change, revision);
+}
+
+void host_report_prepare(struct agent_driver *driver)
+{
+    uint64_t now = clock_boottime_ns();
+    driver->pools.host = driver->host;
+    bool measured = driver->pools.pid;
+    host_pools_poll(&driver->pools, &driver->local, driver->options->facts);
+    if (measured && !driver->pools.pid)
+        driver->facts_at = 0; // the free space is new
+    if (driver->facts_at && now - driver->facts_at < HOST_REPORT_NS)
+        return;
+    driver->facts_at = now;
+    json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
+    char *facts = host_networks_add(with_pools);
+    json_decref(with_pools);
+    if (facts) {
+        free(driver->options->about.facts);
+        driver->options->about.facts = facts;
+    }
+}
+
+// A new network has its description a moment after its directory, so the facts are read twice.
+bool host_report_is_old(const struct agent_driver *driver)
+{
+    uint64_t age = clock_boottime_ns() - driver->facts_at;
+    return age >= HOST_REPORT_NS && host_networks_unchanged_ns() < age + HOST_REPORT_NS;
+}

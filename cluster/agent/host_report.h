@@ -1,0 +1,15 @@
+// What this host reports about itself: its resources for placement, with its pools and networks.
+//
+// Operators make and remove networks while ferryd runs, and the pools' free space changes.
+#pragma once
+
+#include "cluster/agent/agent_driver.h"
+
+#define HOST_REPORT_NS (2 * NSEC_PER_SEC) // between two readings
+
+// Reads the facts that can change.
+void host_report_prepare(struct agent_driver *driver);
+// Writes the host's record if it has changed. Only operators change whether the host is drained.
+void host_report_commit(struct agent_driver *driver, const struct agent_self *self);
+// Whether a network was made or removed since the last reading.
+bool host_report_is_old(const struct agent_driver *driver);

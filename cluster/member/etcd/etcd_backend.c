@@ -1,0 +1,746 @@
+// Members whose cluster keeps its data in etcd. They have no log and no Raft core.
+//
+// The member copies all keys into its own state machine, and follows their changes by one watch. So
+// it serves reads, watches and certificates with the same code as other members. A read first asks
+// etcd for the last change, and is answered when the copy has it: reads stay linearizable. etcd
+// alone decides about writes. Its own tools compact it and manage its leases.
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/ids.h"
+#include "base/json_fields.h"
+#include "base/log.h"
+#include "cluster/member/backend.h"
+#include "cluster/member/etcd/etcd_copy.h"
+#include "cluster/member/etcd/etcd_create.h"
+#include "cluster/member/etcd/etcd_file.h"
+#include "cluster/member/etcd/etcd_loss.h"
+#include "cluster/member/etcd/etcd_members.h"
+#include "cluster/member/etcd/etcd_memory.h"
+#include "cluster/member/etcd/etcd_rights.h"
+#include "cluster/member/membership.h"
+#include "store/etcd/etcd_txn.h"
+
+enum {
+    CONTACT_SECONDS = 3,   // without an answer, until etcd counts as lost
+    REFUSAL_SECONDS = 60,  // between two reports of a refused change
+    SAVE_SECONDS = 10,     // between two notes of the last revision
+    DESCRIBE_SECONDS = 10, // between two checks of etcd's members
+    // Writes that etcd has to answer at the same time. Each needs a connection. With those of 1,000
+    // hosts at once, a busy etcd wouldn't answer any in time.
+    WRITES_AT_ONCE = 32,
+};
+#define ASK_NS   (2 * NSEC_PER_SEC)
+#define WRITE_NS (5 * NSEC_PER_SEC)
+
+// A write that etcd is asked for.
+struct writing {
+    LIST_ENTRY(writing) link;
+    struct member *member;
+    struct request request;
+    TAILQ_ENTRY(writing) waiting;
+    json_t *unsent; // what etcd will be asked; NULL: it was asked
+    uint64_t since; // the tick in which the write arrived
+    struct byte_writer answer;
+    uint64_t mark, had;        // its own mark, and the copy's last change when etcd was asked
+    struct etcd_change change; // what it has written, after etcd's answer; 0: nothing yet
+    bool wrote;                // and not only read
+    struct etcd_rights rights;
+    size_t length;
+    uint8_t txn[];
+};
+
+// A request for the state of one of etcd's own members.
+struct description {
+    struct member *member;
+    unsigned endpoint;
+};
+
+struct etcd_store {
+    struct etcd_file file;
+    struct etcd *etcd;
+    struct etcd_copy copy;
+    uint64_t answered; // the tick of etcd's last answer
+    bool in_contact, asking;
+    uint64_t last_read, asked_read; // the newest read, and the newest one for which etcd was asked
+    uint64_t had;                   // the copy's last change when etcd was asked
+    uint64_t old_since; // the tick since which etcd has answered with an older one; 0: it doesn't
+    char fault[300];    // why the last call has failed
+    LIST_HEAD(, writing) writings;
+    TAILQ_HEAD(, writing) unsent;
+    unsigned sent; // writes that etcd has to answer
+    struct etcd_memory memory;
+    struct etcd_change saving; // stays the same while it is being saved
+    struct error save_fault;
+    uv_work_t save;
+    bool saves;
+    uint64_t watches;    // of the copy when it was last compared with etcd
+    uint64_t takes_from; // before this time (CLOCK_BOOTTIME) this host takes no machine
+    bool loss_noted;     // a host has noted in etcd that this has lost changes
+    struct description descriptions[ETCD_ENDPOINTS_MAX];
+    struct etcd_member members[ETCD_ENDPOINTS_MAX];
+};
+
+// ---- contact ----
+
+static uint64_t ticks_of(const struct member *member, unsigned seconds)
+{
+    return member_ticks_of(member, seconds) + 1;
+}
+
+static void take_contact(struct member *member, const struct etcd_result *result)
+{
+    struct etcd_store *store = member->etcd;
+    if (result->outcome == ETCD_DONE)
+        store->answered = member->ticks;
+    else
+        snprintf(store->fault, sizeof(store->fault), "%s", result->message);
+    bool in_contact = member->ticks - store->answered < ticks_of(member, CONTACT_SECONDS);
+    if (in_contact && !store->in_contact)
+        log_info("in contact with etcd");
+    else if (!in_contact && store->in_contact)
+        log_warning("no contact with etcd: %s", store->fault);
+    store->in_contact = in_contact;
+}
+
+// Whether etcd and the copy can answer requests.
+static bool etcd_backend_is_usable(const struct etcd_store *store)
+{
+    return store->in_contact && store->copy.loaded && !store->old_since;
+}
+
+static const struct raft_configuration no_members;
+static const struct raft_counters no_counters;
+
+// The member is a cluster of one, which it leads while etcd answers.
+static void etcd_backend_inspect(const struct member *member, struct raft_status *status)
+{
+    const struct etcd_store *store = member->etcd;
+    bool leads = etcd_backend_is_usable(store);
+    *status = (struct raft_status){
+        .id = member->id,
+        .role = leads ? RAFT_LEADER : RAFT_FOLLOWER,
+        .leader = leads ? member->id : RAFT_NONE,
+        .configuration = &no_members,
+        .counters = &no_counters,
+    };
+}
+
+// Why the store can't be used now, or "".
+static const char *describe_fault(const struct etcd_store *store)
+{
+    if (!store->in_contact)
+        return store->fault;
+    if (store->old_since)
+        return "it has an older state than before";
+    if (store->copy.fault[0])
+        return store->copy.fault;
+    return store->copy.loaded ? "" : "the keys are being read";
+}
+
+static const json_t *etcd_backend_place(const struct member *member)
+{
+    return member->etcd->file.json;
+}
+
+// ---- reads ----
+
+static void answer_reads(struct member *member)
+{
+    // If there isn't enough time, the next tick continues.
+    (void)member_reads_answer(member, member->state_machine->mvcc.revision);
+}
+
+static void etcd_backend_ask(struct member *member);
+
+// etcd can't have an older state than the copy had when it was asked, or another change in place of
+// one that the copy has. One of its members may still answer with an old state after a pause. If
+// this goes on, etcd may have been restored while this host ran. Then the keys are read again, and
+// check_copy() decides.
+static bool is_old(struct member *member, struct etcd_change change)
+{
+    struct etcd_store *store = member->etcd;
+    const struct mvcc *mvcc = &member->state_machine->mvcc;
+    bool other = change.revision <= mvcc->revision && !etcd_copy_follows(mvcc, change);
+    if (!store->copy.loaded || (change.revision >= store->had && !other)) {
+        store->old_since = 0;
+        return false;
+    }
+    etcd_leave_endpoint(store->etcd);
+    if (!store->old_since)
+        store->old_since = member->ticks;
+    if (member->ticks - store->old_since > ticks_of(member, CONTACT_SECONDS))
+        etcd_copy_again(&store->copy, "it has an older state than before");
+    return true;
+}
+
+static void asked(void *context, const struct etcd_result *result)
+{
+    struct member *member = context;
+    struct etcd_store *store = member->etcd;
+    const struct etcd_change change = etcd_copy_change_in(store->file.prefix, result->answer);
+    uint64_t revision = change.revision;
+    store->asking = false;
+    take_contact(member, result);
+    if (result->outcome == ETCD_DONE && is_old(member, change))
+        revision = 0;
+    member_reads_confirm(member, store->asked_read, revision);
+    if (revision)
+        etcd_copy_expect(&store->copy, revision);
+    answer_reads(member);
+    if (store->last_read > store->asked_read)
+        etcd_backend_ask(member);
+}
+
+// Asks etcd for the last change, for all reads that have arrived by now.
+static void etcd_backend_ask(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    json_t *request = etcd_change_request(store->file.prefix);
+    store->had = etcd_copy_last_change(&member->state_machine->mvcc).revision;
+    store->asking = etcd_call(store->etcd, "kv/range", request, ASK_NS, asked, member) == 0;
+    store->asked_read = store->last_read;
+}
+
+static enum store_status etcd_backend_confirm(struct member *member, uint64_t number)
+{
+    struct etcd_store *store = member->etcd;
+    if (!etcd_backend_is_usable(store))
+        return STORE_NO_LEADER;
+    store->last_read = number;
+    if (!store->asking)
+        etcd_backend_ask(member);
+    return STORE_OK;
+}
+
+// ---- writes ----
+
+static void writing_free(struct writing *writing)
+{
+    LIST_REMOVE(writing, link);
+    if (writing->unsent)
+        TAILQ_REMOVE(&writing->member->etcd->unsent, writing, waiting);
+    json_decref(writing->unsent);
+    byte_writer_free(&writing->answer);
+    free(writing);
+}
+
+static enum store_status etcd_backend_status_of(const struct etcd_result *result)
+{
+    if (result->outcome == ETCD_UNKNOWN)
+        return STORE_UNKNOWN;
+    switch (result->code) {
+    case ETCD_UNAVAILABLE:
+        return STORE_NO_LEADER;
+    case ETCD_NOT_FOUND:
+        return STORE_LEASE_NOT_FOUND;
+    case ETCD_INVALID:
+        return strstr(result->message, "too") ? STORE_TOO_LARGE : STORE_INVALID;
+    case ETCD_OUT_OF_RANGE:
+        return STORE_COMPACTED;
+    default:
+        return STORE_BUSY; // the log has the reason
+    }
+}
+
+static void save_revision(struct member *member);
+
+// Whether this host may start machines and fence others.
+static bool may_take(const struct etcd_store *store)
+{
+    return !store->loss_noted && clock_boottime_ns() >= store->takes_from;
+}
+
+static void finish_writing(struct writing *writing, enum store_status status)
+{
+    member_answer_write(writing->member, &writing->request, status, &writing->answer);
+    writing_free(writing);
+}
+
+// Answers a write as soon as nothing can take it back any more:
+//   - The copy has got it by the watch, which goes on from what this host has seen. So etcd hasn't
+//     lost changes in between.
+//   - If it gives a right, this host also knows it after a restart.
+//   - If it takes a machine, none can run elsewhere because of a lost change. The copy has all
+//     notes of losses that came before the write.
+static void answer_writing(struct writing *writing)
+{
+    struct member *member = writing->member;
+    struct etcd_store *store = member->etcd;
+    const struct mvcc *mvcc = &member->state_machine->mvcc;
+    const struct etcd_change change = writing->change;
+    bool has_data = writing->request.kind >= REQUEST_STATUS; // which comes from the copy
+    if ((writing->wrote || has_data) && (!store->copy.loaded || change.revision > mvcc->revision))
+        return;
+    if (writing->wrote && !etcd_copy_follows(mvcc, change)) {
+        finish_writing(writing, STORE_UNKNOWN);
+        return;
+    }
+    if (writing->wrote && writing->rights.lasts &&
+        etcd_memory_saved(&store->memory).revision < change.revision) {
+        save_revision(member);
+        return;
+    }
+    bool refused = writing->wrote && writing->rights.takes && !may_take(store);
+    finish_writing(writing, refused ? STORE_UNKNOWN : STORE_OK);
+}
+
+// Hosts try again all the time, which must not fill the log.
+static void etcd_backend_log_refusal(struct member *member, const char *what, const char *message)
+{
+    if (member->ticks < member->refusal_logged)
+        return;
+    log_warning("%s: %s", what, message);
+    member->refusal_logged = member->ticks + ticks_of(member, REFUSAL_SECONDS);
+}
+
+// What a transaction has in its list for this outcome.
+static size_t count_ops(const struct store_txn *txn, bool succeeded, const struct store_op **ops)
+{
+    *ops = succeeded ? txn->then : txn->otherwise;
+    return succeeded ? txn->then_count : txn->otherwise_count;
+}
+
+// Takes an answer of etcd. It says nothing if it is from an older state than this host has seen.
+static void etcd_backend_take_answer(struct writing *writing, const struct etcd_result *result)
+{
+    struct member *member = writing->member;
+    const struct store_op *ops;
+    struct byte_reader r;
+    byte_reader_init(&r, writing->txn, writing->length);
+    if (store_txn_decode(member->txn, &r) != STORE_OK ||
+        etcd_txn_answer(member->etcd->file.prefix, &member->txn->txn, result->answer,
+                        &writing->answer)) {
+        finish_writing(writing, STORE_UNKNOWN);
+        return;
+    }
+    uint64_t revision = bytes_get_u64(writing->answer.data + 1);
+    size_t count = count_ops(&member->txn->txn, writing->answer.data[9] != 0, &ops);
+    for (size_t i = 0; i < count; i++)
+        writing->wrote = writing->wrote || ops[i].kind != STORE_RANGE;
+    if (revision < writing->had || (writing->wrote && revision == writing->had)) {
+        etcd_leave_endpoint(member->etcd->etcd);
+        finish_writing(writing, STORE_UNKNOWN);
+        return;
+    }
+    writing->change = (struct etcd_change){revision, writing->mark};
+    etcd_copy_expect(&member->etcd->copy, revision);
+    answer_writing(writing);
+}
+
+static void take_outcome(struct writing *writing, const struct etcd_result *result)
+{
+    struct member *member = writing->member;
+    take_contact(member, result);
+    if (result->outcome == ETCD_DONE) {
+        etcd_backend_take_answer(writing, result);
+        return;
+    }
+    if (result->code == ETCD_EXHAUSTED ||
+        (result->outcome == ETCD_REFUSED && result->code != ETCD_UNAVAILABLE))
+        etcd_backend_log_refusal(member, "etcd refuses a change", result->message);
+    finish_writing(writing, etcd_backend_status_of(result));
+}
+
+static void etcd_backend_written(void *context, const struct etcd_result *result);
+
+static void send_writings(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    struct writing *writing;
+    while (store->sent < WRITES_AT_ONCE && (writing = TAILQ_FIRST(&store->unsent))) {
+        json_t *request = writing->unsent;
+        TAILQ_REMOVE(&store->unsent, writing, waiting);
+        writing->unsent = NULL;
+        writing->had = etcd_copy_last_change(&member->state_machine->mvcc).revision;
+        store->sent++;
+        if (etcd_call(store->etcd, "kv/txn", request, WRITE_NS, etcd_backend_written, writing)) {
+            store->sent--;
+            finish_writing(writing, STORE_BUSY);
+        }
+    }
+}
+
+static void etcd_backend_written(void *context, const struct etcd_result *result)
+{
+    struct writing *writing = context;
+    struct member *member = writing->member;
+    member->etcd->sent--;
+    take_outcome(writing, result);
+    send_writings(member);
+}
+
+// Ends writes that have waited for too long. Their clients may have given up.
+static void give_up_writings(struct member *member)
+{
+    struct writing *writing, *next;
+    uint64_t limit = ticks_of(member, CONTACT_SECONDS);
+    while ((writing = TAILQ_FIRST(&member->etcd->unsent)) && member->ticks - writing->since > limit)
+        finish_writing(writing, STORE_BUSY);
+    LIST_FOREACH_SAFE (writing, &member->etcd->writings, link, next) {
+        if (writing->change.revision && member->ticks - writing->since > 2 * limit)
+            finish_writing(writing, STORE_UNKNOWN);
+    }
+}
+
+static void answer_writings(struct member *member)
+{
+    struct writing *writing, *next;
+    LIST_FOREACH_SAFE (writing, &member->etcd->writings, link, next) {
+        if (writing->change.revision)
+            answer_writing(writing);
+    }
+}
+
+static enum store_status etcd_backend_write(struct member *member, const struct store_txn *txn,
+                                            const struct request *request)
+{
+    struct etcd_store *store = member->etcd;
+    struct byte_writer bytes;
+    uint64_t mark;
+    if (!etcd_backend_is_usable(store))
+        return STORE_NO_LEADER;
+    if (random_bytes(&mark, sizeof(mark)))
+        return STORE_BUSY;
+    byte_writer_init(&bytes);
+    store_txn_encode(&bytes, txn);
+    struct writing *writing = bytes.failed ? NULL : calloc(1, sizeof(*writing) + bytes.length);
+    if (writing) {
+        memcpy(writing->txn, bytes.data, bytes.length);
+        writing->length = bytes.length;
+        writing->member = member;
+        writing->since = member->ticks;
+        writing->mark = mark;
+        writing->unsent = etcd_txn_request(store->file.prefix, txn, mark);
+        writing->rights = etcd_rights_of(&member->state_machine->mvcc, txn);
+        byte_writer_init(&writing->answer);
+    }
+    byte_writer_free(&bytes);
+    if (!writing || !writing->unsent) {
+        free(writing);
+        return STORE_BUSY;
+    }
+    if (writing->rights.takes && !may_take(store)) {
+        json_decref(writing->unsent);
+        free(writing);
+        return STORE_UNKNOWN; // clients would repeat a refusal at once
+    }
+    LIST_INSERT_HEAD(&store->writings, writing, link);
+    TAILQ_INSERT_TAIL(&store->unsent, writing, waiting);
+    if (request) {
+        writing->request = *request;
+        member_client_begin(request->client, 0);
+    }
+    send_writings(member);
+    return STORE_OK;
+}
+
+static void etcd_backend_forget_client(struct member *member, const struct client *client)
+{
+    struct writing *writing;
+    LIST_FOREACH (writing, &member->etcd->writings, link)
+        if (writing->request.client == client)
+            writing->request.client = NULL;
+}
+
+// ---- the copy ----
+
+static void delay_takeovers(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    if (store->watches == store->copy.watches)
+        return;
+    store->watches = store->copy.watches;
+    uint64_t delay = etcd_rights_delay(&member->state_machine->mvcc);
+    store->takes_from = clock_boottime_ns() + delay;
+    if (delay)
+        log_info("this host had no contact with etcd, which may have lost changes meanwhile: no "
+                 "machine starts here, and no host is fenced, for %.1f s",
+                 (double)delay / 1e9);
+}
+
+// Another host may have noticed a loss that this one can't see.
+static void find_loss(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    char host[NAME_LIMIT + 1];
+    bool noted = etcd_loss_find(&member->state_machine->mvcc, host);
+    if (noted && !store->loss_noted)
+        log_error(
+            "host '%s' has noticed that etcd has lost changes. So that no machine runs twice, "
+            "none starts in this cluster, and no host is fenced. What to do is in "
+            "docs/guide/etcd.md, \"After etcd has lost changes\"",
+            host);
+    store->loss_noted = noted;
+}
+
+static void copy_changed(void *context)
+{
+    struct member *member = context;
+    delay_takeovers(member);
+    find_loss(member);
+    member_serve_watches(member);
+    answer_writings(member);
+    answer_reads(member);
+}
+
+// Whether a key has an older version than before. No change does that.
+static bool has_older_key(const struct mvcc *mvcc, const struct mvcc *before)
+{
+    struct mvcc_key *key = mvcc_lower_bound(before, (struct store_bytes){0});
+    for (; key; key = mvcc_following(key)) {
+        const struct mvcc_version *then = mvcc_newest(key);
+        const struct mvcc_version *now = then ? mvcc_newest(mvcc_find(mvcc, key->key)) : NULL;
+        if (now && now->mod < then->mod)
+            return true;
+    }
+    return false;
+}
+
+// The notes come first, so that this host doesn't forget it if it is restarted now, and no other
+// host takes its machines.
+static void end_after_loss(struct member *member, uint64_t revision)
+{
+    struct error err = {0};
+    if (etcd_memory_note_loss(&member->etcd->memory, &err))
+        log_error("%s", err.message);
+    if (etcd_loss_note(&member->etcd->file, member->self.name, &err))
+        log_error("the other hosts don't know yet that etcd has lost changes: %s", err.message);
+    member_end(member, EUCLEAN,
+               "etcd has lost changes under '%s' that this host has seen, up to revision %lu: it "
+               "was restored from a "
+               "backup, or its disk has lost writes. So that no machine runs twice, this host "
+               "doesn't go on. What to do "
+               "is in docs/guide/etcd.md, \"After etcd has lost changes\"",
+               member->etcd->file.prefix, revision);
+}
+
+// Whether etcd has what this member expects. If it was restored from a backup, it has lost changes,
+// and machines could run twice. Others may have written as many new ones since.
+static bool check_copy(struct member *member, const struct state_machine *machine)
+{
+    struct etcd_store *store = member->etcd;
+    const struct mvcc *mvcc = &machine->mvcc, *before = &member->state_machine->mvcc;
+    const struct etcd_change had = etcd_copy_last_change(before);
+    const struct etcd_change seen = etcd_memory_saved(&store->memory);
+    const struct mvcc_version *cluster = mvcc_newest(mvcc_find(mvcc, etcd_cluster_key()));
+    const char *prefix = store->file.prefix;
+    if (!cluster)
+        member_end(member, ENOENT,
+                   "etcd has no cluster under '%s': if its data is lost, restore a backup "
+                   "(`ferry cluster restore`)",
+                   prefix);
+    else if (cluster->length != sizeof(member->identity.cluster) ||
+             memcmp(cluster->value, member->identity.cluster, cluster->length) != 0)
+        member_end(member, EPROTO, "etcd has another cluster under '%s'", prefix);
+    else if (!etcd_copy_follows(mvcc, seen) || !etcd_copy_follows(mvcc, had) ||
+             has_older_key(mvcc, before))
+        end_after_loss(member, had.revision > seen.revision ? had.revision : seen.revision);
+    return !member->ended;
+}
+
+static bool copy_replaced(void *context, struct state_machine *machine)
+{
+    struct member *member = context;
+    if (!check_copy(member, machine))
+        return false;
+    member_clients_stop_snapshots(member);
+    state_machine_destroy(member->state_machine);
+    member->state_machine = machine;
+    copy_changed(member);
+    return true;
+}
+
+static void save_work(uv_work_t *work)
+{
+    struct etcd_store *store = ((struct member *)work->data)->etcd;
+    store->save_fault = (struct error){0};
+    (void)etcd_memory_save(&store->memory, store->saving, &store->save_fault); // for saved()
+}
+
+static void saved(uv_work_t *work, int status)
+{
+    struct member *member = work->data;
+    const struct error *fault = &member->etcd->save_fault;
+    member->etcd->saves = false;
+    if (fault->code)
+        etcd_backend_log_refusal(member, "this host can't note it, so no machine starts here",
+                                 fault->message);
+    else if (!member->stopping && !member->ended)
+        answer_writings(member);
+}
+
+static void save_revision(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    struct etcd_change last = etcd_copy_last_change(&member->state_machine->mvcc);
+    if (store->saves || !store->copy.loaded ||
+        last.revision == etcd_memory_saved(&store->memory).revision)
+        return;
+    store->saving = last;
+    store->save.data = member;
+    store->saves = uv_queue_work(member->loop, &store->save, save_work, saved) == 0;
+}
+
+// ---- etcd's own members ----
+
+static void described(void *context, const struct etcd_result *result)
+{
+    const struct description *one = context;
+    struct etcd_store *store = one->member->etcd;
+    etcd_member_take(&store->members[one->endpoint], store->file.options.endpoints[one->endpoint],
+                     result);
+}
+
+static void describe_members(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    for (unsigned i = 0; i < store->file.options.endpoint_count; i++) {
+        struct description *one = &store->descriptions[i];
+        one->member = member;
+        one->endpoint = i;
+        // The next check makes up for one that can't be sent.
+        (void)etcd_call_at(store->etcd, i, "maintenance/status", json_object(), ASK_NS, described,
+                           one);
+    }
+}
+
+static json_t *etcd_backend_describe(struct member *member)
+{
+    const struct etcd_store *store = member->etcd;
+    char host[NAME_LIMIT + 1];
+    bool lost = etcd_loss_find(&member->state_machine->mvcc, host);
+    return json_pack("{s:s, s:o, s:o, s:s?, s:s}", "role", "member", "client_hosts",
+                     member_client_hosts_json(member), "etcd",
+                     etcd_members_list(store->members, store->file.options.endpoint_count),
+                     "etcd_lost", lost ? host : NULL, "fault", describe_fault(store));
+}
+
+// Members have no connections with each other.
+static json_t *etcd_backend_describe_member(struct member *member,
+                                            const struct member_record *record)
+{
+    return json_pack("{s:s, s:n, s:b}", "role", "member", "match", "alive", true);
+}
+
+// Copies have no log, and each begins at another revision.
+static enum store_status answer_hash(struct member *member, const struct request *request,
+                                     struct byte_reader *body)
+{
+    const struct state_machine *machine = member->state_machine;
+    return member_answer_hash(member, request, machine->mvcc.revision,
+                              state_machine_hash_keys(machine));
+}
+
+// ---- life ----
+
+static int etcd_backend_open(struct member *member, struct error *err)
+{
+    struct etcd_store *store = member->etcd = calloc(1, sizeof(*store));
+    if (!store || state_machine_create(&member->state_machine))
+        return error_set(err, ENOMEM, "out of memory");
+    LIST_INIT(&store->writings);
+    TAILQ_INIT(&store->unsent);
+    int r = etcd_file_load(&store->file, member->options.directory, err);
+    if (r)
+        return r;
+    member->id = member->self.id = member->identity.member = store->file.id;
+    memcpy(member->identity.cluster, store->file.cluster, sizeof(member->identity.cluster));
+    r = etcd_memory_open(&store->memory, member->options.directory, err);
+    if (r == -EUCLEAN)
+        etcd_loss_report(&store->file, member->self.name);
+    return r;
+}
+
+static int etcd_backend_start(struct member *member, struct error *err)
+{
+    struct etcd_store *store = member->etcd;
+    int r = etcd_open(&store->etcd, member->loop, &store->file.options, err);
+    if (r)
+        return r;
+    store->copy = (struct etcd_copy){
+        .etcd = store->etcd,
+        .prefix = store->file.prefix,
+        .history = member->options.history,
+        .machine = &member->state_machine,
+        .changed = copy_changed,
+        .replaced = copy_replaced,
+        .context = member,
+    };
+    store->in_contact = true; // so that the log reports it if etcd doesn't answer
+    describe_members(member);
+    return 0;
+}
+
+static void etcd_backend_tick(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    struct mvcc *mvcc = &member->state_machine->mvcc;
+    uint64_t keep = member->options.history;
+    etcd_copy_tick(&store->copy, member->ticks, ticks_of(member, 1));
+    answer_reads(member);
+    give_up_writings(member);
+    if (!store->copy.loaded)
+        member_reads_give_up(member, mvcc->revision); // for now, the copy gets no changes
+    if (keep && mvcc->event_count > keep + keep / 10)
+        mvcc->compacted = mvcc_event_at(mvcc, mvcc->event_count - keep)->revision;
+    state_machine_idle(member->state_machine, 2000);
+    if (member->ticks % ticks_of(member, SAVE_SECONDS) == 0)
+        save_revision(member);
+    if (member->ticks % ticks_of(member, DESCRIBE_SECONDS) == 0)
+        describe_members(member);
+    if (member->ticks % ticks_of(member, 1) != 0)
+        return;
+    if (!store->asking)
+        etcd_backend_ask(member); // a host without requests also notices that etcd is lost
+    if (!store->copy.loaded)
+        return;
+    membership_correct_own(member);
+    member_end_token(member, member->id);
+    if (member_was_removed(member, member->id))
+        member_end(member, 0, "this member was removed from the cluster");
+}
+
+static void etcd_backend_stop(struct member *member)
+{
+    save_revision(member);
+    etcd_close(member->etcd->etcd);
+}
+
+static void etcd_backend_free(struct member *member)
+{
+    struct etcd_store *store = member->etcd;
+    struct writing *writing, *next;
+    if (!store)
+        return;
+    LIST_FOREACH_SAFE (writing, &store->writings, link, next)
+        writing_free(writing);
+    for (unsigned i = 0; i < ETCD_ENDPOINTS_MAX; i++)
+        json_decref(store->members[i].text);
+    etcd_copy_free(&store->copy);
+    etcd_memory_close(&store->memory);
+    etcd_free(store->etcd);
+    etcd_file_free(&store->file);
+    free(store);
+}
+
+const struct member_backend etcd_backend = {
+    .open = etcd_backend_open,
+    .start = etcd_backend_start,
+    .tick = etcd_backend_tick,
+    .stop = etcd_backend_stop,
+    .free = etcd_backend_free,
+    .inspect = etcd_backend_inspect,
+    .confirm = etcd_backend_confirm,
+    .write = etcd_backend_write,
+    .forget_client = etcd_backend_forget_client,
+    .handlers = {[REQUEST_HASH] = answer_hash},
+    .describe = etcd_backend_describe,
+    .describe_member = etcd_backend_describe_member,
+    .place = etcd_backend_place,
+};

@@ -1,0 +1,69 @@
+#include "cluster/member/etcd/etcd_members.h"
+
+#include <string.h>
+
+#include "base/json_fields.h"
+
+// Says what an operator has to do about an alarm or another error of etcd.
+static json_t *problem_of(const char *error)
+{
+    if (error && strstr(error, "NOSPACE"))
+        return json_string("its space is used up, so it refuses changes: compact and defragment "
+                           "it, and end the alarm (`etcdctl alarm disarm`)");
+    if (error && strstr(error, "CORRUPT"))
+        return json_string("its data differs from that of the others: remove it from etcd, and add "
+                           "it again with an empty data directory");
+    if (error && strstr(error, "no leader"))
+        return json_string("it has no leader: it can't reach the majority of etcd's members");
+    return json_string(error);
+}
+
+static json_t *problems_of(const struct etcd_result *result)
+{
+    json_t *problems = json_array();
+    const json_t *error;
+    size_t i;
+    json_array_foreach(json_object_get(result->answer, "errors"), i, error)
+        json_array_append_new(problems, problem_of(json_string_value(error)));
+    if (result->code == ETCD_UNAUTHENTICATED)
+        json_array_append_new(
+            problems, json_sprintf("it refuses the login in etcd.json: %s", result->message));
+    else if (!result->answer)
+        json_array_append_new(problems, json_string(result->message));
+    return problems;
+}
+
+void etcd_member_take(struct etcd_member *member, const char *endpoint,
+                      const struct etcd_result *result)
+{
+    const json_t *answer = result->answer;
+    uint64_t id = etcd_number(json_object_get(answer, "header"), "member_id");
+    member->index = etcd_number(answer, "raftIndex");
+    json_decref(member->text);
+    member->text = json_from_fields((struct json_field[]){
+        {"name", json_string(endpoint)},
+        {"role", json_string(id && id == etcd_number(answer, "leader") ? "leader" : "voter")},
+        {"alive", json_boolean(answer || result->code == ETCD_UNAUTHENTICATED)},
+        {"problems", problems_of(result)},
+        {NULL, NULL},
+    });
+}
+
+json_t *etcd_members_list(const struct etcd_member *members, unsigned count)
+{
+    json_t *list = json_array();
+    uint64_t newest = 0;
+    for (unsigned i = 0; i < count; i++)
+        if (members[i].index > newest)
+            newest = members[i].index;
+    for (unsigned i = 0; i < count; i++) {
+        uint64_t behind = newest - members[i].index;
+        json_t *text = json_deep_copy(members[i].text);
+        if (members[i].index && behind > ETCD_MEMBER_LAG)
+            json_array_append_new(json_object_get(text, "problems"),
+                                  json_sprintf("it is %lu changes behind", behind));
+        if (text)
+            json_array_append_new(list, text);
+    }
+    return list;
+}

@@ -1,0 +1,67 @@
+#include "cluster/member/etcd/etcd_rights.h"
+
+#include "cluster/records/records.h"
+
+static const struct mvcc_version *newest_of(const struct mvcc *mvcc, struct store_bytes key)
+{
+    return mvcc_newest(mvcc_find(mvcc, key));
+}
+
+// At the end of a migration both hosts take part, and remember it if they have done so before.
+static bool starts_machine(const struct mvcc *mvcc, const struct store_op *op)
+{
+    const struct mvcc_version *before = newest_of(mvcc, op->key);
+    union record_value old = {0}, new;
+    if (record_decode(RECORD_OWNER, op->value, &new, NULL) ||
+        (before && record_decode(RECORD_OWNER, mvcc_value(before), &old, NULL)))
+        return true; // of a later version
+    return new.owner.stage ==
+           OWNER_STARTED &&new.owner.epoch > old.owner.epoch &&new.owner.migration.stage !=
+           MIGRATION_DONE;
+}
+
+static bool is_fence(const struct store_op *op)
+{
+    union record_value value;
+    return record_decode(RECORD_HOST_STATUS, op->value, &value, NULL) || value.host_status.fenced;
+}
+
+struct etcd_rights etcd_rights_of(const struct mvcc *mvcc, const struct store_txn *txn)
+{
+    struct etcd_rights rights = {0};
+    struct record_key key;
+    for (size_t i = 0; i < txn->then_count; i++) {
+        const struct store_op *op = &txn->then[i];
+        if (op->kind != STORE_PUT || record_key_parse(op->key, &key))
+            continue;
+        if (key.kind == RECORD_OWNER || key.kind == RECORD_HOST_STATUS ||
+            key.kind == RECORD_SETTINGS)
+            rights.lasts = true;
+        if (key.kind == RECORD_OWNER && starts_machine(mvcc, op))
+            rights.takes = true;
+        if (key.kind == RECORD_HOST_STATUS && is_fence(op))
+            rights.takes = true;
+    }
+    return rights;
+}
+
+static unsigned count_hosts(const struct mvcc *mvcc)
+{
+    struct store_bytes prefix = store_string(record_kind_prefix(RECORD_HOST_STATUS));
+    struct mvcc_key *key = NULL;
+    unsigned count = 0;
+    while ((key = mvcc_next(mvcc, prefix, key)))
+        count += mvcc_newest(key) != NULL;
+    return count;
+}
+
+uint64_t etcd_rights_delay(const struct mvcc *mvcc)
+{
+    const struct mvcc_version *settings =
+        newest_of(mvcc, store_string(record_kind_prefix(RECORD_SETTINGS)));
+    union record_value value;
+    if (!settings || record_decode(RECORD_SETTINGS, mvcc_value(settings), &value, NULL) ||
+        count_hosts(mvcc) < 2)
+        return 0; // no other host has seen anything
+    return value.settings.lease_ns;
+}

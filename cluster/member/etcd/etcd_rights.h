@@ -1,0 +1,21 @@
+// What a change in etcd allows a host to do, in case etcd loses changes
+// (docs/internals/leases.md#when-etcd-loses-changes).
+#pragma once
+
+#include "store/state/mvcc.h"
+#include "store/state/store.h"
+
+struct etcd_rights {
+    bool lasts; // the host may rely on it after a restart, so it must remember the change
+    // It starts a machine, or fences a host. A change that etcd has lost may have given the machine
+    // to another host, or may have renewed the lease.
+    bool takes;
+};
+
+// `mvcc` has the state before the transaction.
+struct etcd_rights etcd_rights_of(const struct mvcc *mvcc, const struct store_txn *txn);
+// Returns for how long this host may take no machine after an interruption of the watch, in ns.
+// Meanwhile etcd may have lost changes that only other hosts have seen. These notice it, and renew
+// no lease any more. So when the length of a lease has passed, no machine runs because of a lost
+// change.
+uint64_t etcd_rights_delay(const struct mvcc *mvcc);

@@ -1,0 +1,81 @@
+#include "cluster/records/common_clock.h"
+
+#include <stdlib.h>
+
+#include "base/clock.h"
+
+enum { TOLERANCE_MS = 60000, RECENT_RENEWALS = 3 };
+
+static bool counts(const struct common_clock *clock, const struct host_entry *host)
+{
+    return host->status.mod && !host->status.fenced && host->renewal.time_ms &&
+           host->renewal.mod > clock->since;
+}
+
+// The median of the hosts' times. Of two hosts the earlier one counts. 0: there is none.
+static uint64_t median_time(const struct common_clock *clock, const struct record_view *view)
+{
+    uint64_t median = 0;
+    for (size_t i = 0; i < view->host_count; i++) {
+        uint64_t time_ms = view->hosts[i].renewal.time_ms;
+        size_t all = 0, before = 0;
+        if (!counts(clock, &view->hosts[i]))
+            continue;
+        for (size_t k = 0; k < view->host_count; k++) {
+            all += counts(clock, &view->hosts[k]);
+            before += counts(clock, &view->hosts[k]) && view->hosts[k].renewal.time_ms < time_ms;
+        }
+        if (before <= (all - 1) / 2 && time_ms > median)
+            median = time_ms;
+    }
+    return median;
+}
+
+// Lets only hosts count that renew their leases now. After a pause all have to do so anew.
+static void forget_old(struct common_clock *clock, const struct record_view *view,
+                       uint64_t boottime_ns)
+{
+    uint64_t age = boottime_ns - clock->changed_at;
+    uint64_t limit = RECENT_RENEWALS * view->settings.renew_ns;
+    if (clock->changed_at && age <= limit)
+        return;
+    bool paused = !clock->changed_at || age > 2 * limit;
+    clock->since = paused ? view->revision : clock->next_since;
+    clock->next_since = view->revision;
+    if (paused)
+        clock->learned = 0;
+    clock->changed_at = boottime_ns;
+}
+
+// `error` is by how much this host's clock is ahead.
+static void clock_correct(struct common_clock *clock, long error, uint64_t boottime_ns,
+                          uint64_t realtime_ms)
+{
+    clock->error_ms = labs(error) < TOLERANCE_MS ? 0 : error;
+    clock->offset_ms =
+        (long)(realtime_ms - (uint64_t)clock->error_ms - boottime_ns / NSEC_PER_MSEC);
+}
+
+void common_clock_learn(struct common_clock *clock, const struct record_view *view,
+                        const char *host, uint64_t boottime_ns, uint64_t realtime_ms)
+{
+    const struct host_entry *own = record_view_host(view, host);
+    const struct manager_record *manager = &view->manager;
+    forget_old(clock, view, boottime_ns);
+    if (own && own->host.client && manager->time_ms) {
+        if (manager->mod > clock->since && manager->mod != clock->learned)
+            clock_correct(clock, (long)(realtime_ms - manager->time_ms), boottime_ns, realtime_ms);
+        clock->learned = manager->mod;
+        return;
+    }
+    if (!own || !counts(clock, own) || own->renewal.mod == clock->learned)
+        return;
+    bool complete = clock->learned; // else perhaps not all others have renewed their leases yet
+    clock->learned = own->renewal.mod;
+    if (!complete)
+        return;
+    if (labs((long)(realtime_ms - own->renewal.time_ms)) > TOLERANCE_MS)
+        return; // this clock was set since
+    clock_correct(clock, (long)(own->renewal.time_ms - median_time(clock, view)), boottime_ns,
+                  realtime_ms);
+}

@@ -1,0 +1,39 @@
+// Detects that a data directory is a copy of another host's: of a disk that was cloned, or restored
+// from a backup. A host must exist once, because the cluster knows a host by its data. Two
+// computers with the same data could vote twice, and run the same machines.
+//
+// Two files in the directory help:
+//
+//   computer  the computer that uses the directory. Another one refuses to start with it, until a
+//             person removes the file. That is how a person confirms that a disk was moved, or
+//             which of two copies is the host. Then "starts" begins anew.
+//   starts    the numbers of the last starts of ferryd. Each start has a random number, and the
+//             host's renewals carry it. A directory that doesn't have the number of the last
+//             renewal is older than that: it has been started elsewhere since.
+//
+// Computers with the same DMI UUID, such as clones of a virtual machine, aren't distinguished by
+// the first file. The cluster notices these while both run (member_peers.c, renewal.h).
+#pragma once
+
+#include <stdint.h>
+
+#include "base/error.h"
+
+// Returns 0 if this computer may use the directory, and notes that it does. The directory must
+// exist.
+int host_copy_check(const char *directory, struct error *err);
+// Notes that the directory is a copy, because another computer runs with the same data. From now on
+// host_copy_check() fails. `what` says what was found. Writes the message for people to `err`.
+void host_copy_found(const char *directory, const char *what, struct error *err);
+
+// More than one, because the renewals of the last starts may have failed, or may arrive late.
+enum { HOST_STARTS = 8 };
+struct host_starts {
+    uint64_t numbers[HOST_STARTS]; // newest first; 0: none
+};
+
+// Reads the file "starts". A missing file has no numbers.
+void host_starts_read(struct host_starts *starts, const char *directory);
+// Begins a start, and returns its number. `seen` is the number in the host's last renewal. If the
+// file can't be written, as on a full disk, this start takes over that number.
+uint64_t host_starts_begin(struct host_starts *starts, const char *directory, uint64_t seen);

@@ -1,0 +1,64 @@
+#include "cluster/records/host_directory.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/files/replace_file.h"
+
+int host_file_write(const char *directory, const char *name, const char *text, struct error *err)
+{
+    int r = replace_file_in(directory, name, text, 0600);
+    return r ? error_set_errno(err, -r, "'%s/%s' can't be written", directory, name) : 0;
+}
+
+int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct error *err)
+{
+    char path[PATH_MAX];
+    int n = snprintf(path, sizeof(path), "%s/" HOST_NAME_FILE, directory);
+    FILE *file = n < 0 || (size_t)n >= sizeof(path) ? NULL : fopen(path, "re");
+    name[0] = 0;
+    if (!file)
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s' can't be read", path);
+    if (!fgets(name, NAME_LIMIT + 1, file))
+        name[0] = 0;
+    fclose(file);
+    return name_is_valid(name) ? 0 : error_set(err, EINVAL, "'%s' has no host's name", path);
+}
+
+static int host_directory_remove_files(int at, const char *name, struct error *err)
+{
+    int fd = openat(at, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
+    const struct dirent *entry;
+    if (!dir)
+        return error_set_errno(err, errno, "'%s' can't be read", name);
+    int r = 0;
+    // The mark goes last, so that an interrupted attempt continues.
+    while (!r && (entry = readdir(dir)))
+        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
+            strcmp(entry->d_name, HOST_LEFT_FILE) != 0 && strcmp(entry->d_name, "tls") != 0 &&
+            unlinkat(fd, entry->d_name, 0) != 0)
+            r = error_set_errno(err, errno, "'%s/%s' can't be removed", name, entry->d_name);
+    if (!r && faccessat(fd, "tls", F_OK, 0) == 0) {
+        r = host_directory_remove_files(fd, "tls", err);
+        if (!r && unlinkat(fd, "tls", AT_REMOVEDIR) != 0)
+            r = error_set_errno(err, errno, "'%s/tls' can't be removed", name);
+    }
+    closedir(dir);
+    return r;
+}
+
+int host_left_clear(const char *directory, struct error *err)
+{
+    char path[PATH_MAX];
+    int n = snprintf(path, sizeof(path), "%s/" HOST_LEFT_FILE, directory);
+    if (n < 0 || (size_t)n >= sizeof(path) || access(path, F_OK) != 0)
+        return 0;
+    int r = host_directory_remove_files(AT_FDCWD, directory, err);
+    return r || unlink(path) == 0 ? r : error_set_errno(err, errno, "'%s' can't be removed", path);
+}

@@ -1,0 +1,17 @@
+// Files in ferryd's data directory that say which host it is.
+#pragma once
+
+#include "base/error.h"
+#include "base/ids.h"
+
+// Writes a small file there in one step, with a message on failure.
+int host_file_write(const char *directory, const char *name, const char *text, struct error *err);
+
+// This file marks the directory of a host that has left its cluster.
+#define HOST_LEFT_FILE "left"
+// Empties the directory if the file is there. Then the host can join a cluster again.
+int host_left_clear(const char *directory, struct error *err);
+// The file with the name that a host has in its cluster.
+#define HOST_NAME_FILE "name"
+// Reads it, or "" if there is none, as after an upgrade.
+int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct error *err);

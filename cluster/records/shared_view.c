@@ -1,0 +1,334 @@
+#include "cluster/records/shared_view.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "base/clock.h"
+#include "base/log.h"
+
+enum { CATCH_UP_MS = 500 };
+#define RETRY_NS (200 * NSEC_PER_MSEC)
+#define CHECK_NS (60 * NSEC_PER_SEC) // a watch without any change
+
+// ---- the watch ----
+
+static bool concerns_machines(enum record_kind kind)
+{
+    return kind == RECORD_SETTINGS || kind == RECORD_HOST || kind == RECORD_HOST_STATUS ||
+           kind == RECORD_MACHINE || kind == RECORD_OWNER || kind == RECORD_TOMBSTONE;
+}
+
+// Whether this host's agent has to know a change of this record. Hosts also give names to new
+// machines of others in their networks.
+static bool concerns_host(const struct shared_view *shared, const struct record_key *key)
+{
+    const char *host = atomic_load(&shared->host);
+    const struct machine_entry *entry =
+        key->kind == RECORD_OWNER ? record_view_machine(&shared->view, key->name) : NULL;
+    if (key->kind != RECORD_OWNER)
+        return concerns_machines(key->kind);
+    return host && entry &&
+           (strcmp(entry->owner.host, host) == 0 ||
+            strcmp(entry->owner.migration.target, host) == 0);
+}
+
+static void report_operation(struct shared_view *shared, const struct record_key *key,
+                             const struct store_key_value *kv)
+{
+    struct record record = {.key = *key};
+    if (!shared->operation || record_decode(key->kind, kv->value, &record.value, NULL))
+        return;
+    record.value.mod = kv->mod_revision;
+    shared->operation(shared->context, &record);
+    record_free(key->kind, &record.value);
+}
+
+static int shared_view_take_event(struct shared_view *shared, bool gone,
+                                  const struct store_key_value *kv, struct error *err)
+{
+    struct record_key key;
+    if (record_key_parse(kv->key, &key))
+        return 0; // a kind of a later version
+    shared->changes += concerns_machines(key.kind);
+    if (key.kind == RECORD_OPERATION) {
+        if (!gone)
+            report_operation(shared, &key, kv);
+        return 0;
+    }
+    bool here = concerns_host(shared, &key);
+    int r = 0;
+    if (gone)
+        record_view_remove(&shared->view, &key);
+    else
+        r = record_view_take(&shared->view, kv, err);
+    shared->changes_here += here || concerns_host(shared, &key);
+    return r;
+}
+
+// Takes one frame of the watch. It has all changes of some revisions, or says up to which revision
+// there were none.
+static int shared_view_take_frame(struct shared_view *shared, struct byte_reader *r,
+                                  struct error *err)
+{
+    enum store_status status = (enum store_status)byte_reader_u8(r);
+    uint64_t revision = byte_reader_u64(r);
+    if (status != STORE_OK)
+        return error_set(err, EAGAIN, "store: %s", store_status_text(status));
+    uint32_t count = byte_reader_u32(r);
+    int error = 0;
+    for (uint32_t i = 0; i < count && !r->failed && !error; i++) {
+        struct store_key_value kv;
+        uint8_t kind = byte_reader_u8(r);
+        if (store_key_value_decode(r, &kv))
+            error = shared_view_take_event(shared, kind != STORE_PUT, &kv, err);
+    }
+    if (r->failed)
+        return error_set(err, EBADMSG, "the store has sent an event that can't be decoded");
+    if (!error)
+        shared->view.revision = revision;
+    return error;
+}
+
+// Takes what has arrived, without waiting.
+static int take_changes(struct shared_view *shared, struct error *err)
+{
+    int r = 0;
+    while (!r) {
+        struct byte_reader payload;
+        uint16_t type;
+        r = store_client_next(shared->watch, 0, &type, &payload, err);
+        if (!r && type == PROTOCOL_EVENTS)
+            r = shared_view_take_frame(shared, &payload, err);
+    }
+    return r == -ETIMEDOUT ? 0 : r;
+}
+
+// ---- the thread ----
+
+static int shared_view_read_all(struct shared_view *shared, struct error *err)
+{
+    struct record_view fresh, *view = &shared->view;
+    record_view_init(&fresh);
+    int r = record_client_read(&shared->records, &fresh, err);
+    // A member of etcd that was paused can show an older state. What others have decided since then
+    // would seem not to have happened.
+    if (!r && fresh.revision < view->revision &&
+        fresh.settings.generation == view->settings.generation)
+        r = error_set(err, EAGAIN, "store: it has an older state than before");
+    if (r) {
+        record_view_free(&fresh);
+        return r;
+    }
+    pthread_rwlock_wrlock(&shared->lock);
+    record_view_free(view);
+    *view = fresh;
+    shared->changes++;
+    shared->changes_here++;
+    shared->rereads++;
+    pthread_rwlock_unlock(&shared->lock);
+    record_client_learn(&shared->records, view, err);
+    // Without a watch, everything is read again soon.
+    if (record_client_watch(&shared->records, view->revision + 1, &shared->watch, err) == 0)
+        sleeper_add(&shared->sleeper, store_client_descriptor(shared->watch));
+    return 0;
+}
+
+static void learn_time(struct shared_view *shared)
+{
+    const char *host = atomic_load(&shared->host);
+    if (!host)
+        return;
+    common_clock_learn(&shared->clock, &shared->view, host, clock_boottime_ns(),
+                       clock_realtime_ns() / NSEC_PER_MSEC);
+    long error = shared->clock.error_ms;
+    if (error && !atomic_load(&shared->clock_error))
+        log_warning("this host's clock is %ld s %s that of most hosts: set it (timedatectl)",
+                    labs(error) / 1000, error > 0 ? "ahead of" : "behind");
+    atomic_store(&shared->clock_error, error);
+    atomic_store(&shared->clock_offset, shared->clock.offset_ms);
+}
+
+// Tells the other threads up to which revision the view is complete. 0: it isn't.
+static void shared_view_publish(struct shared_view *shared, uint64_t through,
+                                const bool changed[SHARED_VIEW_FOLLOWERS])
+{
+    pthread_mutex_lock(&shared->progress);
+    shared->through = through;
+    shared->generation = shared->view.settings.generation;
+    pthread_cond_broadcast(&shared->progressed);
+    for (int i = 0; i < SHARED_VIEW_FOLLOWERS; i++)
+        if (changed[i] && shared->followers[i])
+            sleeper_wake(shared->followers[i]);
+    pthread_mutex_unlock(&shared->progress);
+}
+
+// Without renewals, the watch brings nothing for most revisions. So it has to be asked when a
+// thread waits for one.
+static void ask_for_wanted(struct shared_view *shared)
+{
+    pthread_mutex_lock(&shared->progress);
+    uint64_t wanted = shared->wanted;
+    shared->wanted = 0;
+    pthread_mutex_unlock(&shared->progress);
+    if (wanted && shared->watch)
+        store_client_ask_progress(shared->watch, wanted);
+}
+
+static void shared_view_update(struct shared_view *shared)
+{
+    struct error err = {0};
+    uint64_t before = shared->changes, before_here = shared->changes_here;
+    int r = shared->watch ? 0 : shared_view_read_all(shared, &err);
+    ask_for_wanted(shared);
+    pthread_rwlock_wrlock(&shared->lock);
+    if (!r && shared->watch)
+        r = take_changes(shared, &err);
+    learn_time(shared);
+    pthread_rwlock_unlock(&shared->lock);
+    const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
+                            [FOLLOWS_ALL] = shared->changes != before};
+    shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
+    if (r) {
+        store_client_destroy(shared->watch);
+        shared->watch = NULL;
+    }
+}
+
+static void *follow_store(void *opaque)
+{
+    struct shared_view *shared = opaque;
+    while (!atomic_load(&shared->stop)) {
+        bool followed = shared->watch;
+        shared_view_update(shared);
+        if (followed && !shared->watch)
+            continue; // the watch has ended, so read everything now
+        sleeper_sleep(&shared->sleeper,
+                      clock_boottime_ns() + (shared->watch ? CHECK_NS : RETRY_NS));
+    }
+    return NULL;
+}
+
+int shared_view_start(struct shared_view *shared, const struct record_client *records,
+                      struct error *err)
+{
+    pthread_rwlockattr_t attributes;
+    pthread_condattr_t clock;
+    shared->records = *records;
+    record_view_init(&shared->view);
+    // Otherwise readers that follow each other without a pause would keep the view from changing.
+    pthread_rwlockattr_init(&attributes);
+    pthread_rwlockattr_setkind_np(&attributes, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
+    pthread_rwlock_init(&shared->lock, &attributes);
+    pthread_rwlockattr_destroy(&attributes);
+    pthread_mutex_init(&shared->progress, NULL);
+    pthread_condattr_init(&clock);
+    pthread_condattr_setclock(&clock, CLOCK_MONOTONIC);
+    pthread_cond_init(&shared->progressed, &clock);
+    pthread_condattr_destroy(&clock);
+    int r = sleeper_open(&shared->sleeper, err);
+    if (r)
+        return r;
+    r = pthread_create(&shared->thread, NULL, follow_store, shared);
+    if (r) {
+        sleeper_close(&shared->sleeper);
+        return error_set_errno(err, r, "starting the thread that follows the store");
+    }
+    shared->running = true;
+    return 0;
+}
+
+void shared_view_stop(struct shared_view *shared)
+{
+    if (!shared->running)
+        return;
+    atomic_store(&shared->stop, true);
+    sleeper_wake(&shared->sleeper);
+    pthread_join(shared->thread, NULL);
+    shared->running = false;
+    sleeper_close(&shared->sleeper);
+    store_client_destroy(shared->watch);
+    shared->watch = NULL;
+    record_client_close(&shared->records);
+    record_view_free(&shared->view);
+    pthread_cond_destroy(&shared->progressed);
+    pthread_mutex_destroy(&shared->progress);
+    pthread_rwlock_destroy(&shared->lock);
+}
+
+// ---- other threads ----
+
+void shared_view_set_follower(struct shared_view *shared, enum shared_view_follower which,
+                              const struct sleeper *sleeper)
+{
+    pthread_mutex_lock(&shared->progress);
+    shared->followers[which] = sleeper;
+    pthread_mutex_unlock(&shared->progress);
+}
+
+void shared_view_report_operations(struct shared_view *shared,
+                                   void (*operation)(void *context, const struct record *record),
+                                   void *context)
+{
+    pthread_rwlock_wrlock(&shared->lock);
+    shared->operation = operation;
+    shared->context = context;
+    pthread_rwlock_unlock(&shared->lock);
+}
+
+// Waits until the view has what the store has now.
+static int await_present(struct shared_view *shared, struct record_client *records,
+                         const struct record_view *last, struct error *err)
+{
+    uint64_t revision, limit;
+    if (!shared->running)
+        return error_set(err, EBUSY, "this ferryd doesn't follow the store");
+    int r = record_client_revision(records, &revision, err);
+    if (r)
+        return r;
+    limit = clock_monotonic_ns() + CATCH_UP_MS * NSEC_PER_MSEC;
+    const struct timespec end = {.tv_sec = (time_t)(limit / NSEC_PER_SEC),
+                                 .tv_nsec = (long)(limit % NSEC_PER_SEC)};
+    pthread_mutex_lock(&shared->progress);
+    // The caller's own changes may be later than an old state. After a restore, revisions begin
+    // anew.
+    if (revision < last->revision && last->settings.generation == shared->generation)
+        revision = last->revision;
+    if (shared->records.without_renewals && shared->through < revision) {
+        shared->wanted = revision > shared->wanted ? revision : shared->wanted;
+        sleeper_wake(&shared->sleeper);
+    }
+    while (!r && (!shared->through || shared->through < revision))
+        r = pthread_cond_timedwait(&shared->progressed, &shared->progress, &end);
+    pthread_mutex_unlock(&shared->progress);
+    return r ? error_set(err, EBUSY, "this ferryd hasn't read the latest changes of the store yet")
+             : 0;
+}
+
+int shared_view_begin(struct shared_view *shared, struct record_client *records,
+                      struct record_view *view, struct error *err)
+{
+    int r = await_present(shared, records, view, err);
+    if (r)
+        return r;
+    pthread_rwlock_rdlock(&shared->lock);
+    *view = shared->view;
+    return 0;
+}
+
+int shared_view_begin_alone(struct shared_view *shared, struct record_client *records,
+                            struct record_view *view, struct error *err)
+{
+    int r = await_present(shared, records, view, err);
+    if (r)
+        return r;
+    pthread_rwlock_wrlock(&shared->lock);
+    *view = shared->view;
+    return 0;
+}
+
+void shared_view_end(struct shared_view *shared)
+{
+    pthread_rwlock_unlock(&shared->lock);
+}

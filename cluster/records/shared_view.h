@@ -1,0 +1,84 @@
+// The records of the cluster, for all parts of this ferryd: the agent, the manager and the API.
+//
+// One thread keeps one view up to date by a watch at this host's own member. It reads everything
+// again only if the watch fails. That happens if its member has lost the leader, or if a compaction
+// overtook the watch.
+//
+// shared_view_begin() returns what a linearizable read would have returned. For this it reads the
+// store's present revision, linearizably, and waits until the view has reached it. Reads of etcd
+// may go back to an earlier revision after a pause, but the view never does.
+#pragma once
+
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "base/sleeper.h"
+#include "cluster/records/common_clock.h"
+#include "cluster/records/record_client.h"
+
+// Who sleeps until the records change. Renewals never count.
+enum shared_view_follower {
+    FOLLOWS_HOST, // changes that this host's agent has to know
+    FOLLOWS_ALL,  // changes of all hosts and machines
+    SHARED_VIEW_FOLLOWERS,
+};
+
+struct shared_view {
+    // Set before the start.
+    struct record_client records;
+    // This host's name, or NULL while it isn't known.
+    const char *_Atomic host;
+
+    pthread_t thread;
+    bool running;
+    atomic_bool stop;
+    struct sleeper sleeper;
+    atomic_long clock_error, clock_offset; // of the common clock
+
+    pthread_rwlock_t lock; // guards these; readers hold it while they use the view
+    struct record_view view;
+    uint64_t changes; // of hosts, machines and settings, since the start
+    uint64_t rereads; // how often everything was read
+    // Gets each operation that is written, because views don't hold these. After everything was
+    // read again, some may have been missed.
+    void (*operation)(void *context, const struct record *record);
+    void *context;
+
+    pthread_mutex_t progress; // guards these
+    pthread_cond_t progressed;
+    uint64_t through;    // the view has all changes up to this revision; 0: it was never read
+    uint64_t wanted;     // another thread waits for this revision; 0: none
+    uint32_t generation; // of the store
+    const struct sleeper *followers[SHARED_VIEW_FOLLOWERS];
+
+    // Only for the thread.
+    struct store_client *watch; // NULL: everything must be read
+    struct common_clock clock;
+    uint64_t changes_here; // that this host's agent has to know
+};
+
+int shared_view_start(struct shared_view *shared, const struct record_client *records,
+                      struct error *err);
+// No thread may use the view any more.
+void shared_view_stop(struct shared_view *shared);
+
+// Sets the threads that changes wake. NULL: none.
+void shared_view_set_follower(struct shared_view *shared, enum shared_view_follower which,
+                              const struct sleeper *sleeper);
+// Sets who gets the operations. NULL: they are dropped.
+void shared_view_report_operations(struct shared_view *shared,
+                                   void (*operation)(void *context, const struct record *record),
+                                   void *context);
+
+// Lets *view refer to the records until shared_view_end(). No thread changes them meanwhile. *view
+// must be the caller's last view, or empty: an older state than that one, and than the changes that
+// the caller has committed since, isn't shown. `records` reads the store's revision. Returns 0,
+// -EAGAIN if the store doesn't answer, or -EBUSY if the view is behind. After an error there is
+// nothing to end.
+int shared_view_begin(struct shared_view *shared, struct record_client *records,
+                      struct record_view *view, struct error *err);
+// The same, and no other thread reads the records meanwhile. So the caller may change them for a
+// moment.
+int shared_view_begin_alone(struct shared_view *shared, struct record_client *records,
+                            struct record_view *view, struct error *err);
+void shared_view_end(struct shared_view *shared);

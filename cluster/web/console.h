@@ -1,8 +1,0 @@
-// GET /v1/machines/{name}/console: a machine's console as a WebSocket.
-#pragma once
-
-#include "cluster/web/web_stream.h"
-
-// For web_stream_routes.
-int console_open(struct web_stream *stream, const struct web_request *request, const char **code,
-                 struct error *err);

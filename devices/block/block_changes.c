@@ -1,0 +1,50 @@
+#include "devices/block/block_changes.h"
+
+#include <errno.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+
+int block_changes_init(struct block_changes *changes, uint64_t size)
+{
+    changes->word_count = size / BLOCK_CHANGES_WORD + 1;
+    changes->words = calloc(changes->word_count, sizeof(*changes->words));
+    return changes->words ? 0 : -ENOMEM;
+}
+
+void block_changes_free(struct block_changes *changes)
+{
+    free(changes->words);
+    *changes = (struct block_changes){0};
+}
+
+uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length)
+{
+    uint64_t first = offset / BLOCK_CHANGES_CLUSTER, fresh = 0;
+    uint64_t last = length ? (offset + length - 1) / BLOCK_CHANGES_CLUSTER : 0;
+    for (uint64_t at = first; length && at <= last && at / 64 < changes->word_count;
+         at = (at / 64 + 1) * 64) {
+        uint64_t mask = UINT64_MAX << at % 64;
+        if (at / 64 == last / 64)
+            mask &= UINT64_MAX >> (63 - last % 64);
+        uint64_t before = atomic_fetch_or(&changes->words[at / 64], mask);
+        fresh += (uint64_t)__builtin_popcountll(mask & ~before);
+    }
+    atomic_fetch_add(&changes->marked, fresh);
+    return fresh * BLOCK_CHANGES_CLUSTER;
+}
+
+uint64_t block_changes_take(struct block_changes *changes, uint64_t word)
+{
+    // Most words are empty, and reading them costs less.
+    uint64_t marks =
+        atomic_load(&changes->words[word]) ? atomic_exchange(&changes->words[word], 0) : 0;
+    atomic_fetch_sub(&changes->marked, (uint64_t)__builtin_popcountll(marks));
+    return marks;
+}
+
+uint64_t block_changes_bytes(const struct block_changes *changes)
+{
+    // A mark may be taken before it is counted.
+    int64_t marked = (int64_t)atomic_load(&changes->marked);
+    return marked > 0 ? (uint64_t)marked * BLOCK_CHANGES_CLUSTER : 0;
+}

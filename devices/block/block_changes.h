@@ -1,0 +1,32 @@
+// Which parts of a disk were written since they were copied, for a copy that is made while the
+// guest uses the disk.
+//
+// Invariant: a write is marked after it has ended. So whoever takes a mark and then reads the disk
+// gets what was written, or finds another mark later.
+//
+// Threads: the disk's I/O thread marks, and any thread takes. There is no lock.
+#pragma once
+
+#include <stdint.h>
+
+enum {
+    BLOCK_CHANGES_CLUSTER = 4096, // bytes for each mark
+    BLOCK_CHANGES_WORD = 64 * BLOCK_CHANGES_CLUSTER,
+};
+
+struct block_changes {
+    _Atomic uint64_t *words; // cluster n is bit n % 64 of word n / 64
+    uint64_t word_count;
+    _Atomic uint64_t marked; // clusters
+};
+
+// Without marks, for a disk of `size` bytes. 0 or -ENOMEM.
+int block_changes_init(struct block_changes *changes, uint64_t size);
+void block_changes_free(struct block_changes *changes);
+// Marks a range of the disk. What lies behind its end is ignored. Returns how many bytes had no
+// mark before.
+uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length);
+// Returns the marks of one word and removes them.
+uint64_t block_changes_take(struct block_changes *changes, uint64_t word);
+// The number of marked bytes.
+uint64_t block_changes_bytes(const struct block_changes *changes);

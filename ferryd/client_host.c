@@ -1,0 +1,568 @@
+#include "ferryd/client_host.h"
+
+#include <bsd/sys/queue.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/log.h"
+#include "cluster/member/client_host_file.h"
+#include "cluster/member/host_files.h"
+#include "cluster/member/subject.h"
+#include "ferryd/client_host_poll.h"
+#include "store/net/bridge.h"
+#include "store/state/state_machine.h"
+
+enum {
+    TICK_MS = 200,
+    DENIALS = 3, // in a row; a single denial may come from a member that is behind
+    HINT_BYTES = 512,
+};
+
+#define POLL_INTERVAL_NS NSEC_PER_SEC
+#define DIAL_NS          NSEC_PER_SEC       // then the relay tries another member
+#define AVOID_NS         (2 * NSEC_PER_SEC) // time for which an unreachable member is tried last
+#define RELAY_NS         (5 * NSEC_PER_SEC) // then the local connection is closed
+#define CALLER_NS        (10 * NSEC_PER_SEC)
+
+// A local connection that is relayed to the store.
+struct relayed {
+    LIST_ENTRY(relayed) link;
+    struct client_host *host;
+    int fd;                        // -1 once the bridge owns it
+    struct connection *connection; // to a member, until the bridge owns it
+    struct bridge *bridge;
+    unsigned member; // index of the member that is dialled
+    uint64_t begun, dialled;
+};
+
+// A connection at the port for clients.
+struct caller {
+    LIST_ENTRY(caller) link;
+    struct client_host *host;
+    struct connection *connection;
+    uint64_t since;
+};
+
+struct client_host {
+    const struct member_options *options;
+    const char *store;
+    uv_loop_t *loop;
+    struct client_host_file file;
+    uint64_t avoided[CLIENT_HOST_MEMBERS]; // until when, in the order of `file`
+    unsigned next;                         // the next member to try while the first one is avoided
+    struct tls_credentials *tls;
+    struct retired_list retired;
+    struct connection_set connections;
+    bool set_open;
+    uv_stream_t *listeners[4];
+    uv_poll_t relay_poll;
+    int relay_fd;
+    bool relay_open;
+    uv_timer_t timer;
+    bool timer_open, stopping, ended;
+    LIST_HEAD(, relayed) relayed;
+    LIST_HEAD(, caller) callers;
+    struct client_host_poll poll;
+    uv_work_t work;
+    bool polling, heard, in_contact;
+    uint64_t polled_at;
+    unsigned denials;
+    struct client_host_lists lists;
+};
+
+// ---- certificates ----
+
+static bool client_host_is_listed(const struct id_list *list, uint64_t id)
+{
+    for (size_t i = 0; i < list->count; i++)
+        if (list->ids[i] == id)
+            return true;
+    return false;
+}
+
+static const char *foreign_fault(const struct client_host *host, const struct tls_subject *subject)
+{
+    for (size_t i = 0; i < host->lists.refused_count; i++)
+        if (strcmp(host->lists.refused[i], subject->digest) == 0)
+            return "its host was removed from the cluster";
+    return NULL; // the CA that made it decides how long it is valid
+}
+
+const char *client_host_certificate_fault_later(struct client_host *host,
+                                                const struct tls_subject *subject)
+{
+    uint64_t id, now = clock_realtime_ns() / NSEC_PER_SEC;
+    // Only clients' certificates are checked for expiry here: a host renews its own and uses the
+    // new one for its next connection.
+    if (subject->client && subject->ends >= 0 && now > (uint64_t)subject->ends)
+        return "it has expired";
+    if (!host->options->own_tls)
+        return foreign_fault(host, subject);
+    if (!subject_id(subject, &id))
+        return "it wasn't made by this version of ferry, or for something else";
+    if (subject->client)
+        return client_host_is_listed(&host->lists.revoked, id) ? "it was taken back" : NULL;
+    return client_host_is_listed(&host->lists.gone, id) ? "its host was removed from the cluster"
+                                                        : NULL;
+}
+
+const char *client_host_certificate_fault(struct client_host *host,
+                                          const struct tls_subject *subject)
+{
+    uint64_t now = clock_realtime_ns() / NSEC_PER_SEC;
+    if (subject->ends >= 0 && now > (uint64_t)subject->ends)
+        return "it has expired";
+    if (!host->heard)
+        return "this host hasn't heard yet which ones are good: try again";
+    return client_host_certificate_fault_later(host, subject);
+}
+
+// ---- the relay ----
+
+static void relayed_free(struct relayed *one)
+{
+    if (one->connection)
+        connection_close(one->connection);
+    if (one->fd >= 0)
+        close(one->fd);
+    LIST_REMOVE(one, link);
+    free(one);
+}
+
+static void client_host_bridge_ended(void *context, const char *reason)
+{
+    struct relayed *one = context;
+    one->bridge = NULL;
+    relayed_free(one);
+}
+
+// Returns the last known leader, unless it is avoided. Then the members are tried in turn.
+static unsigned choose_member(struct client_host *host, uint64_t now)
+{
+    if (now >= host->avoided[0])
+        return 0;
+    for (unsigned i = 0; i < host->file.count; i++) {
+        unsigned one = host->next++ % host->file.count;
+        if (now >= host->avoided[one])
+            return one;
+    }
+    return host->next++ % host->file.count;
+}
+
+static const struct connection_callbacks relay_callbacks;
+
+static void avoid(const struct relayed *one)
+{
+    one->host->avoided[one->member] = clock_monotonic_ns() + AVOID_NS;
+}
+
+static void dial(struct relayed *one)
+{
+    struct client_host *host = one->host;
+    one->dialled = clock_monotonic_ns();
+    one->member = choose_member(host, one->dialled);
+    one->connection = connection_dial(&host->connections, host->file.members[one->member],
+                                      host->tls, &relay_callbacks, one);
+    if (!one->connection)
+        avoid(one);
+}
+
+static void member_reached(void *owner, struct connection *connection)
+{
+    struct relayed *one = owner;
+    one->connection = NULL;
+    // If the local side has closed the connection, its request is no longer needed.
+    struct pollfd state = {.fd = one->fd, .events = 0};
+    if (poll(&state, 1, 0) > 0) {
+        connection_close(connection);
+        relayed_free(one);
+        return;
+    }
+    if (bridge_create(&one->bridge, one->host->loop, connection, one->fd, NULL, 0,
+                      client_host_bridge_ended, one) == 0) {
+        one->fd = -1;
+        return;
+    }
+    connection_close(connection);
+    relayed_free(one);
+}
+
+// The next tick dials again. Dialling here could end in a loop of failures.
+static void member_lost(void *owner, struct connection *connection, const char *reason)
+{
+    struct relayed *one = owner;
+    log_debug("no connection to %s: %s", one->host->file.members[one->member], reason);
+    one->connection = NULL;
+    avoid(one);
+}
+
+// A member sends nothing before the bridge owns the connection, so this is an error.
+static void too_early(void *owner, struct connection *connection, const uint8_t *bytes,
+                      size_t length)
+{
+    struct relayed *one = owner;
+    relayed_free(one);
+}
+
+static const struct connection_callbacks relay_callbacks = {
+    .ready = member_reached, .closed = member_lost, .bytes = too_early};
+
+static void relay_accept(uv_poll_t *poll, int status, int events)
+{
+    struct client_host *host = poll->data;
+    int fd = status < 0 || host->stopping ? -1 : local_socket_accept(host->relay_fd);
+    if (fd < 0)
+        return;
+    struct relayed *one = calloc(1, sizeof(*one));
+    if (!one) {
+        close(fd);
+        return;
+    }
+    one->host = host;
+    one->fd = fd;
+    one->begun = clock_monotonic_ns();
+    LIST_INSERT_HEAD(&host->relayed, one, link);
+    dial(one);
+}
+
+static void relay_tick(struct client_host *host, uint64_t now)
+{
+    struct relayed *one, *next;
+    LIST_FOREACH_SAFE (one, &host->relayed, link, next) {
+        if (one->bridge)
+            continue;
+        if (now - one->begun > RELAY_NS) {
+            relayed_free(one);
+            continue;
+        }
+        if (one->connection && now - one->dialled > DIAL_NS) {
+            connection_close(one->connection);
+            one->connection = NULL;
+            avoid(one);
+        }
+        if (!one->connection)
+            dial(one);
+    }
+}
+
+// ---- the port for clients ----
+
+static void caller_free(struct caller *caller)
+{
+    LIST_REMOVE(caller, link);
+    free(caller);
+}
+
+static void caller_end(struct caller *caller)
+{
+    connection_close(caller->connection);
+    caller_free(caller);
+}
+
+static void caller_closed(void *owner, struct connection *connection, const char *reason)
+{
+    caller_free(owner);
+}
+
+static void caller_ready(void *owner, struct connection *connection)
+{
+    struct caller *caller = owner;
+    struct client_host *host = caller->host;
+    struct tls_subject subject = {.client = false};
+    const char *fault = "it shows no certificate of this cluster";
+    if (connection_subject(connection, &subject))
+        fault = client_host_certificate_fault(host, &subject);
+    if (!fault)
+        connection_identified(connection);
+    if (!connection_speaks(connection, PROTOCOL_CONTROL) &&
+        !connection_speaks(connection, PROTOCOL_STREAM)) {
+        // This connection is for the store. It gets the address of a member.
+        if (!fault)
+            connection_limit_frames(connection, CONNECTION_FRAME_MAX);
+        return;
+    }
+    if (!fault && subject_is_client_host(&subject) &&
+        connection_speaks(connection, PROTOCOL_CONTROL))
+        fault = "a client host asks the store alone";
+    if (fault)
+        log_info("a client's certificate at %s was turned away: %s",
+                 connection_peer_address(connection), fault);
+    caller_free(caller);
+    host->options->remote(host->options->remote_context, connection, &subject, fault);
+}
+
+// The store isn't here, so the answer is the address of a member. A host that has no certificate
+// yet may know it too, because it needs it to join.
+static bool caller_frame(void *owner, struct connection *connection, uint16_t type,
+                         const uint8_t *payload, size_t length)
+{
+    struct caller *caller = owner;
+    uint8_t buffer[HINT_BYTES];
+    struct byte_writer w;
+    struct byte_reader r;
+    byte_reader_init(&r, payload, length);
+    uint64_t request = byte_reader_u64(&r);
+    if (type != PROTOCOL_REQUEST || r.failed)
+        return false;
+    byte_writer_init_fixed(&w, buffer, sizeof(buffer));
+    byte_writer_u64(&w, request);
+    store_answer_status(&w, STORE_NOT_LEADER, 0, 0);
+    byte_writer_string(&w, caller->host->file.members[0]);
+    if (!w.failed && connection_queued(connection) < MEMBER_CLIENT_QUEUE)
+        connection_send(connection, PROTOCOL_ANSWER, w.data, w.length);
+    return !w.failed;
+}
+
+static const struct connection_callbacks caller_callbacks = {
+    .ready = caller_ready, .frame = caller_frame, .closed = caller_closed};
+
+static void caller_accept(uv_stream_t *listener, int status)
+{
+    static const char *const protocols[] = {PROTOCOL_CONTROL, PROTOCOL_STREAM};
+    struct client_host *host = listener->data;
+    struct caller *caller = status < 0 ? NULL : calloc(1, sizeof(*caller));
+    if (!caller)
+        return;
+    caller->host = host;
+    caller->since = clock_monotonic_ns();
+    caller->connection =
+        connection_accept(&host->connections, listener, host->tls, &caller_callbacks, caller);
+    if (!caller->connection) {
+        free(caller);
+        return;
+    }
+    if (host->options->own_tls)
+        connection_admit_unauthenticated(caller->connection);
+    else
+        connection_admit_clients(caller->connection);
+    connection_offer(caller->connection, protocols, 2);
+    connection_limit_silence(caller->connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC,
+                             true);
+    LIST_INSERT_HEAD(&host->callers, caller, link);
+}
+
+static void callers_tick(struct client_host *host, uint64_t now)
+{
+    struct caller *caller, *next;
+    LIST_FOREACH_SAFE (caller, &host->callers, link, next) {
+        if (now - caller->since > CALLER_NS)
+            caller_end(caller);
+    }
+}
+
+struct connection *client_host_dial_host(struct client_host *host, const char *address,
+                                         const char *protocol,
+                                         const struct connection_callbacks *callbacks, void *owner)
+{
+    struct connection *connection = NULL;
+    if (host->tls && !host->stopping)
+        connection = connection_dial(&host->connections, address, host->tls, callbacks, owner);
+    if (connection) {
+        connection_offer(connection, &protocol, 1);
+        connection_limit_silence(connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC, true);
+    }
+    return connection;
+}
+
+// ---- polling the leader ----
+
+static void client_host_end(struct client_host *host, int error)
+{
+    if (host->ended || host->stopping)
+        return;
+    host->ended = true;
+    host->options->ended(host->options->context, error);
+}
+
+static void take_lists(struct client_host *host)
+{
+    struct client_host_poll *poll = &host->poll;
+    if (poll->has_lists) {
+        client_host_lists_free(&host->lists);
+        host->lists = poll->lists;
+        poll->lists = (struct client_host_lists){.sum = 0};
+        host->file = poll->file;
+        memset(host->avoided, 0, sizeof(host->avoided));
+    }
+    host->heard = true;
+}
+
+static void report_contact(struct client_host *host, bool in_contact)
+{
+    if (in_contact && !host->in_contact)
+        log_info("in contact with the cluster: %s leads", host->file.members[0]);
+    else if (!in_contact && host->in_contact)
+        log_warning("no contact with the cluster: %s", host->poll.err.message);
+    host->in_contact = in_contact;
+}
+
+static void poll_work(uv_work_t *work)
+{
+    client_host_poll(&((struct client_host *)work->data)->poll);
+}
+
+static void poll_done(uv_work_t *work, int status)
+{
+    struct client_host *host = work->data;
+    struct client_host_poll *poll = &host->poll;
+    struct error err = {0};
+    host->polling = false;
+    if (status || host->stopping || host->ended)
+        return;
+    bool gone = poll->status == STORE_MEMBER_NOT_FOUND || poll->status == STORE_DENIED;
+    host->denials = gone ? host->denials + 1 : 0;
+    if (poll->status == STORE_OK)
+        take_lists(host);
+    else
+        host->avoided[0] = clock_monotonic_ns() + AVOID_NS;
+    report_contact(host, poll->status == STORE_OK);
+    if (poll->renewed && member_tls_load(host->options, &host->tls, &host->retired, &err))
+        log_warning("renewing this host's certificate: %s", err.message);
+    else if (poll->renewed)
+        log_info("this host's certificate is a new one");
+    if (poll->other_cluster) {
+        log_error("at the members' addresses there is another cluster: this host stops");
+        client_host_end(host, EPROTO);
+    } else if (host->denials >= DENIALS) {
+        log_info("this host was removed from the cluster");
+        client_host_end(host, 0);
+    }
+}
+
+static void client_host_tick(uv_timer_t *timer)
+{
+    struct client_host *host = timer->data;
+    uint64_t now = clock_monotonic_ns();
+    if (host->ended || host->stopping)
+        return;
+    relay_tick(host, now);
+    callers_tick(host, now);
+    if (host->polling || (host->polled_at && now - host->polled_at < POLL_INTERVAL_NS))
+        return;
+    host->polled_at = now;
+    host->poll.file = host->file;
+    host->poll.known = host->heard ? host->lists.sum : 0;
+    host->work.data = host;
+    host->polling = uv_queue_work(host->loop, &host->work, poll_work, poll_done) == 0;
+}
+
+// ---- life ----
+
+static int client_host_start_relay(struct client_host *host, struct error *err)
+{
+    const char *path = host->store + strlen("unix:");
+    host->relay_fd = local_socket_listen(path, err);
+    if (host->relay_fd < 0)
+        return host->relay_fd;
+    int code = uv_poll_init(host->loop, &host->relay_poll, host->relay_fd);
+    host->relay_open = code == 0;
+    host->relay_poll.data = host;
+    if (!code)
+        code = uv_poll_start(&host->relay_poll, UV_READABLE, relay_accept);
+    return code ? error_set(err, -code, "event loop: %s", uv_strerror(code)) : 0;
+}
+
+static int ferryd_client_host_start(struct client_host *host, struct error *err)
+{
+    const struct member_options *o = host->options;
+    int r = client_host_file_load(&host->file, o->directory, err);
+    if (!r && o->tls_ca)
+        r = member_tls_load(host->options, &host->tls, &host->retired, err);
+    if (r)
+        return r;
+    int code = connection_set_init(&host->connections, host->loop);
+    host->set_open = code == 0;
+    if (!code)
+        code = uv_timer_init(host->loop, &host->timer);
+    host->timer_open = code == 0 && host->set_open;
+    if (code)
+        return error_set(err, -code, "event loop: %s", uv_strerror(code));
+    host->timer.data = host;
+    host->connections.peer_name = o->tls_name;
+    for (unsigned i = 0; i < o->listen_client_count && !r; i++)
+        r = connection_listen(host->loop, o->listen_client[i], caller_accept, host,
+                              &host->listeners[i], err);
+    if (!r)
+        r = client_host_start_relay(host, err);
+    if (!r)
+        uv_timer_start(&host->timer, client_host_tick, 0, TICK_MS);
+    return r;
+}
+
+int client_host_start(struct client_host **out, uv_loop_t *loop,
+                      const struct member_options *options, const char *store, struct error *err)
+{
+    struct client_host *host = calloc(1, sizeof(*host));
+    if (!host)
+        return error_set(err, ENOMEM, "out of memory");
+    host->options = options;
+    host->store = store;
+    host->loop = loop;
+    host->relay_fd = -1;
+    host->in_contact = true; // so that the log reports it if the first poll fails
+    host->poll.options = options;
+    LIST_INIT(&host->relayed);
+    LIST_INIT(&host->callers);
+    LIST_INIT(&host->retired);
+    int r = ferryd_client_host_start(host, err);
+    if (r) {
+        client_host_stop(host);
+        uv_run(loop, UV_RUN_DEFAULT);
+        client_host_free(host);
+        return r;
+    }
+    log_info("client host %016" PRIx64 " '%s': clients at %s, %u member%s known", host->file.id,
+             options->name, options->listen_client[0], host->file.count,
+             host->file.count == 1 ? "" : "s");
+    *out = host;
+    return 0;
+}
+
+void client_host_stop(struct client_host *host)
+{
+    struct relayed *one, *next;
+    if (host->stopping)
+        return;
+    host->stopping = true;
+    for (unsigned i = 0; i < host->options->listen_client_count; i++)
+        connection_unlisten(host->listeners[i]);
+    while (!LIST_EMPTY(&host->callers))
+        caller_end(LIST_FIRST(&host->callers));
+    LIST_FOREACH_SAFE (one, &host->relayed, link, next) {
+        if (one->bridge)
+            bridge_end(one->bridge, "ferryd stops");
+        else
+            relayed_free(one);
+    }
+    if (host->set_open)
+        connection_set_close(&host->connections, NULL);
+    if (host->relay_open)
+        uv_close((uv_handle_t *)&host->relay_poll, NULL);
+    if (host->timer_open)
+        uv_close((uv_handle_t *)&host->timer, NULL);
+}
+
+int client_host_reload_tls(struct client_host *host, struct error *err)
+{
+    return member_tls_load(host->options, &host->tls, &host->retired, err);
+}
+
+void client_host_free(struct client_host *host)
+{
+    if (!host)
+        return;
+    member_tls_free_retired(&host->retired);
+    if (host->relay_fd >= 0)
+        close(host->relay_fd);
+    client_host_poll_free(&host->poll);
+    client_host_lists_free(&host->lists);
+    tls_credentials_free(host->tls);
+    free(host);
+}

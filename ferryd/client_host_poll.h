@@ -1,0 +1,42 @@
+// A client host polls the leader for the members' addresses and for revoked certificates. It also
+// gets a new certificate for itself when a third of the old one's time is left.
+//
+// A poll blocks until the answers have arrived. Only one may run at a time.
+#pragma once
+
+#include "base/error.h"
+#include "cluster/member/client_host_file.h"
+#include "cluster/member/member.h"
+#include "store/client/client.h"
+
+struct id_list {
+    uint64_t *ids;
+    size_t count;
+};
+
+struct client_host_lists {
+    uint32_t sum; // checksum of the answer with these lists; 0: none received yet
+    struct id_list gone, revoked;
+    char (*refused)[TLS_NAME_SIZE]; // digests of refused certificates from other CAs
+    size_t refused_count;
+};
+
+struct client_host_poll {
+    const struct member_options *options; // set once
+    // The current members. An answer with other members changes this and the file in the directory.
+    struct client_host_file file;
+    uint32_t known; // checksum of the lists that the caller already has
+    // The result.
+    enum store_status status;
+    struct error err;
+    bool other_cluster, has_lists, renewed;
+    struct client_host_lists lists;
+    // Kept for the next poll.
+    struct store_client *client;
+    char addresses[2048];
+    uint64_t renew_again; // CLOCK_MONOTONIC
+};
+
+void client_host_poll(struct client_host_poll *poll);
+void client_host_poll_free(struct client_host_poll *poll);
+void client_host_lists_free(struct client_host_lists *lists);

@@ -1,0 +1,624 @@
+#include "ferryd/daemon.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "api/api.h"
+#include "api/confirmations.h"
+#include "api/metrics/metrics.h"
+#include "api/metrics/sampler.h"
+#include "api/remote.h"
+#include "api/web/events.h"
+#include "api/web/web.h"
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/files/confined_path.h"
+#include "base/files/data_dir.h"
+#include "base/files/replace_file.h"
+#include "base/host_port.h"
+#include "base/log.h"
+#include "base/tls/tls.h"
+#include "cluster/agent/agent_driver.h"
+#include "cluster/manager/manager_driver.h"
+#include "cluster/manager/record_cleaner.h"
+#include "cluster/member/member.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/origins.h"
+#include "ferryd/optional_parts.h"
+#include "store/net/connection.h"
+
+enum { POLL_SETTINGS_MS = 300 };
+
+struct host_daemon {
+    struct host_daemon_options options;
+    uv_loop_t *loop;
+    char store[LOCAL_SOCKET_PATH_LIMIT + 8];
+    char listen[RECORD_ADDRESS_SIZE]; // address for incoming migrations
+    char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE];
+    int lock_fd, identity_fd; // hold the locks on the runtime directory and on the identity
+    struct shared_view shared;
+    struct host_lease lease;
+    struct agent_driver agent;
+    struct manager_driver manager;
+    struct record_cleaner cleaner;
+    struct api api;
+    struct remote remote;
+    struct confirmations confirmations;
+    struct control_service streams;
+    struct metrics metrics;
+    struct web *web, *metrics_port;
+    struct optional_parts optional;
+    uv_timer_t timer; // runs until the cluster is initialised
+    uv_work_t work, join;
+    void (*stopped)(void *context);
+    void *stopped_context;
+    bool timer_open, polling, stopping, started;
+    struct record settings;
+};
+
+// ---- before the member ----
+
+static int take_host_lock(struct host_daemon *daemon, struct error *err)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
+    const struct runtime_dir *dir = &daemon->agent.local.dir;
+    daemon->lock_fd =
+        openat(dir->fd, ".ferryd.lock", O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (daemon->lock_fd < 0)
+        return error_set_errno(err, errno, "'%s/.ferryd.lock'", dir->path);
+    if (fcntl(daemon->lock_fd, F_OFD_SETLK, &lock) != 0)
+        return error_set(err, EBUSY,
+                         "another ferryd runs for '%s': a host has one (or give this one a "
+                         "--runtime-dir of its own)",
+                         dir->path);
+    return 0;
+}
+
+static int daemon_read_word(const char *path, char *out, size_t size)
+{
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return -errno;
+    int r = fgets(out, (int)size, file) ? 0 : -ENODATA;
+    fclose(file);
+    out[strcspn(out, "\n")] = 0;
+    return r;
+}
+
+// Two processes with one identity would both start the host's machines. They may have different
+// runtime directories, so the lock there isn't enough.
+static int lock_identity(struct host_daemon *daemon, const char *path, struct error *err)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
+    daemon->identity_fd = open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    if (daemon->identity_fd < 0)
+        return error_set_errno(err, errno, "'%s'", path);
+    if (fcntl(daemon->identity_fd, F_OFD_SETLK, &lock) != 0)
+        return error_set(err, EBUSY,
+                         "another ferryd uses the data directory '%s': end it, or give this one a "
+                         "--data directory of its own",
+                         daemon->options.data);
+    return 0;
+}
+
+// Reads the host's identity, or creates it with the data directory. A host that has lost that
+// directory gets a new identity.
+static int obtain_identity(struct host_daemon *daemon, struct error *err)
+{
+    char path[PATH_MAX], text[UUID_TEXT_SIZE + 1];
+    struct uuid uuid;
+    snprintf(path, sizeof(path), "%s/host-id", daemon->options.data);
+    int r = daemon_read_word(path, daemon->identity, sizeof(daemon->identity));
+    if (r == 0 && uuid_parse(daemon->identity, &uuid) == 0)
+        return lock_identity(daemon, path, err);
+    if (r != -ENOENT)
+        return error_set(err, EINVAL, "'%s' doesn't hold this host's identity", path);
+    if (uuid_generate_random(&uuid))
+        return error_set(err, EIO, "this host gives no random bytes");
+    uuid_format(&uuid, daemon->identity);
+    snprintf(text, sizeof(text), "%s\n", daemon->identity);
+    r = replace_file_in(daemon->options.data, "host-id", text, 0600);
+    return r ? error_set_errno(err, -r, "writing '%s'", path) : lock_identity(daemon, path, err);
+}
+
+// Describes the processes that this one can see (struct owner_record).
+static void describe_place(const char *boot_id, char out[RECORD_PLACE_SIZE])
+{
+    char name[32];
+    ssize_t n = readlink("/proc/self/ns/pid", name, sizeof(name) - 1); // "pid:[4026531836]"
+    name[n > 0 ? n : 0] = 0;
+    const char *number = name + strcspn(name, "[");
+    snprintf(out, RECORD_PLACE_SIZE, "%s/%.*s", boot_id,
+             (int)strspn(number + (*number == '['), "0123456789"), number + (*number == '['));
+}
+
+static uint64_t memory_of_host(void)
+{
+    uint64_t all = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE);
+    return all - all / 4;
+}
+
+// Copies the facts that the operator gave, and adds those about the CPU.
+static int take_facts(struct host_daemon *daemon, const json_t *given, struct error *err)
+{
+    json_t *facts = given ? json_deep_copy(given) : json_object();
+    int r = facts ? facts_add_cpu(facts, err) : error_set(err, ENOMEM, "out of memory");
+    if (r) {
+        json_decref(facts);
+        return r;
+    }
+    // The cluster's own keys are in directories that are marked.
+    if (!daemon->options.own_tls)
+        origins_protect(facts, daemon->options.key);
+    origins_protect(facts, daemon->options.web_key);
+    json_decref(daemon->options.facts);
+    daemon->options.facts = facts;
+    return 0;
+}
+
+// No machine that others describe can use a file in these directories.
+static void mark_own_directories(const struct host_daemon *daemon)
+{
+    const char *images = getenv("FERRY_IMAGE_DIR");
+    char data[PATH_MAX];
+    private_directory_mark(daemon->options.data);
+    private_directory_mark(daemon->agent.local.dir.path);
+    if (images && *images)
+        private_directory_mark(images);
+    if (data_dir_path("", data, NULL) == 0)
+        private_directory_mark(data);
+}
+
+static int daemon_set_up(struct host_daemon *daemon, struct error *err)
+{
+    const struct host_daemon_options *o = &daemon->options;
+    const char *boot_id = o->boot_id;
+    int r = boot_id ? 0
+                    : daemon_read_word("/proc/sys/kernel/random/boot_id", daemon->boot_id,
+                                       sizeof(daemon->boot_id));
+    if (r)
+        return error_set_errno(err, -r, "finding out which boot this is");
+    if (boot_id)
+        snprintf(daemon->boot_id, sizeof(daemon->boot_id), "%s", boot_id);
+    r = local_open(&daemon->agent.local, o->runtime_dir, NULL, daemon->boot_id, err);
+    daemon->agent.local.trace = o->trace;
+    if (!r)
+        r = take_host_lock(daemon, err);
+    if (r)
+        return r;
+    mark_own_directories(daemon);
+    int n = snprintf(daemon->store, sizeof(daemon->store), "unix:%s/.store.sock",
+                     daemon->agent.local.dir.path);
+    if (n < 0 || (size_t)n >= sizeof(daemon->store))
+        return error_set(err, ENAMETOOLONG, "the runtime directory's path is too long");
+    return 0;
+}
+
+int host_daemon_create(struct host_daemon **out, uv_loop_t *loop,
+                       const struct host_daemon_options *options, const char **store,
+                       struct error *err)
+{
+    struct host_daemon *daemon = calloc(1, sizeof(*daemon));
+    if (!daemon)
+        return error_set(err, ENOMEM, "out of memory");
+    daemon->options = *options;
+    daemon->options.facts = NULL;
+    daemon->loop = loop;
+    daemon->lock_fd = daemon->identity_fd = -1;
+    daemon->agent.local.dir.fd = -1;
+    int r = take_facts(daemon, options->facts, err);
+    if (!r)
+        r = daemon_set_up(daemon, err);
+    if (r) {
+        host_daemon_free(daemon);
+        return r;
+    }
+    *store = daemon->store;
+    *out = daemon;
+    return 0;
+}
+
+// ---- the threads ----
+
+static struct record_client record_client_of(const struct host_daemon *daemon)
+{
+    return (struct record_client){
+        .local = daemon->store,
+        .certificate = daemon->options.certificate,
+        .key = daemon->options.key,
+        .ca = daemon->options.ca,
+        .timeout_ns = 2 * NSEC_PER_SEC,
+        .clock_offset = &daemon->shared.clock_offset,
+    };
+}
+
+// Describes the certificate by which other hosts recognise this host, and refuse it after its
+// removal. Certificates of the cluster are renewed for the same id, so the id describes them.
+// Others are described by their digest.
+static void describe_certificate(const struct host_daemon_options *o, char *text, size_t size)
+{
+    struct tls_subject own;
+    struct error err = {0};
+    text[0] = 0;
+    if (!o->certificate)
+        return;
+    if (tls_file_subject(tls_source(o->certificate), &own, &err))
+        log_warning("this host's certificate: %s", err.message);
+    else if (!o->own_tls)
+        snprintf(text, size, "sha256:%s", own.digest);
+    else if (own.id[0])
+        snprintf(text, size, "id:%s", own.id);
+}
+
+static void daemon_describe_host(const struct host_daemon *daemon, struct host_record *about)
+{
+    const struct host_daemon_options *o = &daemon->options;
+    describe_certificate(o, about->certificate, sizeof(about->certificate));
+    snprintf(about->address, sizeof(about->address), "%s", o->address);
+    snprintf(about->version, sizeof(about->version), "%s", FERRY_VERSION);
+    optional_parts_describe(&daemon->optional, about->problems, sizeof(about->problems));
+    about->cpus = o->cpus ? o->cpus : (uint32_t)sysconf(_SC_NPROCESSORS_ONLN);
+    about->memory = o->memory ? o->memory : memory_of_host();
+    about->facts = json_dumps(o->facts, JSON_COMPACT | JSON_SORT_KEYS);
+    about->client = daemon->api.client_host;
+    about->format = FORMAT_NEWEST;
+}
+
+static int set_agent_options(struct host_daemon *daemon, struct error *err)
+{
+    struct agent_options *options = calloc(1, sizeof(*options));
+    if (!options)
+        return error_set(err, ENOMEM, "out of memory");
+    options->stop_timeout_ns = daemon->options.stop_timeout_ns;
+    options->facts = json_deep_copy(daemon->options.facts); // for another thread
+    daemon_describe_host(daemon, &options->about);
+    agent_driver_set_options(&daemon->agent, options);
+    return 0;
+}
+
+int host_daemon_publish(struct host_daemon *daemon, struct error *err)
+{
+    return daemon->started && !daemon->stopping ? set_agent_options(daemon, err) : 0;
+}
+
+int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_options *options,
+                       struct error *err)
+{
+    int r = take_facts(daemon, options->facts, err);
+    if (r)
+        return r;
+    daemon->options.cpus = options->cpus;
+    daemon->options.memory = options->memory;
+    daemon->options.stop_timeout_ns = options->stop_timeout_ns;
+    return host_daemon_publish(daemon, err);
+}
+
+static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
+{
+    const struct settings_record *settings = &daemon->settings.value.settings;
+    int r = settings_check(settings, daemon->options.election_max_ns, err);
+    if (r)
+        return r;
+    daemon->lease.host = daemon->agent.host = daemon->manager.host = daemon->options.host;
+    daemon->lease.settings = daemon->agent.settings = daemon->manager.settings = *settings;
+    daemon->lease.identity = daemon->identity;
+    daemon->lease.boot_id = daemon->boot_id;
+    daemon->lease.data = daemon->options.data;
+    daemon->lease.address = daemon->options.address;
+    describe_place(daemon->boot_id, daemon->lease.place);
+    daemon->agent.local.host = daemon->identity;
+    daemon->lease.records = daemon->agent.records = daemon->manager.records =
+        daemon->cleaner.records = record_client_of(daemon);
+    daemon->cleaner.manages = &daemon->manager.leads;
+    daemon->cleaner.months = (int)daemon->options.usage_months;
+    daemon->agent.lease = &daemon->lease;
+    daemon->agent.shared = daemon->manager.shared = &daemon->shared;
+    atomic_store(&daemon->shared.host, daemon->options.host);
+    r = set_agent_options(daemon, err);
+    if (r)
+        return r;
+    struct host_port place;
+    if (!host_port_parse(daemon->options.address, &place))
+        strcpy(place.host, "127.0.0.1"); // a cluster with one host
+    bool v6 = strchr(place.host, ':') != NULL;
+    snprintf(daemon->listen, sizeof(daemon->listen), "%s://%s%s%s:%s",
+             daemon->options.ca ? "tls" : "tcp", v6 ? "[" : "", place.host, v6 ? "]" : "",
+             daemon->options.migration_ports);
+    daemon->agent.local.listen = daemon->listen;
+    daemon->agent.local.certificate = daemon->options.certificate;
+    daemon->agent.local.key = daemon->options.key;
+    daemon->agent.local.ca = daemon->options.ca;
+    r = host_lease_start(&daemon->lease, err);
+    if (!r)
+        r = agent_driver_start(&daemon->agent, err);
+    if (!r && !daemon->api.client_host)
+        r = manager_driver_start(&daemon->manager, err);
+    if (!r && !daemon->api.client_host)
+        r = record_cleaner_start(&daemon->cleaner, err);
+    return r;
+}
+
+// No host gets an answer after host_daemon_stop(), which ends the streams first.
+static bool confirm_host(void *context, const char *host, const char *store)
+{
+    struct host_daemon *daemon = context;
+    char own[STORE_ID_SIZE];
+    if (!daemon->manager.running)
+        return false;
+    host_lease_store(&daemon->lease, own);
+    if (strcmp(own, store) != 0)
+        return false;
+    manager_driver_confirm(&daemon->manager, host);
+    return true;
+}
+
+static void read_settings(uv_work_t *work)
+{
+    struct host_daemon *daemon = work->data;
+    struct record_client records = record_client_of(daemon);
+    struct error err;
+    record_client_get(&records, RECORD_SETTINGS, "", &daemon->settings, &err);
+    record_client_close(&records);
+}
+
+static void close_timer(struct host_daemon *daemon)
+{
+    if (daemon->timer_open)
+        uv_close((uv_handle_t *)&daemon->timer, NULL);
+    daemon->timer_open = false;
+}
+
+static void settings_read(uv_work_t *work, int status)
+{
+    struct host_daemon *daemon = work->data;
+    struct error err = {0};
+    daemon->polling = false;
+    if (status || daemon->stopping || daemon->started || !daemon->settings.value.mod)
+        return;
+    daemon->started = true;
+    close_timer(daemon);
+    if (daemon_start_threads(daemon, &err)) {
+        log_error("this host takes no part in the cluster: %s", err.message);
+        return;
+    }
+    daemon->api.lease = &daemon->lease;
+    daemon->confirmations.lease = &daemon->lease;
+    daemon->confirmations.streams = &daemon->remote.streams;
+    confirmations_start(&daemon->confirmations, daemon->loop);
+}
+
+static void daemon_poll(uv_timer_t *timer)
+{
+    struct host_daemon *daemon = timer->data;
+    daemon->work.data = daemon;
+    if (!daemon->polling &&
+        uv_queue_work(daemon->loop, &daemon->work, read_settings, settings_read) == 0)
+        daemon->polling = true;
+}
+
+static const struct control_method stream_methods[] = {{"vm.stream", streams_call}, {NULL, NULL}};
+static const char *const stream_features[] = {"stream", NULL};
+
+// ---- parts that no machine depends on ----
+
+static int start_metrics(void *context, struct error *err)
+{
+    struct host_daemon *daemon = context;
+    const char *address = daemon->options.metrics;
+    const struct web_options options = {
+        .address = address, .only_metrics = true, .metrics = &daemon->metrics};
+    return address ? web_start(&daemon->metrics_port, &options, daemon->loop, err) : 0;
+}
+
+static int start_web(void *context, struct error *err)
+{
+    struct host_daemon *daemon = context;
+    const struct host_daemon_options *o = &daemon->options;
+    const struct web_options options = {
+        .address = o->web,
+        .certificate = o->web_certificate ? o->web_certificate : o->certificate,
+        .key = o->web_certificate ? o->web_key : o->key,
+        .ca = o->ca,
+        .api = &daemon->api,
+        .metrics = &daemon->metrics,
+        .fault = o->new_fault,
+        .context = o->context,
+    };
+    if (!o->web)
+        return 0;
+    if (!options.certificate)
+        return error_set(err, EINVAL, "it has no certificate (--web-certificate and --web-key)");
+    int r = web_check(&options, err);
+    if (!r && !daemon->api.events)
+        r = events_start(&daemon->api.events, &daemon->api.records, err);
+    return r ? r : web_start(&daemon->web, &options, daemon->loop, err);
+}
+
+static const struct optional_part optional_parts[] = {
+    {"the port for metrics", start_metrics}, {"the web server", start_web}, {0}};
+
+static void publish_problems(void *context)
+{
+    struct error err;
+    if (host_daemon_publish(context, &err))
+        log_warning("this host's record: %s", err.message);
+}
+
+struct copy_report {
+    uv_work_t work;
+    struct record_client records;
+    char host[NAME_LIMIT + 1], address[RECORD_ADDRESS_SIZE];
+};
+
+static void send_copy_report(uv_work_t *work)
+{
+    struct copy_report *report = work->data;
+    struct error err = {0};
+    if (record_client_report_copy(&report->records, report->host, report->address, &err))
+        log_warning("reporting a copy of host '%s': %s", report->host, err.message);
+    record_client_close(&report->records);
+}
+
+static void copy_report_sent(uv_work_t *work, int status)
+{
+    free(work->data);
+}
+
+void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const char *address)
+{
+    struct copy_report *report = calloc(1, sizeof(*report));
+    if (!report)
+        return;
+    report->records = record_client_of(daemon);
+    snprintf(report->host, sizeof(report->host), "%s", host);
+    snprintf(report->address, sizeof(report->address), "%s", address);
+    report->work.data = report;
+    if (uv_queue_work(daemon->loop, &report->work, send_copy_report, copy_report_sent))
+        free(report);
+}
+
+int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const struct member *member,
+                      struct error *err)
+{
+    char path[PATH_MAX + 16];
+    int r = obtain_identity(daemon, err);
+    if (r)
+        return r;
+    daemon->lease.alone = member && member_is_alone(member);
+    daemon->lease.member = member ? member_id(member) : 0;
+    daemon->api = (struct api){
+        .host = daemon->options.host,
+        .dir = &daemon->agent.local.dir,
+        .address = daemon->options.address,
+        .records = record_client_of(daemon),
+        .shared = &daemon->shared,
+        .election_max_ns = daemon->options.election_max_ns,
+        .drain_at_shutdown_ns = daemon->options.drain_at_shutdown_ns,
+        .started_at = clock_boottime_ns(),
+        .client_host = kind == HOST_CLIENT,
+        .unprotected = daemon->options.unprotected,
+    };
+    r = sampler_create(&daemon->api.sampler, &daemon->agent.local.dir, err);
+    if (r)
+        return r;
+    snprintf(path, sizeof(path), "%s/.ferryd.sock", daemon->agent.local.dir.path);
+    daemon->remote = (struct remote){
+        .api = &daemon->api, .fault = daemon->options.fault, .context = daemon->options.context};
+    daemon->remote.streams = (struct streams){.loop = daemon->loop,
+                                              .host = daemon->options.host,
+                                              .dir = &daemon->agent.local.dir,
+                                              .program = daemon->agent.local.program,
+                                              .records = daemon->api.records,
+                                              .dial = daemon->options.dial,
+                                              .fault = daemon->options.fault,
+                                              .confirm = confirm_host,
+                                              .confirm_context = daemon,
+                                              .context = daemon->options.context};
+    daemon->streams = (struct control_service){
+        .methods = stream_methods, .features = stream_features, .opaque = &daemon->remote.streams};
+    daemon->api.more = &daemon->streams;
+    struct record_client records = daemon->api.records;
+    records.without_renewals = kind == HOST_CLIENT; // it has no manager
+    if (kind != HOST_WITNESS)
+        r = shared_view_start(&daemon->shared, &records, err);
+    if (!r)
+        r = api_start(&daemon->api, daemon->loop, path, err);
+    if (!r)
+        remote_start(&daemon->remote, daemon->loop);
+    daemon->metrics = (struct metrics){.api = &daemon->api,
+                                       .agent = &daemon->agent,
+                                       .manages = &daemon->manager.leads,
+                                       .lock = PTHREAD_MUTEX_INITIALIZER};
+    if (r)
+        return r;
+    daemon->optional = (struct optional_parts){
+        .parts = optional_parts, .changed = publish_problems, .context = daemon};
+    optional_parts_start(&daemon->optional, daemon->loop);
+    if (kind == HOST_WITNESS)
+        return 0;
+    uv_timer_init(daemon->loop, &daemon->timer);
+    daemon->timer.data = daemon;
+    daemon->timer_open = true;
+    uv_timer_start(&daemon->timer, daemon_poll, 0, POLL_SETTINGS_MS);
+    return 0;
+}
+
+void host_daemon_accept(void *daemon, struct connection *connection,
+                        const struct tls_subject *subject, const char *refusal)
+{
+    remote_accept(&((struct host_daemon *)daemon)->remote, connection, subject, refusal);
+}
+
+static void join_threads(uv_work_t *work)
+{
+    struct host_daemon *daemon = work->data;
+    // Requests of clients can take a minute. The host's lease is renewed until they have ended,
+    // because its machines would stop otherwise.
+    events_stop(daemon->api.events);
+    web_stop(daemon->web);
+    web_stop(daemon->metrics_port);
+    api_await_end(&daemon->api);
+    // Signals all threads before it waits for the first one, because each may be in the middle of a
+    // request.
+    atomic_store(&daemon->cleaner.stop, true);
+    atomic_store(&daemon->manager.stop, true);
+    atomic_store(&daemon->agent.stop, true);
+    atomic_store(&daemon->lease.stop, true);
+    atomic_store(&daemon->shared.stop, true);
+    record_cleaner_stop(&daemon->cleaner);
+    manager_driver_stop(&daemon->manager);
+    agent_driver_stop(&daemon->agent);
+    host_lease_stop(&daemon->lease);
+    shared_view_stop(&daemon->shared);
+    sampler_stop(daemon->api.sampler);
+}
+
+static void threads_joined(uv_work_t *work, int status)
+{
+    struct host_daemon *daemon = work->data;
+    web_free(daemon->web);
+    web_free(daemon->metrics_port);
+    daemon->web = daemon->metrics_port = NULL;
+    events_free(daemon->api.events);
+    daemon->api.events = NULL;
+    daemon->stopped(daemon->stopped_context);
+}
+
+void host_daemon_stop(struct host_daemon *daemon, void (*stopped)(void *context), void *context)
+{
+    if (daemon->stopping)
+        return;
+    daemon->stopping = true;
+    close_timer(daemon);
+    optional_parts_stop(&daemon->optional);
+    confirmations_stop(&daemon->confirmations);
+    remote_stop(&daemon->remote);
+    api_stop(&daemon->api);
+    daemon->stopped = stopped;
+    daemon->stopped_context = context;
+    daemon->join.data = daemon;
+    if (uv_queue_work(daemon->loop, &daemon->join, join_threads, threads_joined)) {
+        join_threads(&daemon->join);
+        threads_joined(&daemon->join, 0);
+    }
+}
+
+void host_daemon_free(struct host_daemon *daemon)
+{
+    if (!daemon)
+        return;
+    sampler_free(daemon->api.sampler);
+    api_free(&daemon->api);
+    if (daemon->agent.local.dir.fd >= 0)
+        local_close(&daemon->agent.local);
+    if (daemon->lock_fd >= 0)
+        close(daemon->lock_fd);
+    if (daemon->identity_fd >= 0)
+        close(daemon->identity_fd);
+    json_decref(daemon->options.facts);
+    free(daemon->metrics.text);
+    free(daemon);
+}

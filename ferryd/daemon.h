@@ -1,0 +1,79 @@
+// The parts of a host beside its member of the store: the host lease, the agent and the manager,
+// each with its own thread, and the socket for clients.
+//
+// The threads start once the cluster is initialised (`ferry cluster init`). Machines outlive this
+// process: if it restarts before their deadlines, it finds them running.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <uv.h>
+
+#include "base/error.h"
+
+struct connection;
+struct connection_callbacks;
+struct host_daemon;
+struct member;
+struct tls_subject;
+
+struct host_daemon_options {
+    const char *host;                      // the member's name
+    const char *data;                      // its directory, which also holds the host's identity
+    const char *runtime_dir;               // NULL: the default
+    const char *boot_id;                   // NULL: the kernel's
+    json_t *facts;                         // of the host (cluster/records/facts.h), or NULL; copied
+    const char *metrics;                   // HOST:PORT of the port for metrics; NULL: none
+    const char *web;                       // ADDRESS:PORT of the web server; NULL: none
+    const char *web_certificate, *web_key; // its own; NULL: this host's
+    const char *trace;                     // NULL; for tests (docs/internals/leases.md)
+    const char *address;         // the address of this host's member for clients on other hosts
+    const char *migration_ports; // at which incoming migrations listen: "7100-7163", or "0"
+    uint32_t cpus;               // 0: all CPUs of the host
+    uint64_t memory;             // for machines; 0: three quarters of the host's memory
+    uint64_t stop_timeout_ns, drain_at_shutdown_ns;
+    uint64_t usage_months; // for how many months usage is kept, with the present one
+    uint64_t election_max_ns;
+    const char *certificate, *key, *ca;
+    bool own_tls;     // the cluster makes the certificates, which then identify a host by its id
+    bool unprotected; // an old cluster without certificates, at loopback
+    // Returns why a certificate isn't valid any more, or NULL if it is
+    // (member_certificate_fault()).
+    const char *(*fault)(void *context, const struct tls_subject *subject);
+    // The same for a certificate that was only checked by its signature, for the web server.
+    const char *(*new_fault)(void *context, const struct tls_subject *subject);
+    // Connects to another host's address for clients with this host's certificate
+    // (member_dial_host()).
+    struct connection *(*dial)(void *context, const char *address, const char *protocol,
+                               const struct connection_callbacks *callbacks, void *owner);
+    void *context;
+};
+
+// Locks the host and prepares what the member needs. Sets `store` to an address ("unix:...") at
+// which the member must also listen, for this daemon.
+int host_daemon_create(struct host_daemon **daemon, uv_loop_t *loop,
+                       const struct host_daemon_options *options, const char **store,
+                       struct error *err);
+enum host_kind {
+    HOST_MEMBER,
+    HOST_CLIENT,  // has no member of the store, and runs no manager
+    HOST_WITNESS, // has only a member of the store: it runs no machines and no manager
+};
+// Starts the threads. Call it after the member or the client host has started.
+// `member` is NULL for a client host.
+int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const struct member *member,
+                      struct error *err);
+// Records that another computer was refused, because it has a copy of a host's disk.
+void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const char *address);
+// Takes over `facts`, `cpus`, `memory` and `stop_timeout_ns`, which may change while it runs.
+int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_options *options,
+                       struct error *err);
+// Writes this host's record again, which also describes its certificate.
+int host_daemon_publish(struct host_daemon *daemon, struct error *err);
+// The callback for member_options.remote, with the daemon as its context.
+void host_daemon_accept(void *daemon, struct connection *connection,
+                        const struct tls_subject *subject, const char *refusal);
+// Ends the threads and then calls stopped(). The member must still answer until then. The loop must
+// run until the handles are closed. Then free the daemon.
+void host_daemon_stop(struct host_daemon *daemon, void (*stopped)(void *context), void *context);
+void host_daemon_free(struct host_daemon *daemon);

@@ -1,0 +1,430 @@
+#include "host/images/appliance.h"
+
+#include <ctype.h>
+#include <dlfcn.h>
+#include <expat.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/sandbox/sandbox.h"
+#include "base/sandbox/sandbox_user.h"
+#include "host/images/worker.h"
+
+enum { ID_SIZE = 80, FILES_LIMIT = 16, DEPTH_LIMIT = 64 };
+
+// Resource types of OVF (CIM_ResourceAllocationSettingData).
+enum {
+    OVF_PROCESSOR = 3,
+    OVF_MEMORY = 4,
+    OVF_IDE = 5,
+    OVF_SCSI = 6,
+    OVF_NET = 10,
+    OVF_DISK = 17,
+    OVF_STORAGE = 20,
+};
+
+// A file of an OVF description, or a disk, which refers to a file.
+struct reference {
+    char id[ID_SIZE], target[APPLIANCE_PATH_SIZE];
+};
+
+struct item {
+    unsigned type;
+    uint64_t quantity;
+    char units[ID_SIZE], resource[ID_SIZE], name[ID_SIZE];
+};
+
+struct description {
+    struct appliance *appliance;
+    enum { UNKNOWN, OVF, LIBVIRT } kind;
+    unsigned depth, systems;
+    const char *fault;
+    char text[APPLIANCE_PATH_SIZE]; // of the present element
+    size_t length;
+    // OVF
+    struct reference files[FILES_LIMIT], disks[FILES_LIMIT];
+    unsigned file_count, disk_count;
+    struct item item;
+    // libvirt: the device that is being read, at depth 2
+    bool in_devices;
+    char device[ID_SIZE], unit[ID_SIZE], source[APPLIANCE_PATH_SIZE];
+};
+
+static void appliance_copy(char *out, size_t size, const char *text)
+{
+    size_t length = text ? strnlen(text, size - 1) : 0;
+    memcpy(out, text ? text : "", length);
+    out[length] = 0;
+}
+
+// Elements and attributes without the prefix of their namespace.
+static const char *local_name(const char *name)
+{
+    const char *colon = strrchr(name, ':');
+    return colon ? colon + 1 : name;
+}
+
+static const char *attribute(const char **attributes, const char *name)
+{
+    for (; *attributes; attributes += 2)
+        if (strcmp(local_name(attributes[0]), name) == 0)
+            return attributes[1];
+    return NULL;
+}
+
+static void omit_device(struct appliance *a, const char *what)
+{
+    size_t used = strlen(a->omitted);
+    if (strstr(a->omitted, what))
+        return;
+    snprintf(a->omitted + used, sizeof(a->omitted) - used, "%s%s", used ? ", " : "", what);
+}
+
+static void appliance_add_disk(struct description *d, const char *path)
+{
+    if (d->appliance->disk_count == APPLIANCE_DISKS_LIMIT)
+        d->fault = "it has more than 8 disks";
+    else
+        appliance_copy(d->appliance->disks[d->appliance->disk_count++], APPLIANCE_PATH_SIZE, path);
+}
+
+// "byte * 2^20", "MegaBytes", "KiB": the beginning of the word decides. Without a unit, OVF counts
+// in MiB, and libvirt in KiB.
+static uint64_t unit_bytes(const char *unit, unsigned usual_shift)
+{
+    const char *power = strstr(unit, "2^");
+    if (power)
+        return UINT64_C(1) << (strtoul(power + 2, NULL, 10) & 63);
+    switch (tolower((unsigned char)*unit)) {
+    case 0:
+        return UINT64_C(1) << usual_shift;
+    case 'k':
+        return UINT64_C(1) << 10;
+    case 'm':
+        return UINT64_C(1) << 20;
+    case 'g':
+        return UINT64_C(1) << 30;
+    case 't':
+        return UINT64_C(1) << 40;
+    default:
+        return 1;
+    }
+}
+
+static uint64_t appliance_memory_of(uint64_t quantity, uint64_t unit)
+{
+    uint64_t bytes;
+    return __builtin_mul_overflow(quantity, unit, &bytes) ? 0 : bytes;
+}
+
+// ---- OVF ----
+
+static void add_reference(struct reference *list, unsigned *count, const char *id,
+                          const char *target)
+{
+    if (*count == FILES_LIMIT || !id)
+        return;
+    appliance_copy(list[*count].id, ID_SIZE, id);
+    appliance_copy(list[(*count)++].target, APPLIANCE_PATH_SIZE, target);
+}
+
+static const char *find_reference(const struct reference *list, unsigned count, const char *id)
+{
+    for (unsigned i = 0; i < count; i++)
+        if (strcmp(list[i].id, id) == 0)
+            return list[i].target;
+    return "";
+}
+
+// "ovf:/disk/vmdisk1" names a disk, which names a file.
+static void add_ovf_disk(struct description *d)
+{
+    const char *slash = strrchr(d->item.resource, '/');
+    const char *id = slash ? slash + 1 : d->item.resource;
+    const char *file =
+        strstr(d->item.resource, "/file/") ? id : find_reference(d->disks, d->disk_count, id);
+    const char *path = find_reference(d->files, d->file_count, file);
+    if (*path)
+        appliance_add_disk(d, path);
+    else
+        omit_device(d->appliance, "an empty disk");
+}
+
+static void take_item(struct description *d)
+{
+    struct appliance *a = d->appliance;
+    const struct item *item = &d->item;
+    switch (item->type) {
+    case OVF_PROCESSOR:
+        a->cpus += item->quantity < 1024 ? (unsigned)item->quantity : 0;
+        break;
+    case OVF_MEMORY:
+        a->memory = appliance_memory_of(item->quantity, unit_bytes(item->units, 20));
+        break;
+    case OVF_NET:
+        a->nets++;
+        break;
+    case OVF_DISK:
+        add_ovf_disk(d);
+        break;
+    case OVF_IDE: // ferry's disks need no controller
+    case OVF_SCSI:
+    case OVF_STORAGE:
+        break;
+    default:
+        omit_device(a, *item->name ? item->name : "an unknown device");
+    }
+}
+
+static void begin_ovf(struct description *d, const char *name, const char **attributes)
+{
+    const char *value = attribute(attributes, "value"), *key = attribute(attributes, "key");
+    if (strcmp(name, "File") == 0) {
+        add_reference(d->files, &d->file_count, attribute(attributes, "id"),
+                      attribute(attributes, "href"));
+    } else if (strcmp(name, "Disk") == 0) {
+        add_reference(d->disks, &d->disk_count, attribute(attributes, "diskId"),
+                      attribute(attributes, "fileRef"));
+    } else if (strcmp(name, "VirtualSystem") == 0) {
+        appliance_copy(d->appliance->name, sizeof(d->appliance->name), attribute(attributes, "id"));
+        if (d->systems++)
+            d->fault = "it describes several machines: import them one by one";
+    } else if (strcmp(name, "Config") == 0 && key && strcmp(key, "firmware") == 0) {
+        d->appliance->uefi = value && strcmp(value, "efi") == 0;
+    } else if (strcmp(name, "Item") == 0 || strcmp(name, "StorageItem") == 0 ||
+               strcmp(name, "EthernetPortItem") == 0) {
+        d->item = (struct item){0};
+    }
+}
+
+static void end_ovf(struct description *d, const char *name)
+{
+    if (strcmp(name, "ResourceType") == 0)
+        d->item.type = (unsigned)strtoul(d->text, NULL, 10);
+    else if (strcmp(name, "VirtualQuantity") == 0)
+        d->item.quantity = strtoull(d->text, NULL, 10);
+    else if (strcmp(name, "AllocationUnits") == 0)
+        appliance_copy(d->item.units, sizeof(d->item.units), d->text);
+    else if (strcmp(name, "HostResource") == 0)
+        appliance_copy(d->item.resource, sizeof(d->item.resource), d->text);
+    else if (strcmp(name, "ElementName") == 0)
+        appliance_copy(d->item.name, sizeof(d->item.name), d->text);
+    else if (strcmp(name, "Item") == 0 || strcmp(name, "StorageItem") == 0 ||
+             strcmp(name, "EthernetPortItem") == 0)
+        take_item(d);
+}
+
+// ---- libvirt ----
+
+// What each machine of ferry has, or doesn't need.
+static bool is_usual_device(const char *name)
+{
+    static const char *const usual[] = {"emulator", "controller", "serial", "console",
+                                        "channel",  "input",      "rng",    "memballoon",
+                                        "panic",    "audio"};
+    for (size_t i = 0; i < sizeof(usual) / sizeof(usual[0]); i++)
+        if (strcmp(name, usual[i]) == 0)
+            return true;
+    return false;
+}
+
+static void begin_libvirt(struct description *d, const char *name, const char **attributes)
+{
+    const char *value;
+    if (d->depth == 1)
+        d->in_devices = strcmp(name, "devices") == 0;
+    if (strcmp(name, "memory") == 0)
+        appliance_copy(d->unit, sizeof(d->unit), attribute(attributes, "unit"));
+    if ((strcmp(name, "os") == 0 && (value = attribute(attributes, "firmware")) &&
+         strcmp(value, "efi") == 0) ||
+        (strcmp(name, "loader") == 0 && (value = attribute(attributes, "type")) &&
+         strcmp(value, "pflash") == 0))
+        d->appliance->uefi = true;
+    if (!d->in_devices)
+        return;
+    if (d->depth == 2) {
+        value = strcmp(name, "disk") == 0 ? attribute(attributes, "device") : NULL;
+        appliance_copy(d->device, sizeof(d->device), value ? value : name);
+        d->source[0] = 0;
+    } else if (d->depth == 3 && strcmp(name, "source") == 0) {
+        value = attribute(attributes, "file");
+        appliance_copy(d->source, sizeof(d->source), value ? value : attribute(attributes, "dev"));
+    }
+}
+
+static void end_libvirt(struct description *d, const char *name)
+{
+    struct appliance *a = d->appliance;
+    if (d->depth == 1 && strcmp(name, "name") == 0)
+        appliance_copy(a->name, sizeof(a->name), d->text);
+    else if (d->depth == 1 && strcmp(name, "vcpu") == 0)
+        a->cpus = (unsigned)strtoul(d->text, NULL, 10);
+    else if (d->depth == 1 && strcmp(name, "memory") == 0)
+        a->memory = appliance_memory_of(strtoull(d->text, NULL, 10), unit_bytes(d->unit, 10));
+    if (d->depth != 2 || !d->in_devices)
+        return;
+    if (strcmp(d->device, "disk") == 0 && *d->source)
+        appliance_add_disk(d, d->source);
+    else if (strcmp(d->device, "disk") == 0)
+        omit_device(a, "a disk that is no file");
+    else if (strcmp(d->device, "interface") == 0)
+        a->nets++;
+    else if (!is_usual_device(d->device))
+        omit_device(a, d->device);
+}
+
+// ---- XML ----
+
+static void begin_element(void *opaque, const char *qualified, const char **attributes)
+{
+    struct description *d = opaque;
+    const char *name = local_name(qualified);
+    d->length = d->text[0] = 0;
+    if (d->depth == 0)
+        d->kind = strcmp(name, "Envelope") == 0 ? OVF
+                  : strcmp(name, "domain") == 0 ? LIBVIRT
+                                                : UNKNOWN;
+    if (d->kind == OVF)
+        begin_ovf(d, name, attributes);
+    else if (d->kind == LIBVIRT)
+        begin_libvirt(d, name, attributes);
+    if (++d->depth == DEPTH_LIMIT)
+        d->fault = "it has too many levels";
+}
+
+static void end_element(void *opaque, const char *qualified)
+{
+    struct description *d = opaque;
+    const char *name = local_name(qualified);
+    d->depth--;
+    if (d->kind == OVF)
+        end_ovf(d, name);
+    else if (d->kind == LIBVIRT)
+        end_libvirt(d, name);
+    d->length = d->text[0] = 0;
+}
+
+static void appliance_take_text(void *opaque, const char *text, int length)
+{
+    struct description *d = opaque;
+    size_t space = sizeof(d->text) - 1 - d->length;
+    size_t used = (size_t)length < space ? (size_t)length : space;
+    memcpy(d->text + d->length, text, used);
+    d->length += used;
+    d->text[d->length] = 0;
+}
+
+#define EXPAT_FUNCTIONS(X)                                                                         \
+    X(XML_ErrorString)                                                                             \
+    X(XML_GetCurrentLineNumber)                                                                    \
+    X(XML_GetErrorCode)                                                                            \
+    X(XML_Parse)                                                                                   \
+    X(XML_ParserCreate)                                                                            \
+    X(XML_ParserFree)                                                                              \
+    X(XML_SetCharacterDataHandler)                                                                 \
+    X(XML_SetElementHandler)                                                                       \
+    X(XML_SetUserData)
+
+struct expat {
+#define EXPAT_MEMBER(name) __typeof__(name) *name;
+    EXPAT_FUNCTIONS(EXPAT_MEMBER)
+#undef EXPAT_MEMBER
+};
+
+static int load_expat(struct expat *expat, struct error *err)
+{
+    void *library = dlopen("libexpat.so.1", RTLD_NOW | RTLD_LOCAL);
+    if (!library)
+        return error_set(err, ENOSYS, "it is XML, which needs libexpat: install libexpat1");
+#define FIND(name)                                                                                 \
+    expat->name = (__typeof__(name) *)dlsym(library, #name);                                       \
+    if (!expat->name)                                                                              \
+        return error_set(err, ENOSYS, "this host's libexpat has no function " #name);
+    EXPAT_FUNCTIONS(FIND)
+#undef FIND
+    return 0;
+}
+
+static int appliance_parse(const struct expat *expat, struct description *d, const char *text,
+                           size_t length, struct error *err)
+{
+    XML_Parser parser = expat->XML_ParserCreate(NULL);
+    if (!parser)
+        return error_set(err, ENOMEM, "out of memory");
+    expat->XML_SetUserData(parser, d);
+    expat->XML_SetElementHandler(parser, begin_element, end_element);
+    expat->XML_SetCharacterDataHandler(parser, appliance_take_text);
+    int r = 0;
+    if (expat->XML_Parse(parser, text, (int)length, 1) != XML_STATUS_OK)
+        r = error_set(err, EINVAL, "line %lu of its description: %s",
+                      (unsigned long)expat->XML_GetCurrentLineNumber(parser),
+                      expat->XML_ErrorString(expat->XML_GetErrorCode(parser)));
+    else if (d->kind == UNKNOWN)
+        r = error_set(err, EINVAL, "it is XML, but neither OVF nor a domain of libvirt");
+    else if (d->fault)
+        r = error_set(err, EINVAL, "%s", d->fault);
+    else if (!d->appliance->disk_count)
+        r = error_set(err, EINVAL, "it describes a machine without a disk");
+    expat->XML_ParserFree(parser);
+    return r;
+}
+
+// ---- the confined process ----
+
+// In shared memory (host/images/worker.h).
+struct reading {
+    struct image_worker worker;
+    struct appliance appliance;
+    size_t length;
+    char text[APPLIANCE_TEXT_LIMIT];
+};
+
+static int read_confined(struct image_worker *worker)
+{
+    struct reading *reading = (struct reading *)worker;
+    static const struct sandbox_readable nothing[] = {{0}};
+    struct sandbox_places places = {.readable = nothing, .keeps_network = true};
+    struct expat expat = {0};
+    struct error *err = &worker->error;
+    int lock, r = load_expat(&expat, err);
+    if (!r && geteuid() == 0 && sandbox_user_take("import", &places.user, &lock, NULL) != 0)
+        places.user = 0;
+    if (!r)
+        r = sandbox_shut(&places, err);
+    auto_free struct description *d = calloc(1, sizeof(*d));
+    if (!r && !d)
+        r = error_set(err, ENOMEM, "out of memory");
+    if (!r) {
+        image_worker_end_with_caller(worker);
+        d->appliance = &reading->appliance;
+        r = appliance_parse(&expat, d, reading->text, reading->length, err);
+    }
+    return r;
+}
+
+int appliance_read(const char *text, size_t length, struct appliance *appliance, struct error *err)
+{
+    struct image_report report = {0};
+    if (length > APPLIANCE_TEXT_LIMIT)
+        return error_set(err, EFBIG, "its description has more than 1 MiB");
+    struct reading *reading = image_worker_allocate(sizeof(*reading));
+    if (!reading)
+        return error_set(err, ENOMEM, "out of memory");
+    memcpy(reading->text, text, length);
+    reading->length = length;
+    int r = image_worker_run(&reading->worker, read_confined, &report, err);
+    *appliance = reading->appliance;
+    munmap(reading, sizeof(*reading));
+    // The process may have been taken over by what it has read.
+    if (appliance->disk_count > APPLIANCE_DISKS_LIMIT)
+        return error_set(err, EINVAL, "it has more than %d disks", APPLIANCE_DISKS_LIMIT);
+    appliance->name[sizeof(appliance->name) - 1] = 0;
+    appliance->omitted[sizeof(appliance->omitted) - 1] = 0;
+    for (unsigned i = 0; i < APPLIANCE_DISKS_LIMIT; i++)
+        appliance->disks[i][APPLIANCE_PATH_SIZE - 1] = 0;
+    return r;
+}

@@ -1,0 +1,334 @@
+#include "host/images/catalogue.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/word_distance.h"
+#include "host/images/checksum_file.h"
+#include "host/images/store_internal.h"
+
+enum { FILE_LIMIT = 1 << 20 };
+
+// ---- reading files ----
+
+static int catalogue_check_keys(const json_t *object, const char *const *known, const char *what,
+                                const char *origin, struct error *err)
+{
+    const char *key;
+    json_t *value;
+    json_object_foreach((json_t *)object, key, value)
+    {
+        int i = 0;
+        while (known[i] && strcmp(known[i], key) != 0)
+            i++;
+        if (!known[i])
+            return error_set(err, EINVAL, "%s: '%s' is not a key of %s", origin, key, what);
+    }
+    return 0;
+}
+
+static int add_image(struct catalogue *catalogue, const char *name, json_t *entry,
+                     const char *origin, struct error *err)
+{
+    static const char *const known[] = {"title",     "aliases", "url",      "checksum",
+                                        "checksums", "keys",    "key_help", "signature",
+                                        "firmware",  "user",    "http",     NULL};
+    if (!image_name_is_valid(name) || !json_is_object(entry))
+        return error_set(err, EINVAL,
+                         "%s: '%s' is not an image (examples of names: debian:12, mine)", origin,
+                         name);
+    int r = catalogue_check_keys(entry, known, "an image", origin, err);
+    if (r)
+        return r;
+    json_t *present = json_object_get(catalogue->images, name);
+    r = present ? json_object_update(present, entry)
+                : json_object_set(catalogue->images, name, entry);
+    return r ? error_set(err, ENOMEM, "%s: out of memory", origin) : 0;
+}
+
+int catalogue_add(struct catalogue *catalogue, const char *text, size_t length, const char *origin,
+                  struct error *err)
+{
+    static const char *const known[] = {"images", "mirrors", NULL};
+    json_error_t why;
+    const char *key;
+    json_t *value, *file = json_loadb(text, length, JSON_REJECT_DUPLICATES, &why);
+    if (!file)
+        return error_set(err, EINVAL, "%s, line %d: %s", origin, why.line, why.text);
+    int r = json_is_object(file) ? catalogue_check_keys(file, known, "a catalogue", origin, err)
+                                 : error_set(err, EINVAL, "%s: not an object", origin);
+    json_object_foreach(json_object_get(file, "images"), key, value)
+    {
+        if (!r)
+            r = add_image(catalogue, key, value, origin, err);
+    }
+    json_object_foreach(json_object_get(file, "mirrors"), key, value)
+    {
+        if (!r && !json_is_string(value))
+            r = error_set(err, EINVAL, "%s: mirror of '%s': not an address", origin, key);
+        if (!r && json_object_set(catalogue->mirrors, key, value) != 0)
+            r = error_set(err, ENOMEM, "%s: out of memory", origin);
+    }
+    json_decref(file);
+    return r;
+}
+
+static int catalogue_add_file(struct catalogue *catalogue, const char *path, struct error *err)
+{
+    struct stat st;
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd < 0 || fstat(fd, &st) != 0) {
+        int r = error_set_errno(err, errno, "reading '%s'", path);
+        if (fd >= 0)
+            close(fd);
+        return r;
+    }
+    auto_free char *text =
+        S_ISREG(st.st_mode) && st.st_size <= FILE_LIMIT ? malloc(FILE_LIMIT) : NULL;
+    ssize_t n = text ? read(fd, text, FILE_LIMIT) : -1;
+    int r = n < 0 ? error_set(err, EINVAL, "'%s' can't be read, or is too large", path)
+                  : catalogue_add(catalogue, text, (size_t)n, path, err);
+    close(fd);
+    return r;
+}
+
+static int is_catalogue(const struct dirent *entry)
+{
+    size_t length = strlen(entry->d_name);
+    return entry->d_name[0] != '.' && length > 5 &&
+           strcmp(entry->d_name + length - 5, ".json") == 0;
+}
+
+// Adds the files of a directory in alphabetical order. It need not exist.
+static int catalogue_add_directory(struct catalogue *catalogue, const char *directory,
+                                   struct error *err)
+{
+    struct dirent **entries;
+    char path[PATH_MAX];
+    int r = 0, count = scandir(directory, &entries, is_catalogue, alphasort);
+    if (count < 0)
+        return errno == ENOENT || errno == ENOTDIR
+                   ? 0
+                   : error_set_errno(err, errno, "reading '%s'", directory);
+    for (int i = 0; i < count; i++) {
+        if (!r && snprintf(path, sizeof(path), "%s/%s", directory, entries[i]->d_name) < PATH_MAX)
+            r = catalogue_add_file(catalogue, path, err);
+        free(entries[i]);
+    }
+    free(entries);
+    return r;
+}
+
+static int add_own(struct catalogue *catalogue, struct error *err)
+{
+    const char *xdg = getenv("XDG_CONFIG_HOME"), *home = getenv("HOME");
+    char path[PATH_MAX];
+    int n = 0;
+    if (xdg && *xdg == '/')
+        n = snprintf(path, sizeof(path), "%s/ferry/images.d", xdg);
+    else if (home && *home == '/')
+        n = snprintf(path, sizeof(path), "%s/.config/ferry/images.d", home);
+    return n > 0 && n < PATH_MAX ? catalogue_add_directory(catalogue, path, err) : 0;
+}
+
+int catalogue_load(struct catalogue *catalogue, struct error *err)
+{
+    size_t length;
+    const char *text = catalogue_text(&length);
+    *catalogue = (struct catalogue){.images = json_object(), .mirrors = json_object()};
+    int r = catalogue_add(catalogue, text, length, "ferry's catalogue", err);
+    if (!r)
+        r = catalogue_add_directory(catalogue, "/etc/ferry/images.d", err);
+    if (!r)
+        r = add_own(catalogue, err);
+    if (r)
+        catalogue_free(catalogue);
+    return r;
+}
+
+void catalogue_free(struct catalogue *catalogue)
+{
+    json_decref(catalogue->images);
+    json_decref(catalogue->mirrors);
+    *catalogue = (struct catalogue){0};
+}
+
+// ---- finding images ----
+
+static bool has_alias(const json_t *entry, const char *reference)
+{
+    const json_t *aliases = json_object_get(entry, "aliases");
+    for (size_t i = 0; i < json_array_size(aliases); i++) {
+        const char *alias = json_string_value(json_array_get(aliases, i));
+        if (alias && strcmp(alias, reference) == 0)
+            return true;
+    }
+    return false;
+}
+
+// Returns the name in the catalogue, or NULL. A name counts before an alias.
+static const char *find_name(const struct catalogue *catalogue, const char *reference)
+{
+    const char *name;
+    json_t *entry;
+    json_object_foreach(catalogue->images, name, entry)
+    {
+        if (strcmp(name, reference) == 0)
+            return name;
+    }
+    json_object_foreach(catalogue->images, name, entry)
+    {
+        if (has_alias(entry, reference))
+            return name;
+    }
+    return NULL;
+}
+
+// Returns the name or alias that the user probably meant, or NULL.
+static const char *find_similar(const struct catalogue *catalogue, const char *reference)
+{
+    const char *name, *best = NULL;
+    json_t *entry;
+    unsigned limit = strlen(reference) > 4 ? 3 : 2; // short words have many neighbours
+    json_object_foreach(catalogue->images, name, entry)
+    {
+        const json_t *aliases = json_object_get(entry, "aliases");
+        for (size_t i = 0; i <= json_array_size(aliases); i++) {
+            const char *word = i ? json_string_value(json_array_get(aliases, i - 1)) : name;
+            unsigned distance = word ? word_distance(reference, word) : limit;
+            if (distance < limit) {
+                limit = distance;
+                best = word;
+            }
+        }
+    }
+    return best;
+}
+
+int catalogue_find_name(const char *reference, char *name)
+{
+    struct catalogue catalogue;
+    int r = catalogue_load(&catalogue, NULL);
+    if (r)
+        return r;
+    const char *found = find_name(&catalogue, reference);
+    if (found)
+        snprintf(name, IMAGE_NAME_SIZE, "%s", found);
+    catalogue_free(&catalogue);
+    return found ? 0 : -ENOENT;
+}
+
+int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, char *out)
+{
+    const char *beginning;
+    json_t *mirror;
+    int n = -1;
+    json_object_foreach(catalogue->mirrors, beginning, mirror)
+    {
+        size_t length = strlen(beginning);
+        if (n < 0 && length && strncmp(url, beginning, length) == 0)
+            n = snprintf(out, ADDRESS_SIZE, "%s%s", json_string_value(mirror), url + length);
+    }
+    if (n < 0)
+        n = snprintf(out, ADDRESS_SIZE, "%s", url);
+    return n < 0 || n >= ADDRESS_SIZE ? -ENAMETOOLONG : 0;
+}
+
+// Makes the address of a file from its name, which is relative to the image's, and uses a mirror if
+// there is one.
+static int make_address(const struct catalogue *catalogue, const char *base, const char *name,
+                        char *out)
+{
+    char whole[ADDRESS_SIZE];
+    const char *last = strrchr(base, '/');
+    bool absolute = strstr(name, "://") != NULL;
+    int directory = absolute || !last ? 0 : (int)(last - base + 1);
+    int n = snprintf(whole, sizeof(whole), "%.*s%s", directory, base, name);
+    return n < 0 || n >= ADDRESS_SIZE ? -ENAMETOOLONG
+                                      : catalogue_find_mirror(catalogue, whole, out);
+}
+
+static const char *text_of(const json_t *entry, const char *key)
+{
+    const char *text = json_string_value(json_object_get(entry, key));
+    return text ? text : "";
+}
+
+static int catalogue_read_keys(const json_t *entry, struct published_image *image)
+{
+    const json_t *keys = json_object_get(entry, "keys");
+    for (size_t i = 0; i < json_array_size(keys) && i < KEYS_LIMIT; i++) {
+        image->keys[i] = json_string_value(json_array_get(keys, i));
+        if (!image->keys[i])
+            return -EINVAL;
+    }
+    return image->is_signed && !image->keys[0] ? -EINVAL : 0;
+}
+
+static int catalogue_read_addresses(const struct catalogue *catalogue, const json_t *entry,
+                                    struct published_image *image)
+{
+    const char *url = text_of(entry, "url"), *checksums = text_of(entry, "checksums");
+    const char *signature = text_of(entry, "signature");
+    bool is_inline = strcmp(signature, "inline") == 0;
+    if (!strstr(url, "://"))
+        return -EINVAL;
+    image->is_signed = *signature;
+    int r = make_address(catalogue, url, url, image->url);
+    if (!r && *checksums)
+        r = make_address(catalogue, url, checksums, image->checksums);
+    if (!r && *signature && !is_inline)
+        r = make_address(catalogue, url, signature, image->signature);
+    return r;
+}
+
+int catalogue_find(const struct catalogue *catalogue, const char *reference,
+                   struct published_image *image, struct error *err)
+{
+    struct checksum checksum;
+    const char *name = find_name(catalogue, reference);
+    const char *similar = name ? NULL : find_similar(catalogue, reference);
+    if (!name)
+        return error_set(err, ENOENT,
+                         "there is no image '%s' in the catalogue%s%s%s (ferry image search lists "
+                         "what there is)",
+                         reference, similar ? ": did you mean '" : "", similar ? similar : "",
+                         similar ? "'?" : "");
+    const json_t *entry = json_object_get(catalogue->images, name);
+    const json_t *firmware = json_object_get(entry, "firmware");
+    const char *fixed = text_of(entry, "checksum");
+    *image = (struct published_image){
+        .name = name,
+        .title = text_of(entry, "title"),
+        .user = text_of(entry, "user"),
+        .key_help = json_string_value(json_object_get(entry, "key_help")),
+        .http = json_is_true(json_object_get(entry, "http")),
+        .firmware = firmware_find(json_string_value(json_array_get(firmware, 0))),
+    };
+    snprintf(image->distribution, sizeof(image->distribution), "%.*s", (int)strcspn(name, ":"),
+             name);
+    if (catalogue_read_addresses(catalogue, entry, image) != 0)
+        return error_set(err, EINVAL, "image '%s' in the catalogue: 'url' is not an address", name);
+    if (catalogue_read_keys(entry, image) != 0)
+        return error_set(err, EINVAL,
+                         "image '%s' in the catalogue: 'keys' must name what signs its checksums",
+                         name);
+    if (*fixed && checksum_parse(fixed, &checksum) != 0)
+        return error_set(err, EINVAL,
+                         "image '%s' in the catalogue: 'checksum' must be sha256:... or sha512:...",
+                         name);
+    if (!*fixed && !*image->checksums)
+        return error_set(err, EINVAL,
+                         "image '%s' in the catalogue has neither 'checksum' nor 'checksums': "
+                         "ferry downloads nothing that it can't verify",
+                         name);
+    snprintf(image->checksum, sizeof(image->checksum), "%s", fixed);
+    return 0;
+}

@@ -1,0 +1,18 @@
+// Makes a raw disk of an image in any supported format.
+#pragma once
+
+#include "base/error.h"
+#include "host/images/image_format.h"
+#include "host/images/report.h"
+#include "host/images/store_internal.h"
+
+// Checks before a download that the programs for this kind of file are installed. Returns 0, or
+// -ENOENT with a message.
+int convert_check_programs(const char *file, struct error *err);
+// Finds the format of a file, and refuses what is no disk. Returns 0 or -errno with a message.
+int convert_find_format(int fd, enum image_format *format, struct error *err);
+// Converts the work directory's file "source" to "disk", and removes "source". `limit` is the
+// largest disk. `size` returns the size that the guest sees. Unpackers and converters are confined.
+// Returns 0 or -errno with a message.
+int convert_source(const struct image_work *work, uint64_t limit, struct image_report *report,
+                   uint64_t *size, struct error *err);

@@ -1,0 +1,122 @@
+#include "host/images/digest.h"
+
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/bytes.h"
+#include "base/files/file_range.h"
+#include "base/hex.h"
+#include "base/tls/gnutls_library.h"
+#include "host/images/worker.h"
+
+enum { DIGEST_PIECE = 64 * 1024 };
+
+// In shared memory (host/images/worker.h).
+struct digest_job {
+    struct image_worker worker;
+    int fd;
+    bool of_data, wants_sha512;
+    gnutls_hash_hd_t hash256, hash512; // only in the process that computes
+    struct checksum sha256, sha512;
+};
+
+static void digest_finish(gnutls_hash_hd_t hash, size_t length, struct checksum *checksum)
+{
+    uint8_t bytes[64];
+    gnutls_hash_deinit(hash, bytes);
+    hex_format(bytes, length, checksum->digits);
+}
+
+// Whether a piece of the file is in a hole. `data` has where the next data begin.
+static bool digest_is_hole(int fd, uint64_t offset, size_t length, uint64_t *data)
+{
+    if (*data <= offset) {
+        off_t next = lseek(fd, (off_t)offset, SEEK_DATA);
+        *data = next >= 0 ? (uint64_t)next : errno == ENXIO ? UINT64_MAX : offset;
+    }
+    return offset + length <= *data;
+}
+
+static int digest_add(const struct digest_job *job, const void *bytes, size_t length)
+{
+    return gnutls_hash(job->hash256, bytes, length) != 0 ||
+                   (job->hash512 && gnutls_hash(job->hash512, bytes, length) != 0)
+               ? -EIO
+               : 0;
+}
+
+static int digest_add_number(const struct digest_job *job, uint64_t number)
+{
+    uint8_t bytes[8];
+    bytes_put_u64(bytes, number);
+    return digest_add(job, bytes, sizeof(bytes));
+}
+
+static int digest_add_file(struct digest_job *job)
+{
+    uint8_t piece[DIGEST_PIECE];
+    uint64_t data = 0, size = atomic_load(&job->worker.total);
+    int r = 0;
+    for (uint64_t offset = 0; offset < size && !r; offset += sizeof(piece)) {
+        size_t length = size - offset < sizeof(piece) ? (size_t)(size - offset) : sizeof(piece);
+        bool hole = digest_is_hole(job->fd, offset, length, &data);
+        if (hole)
+            memset(piece, 0, length);
+        else
+            r = file_range_read_all(job->fd, piece, length, offset);
+        if (!r && job->of_data && (hole || bytes_are_zero(piece, length)))
+            continue;
+        if (!r && job->of_data)
+            r = digest_add_number(job, offset);
+        if (!r)
+            r = digest_add(job, piece, length);
+        atomic_store(&job->worker.done, offset + length);
+    }
+    return r || !job->of_data ? r : digest_add_number(job, size);
+}
+
+static int compute(struct image_worker *worker)
+{
+    struct digest_job *job = (struct digest_job *)worker;
+    int r = gnutls_library_load(&worker->error);
+    if (r)
+        return r;
+    if (gnutls_hash_init(&job->hash256, GNUTLS_DIG_SHA256) != 0 ||
+        (job->wants_sha512 && gnutls_hash_init(&job->hash512, GNUTLS_DIG_SHA512) != 0))
+        return error_set(&worker->error, EIO, "GnuTLS can't compute checksums");
+    r = digest_add_file(job);
+    digest_finish(job->hash256, 32, &job->sha256);
+    if (job->hash512)
+        digest_finish(job->hash512, 64, &job->sha512);
+    return r ? error_set_errno(&job->worker.error, -r, "reading the file") : 0;
+}
+
+int digest_file(const struct digest_request *request, char *digest, struct image_report *report,
+                struct error *err)
+{
+    const struct checksum *checksum = request->checksum;
+    struct stat st;
+    struct digest_job *job = image_worker_allocate(sizeof(*job));
+    if (!job || fstat(request->fd, &st) != 0)
+        return error_set_errno(err, errno, "reading the file");
+    job->fd = request->fd;
+    job->of_data = request->of_data;
+    job->worker.meanwhile = request->meanwhile;
+    job->worker.opaque = request->opaque;
+    job->wants_sha512 = checksum && checksum->kind == CHECKSUM_SHA512;
+    atomic_store(&job->worker.total, (uint64_t)st.st_size);
+    int r = image_worker_run(&job->worker, compute, report, err);
+    const char *found = job->wants_sha512 ? job->sha512.digits : job->sha256.digits;
+    if (!r && checksum && strcmp(found, checksum->digits) != 0)
+        r = error_set(
+            err, EBADMSG,
+            "its checksum is %.16s..., but it should be %.16s...: it was damaged on the way, or "
+            "the server has an old file: try again later",
+            found, checksum->digits);
+    if (!r)
+        memcpy(digest, job->sha256.digits, IMAGE_DIGEST_SIZE);
+    munmap(job, sizeof(*job));
+    return r;
+}

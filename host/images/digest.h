@@ -1,0 +1,31 @@
+// Computes the checksums of a file, in a process of its own.
+//
+// An image's digest is the SHA-256 of the file that it was made from. Large raw disks are an
+// exception: they are mostly zeros, and to hash these would take longer than all other work. Their
+// digest is the SHA-256 of their data: of each piece of 64 KiB that has other bytes than zeros,
+// with its offset before it, and of the disk's size at the end (both u64, little-endian). So a copy
+// with other holes has the same digest.
+#pragma once
+
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "host/images/checksum_file.h"
+#include "host/images/image_store.h"
+#include "host/images/report.h"
+
+#define DIGEST_OF_DATA_SIZE (UINT64_C(4) << 30) // raw disks of this size and larger ones
+
+struct digest_request {
+    int fd;
+    bool of_data;                    // leaves out zeros
+    const struct checksum *checksum; // that the file must have; or NULL
+    // What the caller does meanwhile, or NULL. If it returns an error, the file isn't read further.
+    int (*meanwhile)(void *opaque, struct error *err);
+    void *opaque;
+};
+
+// Reads the whole file. `digest` returns the SHA-256 and has IMAGE_DIGEST_SIZE bytes. Returns 0,
+// -EBADMSG if the file has another checksum, or another -errno; with a message.
+int digest_file(const struct digest_request *request, char *digest, struct image_report *report,
+                struct error *err);

@@ -1,0 +1,254 @@
+#include "host/images/download.h"
+
+#include <linux/landlock.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/curl_library.h"
+#include "base/files/file_range.h"
+#include "base/log.h"
+#include "base/sandbox/sandbox.h"
+#include "base/sandbox/sandbox_user.h"
+#include "host/images/worker.h"
+
+enum {
+    TRIES = 4,         // without receiving anything; the pauses between them double
+    CONNECTIONS = 100, // at most
+    CONNECT_SECONDS = 30,
+    SILENCE_SECONDS = 60, // a transfer without data for this long has failed
+    REDIRECTIONS = 10,
+};
+
+// In shared memory (host/images/worker.h).
+struct download_transfer {
+    struct image_worker worker;
+    struct download download;
+    int fd;
+    uint64_t offset;
+    int write_error; // a positive errno
+};
+
+// ---- the process that downloads ----
+
+// It can read what TLS and the resolver need, and write nothing but the file.
+static int download_drop_rights(struct error *err)
+{
+    const uint64_t file = LANDLOCK_ACCESS_FS_READ_FILE, read = file | LANDLOCK_ACCESS_FS_READ_DIR;
+    const char *certificates = getenv("SSL_CERT_FILE");
+    const struct sandbox_readable readable[] = {
+        {"/etc", read},   {"/usr", read},       {"/lib", read},
+        {"/lib64", read}, {"/run", read},       {"/proc", read},
+        {"/dev", read},   {certificates, file}, {0}};
+    struct sandbox_places places = {.readable = readable, .keeps_network = true};
+    int lock;
+    if (geteuid() == 0 && sandbox_user_take("download", &places.user, &lock, NULL) != 0)
+        places.user = 0;
+    log_open(STDERR_FILENO, LOG_LEVEL_ERROR);
+    return sandbox_shut(&places, err);
+}
+
+static size_t download_write_bytes(char *bytes, size_t one, size_t length, void *opaque)
+{
+    struct download_transfer *t = opaque;
+    if (t->offset + length > t->download.limit) {
+        t->write_error = EFBIG;
+        return 0;
+    }
+    t->write_error = -file_range_write(t->fd, bytes, length, t->offset);
+    if (t->write_error)
+        return 0;
+    t->offset += length;
+    atomic_store(&t->worker.done, t->offset);
+    return length;
+}
+
+static int on_progress(void *opaque, curl_off_t total, curl_off_t now, curl_off_t upload_total,
+                       curl_off_t upload_now)
+{
+    struct download_transfer *t = opaque;
+    if (total > 0)
+        atomic_store(&t->worker.total, t->offset - (uint64_t)now + (uint64_t)total);
+    return 0;
+}
+
+static void set_options(CURL *curl, struct download_transfer *t)
+{
+    const char *certificates = getenv("SSL_CERT_FILE");
+    const char *protocols = t->download.http ? "https,http" : "https";
+#define SET(option, value) curl_library.curl_easy_setopt(curl, CURLOPT_##option, value)
+    SET(URL, t->download.url);
+    SET(PROTOCOLS_STR, protocols);
+    SET(REDIR_PROTOCOLS_STR, protocols);
+    SET(FOLLOWLOCATION, 1L);
+    SET(MAXREDIRS, (long)REDIRECTIONS);
+    SET(FAILONERROR, 1L);
+    SET(NOSIGNAL, 1L);
+    SET(CONNECTTIMEOUT, (long)CONNECT_SECONDS);
+    SET(LOW_SPEED_LIMIT, 1L);
+    SET(LOW_SPEED_TIME, (long)SILENCE_SECONDS);
+    SET(USERAGENT, "ferry/" FERRY_VERSION);
+    SET(RESUME_FROM_LARGE, (curl_off_t)t->offset);
+    SET(WRITEFUNCTION, download_write_bytes);
+    SET(WRITEDATA, t);
+    SET(NOPROGRESS, 0L);
+    SET(XFERINFOFUNCTION, on_progress);
+    SET(XFERINFODATA, t);
+    if (certificates && *certificates)
+        SET(CAINFO, certificates);
+#undef SET
+}
+
+static bool download_is_temporary(CURLcode code, long status)
+{
+    switch (code) {
+    case CURLE_COULDNT_RESOLVE_HOST:
+    case CURLE_COULDNT_CONNECT:
+    case CURLE_PARTIAL_FILE:
+    case CURLE_OPERATION_TIMEDOUT:
+    case CURLE_GOT_NOTHING:
+    case CURLE_SEND_ERROR:
+    case CURLE_RECV_ERROR:
+    case CURLE_SSL_CONNECT_ERROR:
+    case CURLE_HTTP2:
+    case CURLE_HTTP2_STREAM:
+        return true;
+    case CURLE_HTTP_RETURNED_ERROR:
+        return status >= 500 || status == 408 || status == 429;
+    default:
+        return false;
+    }
+}
+
+static const char *advise(CURLcode code, long status)
+{
+    switch (code) {
+    case CURLE_COULDNT_RESOLVE_HOST:
+    case CURLE_COULDNT_RESOLVE_PROXY:
+    case CURLE_COULDNT_CONNECT:
+        return ": check this host's network. If it needs a proxy, https_proxy must name it";
+    case CURLE_PEER_FAILED_VERIFICATION:
+        return ": check this host's clock. SSL_CERT_FILE can name your own authority's certificate";
+    case CURLE_HTTP_RETURNED_ERROR:
+        return status == 404
+                   ? " (not found): it has probably moved. Perhaps a newer ferry knows its "
+                     "place, and files in /etc/ferry/images.d can name it"
+                   : "";
+    default:
+        return "";
+    }
+}
+
+static int download_explain(const struct download_transfer *t, CURLcode code, long status,
+                            struct error *err)
+{
+    const char *url = t->download.url;
+    if (t->write_error == EFBIG)
+        return error_set(err, EFBIG, "'%s' is larger than the limit of %llu MiB", url,
+                         (unsigned long long)t->download.limit >> 20);
+    if (t->write_error == ENOSPC || t->write_error == EDQUOT)
+        return error_set(err, ENOSPC,
+                         "downloading '%s': the disk is full after %llu MiB: free some space "
+                         "(ferry image prune), or choose another directory (--image-dir)",
+                         url, (unsigned long long)t->offset >> 20);
+    if (t->write_error)
+        return error_set_errno(err, t->write_error, "storing '%s'", url);
+    if (code == CURLE_HTTP_RETURNED_ERROR)
+        return error_set(err, status == 404 || status == 410 ? ENOENT : EIO,
+                         "downloading '%s': the server answers with status %ld%s", url, status,
+                         advise(code, status));
+    if (code == CURLE_UNSUPPORTED_PROTOCOL)
+        return error_set(err, EPROTONOSUPPORT, "downloading '%s': only https is allowed", url);
+    return error_set(err, EIO, "downloading '%s': %s%s", url, curl_library.curl_easy_strerror(code),
+                     advise(code, status));
+}
+
+// Returns 0, -EAGAIN if a further try makes sense, or another -errno.
+static int try_once(struct download_transfer *t, struct error *err)
+{
+    long status = 0;
+    CURL *curl = curl_library.curl_easy_init();
+    if (!curl)
+        return error_set(err, ENOMEM, "out of memory");
+    set_options(curl, t);
+    CURLcode code = curl_library.curl_easy_perform(curl);
+    curl_library.curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &status);
+    curl_library.curl_easy_cleanup(curl);
+    if (code == CURLE_OK)
+        return 0;
+    int r = download_explain(t, code, status, err);
+    if (code == CURLE_RANGE_ERROR && t->offset) { // the server only sends whole files
+        t->offset = 0;
+        return ftruncate(t->fd, 0) != 0 ? -errno : -EAGAIN;
+    }
+    return !t->write_error && download_is_temporary(code, status) ? -EAGAIN : r;
+}
+
+static int download_transfer(struct image_worker *worker)
+{
+    struct download_transfer *t = (struct download_transfer *)worker;
+    struct error *err = &worker->error;
+    int r = curl_library_load(err);
+    if (!r)
+        r = download_drop_rights(err);
+    image_worker_end_with_caller(worker);
+    for (int tries = 0, connections = 0; !r; connections++) {
+        uint64_t before = t->offset;
+        r = try_once(t, err);
+        if (r != -EAGAIN)
+            break;
+        tries = t->offset != before ? 0 : tries + 1;
+        if (tries == TRIES || connections == CONNECTIONS)
+            break;
+        nanosleep(&(struct timespec){.tv_sec = tries ? 1 << (tries - 1) : 0}, NULL);
+        r = 0;
+    }
+    return r;
+}
+
+// ---- the caller's process ----
+
+int download_file(const struct download *download, int fd, struct image_report *report,
+                  struct error *err)
+{
+    struct stat st;
+    if (fstat(fd, &st) != 0)
+        return error_set_errno(err, errno, "downloading '%s'", download->url);
+    struct download_transfer *t = image_worker_allocate(sizeof(*t));
+    if (!t)
+        return error_set(err, ENOMEM, "out of memory");
+    t->download = *download;
+    t->fd = fd;
+    t->offset = (uint64_t)st.st_size;
+    atomic_store(&t->worker.resumed, t->offset);
+    atomic_store(&t->worker.done, t->offset);
+    int r = image_worker_run(&t->worker, download_transfer, report, err);
+    munmap(t, sizeof(*t));
+    return r;
+}
+
+int download_text(const struct download *download, char **text, size_t *length,
+                  struct image_report *report, struct error *err)
+{
+    struct stat st;
+    auto_close int fd = memfd_create("download", MFD_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "downloading '%s'", download->url);
+    int r = download_file(download, fd, report, err);
+    if (!r && fstat(fd, &st) != 0)
+        r = error_set_errno(err, errno, "reading '%s'", download->url);
+    *text = r ? NULL : calloc(1, (size_t)st.st_size + 1);
+    if (!r && (!*text || pread(fd, *text, (size_t)st.st_size, 0) != st.st_size)) {
+        free(*text);
+        *text = NULL;
+        r = error_set(err, ENOMEM, "reading '%s': out of memory", download->url);
+    }
+    if (!r)
+        *length = (size_t)st.st_size;
+    return r;
+}

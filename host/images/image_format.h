@@ -1,0 +1,44 @@
+// Recognises what a file is by its content: a disk, in which format, a CD or a kernel. All commands
+// that take files use this. ferry always tells converters the format, and never lets them guess: a
+// guest can write any header to its raw disk.
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "vmm/boot/boot_disk.h"
+
+enum image_format {
+    IMAGE_FORMAT_RAW,
+    IMAGE_FORMAT_QCOW2,
+    IMAGE_FORMAT_VMDK,
+    IMAGE_FORMAT_VHDX,
+    IMAGE_FORMAT_VDI,
+    IMAGE_FORMAT_VHD,
+    // Compressed files.
+    IMAGE_FORMAT_XZ,
+    IMAGE_FORMAT_GZIP,
+    IMAGE_FORMAT_ZSTD,
+    // No disks, but `ferry run` starts them.
+    IMAGE_FORMAT_CDROM, // ISO 9660
+    IMAGE_FORMAT_KERNEL,
+};
+
+enum { IMAGE_FORMAT_BYTES = 68 * 1024 }; // how much of a file is read
+
+// Finds the format by a file's first bytes, and by what boot_disk_probe() has found. Returns 0, or
+// a message and one of these errors: -EINVAL if the file is something else, such as an archive, or
+// refers to other files; -ENODATA if nothing in it is known. That may still be the disk of a guest
+// that uses it without a file system.
+int image_format_find(const uint8_t *bytes, size_t length, const struct boot_disk *disk,
+                      enum image_format *format, struct error *err);
+// The same for an open file. `disk` returns what boot_disk_probe_fd() has found.
+int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format *format,
+                              struct error *err);
+// The format's name. For disks, it is the one that qemu-img uses.
+const char *image_format_name(enum image_format format);
+// Whether the file is an OVA archive: tar, and its first file is an OVF description.
+bool image_format_is_appliance(int fd);
+bool image_format_is_compressed(enum image_format format);

@@ -1,0 +1,159 @@
+// The image store contains the disks that machines start from. Each image is kept once, as a sparse
+// raw file that is never written again. Machines put their changes into files of their own.
+//
+//   DIR/lock                  held for moments, while images are added, used or removed
+//   DIR/images/DIGEST/        one image: "disk" and "image.json"
+//   DIR/images/DIGEST/boot-files  its kernel and initrd, once they were read
+//   (host/images/boot_reader.h) DIR/images/DIGEST/users/  a symbolic link to the data directory of
+//   each machine that uses it DIR/names/NAME            a symbolic link to the image that has this
+//   name DIR/work/KEY/             an unfinished download or import; "lock" in it is held by its
+//   process
+//
+// DIGEST is the SHA-256 digest of the file as its distribution publishes it, or as it was imported.
+// A directory gets its place in images/ by one rename, after its files have reached the disk. So
+// each image there is complete.
+//
+// A machine that is started from an image by its name:
+//
+//   r = image_store_open(&store, NULL, err);
+//   r = image_store_find(&store, "debian:12", &image, err);
+//   if (r == -ENOENT)
+//       r = image_store_pull(&store, "debian:12", &options, &image, err);
+//   ... create the machine's data directory ...
+//   r = image_store_use(&store, &image, data_directory, err);
+//   ... use image.path as the read-only base of the machine's disk ...
+//   image_release(&image);
+//   image_store_close(&store);
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "vmm/firmware.h"
+
+enum {
+    IMAGE_DIGEST_SIZE = 65,
+    IMAGE_NAME_SIZE = 65,
+    IMAGE_USER_SIZE = 33,
+    ADDRESS_SIZE = 1024,
+    CHECKSUM_SIZE = 136, // "sha512:" and the digits
+};
+
+struct image_store {
+    int fd;
+    char path[PATH_MAX];
+};
+
+// Opens `path`. If it is NULL, uses $FERRY_IMAGE_DIR, or "images" in the data directory
+// (base/files/data_dir.h). Creates the directory if it does not exist. Refuses one that belongs to
+// another user, or to which other users may write. Returns 0 or -errno with a message.
+int image_store_open(struct image_store *store, const char *path, struct error *err);
+void image_store_close(struct image_store *store);
+
+struct image {
+    char digest[IMAGE_DIGEST_SIZE];     // 64 hexadecimal digits
+    char name[IMAGE_NAME_SIZE];         // "debian:12"; empty if it has none any more
+    char distribution[IMAGE_NAME_SIZE]; // "debian"; empty if unknown
+    char user[IMAGE_USER_SIZE];         // who logs in, unless a seed says otherwise; may be empty
+    char path[PATH_MAX];                // the raw disk, absolute
+    uint64_t size;                      // bytes, as the guest sees it
+    uint64_t stored;                    // bytes that it takes in the store
+    uint64_t added;                     // seconds since 1970
+    enum firmware firmware;             // with which a machine with this disk boots
+    unsigned users;                     // number of machines that use it
+    int lock; // its directory, locked so that it isn't removed; -1 for none
+};
+
+// Finds an image that is in the store. `reference` is a name ("debian", "debian:12",
+// "debian:bookworm", or that of an import) or at least 8 digits of a digest. Never uses the
+// network. The image can't be removed until image_release(). Returns 0, -ENOENT if the store has no
+// such image, or another -errno; with a message.
+int image_store_find(const struct image_store *store, const char *reference, struct image *image,
+                     struct error *err);
+// The same for the path that an image has in the store of another host. Only its digest counts.
+int image_store_find_path(const struct image_store *store, const char *path, struct image *image,
+                          struct error *err);
+// Releases an image. The struct keeps its values.
+void image_release(struct image *image);
+
+enum image_step {
+    IMAGE_STEP_LOOK_UP,  // reads and verifies the checksums
+    IMAGE_STEP_WAIT,     // another process works on the same image
+    IMAGE_STEP_DOWNLOAD, // bytes
+    IMAGE_STEP_VERIFY,   // bytes
+    IMAGE_STEP_UNPACK,   // bytes
+    IMAGE_STEP_CONVERT,  // bytes
+};
+struct image_progress {
+    enum image_step step;
+    const char *what;     // a name or an address
+    uint64_t done, total; // `total` is 0 if it is unknown
+    uint64_t resumed;     // download: this many bytes were there already
+};
+
+struct image_pull_options {
+    // Called when a step begins, and then several times a second; may be NULL.
+    void (*progress)(const struct image_progress *progress, void *opaque);
+    void *opaque;
+    bool allow_http;     // also for addresses that need not be https
+    uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
+};
+
+// Downloads the present image of a distribution, verifies it, converts it, and gives it its name. A
+// name that the catalogue does not know returns -ENOENT. If the store already has the present
+// image, only its checksum is downloaded. Continues a download that was interrupted. If another
+// process downloads the same image, waits for it. Must not be called while other threads run.
+// Returns 0 or -errno with a message.
+int image_store_pull(const struct image_store *store, const char *reference,
+                     const struct image_pull_options *options, struct image *image,
+                     struct error *err);
+
+// What another host needs to get exactly the same image.
+struct image_version {
+    char name[IMAGE_NAME_SIZE];   // "debian:12"; only for messages
+    char checksum[CHECKSUM_SIZE]; // of the published or imported file: "sha512:..."
+    char url[ADDRESS_SIZE];       // where to download it; empty if it was imported
+    bool http;                    // the address may begin with http://
+    char user[IMAGE_USER_SIZE];
+    enum firmware firmware; // FIRMWARE_NONE: only the disk itself shows how it boots
+};
+// Finds the present version of an image of the catalogue. Downloads only its checksum. If that
+// fails, or if the catalogue doesn't know the image, returns the version in the store. Returns 0 or
+// -errno with a message.
+int image_store_find_version(const struct image_store *store, const char *reference,
+                             const struct image_pull_options *options,
+                             struct image_version *version, struct error *err);
+// Like image_store_pull(), but for this version. The names in the store stay as they are.
+int image_store_pull_version(const struct image_store *store, const struct image_version *version,
+                             const struct image_pull_options *options, struct image *image,
+                             struct error *err);
+// Copies a disk image in any supported format into the store. `name` may be NULL. The file can also
+// be a machine of another system: an OVA archive, or a description in OVF or of libvirt. Its first
+// disk then is the image.
+int image_store_import(const struct image_store *store, const char *file, const char *name,
+                       const struct image_pull_options *options, struct image *image,
+                       struct error *err);
+
+// Returns what else an imported machine had (import.c), or NULL for other images.
+json_t *image_read_machine(const struct image *image);
+
+// Records that the machine with this data directory uses the image: with a link in the store, and
+// one in the directory (image-DIGEST). The record ends when the directory is removed.
+int image_store_use(const struct image_store *store, const struct image *image,
+                    const char *data_directory, struct error *err);
+
+// Calls visit() for each image, those with names first, until it returns non-zero. Returns 0, the
+// result of visit(), or -errno with a message.
+int image_store_list(const struct image_store *store,
+                     int (*visit)(const struct image *image, void *opaque), void *opaque,
+                     struct error *err);
+// Removes an image. Returns -EBUSY if a machine uses it; with a message.
+int image_store_remove(const struct image_store *store, const char *reference, struct error *err);
+// Removes all images that no machine uses, and what interrupted downloads and imports have left.
+// Calls removed() for each image; it may be NULL.
+int image_store_prune(const struct image_store *store,
+                      void (*removed)(const struct image *image, void *opaque), void *opaque,
+                      struct error *err);

@@ -1,0 +1,358 @@
+// image_store_import(): disks in any supported format, and machines of other systems.
+//
+// Each disk of such a machine becomes an image. The first one has the machine's name, and its
+// record says what else the machine had ("machine" in image.json): "cpus", "memory" in bytes,
+// "nets", and "disks", the digests of the further ones.
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/ids.h"
+#include "base/log.h"
+#include "base/sandbox/confined_program.h"
+#include "host/images/appliance.h"
+#include "host/images/catalogue.h"
+#include "host/images/convert.h"
+#include "host/images/digest.h"
+#include "host/images/image_format.h"
+#include "host/images/sparse.h"
+#include "host/images/store_internal.h"
+#include "host/images/work_files.h"
+
+#define TAR "/usr/bin/tar"
+enum { TAR_CPU_SECONDS = 2 * 3600 };
+static const uint64_t default_limit = UINT64_C(256) << 30, tar_memory = UINT64_C(1) << 30;
+
+// Takes what the catalogue knows about a name, so that an import can stand in for a download.
+// `name` becomes the catalogue's own: "debian:13" for "debian".
+static int import_describe(char name[IMAGE_NAME_SIZE], struct image_record *record,
+                           struct error *err)
+{
+    struct catalogue catalogue;
+    struct published_image published;
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    if (*name && catalogue_find(&catalogue, name, &published, NULL) == 0) {
+        snprintf(record->image.distribution, sizeof(record->image.distribution), "%s",
+                 published.distribution);
+        snprintf(record->image.user, sizeof(record->image.user), "%s", published.user);
+        record->image.firmware = published.firmware;
+        snprintf(name, IMAGE_NAME_SIZE, "%s", published.name);
+    }
+    catalogue_free(&catalogue);
+    return 0;
+}
+
+struct import_copy {
+    const struct image_work *work;
+    int from;
+    uint64_t limit;
+};
+
+static int import_copy_in(void *opaque, struct error *err)
+{
+    const struct import_copy *copy = opaque;
+    int fd = openat(copy->work->fd, "source", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    struct sparse_writer writer = {.fd = fd, .limit = copy->limit};
+    int r = fd < 0 ? -errno : sparse_copy(copy->from, &writer);
+    if (fd >= 0)
+        close(fd);
+    if (r == -EFBIG)
+        return error_set(err, EFBIG, "it is larger than the limit of %llu MiB",
+                         (unsigned long long)copy->limit >> 20);
+    return r ? error_set_errno(err, -r, "copying it") : 0;
+}
+
+// Copies the file into the work directory, and computes its digest meanwhile. If it must have a
+// checksum, it is copied only afterwards.
+static int take_in(const struct image_work *work, int fd, uint64_t limit,
+                   struct image_report *report, struct image_record *record, struct error *err)
+{
+    struct import_copy copy = {.work = work, .from = fd, .limit = limit};
+    struct digest_request digest = {.fd = fd, .opaque = &copy};
+    struct checksum checksum;
+    enum image_format format;
+    struct stat before, after;
+    int r = convert_find_format(fd, &format, err);
+    if (!r && fstat(fd, &before) != 0)
+        r = error_set_errno(err, errno, "reading it");
+    if (r)
+        return r;
+    if (record->checksum && checksum_parse(record->checksum, &checksum) == 0) {
+        digest.checksum = &checksum;
+    } else {
+        digest.meanwhile = import_copy_in;
+        digest.of_data =
+            format == IMAGE_FORMAT_RAW && (uint64_t)before.st_size >= DIGEST_OF_DATA_SIZE;
+    }
+    image_report_begin(report, IMAGE_STEP_VERIFY, record->source);
+    r = digest_file(&digest, record->image.digest, report, err);
+    if (!r && !digest.meanwhile)
+        r = import_copy_in(&copy, err);
+    if (!r && (fstat(fd, &after) != 0 || after.st_size != before.st_size ||
+               memcmp(&after.st_mtim, &before.st_mtim, sizeof(after.st_mtim)) != 0))
+        r = error_set(err, EAGAIN, "it has changed meanwhile: import it when nothing writes to it");
+    return r;
+}
+
+static int import_open_file(const char *file, struct error *err)
+{
+    struct stat st;
+    int fd = open(file, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "'%s'", file);
+    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode))
+        return fd;
+    close(fd);
+    return error_set(err, EINVAL, "'%s' is not a file", file);
+}
+
+int image_store_import_file(const struct image_store *store, int fd, const char *name,
+                            uint64_t limit, struct image_report *report,
+                            struct image_record *record, struct image *image, struct error *err)
+{
+    struct image_work work = {.fd = -1};
+    struct uuid id;
+    char key[IMAGE_WORK_KEY_SIZE] = "import-";
+    int r = uuid_generate_random(&id);
+    uuid_format(&id, key + strlen(key));
+    r = r ? error_set_errno(err, -r, "no random numbers")
+          : image_work_open(store, key, &work, NULL, NULL, err);
+    if (r)
+        return r;
+    r = take_in(&work, fd, limit, report, record, err);
+    int known = r ? r : image_store_adopt(store, record, name, image, err);
+    if (known == -ENOENT)
+        r = convert_source(&work, limit, report, &record->image.size, err);
+    if (known == -ENOENT && !r)
+        r = image_store_add(store, &work, record, name, image, err);
+    else if (known != -ENOENT)
+        r = known;
+    image_work_close(store, &work, true);
+    return r;
+}
+
+// ---- machines of other systems ----
+
+// Where the files of a description are: in an archive, or beside it.
+struct machine_import {
+    const struct image_store *store;
+    const char *file;
+    int fd;
+    bool is_archive;
+    uint64_t limit;
+    struct image_report *report;
+    struct appliance appliance;
+};
+
+struct text {
+    char *bytes;
+    size_t length;
+};
+
+static int take_description(const void *bytes, size_t length, void *opaque)
+{
+    struct text *text = opaque;
+    if (length > APPLIANCE_TEXT_LIMIT - text->length)
+        return -EFBIG;
+    memcpy(text->bytes + text->length, bytes, length);
+    text->length += length;
+    return 0;
+}
+
+static int import_take_member(const void *bytes, size_t length, void *opaque)
+{
+    return sparse_write(opaque, bytes, length);
+}
+
+// Reads a file of the archive.
+static int read_member(const struct machine_import *import, const char *const *arguments,
+                       int (*output)(const void *bytes, size_t length, void *opaque), void *opaque,
+                       struct error *err)
+{
+    struct image_work work;
+    int r = image_work_open(import->store, "archive", &work, NULL, NULL, err);
+    if (r)
+        return r;
+    int box = work_box_open(&work, err);
+    struct confined_program program = {.arguments = arguments,
+                                       .directory = box,
+                                       .input = import->fd,
+                                       .memory = tar_memory,
+                                       .cpu_seconds = TAR_CPU_SECONDS,
+                                       .output = output,
+                                       .opaque = opaque};
+    lseek(import->fd, 0, SEEK_SET);
+    r = box < 0 ? box : confined_program_run(&program, err);
+    if (r > 0)
+        r = error_set(err, EINVAL, "tar reports: %s", program.complaint);
+    else if (r == -EFBIG)
+        r = error_set(err, EFBIG, "a file in it is larger than the limit");
+    if (box >= 0)
+        work_box_close(&work, box);
+    image_work_close(import->store, &work, true);
+    return r;
+}
+
+static int import_read_description(struct machine_import *import, struct error *err)
+{
+    static const char *const arguments[] = {TAR,           "-xOf",  "-", "--occurrence=1",
+                                            "--wildcards", "*.ovf", NULL};
+    struct text text = {.bytes = malloc(APPLIANCE_TEXT_LIMIT)};
+    int r = 0;
+    if (!text.bytes)
+        return error_set(err, ENOMEM, "out of memory");
+    if (import->is_archive) {
+        r = read_member(import, arguments, take_description, &text, err);
+    } else {
+        ssize_t n = pread(import->fd, text.bytes, APPLIANCE_TEXT_LIMIT, 0);
+        text.length = n > 0 ? (size_t)n : 0;
+    }
+    if (!r)
+        r = appliance_read(text.bytes, text.length, &import->appliance, err);
+    free(text.bytes);
+    return r;
+}
+
+// The names are those of a stranger. So they lead only to files beside the description, or to where
+// libvirt keeps its disks.
+static int open_beside(const struct machine_import *import, const char *name, struct error *err)
+{
+    static const char libvirt[] = "/var/lib/libvirt/images";
+    char folder[PATH_MAX], path[PATH_MAX];
+    if (!realpath(import->file, folder))
+        return error_set_errno(err, errno, "'%s'", import->file);
+    *strrchr(folder, '/') = 0;
+    int length = snprintf(path, sizeof(path), "%s%s%s", *name == '/' ? "" : folder,
+                          *name == '/' ? "" : "/", name);
+    char whole[PATH_MAX];
+    if (length >= PATH_MAX || !realpath(path, whole))
+        return error_set_errno(err, errno, "its disk '%s'", path);
+    size_t beside = strlen(folder), kept = strlen(libvirt);
+    if ((strncmp(whole, folder, beside) != 0 || whole[beside] != '/') &&
+        (strncmp(whole, libvirt, kept) != 0 || whole[kept] != '/'))
+        return error_set(err, EPERM,
+                         "its disk '%s' is neither in the folder of the description nor in %s: "
+                         "move or link both into one folder, or import the disk by itself",
+                         whole, libvirt);
+    return import_open_file(whole, err);
+}
+
+static int import_open_disk(const struct machine_import *import, const char *name,
+                            struct error *err)
+{
+    if (!import->is_archive)
+        return open_beside(import, name, err);
+    const char *const arguments[] = {TAR, "-xOf", "-", "--occurrence=1", "--", name, NULL};
+    int fd = openat(import->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return error_set_errno(err, errno, "making a file in '%s'", import->store->path);
+    struct sparse_writer writer = {.fd = fd, .limit = import->limit};
+    int r = read_member(import, arguments, import_take_member, &writer, err);
+    if (!r)
+        r = sparse_end(&writer);
+    if (r)
+        close(fd);
+    return r ? r : fd;
+}
+
+static int import_disk(const struct machine_import *import, unsigned index, const char *name,
+                       struct image_record *record, struct image *image, struct error *err)
+{
+    const char *disk = import->appliance.disks[index];
+    int fd = import_open_disk(import, disk, err);
+    if (fd < 0)
+        return fd;
+    int r = image_store_import_file(import->store, fd, name, import->limit, import->report, record,
+                                    image, err);
+    close(fd);
+    return r ? error_prefix(err, "its disk '%s'", disk) : 0;
+}
+
+// The first disk comes last, because its record names the others.
+static int import_machine(struct machine_import *import, const char *name,
+                          struct image_record *record, struct image *image, struct error *err)
+{
+    const struct appliance *a = &import->appliance;
+    json_t *others = json_array();
+    int r = import_read_description(import, err);
+    for (unsigned i = 1; i < a->disk_count && !r; i++) {
+        struct image_record other = {.source = record->source, .image.added = record->image.added};
+        r = import_disk(import, i, "", &other, image, err);
+        if (!r) {
+            json_array_append_new(others, json_string(image->digest));
+            image_release(image);
+        }
+    }
+    if (!r && a->uefi)
+        record->image.firmware = FIRMWARE_UEFI;
+    record->machine = json_pack("{s:i, s:I, s:i, s:o}", "cpus", (int)a->cpus, "memory",
+                                (json_int_t)a->memory, "nets", (int)a->nets, "disks", others);
+    if (!r)
+        r = import_disk(import, 0, name, record, image, err);
+    json_decref(record->machine);
+    if (!r && *a->omitted)
+        log_warning("'%s' also had what ferry doesn't have: %s", import->file, a->omitted);
+    return r;
+}
+
+json_t *image_read_machine(const struct image *image)
+{
+    char *text;
+    size_t length;
+    if (work_file_read(image->lock, "image.json", APPLIANCE_TEXT_LIMIT, &text, &length) != 0)
+        return NULL;
+    json_t *record = json_loadb(text, length, 0, NULL);
+    json_t *machine = json_incref(json_object_get(record, "machine"));
+    json_decref(record);
+    free(text);
+    return machine;
+}
+
+// ---- both ----
+
+static bool is_description(int fd)
+{
+    char text[256];
+    ssize_t n = pread(fd, text, sizeof(text) - 1, 0);
+    text[n > 0 ? n : 0] = 0;
+    const char *begin = text + (strncmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0);
+    begin += strspn(begin, " \t\r\n");
+    return strncmp(begin, "<?xml", 5) == 0 || strncmp(begin, "<domain", 7) == 0;
+}
+
+int image_store_import(const struct image_store *store, const char *file, const char *name,
+                       const struct image_pull_options *options, struct image *image,
+                       struct error *err)
+{
+    struct image_record record = {.source = file, .image.added = (uint64_t)time(NULL)};
+    struct image_report report = {.options = options};
+    uint64_t limit = options && options->size_limit ? options->size_limit : default_limit;
+    char whole_name[IMAGE_NAME_SIZE] = "";
+    image->lock = -1;
+    if (name && *name && !image_name_is_valid(name))
+        return error_set(err, EINVAL, "'%s' is not a name for an image (examples: mine, debian:12)",
+                         name);
+    snprintf(whole_name, sizeof(whole_name), "%s", name ? name : "");
+    int r = import_describe(whole_name, &record, err);
+    int fd = r ? r : import_open_file(file, err);
+    if (fd < 0)
+        return fd;
+    struct machine_import import = {.store = store,
+                                    .file = file,
+                                    .fd = fd,
+                                    .is_archive = image_format_is_appliance(fd),
+                                    .limit = limit,
+                                    .report = &report};
+    r = import.is_archive || is_description(fd)
+            ? import_machine(&import, whole_name, &record, image, err)
+            : image_store_import_file(store, fd, whole_name, limit, &report, &record, image, err);
+    close(fd);
+    return r ? error_prefix(err, "importing '%s'", file) : 0;
+}

@@ -1,0 +1,395 @@
+// image_store_pull() and the functions for versions of images.
+//
+// A pull works in work/pull-NAME, which only one process uses at a time:
+// 1. Read the published checksum and verify its signature.
+// 2. If the store has an image with this checksum, only the name changes.
+// 3. Continue the file "source", if "wanted" says that it belongs to this checksum.
+// 4. Verify, convert and store it (store_add.c).
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/ids.h"
+#include "host/images/catalogue.h"
+#include "host/images/checksum_file.h"
+#include "host/images/convert.h"
+#include "host/images/digest.h"
+#include "host/images/download.h"
+#include "host/images/signature.h"
+#include "host/images/sparse.h"
+#include "host/images/store_internal.h"
+#include "host/images/work_files.h"
+
+static const uint64_t default_limit = UINT64_C(256) << 30, checksums_limit = UINT64_C(4) << 20;
+
+struct pull {
+    const struct image_store *store;
+    const struct published_image *published;
+    const char *name; // that the image gets in the store; "" for none
+    struct image_work work;
+    struct image_report report;
+    char checksum[CHECKSUM_SIZE]; // "sha512:..."
+    uint64_t limit;
+    bool http;
+};
+
+static void report_waiting(void *opaque)
+{
+    struct pull *pull = opaque;
+    image_report_begin(&pull->report, IMAGE_STEP_WAIT, pull->report.progress.what);
+}
+
+// ---- checksums ----
+
+static const char *file_name(const char *url)
+{
+    const char *slash = strrchr(url, '/');
+    return slash ? slash + 1 : url;
+}
+
+static int pull_read_text(struct pull *pull, const char *url, char **text, size_t *length,
+                          struct error *err)
+{
+    struct download download = {.url = url, .http = pull->http, .limit = checksums_limit};
+    return download_text(&download, text, length, &pull->report, err);
+}
+
+// Verifies the signature of the checksums. It can be in a file of its own, or in *text.
+static int check_signature(struct pull *pull, char **text, size_t *length, struct error *err)
+{
+    static const char inline_mark[] = "-----BEGIN PGP SIGNED MESSAGE-----";
+    const struct published_image *published = pull->published;
+    char *signature = NULL;
+    size_t signature_length = 0;
+    if (!published->is_signed)
+        return 0;
+    bool is_inline =
+        !*published->signature || strncmp(*text, inline_mark, strlen(inline_mark)) == 0;
+    int r = is_inline
+                ? 0
+                : pull_read_text(pull, published->signature, &signature, &signature_length, err);
+    if (!r)
+        r = signature_verify(&pull->work, published, text, length, signature, signature_length,
+                             err);
+    free(signature);
+    return r;
+}
+
+// Finds the published checksum of the present image.
+static int find_checksum(struct pull *pull, struct error *err)
+{
+    const struct published_image *published = pull->published;
+    struct checksum checksum;
+    char *text = NULL;
+    size_t length;
+    if (*published->checksum) {
+        snprintf(pull->checksum, sizeof(pull->checksum), "%s", published->checksum);
+        return 0;
+    }
+    int r = pull_read_text(pull, published->checksums, &text, &length, err);
+    if (!r)
+        r = check_signature(pull, &text, &length, err);
+    if (!r && checksum_file_find(text, length, file_name(published->url), &checksum) != 0)
+        r = error_set(err, EBADMSG, "'%s' has no checksum for '%s'", published->checksums,
+                      file_name(published->url));
+    if (!r)
+        snprintf(pull->checksum, sizeof(pull->checksum), "%s:%s",
+                 checksum.kind == CHECKSUM_SHA512 ? "sha512" : "sha256", checksum.digits);
+    free(text);
+    return r;
+}
+
+// ---- the image ----
+
+// Opens the file to download to. Keeps what is there if it belongs to the same checksum.
+static int pull_open_source(struct pull *pull, struct error *err)
+{
+    char *wanted = NULL;
+    size_t length;
+    bool same = work_file_read(pull->work.fd, "wanted", CHECKSUM_SIZE, &wanted, &length) == 0 &&
+                strcmp(wanted, pull->checksum) == 0;
+    free(wanted);
+    if (!same) {
+        unlinkat(pull->work.fd, "source", 0);
+        int r =
+            work_file_create(pull->work.fd, "wanted", pull->checksum, strlen(pull->checksum), err);
+        if (r)
+            return r;
+    }
+    int fd = openat(pull->work.fd, "source", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    return fd < 0 ? error_set_errno(err, errno, "making a file in '%s'", pull->store->path) : fd;
+}
+
+static int download_and_verify(struct pull *pull, int fd, char *digest, struct error *err)
+{
+    const char *url = pull->published->url;
+    struct download download = {.url = url, .http = pull->http, .limit = pull->limit};
+    struct checksum checksum;
+    checksum_parse(pull->checksum, &checksum);
+    image_report_begin(&pull->report, IMAGE_STEP_DOWNLOAD, url);
+    int r = download_file(&download, fd, &pull->report, err);
+    if (r)
+        return r;
+    image_report_begin(&pull->report, IMAGE_STEP_VERIFY, pull->published->name);
+    r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, digest,
+                    &pull->report, err);
+    return r ? error_prefix(err, "verifying '%s'", url) : 0;
+}
+
+// What image.json will say, except for what only the file itself shows.
+static void describe_published(const struct pull *pull, struct image_record *record)
+{
+    const struct published_image *published = pull->published;
+    *record = (struct image_record){.checksum = pull->checksum, .source = published->url};
+    struct image *image = &record->image;
+    struct checksum checksum;
+    if (checksum_parse(pull->checksum, &checksum) == 0 && checksum.kind == CHECKSUM_SHA256)
+        memcpy(image->digest, checksum.digits, sizeof(image->digest));
+    memcpy(image->distribution, published->distribution, sizeof(image->distribution));
+    snprintf(image->user, sizeof(image->user), "%s", published->user);
+    image->firmware = published->firmware;
+    image->added = (uint64_t)time(NULL);
+}
+
+static int store_disk(struct pull *pull, struct image_record *record, struct image *image,
+                      struct error *err)
+{
+    const struct published_image *published = pull->published;
+    int r = convert_source(&pull->work, pull->limit, &pull->report, &record->image.size, err);
+    if (r)
+        return error_prefix(err, "converting '%s'", file_name(published->url));
+    return image_store_add(pull->store, &pull->work, record, pull->name, image, err);
+}
+
+// Downloads, verifies and stores. `keep` returns whether a later pull can continue the download.
+static int pull_fetch(struct pull *pull, struct image_record *record, struct image *image,
+                      bool *keep, struct error *err)
+{
+    char *digest = record->image.digest;
+    struct stat st = {0};
+    *keep = true;
+    int r = convert_check_programs(file_name(pull->published->url), err);
+    int fd = r ? r : pull_open_source(pull, err);
+    if (fd < 0)
+        return fd;
+    bool resumed = fstat(fd, &st) == 0 && st.st_size > 0;
+    r = download_and_verify(pull, fd, digest, err);
+    // What was there before can be damaged, for example if the host has crashed.
+    if (r == -EBADMSG && resumed && ftruncate(fd, 0) == 0) {
+        err->code = 0;
+        r = download_and_verify(pull, fd, digest, err);
+    }
+    close(fd);
+    *keep = r && r != -EBADMSG && r != -ENOSPC && r != -EFBIG;
+    return r ? r : store_disk(pull, record, image, err);
+}
+
+// A process that was killed while it converted has left the file in the box, which the next step
+// empties.
+static void rescue_source(const struct image_work *work)
+{
+    if (faccessat(work->fd, "source", F_OK, AT_SYMLINK_NOFOLLOW) != 0)
+        renameat(work->fd, "box/source", work->fd, "source");
+}
+
+// Gets the present image. `keep` returns whether the work directory still has a use.
+static int pull_present(struct pull *pull, struct image *image, bool *keep, struct error *err)
+{
+    struct image_record record;
+    *keep = true;
+    int r = find_checksum(pull, err);
+    if (r)
+        return r;
+    *keep = false;
+    describe_published(pull, &record);
+    r = image_store_adopt(pull->store, &record, pull->name, image, err);
+    return r == -ENOENT ? pull_fetch(pull, &record, image, keep, err) : r;
+}
+
+// Whether the distribution has published another image since find_checksum() was called.
+static bool has_changed(struct pull *pull)
+{
+    char before[CHECKSUM_SIZE];
+    memcpy(before, pull->checksum, sizeof(before));
+    return find_checksum(pull, NULL) == 0 && strcmp(before, pull->checksum) != 0;
+}
+
+static int pull_published(struct pull *pull, struct image *image, struct error *err)
+{
+    const char *name = pull->published->name;
+    char key[IMAGE_WORK_KEY_SIZE];
+    bool keep = false;
+    snprintf(key, sizeof(key), "pull-%s", name);
+    image_report_begin(&pull->report, IMAGE_STEP_LOOK_UP, name);
+    int r = image_work_open(pull->store, key, &pull->work, report_waiting, pull, err);
+    if (r)
+        return r;
+    rescue_source(&pull->work);
+    r = pull_present(pull, image, &keep, err);
+    // The files didn't fit together, because they were replaced in the meantime.
+    if (r == -EBADMSG && has_changed(pull)) {
+        err->code = 0;
+        r = pull_present(pull, image, &keep, err);
+    }
+    image_work_close(pull->store, &pull->work, !keep);
+    return r;
+}
+
+static struct pull new_pull(const struct image_store *store, const struct published_image *image,
+                            const struct image_pull_options *options)
+{
+    return (struct pull){.store = store,
+                         .published = image,
+                         .name = image->name,
+                         .report = {.options = options},
+                         .limit =
+                             options && options->size_limit ? options->size_limit : default_limit,
+                         .http = image->http || (options && options->allow_http)};
+}
+
+int image_store_pull(const struct image_store *store, const char *reference,
+                     const struct image_pull_options *options, struct image *image,
+                     struct error *err)
+{
+    struct catalogue catalogue;
+    struct published_image published;
+    image->lock = -1;
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    r = catalogue_find(&catalogue, reference, &published, err);
+    if (r) {
+        catalogue_free(&catalogue);
+        return r;
+    }
+    struct pull pull = new_pull(store, &published, options);
+    r = pull_published(&pull, image, err);
+    catalogue_free(&catalogue);
+    return r;
+}
+
+// ---- versions ----
+
+// Reads the checksum of the present version.
+static int find_present(const struct image_store *store, const struct published_image *published,
+                        const struct image_pull_options *options, struct image_version *version,
+                        struct error *err)
+{
+    struct pull pull = new_pull(store, published, options);
+    char key[IMAGE_WORK_KEY_SIZE];
+    snprintf(version->url, sizeof(version->url), "%s", published->url);
+    version->http = pull.http;
+    version->firmware = published->firmware;
+    snprintf(version->user, sizeof(version->user), "%s", published->user);
+    snprintf(version->name, sizeof(version->name), "%s", published->name);
+    // A download of the image may be under way, and it uses "pull-NAME".
+    snprintf(key, sizeof(key), "check-%s", published->name);
+    image_report_begin(&pull.report, IMAGE_STEP_LOOK_UP, published->name);
+    int r = image_work_open(store, key, &pull.work, report_waiting, &pull, err);
+    if (r)
+        return r;
+    r = find_checksum(&pull, err);
+    image_work_close(store, &pull.work, true);
+    if (!r)
+        memcpy(version->checksum, pull.checksum, sizeof(version->checksum));
+    return r;
+}
+
+int image_store_find_version(const struct image_store *store, const char *reference,
+                             const struct image_pull_options *options,
+                             struct image_version *version, struct error *err)
+{
+    struct catalogue catalogue;
+    struct published_image published;
+    struct image image;
+    *version = (struct image_version){0};
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    r = catalogue_find(&catalogue, reference, &published, err);
+    if (!r)
+        r = find_present(store, &published, options, version, err);
+    catalogue_free(&catalogue);
+    if (!r || image_store_find(store, reference, &image, NULL) != 0)
+        return r;
+    err->code = 0;
+    snprintf(version->name, sizeof(version->name), "%s", *image.name ? image.name : reference);
+    snprintf(version->checksum, sizeof(version->checksum), "sha256:%s", image.digest);
+    snprintf(version->user, sizeof(version->user), "%s", image.user);
+    version->firmware = image.firmware;
+    image_release(&image);
+    return 0;
+}
+
+// ferry 0.1.0 gave large raw disks the checksum of all their bytes. A host that has imported the
+// same file with a later version has it under another digest. So it gets a second image.
+static int pull_import_again(struct pull *pull, struct image_record *record, struct image *image)
+{
+    struct image present;
+    int r = image_store_find(pull->store, pull->published->name, &present, NULL);
+    if (r)
+        return r;
+    int fd = present.size < DIGEST_OF_DATA_SIZE ? -1 : open(present.path, O_RDONLY | O_CLOEXEC);
+    r = fd < 0 ? -ENOENT
+               : image_store_import_file(pull->store, fd, "", pull->limit, &pull->report, record,
+                                         image, NULL);
+    if (fd >= 0)
+        close(fd);
+    image_release(&present);
+    return r;
+}
+
+static int pull_version(const struct image_store *store, const struct image_version *version,
+                        const struct published_image *published,
+                        const struct image_pull_options *options, struct image *image,
+                        struct error *err)
+{
+    struct pull pull = new_pull(store, published, options);
+    struct image_record record;
+    pull.name = "";
+    if (*version->url)
+        return pull_published(&pull, image, err);
+    memcpy(pull.checksum, version->checksum, sizeof(pull.checksum));
+    describe_published(&pull, &record);
+    int r = image_store_adopt(store, &record, "", image, err);
+    if (r == -ENOENT && pull_import_again(&pull, &record, image) == 0)
+        return 0;
+    return r == -ENOENT ? error_set(err, ENOENT,
+                                    "this host doesn't have the image '%s' (%.19s...), and it has "
+                                    "no address: import the same file here (ferry image import)",
+                                    version->name, version->checksum)
+                        : r;
+}
+
+int image_store_pull_version(const struct image_store *store, const struct image_version *version,
+                             const struct image_pull_options *options, struct image *image,
+                             struct error *err)
+{
+    struct published_image published = {.name = version->name,
+                                        .title = "",
+                                        .user = version->user,
+                                        .http = version->http,
+                                        .firmware = version->firmware};
+    struct catalogue catalogue;
+    struct checksum checksum;
+    image->lock = -1;
+    if (!image_name_is_valid(version->name) || checksum_parse(version->checksum, &checksum) != 0)
+        return error_set(err, EINVAL, "image '%s': its name or its checksum is wrong",
+                         version->name);
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    if (catalogue_find_mirror(&catalogue, version->url, published.url) != 0)
+        r = error_set(err, ENAMETOOLONG, "the address of the image '%s' is too long",
+                      version->name);
+    catalogue_free(&catalogue);
+    memcpy(published.checksum, version->checksum, sizeof(published.checksum));
+    if (*version->url)
+        snprintf(published.distribution, sizeof(published.distribution), "%.*s",
+                 (int)strcspn(version->name, ":"), version->name);
+    return r ? r : pull_version(store, version, &published, options, image, err);
+}

@@ -1,0 +1,168 @@
+#include "host/images/signature.h"
+
+#include <fcntl.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/sandbox/confined_program.h"
+#include "host/images/armour.h"
+#include "host/images/work_files.h"
+
+#define GPGV "/usr/bin/gpgv"
+enum { KEY_LIMIT = 8 << 20, STATUS_SIZE = 4096 };
+
+// ---- keys ----
+
+// Appends a key to the key ring. Returns -ENOENT if it is not installed.
+static int add_key(int ring, const char *name, struct error *err)
+{
+    size_t length = 0;
+    char *file = NULL;
+    const char *text = *name == '/' ? NULL : catalogue_key(name, &length);
+    if (*name == '/') {
+        int r = work_file_read(AT_FDCWD, name, KEY_LIMIT, &file, &length);
+        if (r)
+            return r == -ENOENT ? r : error_set_errno(err, -r, "reading the key '%s'", name);
+        text = file;
+    }
+    if (!text)
+        return error_set(err, EINVAL, "ferry has no key named '%s', which the catalogue names",
+                         name);
+    auto_free uint8_t *binary = malloc(length + 1);
+    long n = binary ? armour_decode(text, length, binary) : -ENOMEM;
+    int r = n < 0 ? (int)n : work_file_write(ring, binary, (size_t)n);
+    if (r)
+        error_set_errno(err, -r, "reading the key '%s'", name);
+    free(file);
+    return r;
+}
+
+static int refuse_without_key(const struct published_image *image, struct error *err)
+{
+    char missing[300] = "";
+    for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++) {
+        size_t used = strlen(missing);
+        snprintf(missing + used, sizeof(missing) - used, "%s'%s'", i ? " or " : "", image->keys[i]);
+    }
+    return error_set(
+        err, ENOKEY,
+        "the key that signs the checksums of '%s' is not installed: there is no %s%s%s",
+        image->name, missing, image->key_help ? "; " : "", image->key_help ? image->key_help : "");
+}
+
+static int write_keys(int box, const struct published_image *image, struct error *err)
+{
+    bool any = false;
+    int ring = openat(box, "keys", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int r = ring < 0 ? error_set_errno(err, errno, "making a key ring") : 0;
+    for (int i = 0; i < KEYS_LIMIT && image->keys[i] && !r; i++) {
+        r = add_key(ring, image->keys[i], err);
+        any = any || !r;
+        if (r == -ENOENT)
+            r = 0;
+    }
+    if (ring >= 0)
+        close(ring);
+    return !r && !any ? refuse_without_key(image, err) : r;
+}
+
+// ---- the signature ----
+
+struct status {
+    char text[STATUS_SIZE];
+    size_t length;
+};
+
+static int signature_read_status(const void *bytes, size_t length, void *opaque)
+{
+    struct status *status = opaque;
+    if (length >= sizeof(status->text) - status->length)
+        return -EMSGSIZE;
+    memcpy(status->text + status->length, bytes, length);
+    status->length += length;
+    return 0;
+}
+
+// Reads gpgv's status lines (doc/DETAILS of GnuPG). Its exit status is no use if there are several
+// signatures and the keys for only some of them.
+static int signature_judge(const struct published_image *image, const struct status *status,
+                           struct error *err)
+{
+    static const char good[] = "[GNUPG:] GOODSIG ", unknown[] = "[GNUPG:] NO_PUBKEY ";
+    const char *key = strstr(status->text, unknown);
+    if (strstr(status->text, "[GNUPG:] BADSIG "))
+        return error_set(err, EBADMSG,
+                         "the signature of the checksums of '%s' is wrong: they were changed after "
+                         "they were signed",
+                         image->name);
+    if (strstr(status->text, good))
+        return 0;
+    if (strstr(status->text, "[GNUPG:] EXPKEYSIG ") || strstr(status->text, "[GNUPG:] REVKEYSIG "))
+        return error_set(err, EBADMSG,
+                         "the checksums of '%s' are signed with a key that has expired or was "
+                         "revoked: name the new one in the catalogue",
+                         image->name);
+    if (key)
+        return error_set(err, ENOKEY,
+                         "the checksums of '%s' are signed with the key %.16s, which is not among "
+                         "the keys that the catalogue names (%s)%s%s",
+                         image->name, key + strlen(unknown), image->keys[0],
+                         image->key_help ? "; " : "", image->key_help ? image->key_help : "");
+    return error_set(err, EBADMSG, "the checksums of '%s' have no valid signature", image->name);
+}
+
+static int run_gpgv(int box, const struct published_image *image, bool detached, struct error *err)
+{
+    const char *const apart[] = {GPGV,     "--status-fd", "1",    "--keyring",
+                                 "./keys", "signature",   "text", NULL};
+    const char *const within[] = {GPGV,       "--status-fd", "1",    "--keyring", "./keys",
+                                  "--output", "signed",      "text", NULL};
+    struct status status = {0};
+    struct confined_program program = {.arguments = detached ? apart : within,
+                                       .directory = box,
+                                       .input = -1,
+                                       .memory = UINT64_C(1) << 30,
+                                       .file_size = 1 << 26,
+                                       .cpu_seconds = 60,
+                                       .output = signature_read_status,
+                                       .opaque = &status};
+    int r = confined_program_run(&program, err);
+    if (r == -ENOENT)
+        return error_set(err, ENOENT, "the signature of '%s' needs gpgv: install the package gpgv",
+                         image->name);
+    if (r < 0)
+        return r == -EMSGSIZE
+                   ? error_set(err, EBADMSG, "the signature of '%s' is no signature", image->name)
+                   : r;
+    return signature_judge(image, &status, err);
+}
+
+int signature_verify(const struct image_work *work, const struct published_image *image,
+                     char **text, size_t *length, const char *signature, size_t signature_length,
+                     struct error *err)
+{
+    int box = work_box_open(work, err);
+    if (box < 0)
+        return box;
+    int r = write_keys(box, image, err);
+    if (!r)
+        r = work_file_create(box, "text", *text, *length, err);
+    if (!r && signature)
+        r = work_file_create(box, "signature", signature, signature_length, err);
+    if (!r)
+        r = run_gpgv(box, image, signature != NULL, err);
+    if (!r && !signature) {
+        free(*text);
+        *text = NULL;
+        r = work_file_read(box, "signed", KEY_LIMIT, text, length);
+        if (r)
+            error_set_errno(err, -r, "reading the signed checksums of '%s'", image->name);
+    }
+    work_box_close(work, box);
+    return r;
+}

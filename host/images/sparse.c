@@ -1,0 +1,99 @@
+#include "host/images/sparse.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/fs.h>
+#include <stdbool.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/ioctl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/bytes.h"
+#include "base/files/file_range.h"
+
+enum { BLOCK = 4096, PIECE = 1 << 20 };
+
+int sparse_write(struct sparse_writer *w, const void *bytes, size_t length)
+{
+    const char *at = bytes, *run = at; // what is not written yet begins at `run`
+    int r = 0;
+    if (length > w->limit || w->offset > w->limit - length)
+        return -EFBIG;
+    while (length && !r) {
+        // Up to the next boundary, so that holes are whole blocks.
+        size_t size = BLOCK - w->offset % BLOCK;
+        size = size < length ? size : length;
+        bool zero = bytes_are_zero(at, size);
+        size_t ready = (size_t)(at - run) + (zero ? 0 : size);
+        if (ready && (zero || length == size)) {
+            r = file_range_write(w->fd, run, ready, w->offset - (uint64_t)(at - run));
+            w->stored += ready;
+        }
+        w->offset += size;
+        at += size;
+        length -= size;
+        if (zero)
+            run = at;
+    }
+    return r;
+}
+
+int sparse_end(struct sparse_writer *w)
+{
+    return ftruncate(w->fd, (off_t)w->offset) != 0 ? -errno : 0;
+}
+
+int sparse_copy(int from, struct sparse_writer *w)
+{
+    struct stat st;
+    if (fstat(from, &st) != 0)
+        return -errno;
+    if ((uint64_t)st.st_size > w->limit)
+        return -EFBIG;
+    w->offset = (uint64_t)st.st_size;
+    if (ioctl(w->fd, FICLONE, from) == 0)
+        return sparse_end(w);
+    char *piece = malloc(PIECE);
+    int r = piece ? 0 : -ENOMEM;
+    off_t data = 0, hole;
+    while (!r && (data = lseek(from, data, SEEK_DATA)) >= 0) {
+        hole = lseek(from, data, SEEK_HOLE);
+        w->offset = (uint64_t)data;
+        while (!r && data < hole) {
+            size_t wanted = hole - data < PIECE ? (size_t)(hole - data) : PIECE;
+            ssize_t n = pread(from, piece, wanted, data);
+            if (n <= 0) // the file became shorter meanwhile
+                r = n < 0 && errno == EINTR ? 0 : n < 0 ? -errno : -EIO;
+            else
+                r = sparse_write(w, piece, (size_t)n);
+            data += n > 0 ? n : 0;
+        }
+    }
+    if (!r && data < 0 && errno != ENXIO) // ENXIO: no data behind this
+        r = -errno;
+    free(piece);
+    w->offset = (uint64_t)st.st_size;
+    return r ? r : sparse_end(w);
+}
+
+int sparse_dig(int fd)
+{
+    char *piece = malloc(PIECE);
+    off_t offset = 0;
+    ssize_t n = piece ? 1 : -1;
+    int r = piece ? 0 : -ENOMEM;
+    while (!r && n > 0) {
+        n = pread(fd, piece, PIECE, offset);
+        if (n < 0)
+            r = -errno;
+        for (ssize_t at = 0; at + BLOCK <= n && !r; at += BLOCK)
+            if (bytes_are_zero(piece + at, BLOCK) &&
+                fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, offset + at, BLOCK) != 0)
+                r = -errno;
+        offset += n > 0 ? n : 0;
+    }
+    free(piece);
+    return r == -EOPNOTSUPP ? 0 : r;
+}

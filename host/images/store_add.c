@@ -1,0 +1,194 @@
+#include <errno.h>
+#include <fcntl.h>
+#include <jansson.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/replace_file.h"
+#include "host/images/store_internal.h"
+#include "vmm/boot/boot_disk.h"
+
+static int sync_directory(int dir, const char *path)
+{
+    auto_close int fd = openat(dir, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    return fd < 0 || fsync(fd) != 0 ? -errno : 0;
+}
+
+static int store_add_write_record(int dir, const struct image_record *record)
+{
+    const struct image *image = &record->image;
+    json_auto_t *json = json_pack("{s:s, s:s, s:s, s:s, s:I, s:I}", "digest", image->digest,
+                                  "distribution", image->distribution, "user", image->user,
+                                  "firmware", firmware_names[image->firmware], "size",
+                                  (json_int_t)image->size, "added", (json_int_t)image->added);
+    if (record->checksum)
+        json_object_set_new(json, "checksum", json_string(record->checksum));
+    if (record->source)
+        json_object_set_new(json, "source", json_string(record->source));
+    if (record->machine)
+        json_object_set(json, "machine", record->machine);
+    auto_free char *text = json_dumps(json, JSON_INDENT(2));
+    return text ? replace_file(dir, "image.json", text, 0600) : -ENOMEM;
+}
+
+// A machine's disk records the size and the time of the disk that it begins as
+// (devices/block/block_overlay.h). The time comes from the digest. So if the image is damaged or
+// lost, the disk of the next pull is the same one for the machine.
+static int store_add_set_time(int disk, const char *digest)
+{
+    unsigned seconds = 0, nanoseconds = 0;
+    sscanf(digest, "%7x%7x", &seconds, &nanoseconds);
+    const struct timespec time = {.tv_sec = seconds, .tv_nsec = nanoseconds};
+    return futimens(disk, (const struct timespec[]){time, time}) == 0 ? 0 : -errno;
+}
+
+// Collects the files of the image in work/KEY/image.
+static int store_add_prepare(struct image_work *work, struct image_record *record)
+{
+    if (mkdirat(work->fd, "image", 0700) != 0 && errno != EEXIST)
+        return -errno;
+    auto_close int dir = openat(work->fd, "image", O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int disk = openat(work->fd, "disk", O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
+    int r = dir < 0 || disk < 0 ? -errno : 0;
+    if (!r)
+        r = store_add_set_time(disk, record->image.digest);
+    if (!r && (fchmod(disk, 0400) != 0 || fsync(disk) != 0 ||
+               renameat(work->fd, "disk", dir, "disk") != 0))
+        r = -errno;
+    // UEFI can also boot a file system without partitions.
+    if (!r)
+        record->image.firmware = boot_disk_choose_firmware(
+            disk, record->image.firmware ? record->image.firmware : FIRMWARE_UEFI);
+    if (!r)
+        r = store_add_write_record(dir, record);
+    if (!r && fsync(dir) != 0)
+        r = -errno;
+    return r;
+}
+
+// Takes over the record of the machines that use a damaged image.
+static void keep_users(const struct image_store *store, const struct image_work *work,
+                       const char *damaged)
+{
+    char path[IMAGE_DIGEST_SIZE + 16];
+    snprintf(path, sizeof(path), "%s/users", damaged);
+    renameat(store->fd, path, work->fd, "image/users");
+}
+
+// Moves the new image to its place. If the store has an image with this digest, that one stays,
+// unless it is damaged. The caller holds the store's lock.
+static int store_add_place(const struct image_store *store, const struct image_work *work,
+                           const char *digest)
+{
+    char path[IMAGE_DIGEST_SIZE + 8];
+    struct image present;
+    snprintf(path, sizeof(path), "images/%s", digest);
+    if (renameat(work->fd, "image", store->fd, path) == 0)
+        return 0;
+    if (errno != EEXIST && errno != ENOTEMPTY)
+        return -errno;
+    if (image_store_open_image(store, digest, &present, NULL, NULL) == 0) {
+        image_release(&present);
+        return 0;
+    }
+    keep_users(store, work, path);
+    int r = image_remove_tree(store->fd, path);
+    return !r && renameat(work->fd, "image", store->fd, path) != 0 ? -errno : r;
+}
+
+int image_store_add(const struct image_store *store, struct image_work *work,
+                    struct image_record *record, const char *name, struct image *image,
+                    struct error *err)
+{
+    image->lock = -1;
+    int r = store_add_prepare(work, record);
+    if (r)
+        return error_set_errno(err, -r, "storing the image in '%s'", store->path);
+    auto_close int lock = image_store_lock(store, err);
+    if (lock < 0)
+        return lock;
+    r = store_add_place(store, work, record->image.digest);
+    if (!r)
+        r = sync_directory(store->fd, "images");
+    if (!r && *name)
+        r = image_store_set_name(store, name, record->image.digest);
+    if (r)
+        error_set_errno(err, -r, "storing the image in '%s'", store->path);
+    else
+        r = image_store_open_image(store, record->image.digest, image, NULL, err);
+    return r;
+}
+
+struct record_search {
+    const struct image_store *store;
+    const struct image_record *record;
+    struct image *image;
+};
+
+static int check_image(const char *entry, void *opaque)
+{
+    struct record_search *search = opaque;
+    json_t *json;
+    if (!image_digest_is_valid(entry) ||
+        image_store_open_image(search->store, entry, search->image, &json, NULL) != 0)
+        return 0;
+    const char *checksum = json_string_value(json_object_get(json, "checksum"));
+    bool found =
+        strcmp(entry, search->record->image.digest) == 0 ||
+        (checksum && search->record->checksum && strcmp(checksum, search->record->checksum) == 0);
+    json_decref(json);
+    if (!found)
+        image_release(search->image);
+    return found;
+}
+
+// Completes the description of an image that was imported as an unknown file, or alone.
+static int store_add_describe(const struct image_record *record, struct image *image)
+{
+    struct image_record complete = *record;
+    if (!record->machine && (*image->distribution || !*record->image.distribution))
+        return 0;
+    memcpy(complete.image.digest, image->digest, sizeof(image->digest));
+    complete.image.size = image->size;
+    complete.image.added = image->added;
+    if (!complete.image.firmware)
+        complete.image.firmware = image->firmware;
+    if (*image->distribution) {
+        memcpy(complete.image.distribution, image->distribution, sizeof(image->distribution));
+        memcpy(complete.image.user, image->user, sizeof(image->user));
+    }
+    int r = store_add_write_record(image->lock, &complete);
+    memcpy(image->distribution, complete.image.distribution, sizeof(image->distribution));
+    memcpy(image->user, complete.image.user, sizeof(image->user));
+    image->firmware = complete.image.firmware;
+    return r;
+}
+
+int image_store_adopt(const struct image_store *store, const struct image_record *record,
+                      const char *name, struct image *image, struct error *err)
+{
+    struct record_search search = {store, record, image};
+    image->lock = -1;
+    auto_close int lock = image_store_lock(store, err);
+    if (lock < 0)
+        return lock;
+    int r = -ENOENT;
+    if (image_store_each(store->fd, "images", check_image, &search) == 1) {
+        r = store_add_describe(record, image);
+        if (!r && *name)
+            r = image_store_set_name(store, name, image->digest);
+        if (!r && *name)
+            snprintf(image->name, sizeof(image->name), "%s", name);
+        if (r) {
+            image_release(image);
+            error_set_errno(err, -r, "naming the image '%s'", name);
+        }
+    }
+    return r;
+}

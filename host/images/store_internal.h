@@ -1,0 +1,87 @@
+// Shared by the files of the image store. Functions that take a digest expect that the caller holds
+// the store's lock.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+
+#include "host/images/image_store.h"
+#include "host/images/report.h"
+
+// Locks the list of images. Hold the lock only for moments. Returns a descriptor, and closing it
+// unlocks the list; or -errno with a message.
+int image_store_lock(const struct image_store *store, struct error *err);
+// Calls visit() for the entries of a directory in alphabetical order, until it returns non-zero.
+// Leaves out names that begin with a dot. Returns the result of visit(), or -errno.
+int image_store_each(int dir, const char *path, int (*visit)(const char *entry, void *opaque),
+                     void *opaque);
+
+// ---- names ----
+
+// Whether `reference` can be the name of an image: "debian", "debian:12".
+bool image_name_is_valid(const char *reference);
+bool image_digest_is_valid(const char *text);
+// Reads which image has a name. Returns false if none has it.
+bool image_store_read_name(const struct image_store *store, const char *name, char *digest);
+// Gives the name to an image, in one step.
+int image_store_set_name(const struct image_store *store, const char *name, const char *digest);
+// Finds the first name of an image; an empty one if it has none.
+void image_store_find_name(const struct image_store *store, const char *digest, char *name);
+void image_store_remove_names(const struct image_store *store, const char *digest);
+// Finds the digest for a reference: its own name, the name that the catalogue has for it, or the
+// beginning of a digest.
+int image_store_resolve(const struct image_store *store, const char *reference, char *digest,
+                        struct error *err);
+
+// ---- images ----
+
+// Opens an image. `record` returns image.json, unless it is NULL.
+int image_store_open_image(const struct image_store *store, const char *digest, struct image *image,
+                           json_t **record, struct error *err);
+// Counts the machines that use an image. `first` returns the name of one of them, and has
+// NAME_MAX + 1 bytes.
+unsigned image_store_count_users(const struct image_store *store, const char *digest, char *first);
+
+// ---- work directories ----
+
+enum { IMAGE_WORK_KEY_SIZE = IMAGE_NAME_SIZE + 8 };
+
+// A directory in work/, which only this process uses. What an interrupted process left in it is
+// still there.
+struct image_work {
+    int fd, lock;
+    char key[IMAGE_WORK_KEY_SIZE];
+};
+// Opens the directory for `key`, and creates it if it does not exist. If another process has it,
+// calls waiting(), which may be NULL, and waits. Returns 0 or -errno with a message.
+int image_work_open(const struct image_store *store, const char *key, struct image_work *work,
+                    void (*waiting)(void *opaque), void *opaque, struct error *err);
+// Closes the directory. Removes it with all files if `remove` is set.
+void image_work_close(const struct image_store *store, struct image_work *work, bool remove);
+// Removes a file, or a directory with its contents. It need not exist. Returns 0 or -errno.
+int image_remove_tree(int dir, const char *path);
+
+// ---- new images ----
+
+// What image.json says about an image.
+struct image_record {
+    struct image image;   // without its path, name and lock
+    const char *checksum; // as published: "sha512:..."; or NULL
+    const char *source;   // the address or the file it came from
+    json_t *machine;      // of an imported machine (import.c), or NULL
+};
+// Makes the work directory's file "disk" an image of the store. If the store already has an image
+// with this digest, that one stays. `name` becomes its name, unless it is empty. `image` returns
+// the image as image_store_find() does.
+int image_store_add(const struct image_store *store, struct image_work *work,
+                    struct image_record *record, const char *name, struct image *image,
+                    struct error *err);
+// Finds the image that was made from the same file, by its digest or its published checksum, and
+// gives it the name, unless that is empty. Returns -ENOENT without a message if there is none.
+int image_store_adopt(const struct image_store *store, const struct image_record *record,
+                      const char *name, struct image *image, struct error *err);
+// Makes an image of a disk in any supported format. If the record has a checksum, the file must
+// have it.
+int image_store_import_file(const struct image_store *store, int fd, const char *name,
+                            uint64_t limit, struct image_report *report,
+                            struct image_record *record, struct image *image, struct error *err);

@@ -1,0 +1,124 @@
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "host/images/store_internal.h"
+
+// Removes an image that image_store_open_image() has opened, and releases it. Its directory leaves
+// images/ by one rename, so that no half image remains there. The caller holds the store's lock.
+static int remove_image(const struct image_store *store, struct image *image, struct error *err)
+{
+    char from[IMAGE_DIGEST_SIZE + 8], to[IMAGE_DIGEST_SIZE + 24];
+    snprintf(from, sizeof(from), "images/%s", image->digest);
+    snprintf(to, sizeof(to), "work/removed-%s", image->digest);
+    // An exclusive lock is possible only if no other process has the image open.
+    if (flock(image->lock, LOCK_EX | LOCK_NB) != 0) {
+        image_release(image);
+        return error_set(err, EBUSY, "image '%s' is just being used by another command",
+                         *image->name ? image->name : image->digest);
+    }
+    image_store_remove_names(store, image->digest);
+    int r = image_remove_tree(store->fd, to); // what an interrupted removal left
+    if (!r && renameat(store->fd, from, store->fd, to) != 0)
+        r = -errno;
+    if (!r)
+        r = image_remove_tree(store->fd, to);
+    image_release(image);
+    return r ? error_set_errno(err, -r, "removing '%s/%s'", store->path, from) : 0;
+}
+
+static int refuse_used(const struct image_store *store, const struct image *image,
+                       struct error *err)
+{
+    char user[NAME_MAX + 1];
+    unsigned users = image_store_count_users(store, image->digest, user);
+    if (!users)
+        return 0;
+    return error_set(err, EBUSY,
+                     "image '%s' is the base of the disk of %u machine%s: remove '%s' first "
+                     "(ferry rm %s)",
+                     *image->name ? image->name : image->digest, users, users == 1 ? "" : "s", user,
+                     user);
+}
+
+int image_store_remove(const struct image_store *store, const char *reference, struct error *err)
+{
+    char digest[IMAGE_DIGEST_SIZE], path[IMAGE_DIGEST_SIZE + 8];
+    struct image image = {.lock = -1};
+    auto_close int lock = image_store_lock(store, err);
+    if (lock < 0)
+        return lock;
+    int r = image_store_resolve(store, reference, digest, err);
+    if (!r && image_store_open_image(store, digest, &image, NULL, err) != 0) {
+        // A damaged image has no lock to take. But its disk may be whole, and machines need it.
+        snprintf(path, sizeof(path), "images/%s", digest);
+        snprintf(image.digest, sizeof(image.digest), "%s", digest);
+        r = refuse_used(store, &image, err);
+        if (!r) {
+            image_store_remove_names(store, digest);
+            r = image_remove_tree(store->fd, path);
+        }
+    } else if (!r) {
+        r = refuse_used(store, &image, err);
+        if (!r)
+            r = remove_image(store, &image, err);
+        image_release(&image);
+    }
+    return r;
+}
+
+struct pruning {
+    const struct image_store *store;
+    void (*removed)(const struct image *image, void *opaque);
+    void *opaque;
+};
+
+static int prune_image(const char *entry, void *opaque)
+{
+    const struct pruning *pruning = opaque;
+    struct image image;
+    if (!image_digest_is_valid(entry) ||
+        image_store_open_image(pruning->store, entry, &image, NULL, NULL) != 0)
+        return 0;
+    if (image.users) {
+        image_release(&image);
+        return 0;
+    }
+    if (remove_image(pruning->store, &image, NULL) == 0 && pruning->removed)
+        pruning->removed(&image, pruning->opaque);
+    return 0;
+}
+
+// Removes a work directory, unless a process works in it.
+static int prune_work(const char *entry, void *opaque)
+{
+    const struct pruning *pruning = opaque;
+    char path[NAME_MAX + 16];
+    snprintf(path, sizeof(path), "work/%s/lock", entry);
+    auto_close int fd = openat(pruning->store->fd, path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0) {
+        snprintf(path, sizeof(path), "work/%s", entry);
+        image_remove_tree(pruning->store->fd, path);
+    }
+    return 0;
+}
+
+int image_store_prune(const struct image_store *store,
+                      void (*removed)(const struct image *image, void *opaque), void *opaque,
+                      struct error *err)
+{
+    struct pruning pruning = {store, removed, opaque};
+    auto_close int lock = image_store_lock(store, err);
+    if (lock < 0)
+        return lock;
+    int r = image_store_each(store->fd, "images", prune_image, &pruning);
+    if (!r)
+        r = image_store_each(store->fd, "work", prune_work, &pruning);
+    return r ? error_set_errno(err, -r, "reading '%s'", store->path) : 0;
+}

@@ -1,0 +1,97 @@
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "host/images/store_internal.h"
+
+// Hidden files, too.
+static int is_content(const struct dirent *entry)
+{
+    return strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0;
+}
+
+int image_remove_tree(int dir, const char *path)
+{
+    struct dirent **entries;
+    if (unlinkat(dir, path, 0) == 0 || errno == ENOENT)
+        return 0;
+    int fd = openat(dir, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    if (fd < 0)
+        return -errno;
+    int count = scandirat(fd, ".", &entries, is_content, NULL), r = count < 0 ? -errno : 0;
+    for (int i = 0; i < count; i++) {
+        if (!r)
+            r = image_remove_tree(fd, entries[i]->d_name);
+        free(entries[i]);
+    }
+    if (count >= 0)
+        free(entries);
+    close(fd);
+    return !r && unlinkat(dir, path, AT_REMOVEDIR) != 0 ? -errno : r;
+}
+
+// Opens and locks work/KEY. Returns -EAGAIN if another process has it, and -ESTALE if it was
+// removed before it was locked.
+static int claim_work(const struct image_store *store, struct image_work *work, int wait)
+{
+    char path[IMAGE_WORK_KEY_SIZE + 16];
+    struct stat here, there;
+    snprintf(path, sizeof(path), "work/%s", work->key);
+    if (mkdirat(store->fd, path, 0700) != 0 && errno != EEXIST)
+        return -errno;
+    work->fd = openat(store->fd, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    if (work->fd < 0)
+        return errno == ENOENT ? -ESTALE : -errno;
+    work->lock = openat(work->fd, "lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int r = work->lock < 0 ? -errno : 0;
+    if (r == -ENOENT)
+        r = -ESTALE;
+    if (!r && flock(work->lock, LOCK_EX | wait) != 0)
+        r = errno == EWOULDBLOCK ? -EAGAIN : errno == EINTR ? -ESTALE : -errno;
+    strcat(path, "/lock");
+    if (!r && (fstat(work->lock, &here) != 0 || fstatat(store->fd, path, &there, 0) != 0 ||
+               here.st_ino != there.st_ino))
+        r = -ESTALE;
+    if (!r)
+        return 0;
+    if (work->lock >= 0)
+        close(work->lock);
+    close(work->fd);
+    return r;
+}
+
+int image_work_open(const struct image_store *store, const char *key, struct image_work *work,
+                    void (*waiting)(void *opaque), void *opaque, struct error *err)
+{
+    int r;
+    snprintf(work->key, sizeof(work->key), "%s", key);
+    while ((r = claim_work(store, work, LOCK_NB)) == -ESTALE)
+        continue;
+    if (r == -EAGAIN) {
+        if (waiting)
+            waiting(opaque);
+        while ((r = claim_work(store, work, 0)) == -ESTALE)
+            continue;
+    }
+    if (r)
+        return error_set_errno(err, -r, "making '%s/work/%s'", store->path, key);
+    return 0;
+}
+
+void image_work_close(const struct image_store *store, struct image_work *work, bool remove)
+{
+    char path[IMAGE_WORK_KEY_SIZE + 8];
+    snprintf(path, sizeof(path), "work/%s", work->key);
+    // Removed while it is locked: afterwards it may belong to another process.
+    if (remove)
+        image_remove_tree(store->fd, path);
+    close(work->lock);
+    close(work->fd);
+}

@@ -1,0 +1,62 @@
+#include "host/images/worker.h"
+
+#include <poll.h>
+#include <signal.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+enum { REPORT_MS = 200 };
+
+void *image_worker_allocate(size_t size)
+{
+    void *memory = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    return memory == MAP_FAILED ? NULL : memory;
+}
+
+static void report_progress(const struct image_worker *worker, struct image_report *report)
+{
+    report->progress.resumed = atomic_load(&worker->resumed);
+    image_report_update(report, atomic_load(&worker->done), atomic_load(&worker->total));
+}
+
+void image_worker_end_with_caller(const struct image_worker *worker)
+{
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+    if (getppid() != worker->caller) // it ended before that
+        _exit(1);
+}
+
+int image_worker_run(struct image_worker *worker, int (*work)(struct image_worker *worker),
+                     struct image_report *report, struct error *err)
+{
+    int status;
+    worker->caller = getpid();
+    pid_t child = fork();
+    if (child < 0)
+        return error_set_errno(err, errno, "starting a process");
+    if (child == 0) {
+        image_worker_end_with_caller(worker);
+        _exit(work(worker) != 0);
+    }
+    int r = worker->meanwhile ? worker->meanwhile(worker->opaque, err) : 0;
+    if (r)
+        kill(child, SIGKILL);
+    struct pollfd ended = {.fd = (int)syscall(SYS_pidfd_open, child, 0), .events = POLLIN};
+    while (ended.fd >= 0 && poll(&ended, 1, REPORT_MS) <= 0)
+        report_progress(worker, report);
+    if (ended.fd >= 0)
+        close(ended.fd);
+    while (waitpid(child, &status, 0) < 0 && errno == EINTR)
+        continue;
+    if (r)
+        return r;
+    report_progress(worker, report);
+    if (WIFEXITED(status) && WEXITSTATUS(status) == 0)
+        return 0;
+    if (!WIFEXITED(status) || !worker->error.code)
+        return error_set(err, ECANCELED, "the process for it was killed");
+    return error_set(err, worker->error.code, "%s", worker->error.message);
+}

@@ -1,0 +1,46 @@
+// Which files of this host a machine from another one uses, beyond what the user has allowed
+// (vmm/grants.h): disks that both hosts reach, and new files for what only the source has.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "migrate/target.h"
+#include "vmm/grants.h"
+#include "vmm/machine_lease.h"
+
+struct arrival {
+    bool may_bring_disks;  // else only what `grants` or the source's marks allow
+    bool may_use_images;   // of this host, and old copies of its disks: the source can read them
+    const char *directory; // for new disks; NULL: the machine's data directory
+    uint64_t size_limit;   // of all new disks together; 0: none
+    const json_t *login;   // how ferry logs in (login_export()); NULL: unknown
+    unsigned new_disks;    // out: one bit for each disk that the source will send
+    unsigned marked_disks; // out: those that the source has open and that are at the same path here
+    // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
+    const struct machine_lease_params *lease;
+    unsigned replacements; // out: those of them that replace an old copy when the machine runs here
+};
+
+// A disk that comes back gets the other one of two paths. So its old copy can stay until the
+// machine runs here. Returns that other path.
+void arrival_other_path(const char *path, char other[PATH_MAX]);
+
+// Adds to `grants`: each disk that the source has open and that is at the same path here; and, if
+// the machine may bring its disks, a new file for each other one and for its UEFI variables, and
+// networks of the kind "user". Creates nothing. 0 or -errno with a message.
+int arrival_choose_files(struct arrival *arrival, struct grants *grants,
+                         struct migration_target *target, const char *runtime_dir,
+                         struct error *err);
+// Checks that the disks which the machine has opened are still those that the source has open. 0 or
+// -ESTALE with a message.
+int arrival_check_disks(const struct arrival *arrival, struct migration_target *target,
+                        const struct machine_files *files, struct error *err);
+// Creates the new disks, and gives them to the target. The process has the machine's name, and its
+// description is saved. If this host has older copies of them, and the machine may use them or is
+// of a cluster, the target takes from these what hasn't changed. In a pool, the copy can't be used
+// before disk_epoch_complete(). On failure no new disk is left.
+int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
+                         const char *runtime_dir, struct error *err);

@@ -1,0 +1,110 @@
+// What remains of a machine when it has ended: its description, its own disk, its UEFI variables
+// and its seed. `ferry start` starts it again, and `ferry rm` removes all of it.
+//
+//   DIR/NAME/description.json   as `ferry inspect` prints it
+//   DIR/NAME/description.next   the same for a machine that is just coming back
+//   DIR/NAME/migration          whether the machine is now on another host
+//   DIR/NAME/kernel, initrd     those that came with it from another host
+//   DIR/NAME/...                the machine's own files
+//
+// DIR is "machines" in the data directory (base/files/data_dir.h). If a runtime directory was
+// chosen, and no data directory, it is ".machines" in the runtime directory. So machines of
+// separate runtime directories never share files.
+//
+// The caller holds the machine's name (runtime_machine_claim), unless a function says otherwise.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/runtime_dir.h"
+
+// Writes the path of a machine's data directory, or of a file in it, to `out`, which has PATH_MAX
+// bytes. `runtime_dir` is the command's option, and may be NULL. `file` may be NULL. Returns 0, or
+// -errno with a message: -EPERM if other users can write there.
+int saved_machine_path(const char *runtime_dir, const char *name, const char *file, char *out,
+                       struct error *err);
+// Whether the machine is saved. Needs no claim.
+bool saved_machine_exists(const char *runtime_dir, const char *name);
+// Whether it has a data directory. An interrupted `ferry run` or `ferry rm` can leave one without a
+// description. Needs no claim.
+bool saved_machine_has_directory(const char *runtime_dir, const char *name);
+// Whether it has files of its own, such as a disk. Needs no claim.
+bool saved_machine_has_files(const char *runtime_dir, const char *name);
+// Whether a command is creating it at this moment. Needs no claim.
+bool saved_machine_is_being_created(const char *runtime_dir, const char *name);
+
+// Saves the description, and replaces an earlier one. It is on the disk when this returns 0. The
+// directory exists: saved_migration_open().
+int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
+                        struct error *err);
+// Saves the description of a machine that comes back from another host. It counts when
+// saved_machine_use_next() has returned 0. Until then, the one of the old copy does.
+int saved_machine_write_next(const char *runtime_dir, const struct machine_config *config,
+                             struct error *err);
+int saved_machine_use_next(const char *runtime_dir, const char *name, struct error *err);
+// Reads the description that this host has of a machine from another one, because it was here
+// before. Returns false if there is none. Needs no claim.
+bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,
+                             struct machine_config *saved);
+// Changes the description: reads it into `config`, calls edit(), checks the result and saves it.
+// For the next start, so the machine may run. Needs no claim. Returns 0 or -errno with a message.
+int saved_machine_edit(const char *runtime_dir, const char *name, struct machine_config *config,
+                       int (*edit)(struct machine_config *config, void *opaque, struct error *err),
+                       void *opaque, struct error *err);
+// Reads the description. Returns 0, -ENOENT if there is none, or another -errno; with a message.
+// Needs no claim.
+int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
+                       struct error *err);
+// Whether a new machine may replace the ended one with its name: not if a disk would be lost, nor
+// if the old one may run on another host, and has disks or is the same machine, from its
+// description. Returns 0 or -errno with a message.
+int saved_machine_check_new(const char *runtime_dir, const struct machine_config *config,
+                            struct error *err);
+// Removes the machine's data, also a disk. Returns 0, also if there is none, or -errno with a
+// message: -EBUSY if the machine is being created, or runs with another runtime directory, or its
+// disk is in use.
+int saved_machine_remove(const char *runtime_dir, const char *name, struct error *err);
+// The same for a machine that has ended, with its logs. It claims the name itself. Returns 0 or
+// -errno with a message: -EBUSY if the machine is running.
+int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtime_dir,
+                               const char *name, struct error *err);
+// Calls visit() for each machine that has a data directory, in the order of their names, until it
+// returns non-zero.
+// Needs no claim.
+int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, void *opaque),
+                       void *opaque, struct error *err);
+
+// Refuses to replace a file that another machine may use, also one that is stopped: -EBUSY with a
+// message. `name` is the machine that replaces it. Needs no claim.
+int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
+                             struct error *err);
+
+// ---- a machine runs only once ----
+// The machine's process records a migration before the first byte leaves the host. If the process
+// or the host dies in the middle, it isn't known whether the machine runs on the target. Then
+// `ferry start` refuses to start it.
+
+// SAVED_STOPPED: here, and stopped by a user. Then the restart policy "unless-stopped" doesn't
+// apply.
+enum saved_migration { SAVED_AT_HOME, SAVED_MIGRATING, SAVED_MIGRATED, SAVED_STOPPED };
+
+// Opens the record for the machine's process, which can't open files later, and locks it until the
+// descriptor is closed. Names are claimed in a runtime directory, and several of them can have the
+// same data directory. `create`: also if there is no such machine yet. Returns a descriptor or
+// -errno with a message: -EBUSY if the machine runs with another runtime directory.
+int saved_migration_open(const char *runtime_dir, const char *name, bool create, struct error *err);
+// Writes the record. It is on the disk when this returns 0; otherwise -errno with a message.
+int saved_migration_write(int fd, enum saved_migration migration, struct error *err);
+// Reads the record. Returns -errno if that fails. Needs no claim.
+int saved_migration_read(const char *runtime_dir, const char *name);
+// Records that a user has stopped the machine. For one that has ended, and is about to be started
+// again. Needs no claim. Returns false if the machine has no restart policy, or runs.
+bool saved_machine_stop_restarts(const char *runtime_dir, const char *name);
+// Lets an ended machine start at the next boot as if it hadn't been stopped.
+void saved_machine_forget_stop(const char *runtime_dir, const char *name);
+// Returns 0 if the machine may start here, or -EBUSY with a message.
+int saved_migration_check(const char *runtime_dir, const char *name, struct error *err);

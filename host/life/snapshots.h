@@ -1,0 +1,95 @@
+// Named snapshots of a machine of this host, with its disks.
+//
+//   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   what it has
+//                              /state           memory and devices (migrate/snapshot.h); missing if
+//                                               only the disks were saved
+//                              /0, 1, ...       copies of the files that the machine writes to
+//   DIR/NAME/snapshots/.SNAPSHOT                the same, incomplete, or about to be removed
+//   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
+//   DIR/NAME/restoring                          files that an interrupted restore puts in place
+//
+// DIR/NAME is the machine's data directory (saved_machine.h). A copy shares its blocks with the
+// disk if the file system can do that. Of a disk with a base image, only the changes are copied.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <time.h>
+
+#include "base/control/control_client.h"
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+
+// Whether `text` can name a snapshot. It has no '.' and no '/': those are files.
+bool snapshot_name_is_valid(const char *text);
+// Whether the machine has the snapshot.
+bool snapshot_is_saved(const char *runtime_dir, const char *machine, const char *name);
+// Writes the path of a file of the snapshot to `out`, which has PATH_MAX bytes.
+int snapshot_file_path(const char *runtime_dir, const char *machine, const char *name,
+                       const char *file, char *out, struct error *err);
+
+struct snapshot_copy {
+    const char *machine, *name;
+    char directory[PATH_MAX], partial[PATH_MAX];
+    int snapshots; // the directory of all, locked
+    int fd;        // of the incomplete snapshot
+    json_t *files; // "path", and later "size" and "changed_ns"
+    json_t *description;
+    bool has_state, was_running;
+};
+
+// Prepares a snapshot: finds the files to copy, and checks that there is space. Returns 0 or -errno
+// with a message.
+int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
+                        const struct machine_config *config, const char *name, struct error *err);
+// Lets a machine copy its files while it runs, and its memory and devices if `memory` is set.
+int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
+                          struct error *err);
+// Copies the files of a machine that doesn't run.
+int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err);
+// Makes the snapshot durable, and gives it its name; or removes it if `result` is an error. The
+// machine can run meanwhile. Returns `result`, or -errno with a message.
+int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err);
+
+// Reads a snapshot: its record, and the description that the machine had. Returns NULL with a
+// message if there is none.
+json_t *snapshot_read(const char *runtime_dir, const char *machine, const char *name,
+                      struct machine_config *config, struct error *err);
+// Returns the number of a snapshot's copy of `path`, or -ENOENT with a message.
+int snapshot_find_file(const json_t *record, const char *path, struct error *err);
+// Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
+// otherwise -errno with a message. `changed` is the time of its last change; NULL: now.
+int snapshot_copy_file(const char *from, const char *to, const struct timespec *changed,
+                       struct error *err);
+// The same for an open file.
+int snapshot_copy_open_file(int from, const char *to, const struct timespec *changed,
+                            struct error *err);
+
+struct snapshot_restore {
+    const char *runtime_dir, *machine;
+    int snapshots;    // the directory of all, locked
+    json_t *record;   // snapshot.json
+    int *claims;      // the machine's files, locked; 0 or below: none
+    bool was_running; // at the snapshot
+    bool is_committed;
+};
+
+// Copies the files of a snapshot beside those of the machine, which can still run. So nothing is
+// lost if there is no space. Returns 0 or -errno with a message.
+int snapshot_restore_begin(struct snapshot_restore *restore, const char *runtime_dir,
+                           const char *machine, const char *name, struct error *err);
+// Puts the copies in their place. The caller holds the machine's record (saved_migration_open()),
+// and the machine doesn't run. If this is interrupted, the machine has either all its present files
+// or, after its next start, all those of the snapshot.
+int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
+// Unlocks the files, and removes the copies if they weren't used. Call it also after a failure.
+void snapshot_restore_end(struct snapshot_restore *restore);
+// Completes an interrupted restore. Call it before the machine's disks are used.
+int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct error *err);
+
+// Returns an array of {"name", "created", "bytes", "memory", "parent", "present"}, oldest first, or
+// NULL with a message.
+json_t *snapshot_list(const char *runtime_dir, const char *machine, struct error *err);
+int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
+                    struct error *err);

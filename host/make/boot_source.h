@@ -1,0 +1,17 @@
+// The first argument of `ferry run`: what to run. Its content decides, not its name.
+#pragma once
+
+#include "base/error.h"
+
+enum boot_source {
+    BOOT_SOURCE_KERNEL,
+    BOOT_SOURCE_DISK,   // a raw disk or block device
+    BOOT_SOURCE_CDROM,  // an ISO 9660 image
+    BOOT_SOURCE_FORMAT, // a disk in a format of another hypervisor, a compressed file, or an OVA
+                        // archive
+    BOOT_SOURCE_IMAGE,  // no file: the name of an image, such as "debian:12"
+};
+
+// Recognises `text`. Text with a slash is always a file. Returns 0, or -errno with a message if the
+// file can't be read, or if `text` is neither a file nor the name of an image.
+int boot_source_recognise(const char *text, enum boot_source *source, struct error *err);

@@ -1,0 +1,314 @@
+#include "host/make/cluster_disk.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/base64.h"
+#include "base/clock.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
+#include "devices/block/block_image.h"
+#include "host/images/sparse.h"
+#include "host/make/cluster_machine.h"
+#include "host/pools/pools.h"
+#include "host/pools/volumes.h"
+
+struct preparation {
+    struct machine_config config;
+    json_t *image, *volumes; // of the description; may be NULL
+    struct image_version version;
+    // The progress that was printed last.
+    enum image_step step;
+    unsigned percent;
+    uint64_t printed;
+};
+
+// ---- progress ----
+
+// Prints a line for each step and, at most once a second, for each percent. ferryd stores each line
+// in the cluster.
+static void show_progress(const struct image_progress *progress, void *opaque)
+{
+    static const char *const steps[] = {
+        [IMAGE_STEP_LOOK_UP] = "looks up",   [IMAGE_STEP_WAIT] = "waits for another download of",
+        [IMAGE_STEP_DOWNLOAD] = "downloads", [IMAGE_STEP_VERIFY] = "verifies",
+        [IMAGE_STEP_UNPACK] = "unpacks",     [IMAGE_STEP_CONVERT] = "converts",
+    };
+    struct preparation *p = opaque;
+    uint64_t now = clock_monotonic_ns();
+    unsigned percent =
+        progress->total ? (unsigned)((double)progress->done * 100 / (double)progress->total) : 0;
+    if (p->printed && progress->step == p->step &&
+        (percent == p->percent || now - p->printed < NSEC_PER_SEC))
+        return;
+    p->step = progress->step;
+    p->percent = percent;
+    p->printed = now;
+    printf("%s the image %s", steps[progress->step], p->version.name);
+    if (progress->total)
+        printf(", %u %%", percent);
+    putchar('\n');
+    fflush(stdout);
+}
+
+// ---- new files ----
+
+// Chooses the path under which this host writes the file, and removes what a process left there
+// that was killed. -EAGAIN if another process of this host writes it.
+static int begin_file(const char *path, char unfinished[PATH_MAX], struct error *err)
+{
+    char host[65] = "";
+    gethostname(host, sizeof(host) - 1);
+    if (snprintf(unfinished, PATH_MAX, "%s.%s.new", path, host) >= PATH_MAX)
+        return error_set(err, ENAMETOOLONG, "'%s'", path);
+    int fd = path_open(unfinished, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0);
+    if (fd < 0)
+        return fd == -ENOENT ? 0 : error_set_errno(err, -fd, "'%s'", unfinished);
+    int r = block_image_lock(fd, unfinished, false, err);
+    if (!r && unlink(unfinished) != 0)
+        r = error_set_errno(err, errno, "removing '%s'", unfinished);
+    close(fd);
+    return r;
+}
+
+// Gives the complete file its name, unless another host was faster.
+static int finish_file(const char *unfinished, const char *path, struct error *err)
+{
+    int fd = path_open(unfinished, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
+    int r = fd < 0 ? fd : fsync(fd) != 0 ? -errno : 0;
+    if (fd >= 0)
+        close(fd);
+    // Some file systems, such as NFS, can only do this with a second link.
+    if (!r && renameat2(AT_FDCWD, unfinished, AT_FDCWD, path, RENAME_NOREPLACE) != 0 &&
+        errno != EEXIST && link(unfinished, path) != 0 && errno != EEXIST)
+        r = -errno;
+    unlink(unfinished);
+    if (!r)
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
+}
+
+static bool cluster_disk_exists(const char *path)
+{
+    struct stat st;
+    return lstat(path, &st) == 0;
+}
+
+// ---- the seed ----
+
+// Returns the public keys, as a list that ends with NULL. The strings belong to `keys`.
+static const char **list_keys(const json_t *keys)
+{
+    size_t count = json_array_size(keys), used = 0;
+    const char **list = calloc(count + 1, sizeof(*list));
+    for (size_t i = 0; list && i < count; i++) {
+        const char *key = json_string_value(json_array_get(keys, i));
+        if (key)
+            list[used++] = key;
+    }
+    return list;
+}
+
+static int cluster_disk_write_seed(struct preparation *p, const char *path, struct error *err)
+{
+    const json_t *object = json_object_get(p->image, "seed");
+    const char *encoded = json_string_value(json_object_get(object, "user_data"));
+    struct seed_network networks[MACHINE_NETS_LIMIT];
+    struct seed seed = {
+        .name = json_string_value(json_object_get(object, "name")),
+        .uuid = p->config.uuid,
+        .user = json_string_value(json_object_get(object, "user")),
+        .networks = networks,
+        .network_count = login_list_networks(&p->config, networks),
+    };
+    if (!seed.name || !name_is_valid(seed.name) || !seed.user || !seed_user_is_valid(seed.user))
+        return error_set(err, EINVAL, "\"image\": its \"seed\" must have \"name\" and \"user\"");
+    const char **keys = list_keys(json_object_get(object, "keys"));
+    char *data = encoded ? strdup(encoded) : NULL;
+    size_t length = data ? strlen(data) : 0;
+    int r = !keys || (encoded && !data) ? error_set(err, ENOMEM, "out of memory") : 0;
+    if (!r && data && base64_decode((uint8_t *)data, &length) != 0)
+        r = error_set(err, EINVAL, "\"image\": \"user_data\" isn't Base64");
+    seed.keys = keys;
+    seed.user_data = data;
+    seed.user_data_length = length;
+    if (!r)
+        r = seed_write(&seed, path, err);
+    free(keys);
+    free(data);
+    return r;
+}
+
+static int make_seed(struct preparation *p, struct error *err)
+{
+    const char *path = p->config.disks[p->config.disk_count - 1].path;
+    char unfinished[PATH_MAX];
+    if (cluster_disk_exists(path))
+        return 0;
+    int r = begin_file(path, unfinished, err);
+    if (!r)
+        r = cluster_disk_write_seed(p, unfinished, err);
+    return r ? r : finish_file(unfinished, path, err);
+}
+
+// ---- the disk ----
+
+static int cluster_disk_copy_image(const struct preparation *p, const struct image *image, int to,
+                                   struct error *err)
+{
+    uint64_t size;
+    uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
+    int r = new_machine_choose_size(image, wanted, &size, err);
+    if (r)
+        return r;
+    int from = open(image->path, O_RDONLY | O_CLOEXEC);
+    struct sparse_writer writer = {.fd = to, .limit = size};
+    r = from < 0 ? -errno : sparse_copy(from, &writer);
+    if (!r && ftruncate(to, (off_t)size) != 0)
+        r = -errno;
+    if (from >= 0)
+        close(from);
+    return r ? error_set_errno(err, -r, "copying the image '%s' to the machine's disk '%s'",
+                               p->version.name, p->config.disks[0].path)
+             : 0;
+}
+
+// The lock shows other processes of this host that the file is being written.
+static int make_disk(struct preparation *p, const struct image *image, struct error *err)
+{
+    const char *path = p->config.disks[0].path;
+    char unfinished[PATH_MAX];
+    int r = begin_file(path, unfinished, err);
+    if (r)
+        return r;
+    int fd = path_open(unfinished, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "making '%s'", unfinished);
+    printf("copies the image %s to the machine's disk\n", p->version.name);
+    fflush(stdout);
+    r = block_image_lock(fd, unfinished, false, err);
+    if (!r)
+        r = cluster_disk_copy_image(p, image, fd, err);
+    if (r)
+        unlink(unfinished);
+    else
+        r = finish_file(unfinished, path, err);
+    close(fd);
+    return r;
+}
+
+// ---- the description ----
+
+static int cluster_disk_read_description(struct preparation *p, json_t *object, struct error *err)
+{
+    p->image = json_incref(json_object_get(object, "image"));
+    p->volumes = json_incref(json_object_get(object, "volumes"));
+    json_object_del(object, "image");
+    json_object_del(object, "volumes");
+    int r = machine_config_from_json(&p->config, object, err);
+    if (!r && p->image)
+        r = cluster_machine_read_image(p->image, &p->version, err);
+    if (r || !p->image)
+        return r;
+    const struct disk_config *disks = p->config.disks;
+    unsigned count = p->config.disk_count;
+    return count >= 2 && disks[0].path[0] == '/' && disks[count - 1].path[0] == '/'
+               ? 0
+               : error_set(err, EINVAL,
+                           "a machine from an image has two disks in files: the first "
+                           "one is its own, the last one is its seed");
+}
+
+// The disk comes last: if it exists, everything is complete.
+static int make_files(struct preparation *p, const struct image *image, struct error *err)
+{
+    int r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
+    if (!r)
+        r = make_seed(p, err);
+    return r ? r : make_disk(p, image, err);
+}
+
+static int pull_and_make(struct preparation *p, struct error *err)
+{
+    const struct image_pull_options options = {.progress = show_progress, .opaque = p};
+    struct image_store store;
+    struct image image;
+    if (cluster_disk_exists(p->config.disks[0].path))
+        return 0;
+    int r = image_store_open(&store, NULL, err);
+    if (r)
+        return r;
+    r = image_store_pull_version(&store, &p->version, &options, &image, err);
+    if (!r) {
+        r = make_files(p, &image, err);
+        image_release(&image);
+    }
+    image_store_close(&store);
+    return r;
+}
+
+int cluster_disk_make(json_t *description, struct error *err)
+{
+    struct preparation p = {0};
+    int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
+                                           : cluster_disk_read_description(&p, description, err);
+    if (!r)
+        r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
+    if (!r && p.image)
+        r = pull_and_make(&p, err);
+    machine_config_free(&p.config);
+    json_decref(p.image);
+    json_decref(p.volumes);
+    return r;
+}
+
+// ---- after the machine's deletion ----
+
+static int remove_all(int directory, const char *name, const struct uuid *uuid, struct error *err)
+{
+    char path[PATH_MAX], mark_name[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
+    const char *const names[] = {"disk", "disk.epoch", "seed.iso", "uefi-variables", mark_name};
+    uuid_format(uuid, mark_name + strlen(POOL_DIRECTORY_MARK));
+    if (faccessat(directory, mark_name, F_OK, AT_SYMLINK_NOFOLLOW) != 0)
+        return error_set(err, EPERM, "'%s' wasn't made for this machine", name);
+    if (snprintf(path, sizeof(path), "%s/disk", name) >= (int)sizeof(path))
+        return error_set(err, ENAMETOOLONG, "'%s'", name);
+    bool has_disk = faccessat(directory, "disk", F_OK, AT_SYMLINK_NOFOLLOW) == 0;
+    int r = has_disk ? volumes_may_remove(path, uuid, err) : 0;
+    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]) && !r; i++)
+        if (unlinkat(directory, names[i], 0) != 0 && errno != ENOENT)
+            r = error_set_errno(err, errno, "removing '%s/%s'", name, names[i]);
+    // What users have put there stays.
+    if (!r && rmdir(name) != 0 && errno != ENOTEMPTY && errno != EEXIST)
+        r = error_set_errno(err, errno, "removing '%s'", name);
+    return r;
+}
+
+static int remove_directory(const char *name, const struct uuid *uuid, struct error *err)
+{
+    int directory = open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    if (directory < 0)
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", name);
+    int r = remove_all(directory, name, uuid, err);
+    close(directory);
+    return r;
+}
+
+int cluster_disk_remove(json_t *made, struct error *err)
+{
+    struct uuid uuid;
+    const char *machine = json_string_value(json_object_get(made, "uuid"));
+    const char *directory = json_string_value(json_object_get(made, "directory"));
+    if (!machine || uuid_parse(machine, &uuid))
+        return error_set(err, EINVAL, "'%s' is not a UUID", machine ? machine : "");
+    int r = directory ? remove_directory(directory, &uuid, err) : 0;
+    if (!r)
+        r = volumes_remove(json_object_get(made, "pools"), &uuid, err);
+    // whatever can't be removed
+    return volumes_give_up(json_object_get(made, "disks"), &uuid, err) ? -err->code : r;
+}

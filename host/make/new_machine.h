@@ -1,0 +1,123 @@
+// What `ferry run WHAT` makes of an image, a disk or an ISO file: the disks of the new machine, and
+// what else such machines need.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "host/images/image_store.h"
+#include "host/make/boot_source.h"
+#include "host/make/login.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/helpers/port_forward.h"
+
+// The sizes unless an option or a description says otherwise. The disk of a machine from an image
+// takes space only for what the guest writes.
+#define NEW_MACHINE_MEMORY       (UINT64_C(512) << 20)
+#define NEW_MACHINE_IMAGE_MEMORY (UINT64_C(1) << 30)
+#define NEW_MACHINE_DISK_SIZE    (UINT64_C(10) << 30)
+
+// The port of the guest agent. Without the option, machines that boot from a disk have one. A
+// machine with a kernel of its own stays as small as possible.
+enum agent_choice { AGENT_AUTO, AGENT_ON, AGENT_OFF };
+extern const char *const new_machine_agent_names[];
+
+// What `ferry run` and `ferry vm create` need besides the description.
+struct new_machine_options {
+    const char *ports[PORT_FORWARDS_LIMIT]; // --publish
+    unsigned port_count;
+    uint64_t disk_size; // of a machine from an image; 0: 10 GiB, or more if the image needs it
+    int agent;          // enum agent_choice
+    struct login_options login;
+};
+
+// `type` is the struct with the command's values, `config` its member of struct machine_config, and
+// `options` that of struct new_machine_options.
+#define OPTIONS_NEW_MACHINE(type, config, options)                                                 \
+    {.name = "publish",                                                                            \
+     .letter = 'p',                                                                                \
+     .kind = OPTION_CALL,                                                                          \
+     .offset = offsetof(type, options),                                                            \
+     .argument = "[ADDRESS:]PORT[:GUESTPORT][/udp]",                                               \
+     .call = new_machine_option_publish,                                                           \
+     .help = "connections to this port of the host reach the guest, through --net user; can be "   \
+             "repeated"},                                                                          \
+        {.name = "disk-size",                                                                      \
+         .kind = OPTION_SIZE,                                                                      \
+         .offset = offsetof(type, options.disk_size),                                              \
+         .argument = "SIZE",                                                                       \
+         .help = "size of the disk of a machine from an image (10G)"},                             \
+        OPTIONS_LOGIN(type, options.login),                                                        \
+        {.name = "firmware",                                                                       \
+         .kind = OPTION_CHOICE,                                                                    \
+         .offset = offsetof(type, config.firmware),                                                \
+         .argument = "uefi|bios",                                                                  \
+         .choices = firmware_names,                                                                \
+         .help = "what starts a machine without a kernel (by its disks: uefi if one can boot "     \
+                 "that way)"},                                                                     \
+        {.name = "firmware-vars",                                                                  \
+         .kind = OPTION_CALL,                                                                      \
+         .offset = offsetof(type, config),                                                         \
+         .argument = "FILE",                                                                       \
+         .call = new_machine_option_vars,                                                          \
+         .help = "keep the UEFI variables in this file, which is created if it is missing (lost "  \
+                 "when the machine ends)"},                                                        \
+        {.name = "boot",                                                                           \
+         .kind = OPTION_CALL,                                                                      \
+         .offset = offsetof(type, config),                                                         \
+         .argument = "DISK[,DISK]...",                                                             \
+         .call = new_machine_option_boot,                                                          \
+         .help = "disks that firmware tries first, as disk1,disk0 (in their order)"},              \
+    {                                                                                              \
+        .name = "agent", .kind = OPTION_CHOICE, .offset = offsetof(type, options.agent),           \
+        .argument = "auto|on|off", .choices = new_machine_agent_names,                             \
+        .help = "a port for the QEMU guest agent, for `ferry exec` and others (auto: on if the "   \
+                "machine starts from a disk)"                                                      \
+    }
+int new_machine_option_publish(void *options, const char *text, struct error *err);
+int new_machine_option_vars(void *config, const char *text, struct error *err);
+int new_machine_option_boot(void *config, const char *text, struct error *err);
+
+// Adds the published ports to the description. Returns 0 or -errno with a message.
+int new_machine_publish(const struct new_machine_options *options, struct machine_config *config,
+                        struct error *err);
+// Decides about the port of the guest agent, when the description is complete.
+void new_machine_set_agent(const struct new_machine_options *options,
+                           struct machine_config *config);
+
+struct new_machine {
+    const char *runtime_dir; // the command's option; may be NULL
+    struct new_machine_options options;
+    struct image_pull_options transfer; // of the image: how its progress is shown
+    // Set by new_machine_prepare().
+    bool from_image;
+    struct image_store store;
+    struct image image;        // held until new_machine_end()
+    json_t *further_disks;     // of an imported machine: the digests of their images, or NULL
+    char boot_files[PATH_MAX]; // with which it starts without firmware; "" for none
+    char directory[PATH_MAX];
+    bool created;    // `directory` is this command's work
+    int record;      // locked, so that `ferry rm` leaves the directory alone; the machine's process
+                     // inherits it. 0 for none.
+    bool chose_name; // another name would do as well
+};
+
+// Adds what `what` names to the description. Downloads or imports the image if the store does not
+// have it. Returns 0 or -errno with a message.
+int new_machine_prepare(struct new_machine *machine, struct machine_config *config,
+                        const char *what, struct error *err);
+// Chooses the size of the disk of a machine from an image. `wanted` is the user's choice, or 0.
+// Returns 0 or -errno with a message.
+int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t *size,
+                            struct error *err);
+// For a machine from an image, which has its name now: creates its data directory, describes its
+// disk, and lets users log in. Fails if there is already a machine with this name. Does nothing for
+// other machines.
+int new_machine_create(struct new_machine *machine, struct machine_config *config,
+                       struct error *err);
+// Chooses an unused name for a machine from an image: "debian", or else "debian-2".
+void new_machine_choose_name(struct new_machine *machine, struct machine_config *config);
+// Ends the use of the struct. If the machine did not start, removes what was created for it.
+void new_machine_end(struct new_machine *machine, const struct machine_config *config,
+                     bool started);

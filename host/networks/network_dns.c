@@ -1,0 +1,224 @@
+#include "host/networks/network_dns.h"
+
+#include <fcntl.h>
+#include <limits.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/data_dir.h"
+#include "base/run_program.h"
+#include "base/units.h"
+#include "devices/net/net_tap.h"
+#include "host/networks/network_links.h"
+
+enum { ARGUMENTS_LIMIT = 32, END_MS = 5000 };
+
+#define BY_MAC "--dhcp-ignore-clid"
+
+// ---- the process ----
+
+// Whether the process has this argument. So it isn't another one that has got the same number.
+static bool has_argument(pid_t pid, const char *argument)
+{
+    char path[40], line[16384];
+    snprintf(path, sizeof(path), "/proc/%d/cmdline", (int)pid);
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    ssize_t n = fd < 0 ? -1 : read(fd, line, sizeof(line));
+    if (fd >= 0)
+        close(fd);
+    // Each argument ends with a zero byte.
+    return n > 0 && memmem(line, (size_t)n, argument, strlen(argument) + 1);
+}
+
+// Returns a pidfd of the server, or -1 if it doesn't run with this argument (NULL: with any).
+static int find_process(const char *directory, const char *wanted)
+{
+    char argument[PATH_MAX + 32], text[16] = "";
+    uint64_t pid;
+    snprintf(argument, sizeof(argument), "--pid-file=%s/dnsmasq.pid", directory);
+    int file = open(strchr(argument, '=') + 1, O_RDONLY | O_CLOEXEC);
+    ssize_t n = file < 0 ? -1 : read(file, text, sizeof(text) - 1);
+    if (file >= 0)
+        close(file);
+    text[n > 0 ? strcspn(text, "\n") : 0] = 0;
+    if (units_parse_number(text, INT_MAX, &pid) != 0 || !pid)
+        return -1;
+    int process = (int)syscall(SYS_pidfd_open, (pid_t)pid, 0);
+    if (process < 0 ||
+        (has_argument((pid_t)pid, argument) && (!wanted || has_argument((pid_t)pid, wanted))))
+        return process;
+    close(process);
+    return -1;
+}
+
+bool network_dns_is_running(const char *directory)
+{
+    int process = find_process(directory, NULL);
+    if (process >= 0)
+        close(process);
+    return process >= 0;
+}
+
+static int send_signal(int process, int number, struct error *err)
+{
+    if (syscall(SYS_pidfd_send_signal, process, number, NULL, 0) == 0 || errno == ESRCH)
+        return 0;
+    return error_set_errno(err, errno, "sending SIG%s to dnsmasq", sigabbrev_np(number));
+}
+
+bool network_dns_is_current(const char *directory)
+{
+    int process = find_process(directory, BY_MAC);
+    if (process >= 0)
+        close(process);
+    return process >= 0;
+}
+
+int network_dns_reload(const char *directory, struct error *err)
+{
+    auto_close int process = find_process(directory, NULL);
+    if (process < 0)
+        return 0;
+    return send_signal(process, SIGHUP, err);
+}
+
+int network_dns_stop(const char *directory, struct error *err)
+{
+    auto_close int process = find_process(directory, NULL);
+    if (process < 0)
+        return 0;
+    struct pollfd end = {.fd = process, .events = POLLIN};
+    int r = send_signal(process, SIGTERM, err);
+    if (!r && poll(&end, 1, END_MS) == 0) {
+        r = send_signal(process, SIGKILL, err);
+        poll(&end, 1, END_MS);
+    }
+    return r;
+}
+
+// ---- its files ----
+
+// dnsmasq's user must reach the names. ferry may open its own directories for that, but no others.
+static int let_others_pass(const char *directory, struct error *err)
+{
+    char path[PATH_MAX + 1], own[PATH_MAX];
+    struct stat st;
+    int r = data_dir_path("", own, err);
+    if (r)
+        return r;
+    size_t own_length = strlen(own) - 1; // without the slash at its end
+    snprintf(path, sizeof(path), "%s/", directory);
+    for (char *slash = strchr(path + 1, '/'); slash; slash = strchr(slash + 1, '/')) {
+        *slash = 0;
+        bool is_own = (size_t)(slash - path) >= own_length;
+        if (stat(path, &st) != 0)
+            return error_set_errno(err, errno, "'%s'", path);
+        if (!(st.st_mode & S_IXOTH) && (!is_own || chmod(path, st.st_mode | S_IXOTH) != 0))
+            return error_set(err, EACCES,
+                             "dnsmasq runs as a user that can't reach '%s': chmod o+x '%s'",
+                             directory, path);
+        *slash = '/';
+    }
+    return 0;
+}
+
+// ---- the start ----
+
+struct arguments {
+    char *list[ARGUMENTS_LIMIT]; // ends with NULL
+    unsigned count;
+    bool failed;
+};
+
+__attribute__((format(printf, 2, 3))) static void add(struct arguments *arguments,
+                                                      const char *format, ...)
+{
+    va_list values;
+    va_start(values, format);
+    if (arguments->count + 1 == ARGUMENTS_LIMIT ||
+        vasprintf(&arguments->list[arguments->count], format, values) < 0)
+        arguments->failed = true;
+    else
+        arguments->count++;
+    va_end(values);
+}
+
+// DHCP gives addresses from the upper half of the subnet. The others are free for machines with
+// fixed addresses.
+static void add_dhcp(struct arguments *arguments, const struct network *network, uint32_t router,
+                     const char *directory)
+{
+    const struct subnet *subnet = &network->subnet;
+    uint32_t size = ~subnet_mask(subnet) + 1;
+    char first[SUBNET_ADDRESS_SIZE], last[SUBNET_ADDRESS_SIZE], mask[SUBNET_ADDRESS_SIZE];
+    char own[SUBNET_ADDRESS_SIZE];
+    subnet_format_address(subnet->address + size / 2, first);
+    subnet_format_address(subnet->address + size - 2, last);
+    subnet_format_address(subnet_mask(subnet), mask);
+    add(arguments, "--dhcp-range=%s,%s,%s,1h", first, last, mask);
+    add(arguments, "--dhcp-leasefile=%s/leases", directory);
+    add(arguments, "--dhcp-hostsfile=%s/hosts", directory);
+    add(arguments, "--dhcp-hostsdir=%s/cluster", directory);
+    add(arguments, "--dhcp-authoritative");
+    // Guests often derive their client ID from /etc/machine-id, which copies of a disk share. Then
+    // they would get one address.
+    add(arguments, BY_MAC);
+    add(arguments, "--no-ping"); // it would delay each new machine by three seconds
+    add(arguments, "--dhcp-option=option:mtu,%u", net_tap_mtu(network->bridge));
+    subnet_format_address(router, own);
+    add(arguments, "--dhcp-option=option:dns-server,%s", own);
+    // A network without a way out must not become the machine's default route.
+    add(arguments, "--dhcp-option=option:router%s%s", network->nat ? "," : "",
+        network->nat ? own : "");
+    // This host doesn't know the names of machines on others, so they bring their own. They can't
+    // take the name of a machine that it knows.
+    if (!network->vxlan)
+        add(arguments, "--dhcp-ignore-names");
+}
+
+static int networks_network_dns_start(const struct network *network, uint32_t router,
+                                      const char *directory, struct error *err)
+{
+    struct arguments arguments = {0};
+    add(&arguments, "dnsmasq");
+    add(&arguments, "--conf-file=/dev/null");
+    add(&arguments, "--pid-file=%s/dnsmasq.pid", directory);
+    add(&arguments, "--interface=%s", network->bridge);
+    add(&arguments, "--except-interface=lo");
+    add(&arguments, "--bind-dynamic");
+    add(&arguments, "--port=%d", NETWORK_DNS_PORT); // rules lead port 53 there
+    add(&arguments, "--no-hosts");
+    add(&arguments, "--domain-needed");
+    add(&arguments, "--domain=%s.internal", network->name);
+    add(&arguments, "--local=/%s.internal/", network->name);
+    if (!network->nat)
+        add(&arguments, "--no-resolv");
+    add_dhcp(&arguments, network, router, directory);
+    int r = arguments.failed
+                ? error_set(err, ENOMEM, "out of memory")
+                : run_program((const char *const *)arguments.list, "dnsmasq-base", err);
+    while (arguments.count)
+        free(arguments.list[--arguments.count]);
+    return r;
+}
+
+int network_dns_start(const struct network *network, const char *directory, struct error *err)
+{
+    char hosts[PATH_MAX];
+    uint32_t router;
+    if (snprintf(hosts, sizeof(hosts), "%s/hosts", directory) >= PATH_MAX)
+        return error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
+    int r = network_dns_stop(directory, err);
+    if (!r)
+        r = let_others_pass(hosts, err);
+    if (!r)
+        r = network_find_router(network, &router, err);
+    return r ? r : networks_network_dns_start(network, router, directory, err);
+}

@@ -1,0 +1,103 @@
+#include "host/networks/subnet.h"
+
+#include <arpa/inet.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/units.h"
+
+enum { PREFIX_LEAST = 8, PREFIX_MOST = 29 };
+
+uint32_t subnet_mask(const struct subnet *subnet)
+{
+    return subnet->prefix ? UINT32_MAX << (32 - subnet->prefix) : 0;
+}
+
+char *subnet_format_address(uint32_t address, char *out)
+{
+    const struct in_addr in = {htonl(address)};
+    inet_ntop(AF_INET, &in, out, SUBNET_ADDRESS_SIZE);
+    return out;
+}
+
+char *subnet_format(const struct subnet *subnet, char *out)
+{
+    char address[SUBNET_ADDRESS_SIZE];
+    snprintf(out, SUBNET_TEXT_SIZE, "%s/%u", subnet_format_address(subnet->address, address),
+             subnet->prefix);
+    return out;
+}
+
+int subnet_parse(const char *text, struct subnet *subnet, struct error *err)
+{
+    char address[SUBNET_ADDRESS_SIZE], right[SUBNET_TEXT_SIZE];
+    const char *slash = strchr(text, '/');
+    size_t length = slash ? (size_t)(slash - text) : sizeof(address);
+    struct in_addr in;
+    uint64_t prefix;
+    if (length < sizeof(address)) {
+        memcpy(address, text, length);
+        address[length] = 0;
+    }
+    if (length >= sizeof(address) || inet_pton(AF_INET, address, &in) != 1 ||
+        units_parse_number(slash + 1, 32, &prefix) != 0)
+        return error_set(err, EINVAL, "'%s' is not a subnet, such as 10.1.2.0/24", text);
+    if (prefix < PREFIX_LEAST || prefix > PREFIX_MOST)
+        return error_set(err, EINVAL, "subnet '%s': the number after the slash is from %d to %d",
+                         text, PREFIX_LEAST, PREFIX_MOST);
+    *subnet = (struct subnet){ntohl(in.s_addr), (unsigned)prefix};
+    if (!(subnet->address & ~subnet_mask(subnet)))
+        return 0;
+    subnet->address &= subnet_mask(subnet);
+    return error_set(err, EINVAL, "'%s' is an address in a subnet: the subnet is %s", text,
+                     subnet_format(subnet, right));
+}
+
+bool subnet_overlaps(const struct subnet *a, const struct subnet *b)
+{
+    uint32_t common = subnet_mask(a) & subnet_mask(b);
+    return (a->address & common) == (b->address & common);
+}
+
+int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err)
+{
+    static const char path[] = "/proc/net/route";
+    FILE *file = fopen(path, "re");
+    char line[256];
+    unsigned count = 0;
+    if (!file)
+        return error_set_errno(err, errno, "reading '%s'", path);
+    // Interface, destination, gateway, flags, three counters, mask. The numbers are as in memory.
+    while (count < limit && fgets(line, sizeof(line), file)) {
+        unsigned destination, mask;
+        if (sscanf(line, "%*s %x %*x %*x %*s %*s %*s %x", &destination, &mask) == 2 && mask)
+            routes[count++] =
+                (struct subnet){ntohl(destination), (unsigned)__builtin_popcount(mask)};
+    }
+    fclose(file);
+    return (int)count;
+}
+
+static bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
+{
+    for (unsigned i = 0; i < count; i++)
+        if (subnet_overlaps(&taken[i], subnet))
+            return false;
+    return true;
+}
+
+int subnet_choose(const struct subnet *taken, unsigned count, struct subnet *subnet,
+                  struct error *err)
+{
+    static const uint32_t firsts[] = {10u << 24 | 87u << 16, 192u << 24 | 168u << 16};
+    for (unsigned i = 0; i < sizeof(firsts) / sizeof(firsts[0]); i++) {
+        for (uint32_t third = 0; third < 256; third++) {
+            *subnet = (struct subnet){firsts[i] | third << 8, 24};
+            if (subnet_is_free(taken, count, subnet))
+                return 0;
+        }
+    }
+    return error_set(err, ENOSPC,
+                     "the routes of this host leave no private subnet: choose one with --subnet");
+}

@@ -1,0 +1,165 @@
+// Pools that are directories. A volume is a sparse file. VOLUME.machine-UUID beside it says for
+// which machine it was made.
+#include <dirent.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
+#include "host/pools/pools.h"
+
+#define MARK ".machine-"
+
+static int pool_dir_find(const char *where, char path[PATH_MAX], struct error *err)
+{
+    size_t length = strlen(where);
+    while (length > 1 && where[length - 1] == '/')
+        length--;
+    if (*where != '/')
+        return error_set(err, EINVAL, "'%s' is not the absolute path of a directory", where);
+    return (size_t)snprintf(path, PATH_MAX, "%.*s", (int)length, where) < PATH_MAX
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%s': the path is too long", where);
+}
+
+// Makes an empty file, unless it exists. Returns 0 or -errno.
+static int touch(int directory, const char *name)
+{
+    auto_close int fd = openat(directory, name, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (fd < 0)
+        return -errno;
+    return 0;
+}
+
+// The mark comes first, so that no volume stays behind after a crash. A volume is never made
+// smaller, so it doesn't matter which of two hosts makes it.
+static int pool_dir_make(int directory, const char *volume, uint64_t size,
+                         const struct uuid *machine)
+{
+    char mark[NAME_MAX + 1] = "", text[UUID_TEXT_SIZE];
+    struct stat st;
+    if (machine && snprintf(mark, sizeof(mark), "%s" MARK "%s", volume,
+                            uuid_format(machine, text)) >= (int)sizeof(mark))
+        return -ENAMETOOLONG;
+    bool is_new = fstatat(directory, volume, &st, AT_SYMLINK_NOFOLLOW) != 0;
+    int r = is_new && machine ? touch(directory, mark) : 0;
+    if (r)
+        return r;
+    int fd = openat(directory, volume, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (fd < 0)
+        return -errno;
+    if (fstat(fd, &st) != 0 || ((uint64_t)st.st_size < size && ftruncate(fd, (off_t)size) != 0) ||
+        fsync(fd) != 0)
+        r = -errno;
+    close(fd);
+    return r || fsync(directory) == 0 ? r : -errno;
+}
+
+// The directory can be one that an operator has named. With "/.", path_open() checks all of it.
+static int pool_dir_open_pool(const struct pool *pool, struct error *err)
+{
+    char path[PATH_MAX + 2];
+    snprintf(path, sizeof(path), "%s/.", pool->path);
+    int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    return fd < 0 ? error_set_errno(err, -fd, "the pool's directory '%s'", pool->path) : fd;
+}
+
+static int pool_dir_create(const struct pool *pool, const char *volume, uint64_t size,
+                           const struct uuid *machine, struct error *err)
+{
+    auto_close int directory = pool_dir_open_pool(pool, err);
+    if (directory < 0)
+        return directory;
+    int r = size > INT64_MAX ? -EFBIG : pool_dir_make(directory, volume, size, machine);
+    return r ? error_set_errno(err, -r, "making the disk '%s/%s'", pool->path, volume) : 0;
+}
+
+static int pool_dir_remove_volume(int directory, const struct pool *pool, const char *volume,
+                                  const struct uuid *machine, pool_may_remove *may_remove,
+                                  struct error *err)
+{
+    static const char *const suffixes[] = {"", ".epoch", ".map", ".owner", MARK};
+    char path[PATH_MAX], name[NAME_MAX + 1], text[UUID_TEXT_SIZE];
+    if (snprintf(path, sizeof(path), "%s/%s", pool->path, volume) >= (int)sizeof(path))
+        return error_set(err, ENAMETOOLONG, "'%s/%s'", pool->path, volume);
+    int r = faccessat(directory, volume, F_OK, AT_SYMLINK_NOFOLLOW) == 0
+                ? may_remove(path, machine, err)
+                : 0;
+    for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]) && !r; i++) {
+        bool is_mark = i + 1 == sizeof(suffixes) / sizeof(suffixes[0]);
+        snprintf(name, sizeof(name), "%.180s%s%s", volume, suffixes[i],
+                 is_mark ? uuid_format(machine, text) : "");
+        if (unlinkat(directory, name, 0) != 0 && errno != ENOENT)
+            r = error_set_errno(err, errno, "removing '%s/%s'", pool->path, name);
+    }
+    return r;
+}
+
+static int pool_dir_remove_marked(const struct pool *pool, const struct uuid *machine,
+                                  pool_may_remove *may_remove, struct error *err)
+{
+    char mark[sizeof(MARK) + UUID_TEXT_SIZE] = MARK;
+    int r = 0, directory = pool_dir_open_pool(pool, err);
+    if (directory < 0)
+        return directory;
+    uuid_format(machine, mark + strlen(MARK));
+    DIR *files = fdopendir(directory);
+    for (const struct dirent *entry; files && (entry = readdir(files));) {
+        size_t length = strlen(entry->d_name), end = strlen(mark);
+        char volume[NAME_MAX + 1];
+        struct error why = {0};
+        if (length <= end || strcmp(entry->d_name + length - end, mark) != 0)
+            continue;
+        snprintf(volume, sizeof(volume), "%.*s", (int)(length - end), entry->d_name);
+        if (pool_dir_remove_volume(directory, pool, volume, machine, may_remove, &why))
+            r = error_set(err, why.code, "%s", why.message);
+    }
+    if (files)
+        closedir(files);
+    else
+        close(directory);
+    return r;
+}
+
+static int pool_dir_space(const struct pool *pool, struct pool_space *out, struct error *err)
+{
+    struct statvfs st;
+    if (statvfs(pool->path, &st) != 0)
+        return error_set_errno(err, errno, "the pool's directory '%s'", pool->path);
+    *out =
+        (struct pool_space){.size = st.f_blocks * st.f_frsize, .free = st.f_bavail * st.f_frsize};
+    return 0;
+}
+
+int pool_make_directory_of(const char *path, const struct uuid *uuid, struct error *err)
+{
+    char name[PATH_MAX], mark[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
+    int length = (int)(strrchr(path, '/') - path);
+    uuid_format(uuid, mark + strlen(POOL_DIRECTORY_MARK));
+    snprintf(name, sizeof(name), "%.*s", length, path);
+    int r = path_make_directory(name, 0700);
+    if (r)
+        return r == -EEXIST
+                   ? 0
+                   : error_set_errno(err, -r, "making the directory '%s' for the machine's disk",
+                                     name);
+    int directory = path_open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW, 0);
+    r = directory < 0 ? directory : touch(directory, mark);
+    if (directory >= 0)
+        close(directory);
+    return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;
+}
+
+const struct pool_type pool_type_dir = {
+    .name = "dir",
+    .syntax = "dir:/DIRECTORY",
+    .find = pool_dir_find,
+    .create = pool_dir_create,
+    .remove = pool_dir_remove_marked,
+    .space = pool_dir_space,
+};

@@ -1,0 +1,397 @@
+// Pools that are volume groups of LVM. A volume is a logical volume, with a tag that says for which
+// machine it was made. LVM's own programs do the work.
+//
+// A group that several hosts share has leases of sanlock (host/pools/sanlock_lease.h): one for
+// each volume, in the small volume NAME.epoch, and one for the group's metadata, which LVM itself
+// doesn't protect against changes by two hosts at once.
+#include <ctype.h>
+#include <fcntl.h>
+#include <linux/fs.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/ioctl.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "host/pools/pools.h"
+#include "host/pools/sanlock_lease.h"
+
+#define PACKAGE "lvm2"
+// Tags of volumes: whose it is, and that it may still have the data of others.
+#define TAG_MACHINE "ferry.machine="
+#define TAG_DIRTY   "ferry.dirty"
+
+enum {
+    NAME_SIZE = 128,
+    TAG_SIZE = sizeof(TAG_MACHINE) + UUID_TEXT_SIZE,
+    CLEARED_AT_ONCE = 1 << 28,
+    SECTOR = 512,
+};
+
+// The names that LVM allows. They can't be options, and need no quotes.
+static bool pool_lvm_is_name(const char *name)
+{
+    size_t length = strlen(name);
+    for (size_t i = 0; i < length; i++)
+        if (!isalnum((unsigned char)name[i]) && !strchr("+_.-", name[i]))
+            return false;
+    return length && length < NAME_SIZE && *name != '-' && strcmp(name, ".") != 0 &&
+           strcmp(name, "..") != 0;
+}
+
+static int pool_lvm_find(const char *where, char path[PATH_MAX], struct error *err)
+{
+    if (!pool_lvm_is_name(where))
+        return error_set(err, EINVAL, "'%s' is not the name of a volume group (`vgs` lists them)",
+                         where);
+    snprintf(path, PATH_MAX, "/dev/%s", where);
+    return 0;
+}
+
+static const char *group_of(const struct pool *pool)
+{
+    return strrchr(pool->path, '/') + 1;
+}
+
+// ---- what there is ----
+
+// Runs `lvs` or `vgs`, and returns the list of what it reports; NULL with a message after an error.
+static json_t *pool_lvm_report(const char *program, const char *fields, const char *group,
+                               struct error *err)
+{
+    const char *const arguments[] = {program,      "--reportformat", "json", "--units", "b",
+                                     "--nosuffix", "--options",      fields, group,     NULL};
+    char *text = NULL;
+    if (pool_run(arguments, PACKAGE, &text, err))
+        return NULL;
+    json_auto_t *whole = json_loads(text, 0, NULL);
+    const json_t *first = json_array_get(json_object_get(whole, "report"), 0);
+    json_t *list = json_incref(json_object_get(first, strcmp(program, "lvs") == 0 ? "lv" : "vg"));
+    free(text);
+    if (!json_is_array(list)) {
+        json_decref(list);
+        error_set(err, EPROTO, "%s prints no list that ferry understands", program);
+        return NULL;
+    }
+    return list;
+}
+
+static const char *text_of(const json_t *object, const char *key)
+{
+    const char *text = json_string_value(json_object_get(object, key));
+    return text ? text : "";
+}
+
+static uint64_t pool_lvm_number_of(const json_t *object, const char *key)
+{
+    return strtoull(text_of(object, key), NULL, 10);
+}
+
+static bool has_tag(const json_t *volume, const char *tag)
+{
+    const char *tags = text_of(volume, "lv_tags");
+    size_t length = strlen(tag);
+    while (*tags) {
+        size_t next = strcspn(tags, ",");
+        if (next == length && memcmp(tags, tag, length) == 0)
+            return true;
+        tags += next + (tags[next] == ',');
+    }
+    return false;
+}
+
+static const json_t *find_volume(const json_t *volumes, const char *name)
+{
+    const json_t *volume;
+    size_t i;
+    json_array_foreach(volumes, i, volume)
+    {
+        if (strcmp(text_of(volume, "lv_name"), name) == 0)
+            return volume;
+    }
+    return NULL;
+}
+
+static json_t *list_volumes(const struct pool *pool, struct error *err)
+{
+    return pool_lvm_report("lvs", "lv_name,lv_size,lv_tags", group_of(pool), err);
+}
+
+// ---- leases of shared groups ----
+
+enum { LOCK_MS = 240000, LOCK_RETRY_MS = 200 };
+#define EPOCH ".epoch"
+
+// Takes the lease in a file, and waits for it for four minutes: sanlock needs two and
+// a half to be sure that a lost host is dead. Returns the socket that holds it. It
+// must be closed only at the end of the process, which sanlock would kill.
+static int pool_lvm_take_lease(const char *file, struct error *err)
+{
+    static int socket = -1;
+    const struct timespec pause = {.tv_nsec = LOCK_RETRY_MS * (long)NSEC_PER_MSEC};
+    uint64_t give_up = clock_monotonic_ns() + LOCK_MS * NSEC_PER_MSEC;
+    if (socket < 0)
+        socket = sanlock_lease_register(err);
+    int r = socket < 0 ? socket : -EAGAIN;
+    while (r == -EAGAIN && clock_monotonic_ns() < give_up) {
+        r = sanlock_lease_take(socket, file, err);
+        if (r == -EAGAIN)
+            nanosleep(&pause, NULL);
+    }
+    return r ? r : socket;
+}
+
+static void name_lock(const struct pool *pool, char file[PATH_MAX])
+{
+    snprintf(file, PATH_MAX, "%.4000s/" SANLOCK_LOCKSPACE, pool->path);
+}
+
+// Keeps other hosts from changing the group's metadata. Returns a number for unlock_group().
+static int lock_group(const struct pool *pool, struct error *err)
+{
+    char file[PATH_MAX];
+    name_lock(pool, file);
+    return pool->is_shared ? pool_lvm_take_lease(file, err) : 0;
+}
+
+static void unlock_group(const struct pool *pool, int lock)
+{
+    char file[PATH_MAX];
+    name_lock(pool, file);
+    if (pool->is_shared)
+        sanlock_lease_drop(lock, file);
+}
+
+// Runs a program of LVM that changes the group.
+static int pool_lvm_change(const struct pool *pool, const char *const *arguments, struct error *err)
+{
+    int lock = lock_group(pool, err);
+    if (lock < 0)
+        return lock;
+    int r = pool_run(arguments, PACKAGE, NULL, err);
+    unlock_group(pool, lock);
+    return r;
+}
+
+static int pool_lvm_join(const struct pool *pool, struct error *err)
+{
+    return pool->is_shared ? sanlock_join(pool->path, pool->host, err) : 0;
+}
+
+// ---- making ----
+
+// A new volume has the data of those that were removed before it.
+static int clear(const char *path, uint64_t size, FILE *progress, struct error *err)
+{
+    int r = 0, fd = open(path, O_WRONLY | O_CLOEXEC | O_EXCL);
+    if (fd < 0)
+        return error_set_errno(err, errno, "clearing the new volume '%s'", path);
+    for (uint64_t at = 0; at < size && !r; at += CLEARED_AT_ONCE) {
+        uint64_t length = size - at < CLEARED_AT_ONCE ? size - at : CLEARED_AT_ONCE;
+        uint64_t range[2] = {at, length};
+        if (ioctl(fd, BLKZEROOUT, range) != 0)
+            r = error_set_errno(err, errno, "clearing the new volume '%s'", path);
+        if (progress)
+            fprintf(progress, "clears the new volume, %u %%\n",
+                    (unsigned)((double)(at + length) * 100 / (double)size));
+        if (progress)
+            fflush(progress);
+    }
+    if (!r && fsync(fd) != 0)
+        r = error_set_errno(err, errno, "clearing the new volume '%s'", path);
+    close(fd);
+    return r;
+}
+
+static int pool_lvm_make(const struct pool *pool, const char *name, uint64_t size,
+                         const struct uuid *machine, struct error *err)
+{
+    char tag[TAG_SIZE] = TAG_MACHINE, bytes[32];
+    if (machine)
+        uuid_format(machine, tag + strlen(TAG_MACHINE));
+    snprintf(bytes, sizeof(bytes), "%llub", (unsigned long long)size);
+    const char *const arguments[] = {"lvcreate",
+                                     "--yes",
+                                     "--quiet",
+                                     "--wipesignatures",
+                                     "n",
+                                     "--name",
+                                     name,
+                                     "--size",
+                                     bytes,
+                                     "--addtag",
+                                     TAG_DIRTY,
+                                     group_of(pool),
+                                     machine ? "--addtag" : NULL,
+                                     tag,
+                                     NULL};
+    return pool_lvm_change(pool, arguments, err);
+}
+
+// Clears a volume, and formats its lease if it is for that. Then it can be used.
+static int pool_lvm_finish(const struct pool *pool, const json_t *volume, bool is_lease,
+                           struct error *err)
+{
+    const char *name = text_of(volume, "lv_name");
+    char path[PATH_MAX + NAME_SIZE], id[2 * NAME_SIZE + 2];
+    snprintf(path, sizeof(path), "%s/%s", pool->path, name);
+    snprintf(id, sizeof(id), "%s/%s", group_of(pool), name);
+    const char *const arguments[] = {"lvchange", "--quiet", "--deltag", TAG_DIRTY, id, NULL};
+    int r =
+        clear(path, pool_lvm_number_of(volume, "lv_size"), is_lease ? NULL : pool->progress, err);
+    if (!r && is_lease)
+        r = sanlock_lease_format(path, name, err);
+    return r ? r : pool_lvm_change(pool, arguments, err);
+}
+
+static int pool_lvm_enlarge(const struct pool *pool, const char *name, uint64_t size,
+                            struct error *err)
+{
+    char id[2 * NAME_SIZE + 2], bytes[32];
+    snprintf(id, sizeof(id), "%s/%s", group_of(pool), name);
+    snprintf(bytes, sizeof(bytes), "%llub", (unsigned long long)size);
+    const char *const arguments[] = {"lvextend", "--quiet", "--size", bytes, id, NULL};
+    return pool_lvm_change(pool, arguments, err);
+}
+
+// Makes one logical volume, unless it is there, complete and large enough.
+static int create_one(const struct pool *pool, const char *name, uint64_t size,
+                      const struct uuid *machine, bool is_lease, struct error *err)
+{
+    json_t *volumes = list_volumes(pool, err);
+    const json_t *volume = find_volume(volumes, name);
+    if (volumes && !volume) {
+        json_decref(volumes);
+        volumes = pool_lvm_make(pool, name, size, machine, err) ? NULL : list_volumes(pool, err);
+        volume = find_volume(volumes, name);
+    }
+    int r = !volumes  ? -err->code
+            : !volume ? error_set(err, EIO, "the new volume '%s/%s' is missing", pool->path, name)
+                      : 0;
+    if (!r && has_tag(volume, TAG_DIRTY))
+        r = pool_lvm_finish(pool, volume, is_lease, err);
+    if (!r && pool_lvm_number_of(volume, "lv_size") < size)
+        r = pool_lvm_enlarge(pool, name, size, err);
+    json_decref(volumes);
+    return r;
+}
+
+// In a shared group, the volume's own lease makes sure that only one host clears the volume, and
+// not while a machine uses it already.
+static int create_shared(const struct pool *pool, const char *name, uint64_t size,
+                         const struct uuid *machine, struct error *err)
+{
+    char epoch[NAME_SIZE + sizeof(EPOCH)], file[PATH_MAX + sizeof(epoch)];
+    snprintf(epoch, sizeof(epoch), "%s" EPOCH, name);
+    snprintf(file, sizeof(file), "%s/%s", pool->path, epoch);
+    int r = create_one(pool, epoch, SANLOCK_LEASE_SIZE, machine, true, err);
+    int lease = r ? r : pool_lvm_take_lease(file, err);
+    if (lease < 0)
+        return lease;
+    r = create_one(pool, name, size, machine, false, err);
+    sanlock_lease_drop(lease, file);
+    return r;
+}
+
+static int pool_lvm_create(const struct pool *pool, const char *name, uint64_t size,
+                           const struct uuid *machine, struct error *err)
+{
+    if (!pool_lvm_is_name(name) || strlen(name) + sizeof(EPOCH) > NAME_SIZE)
+        return error_set(err, EINVAL, "'%s' is not a name for a logical volume", name);
+    size = (size + SECTOR - 1) / SECTOR * SECTOR; // LVM refuses other sizes
+    return pool->is_shared ? create_shared(pool, name, size, machine, err)
+                           : create_one(pool, name, size, machine, false, err);
+}
+
+// ---- removing ----
+
+static bool is_epoch(const char *name)
+{
+    size_t length = strlen(name), end = strlen(EPOCH);
+    return length > end && strcmp(name + length - end, EPOCH) == 0;
+}
+
+// A host that is lost may still have writes to the volume in flight. Its lease ends after them, and
+// only then the space can be another volume's.
+static int pool_lvm_remove_volume(const struct pool *pool, const char *name,
+                                  const struct uuid *machine, pool_may_remove *may_remove,
+                                  struct error *err)
+{
+    char path[PATH_MAX + NAME_SIZE], id[2 * NAME_SIZE + 2];
+    char epoch[PATH_MAX + NAME_SIZE + sizeof(EPOCH)], epoch_id[sizeof(id) + sizeof(EPOCH)];
+    snprintf(path, sizeof(path), "%s/%.127s", pool->path, name);
+    snprintf(id, sizeof(id), "%s/%.127s", group_of(pool), name);
+    snprintf(epoch, sizeof(epoch), "%s" EPOCH, path);
+    snprintf(epoch_id, sizeof(epoch_id), "%s" EPOCH, id);
+    const char *const arguments[] = {
+        "lvremove", "--yes", "--quiet", id, pool->is_shared ? epoch_id : NULL, NULL};
+    int lease = pool->is_shared ? pool_lvm_take_lease(epoch, err) : 0;
+    int r = lease < 0 ? lease : may_remove(path, machine, err);
+    if (lease >= 0 && pool->is_shared)
+        sanlock_lease_drop(lease, epoch);
+    return r ? r : pool_lvm_change(pool, arguments, err);
+}
+
+static int remove_tagged(const struct pool *pool, const struct uuid *machine,
+                         pool_may_remove *may_remove, struct error *err)
+{
+    char tag[TAG_SIZE] = TAG_MACHINE;
+    json_t *volumes = list_volumes(pool, err), *volume;
+    size_t i;
+    int r = volumes ? 0 : -err->code;
+    uuid_format(machine, tag + strlen(TAG_MACHINE));
+    json_array_foreach(volumes, i, volume)
+    {
+        struct error why = {0};
+        if (has_tag(volume, tag) && !is_epoch(text_of(volume, "lv_name")) &&
+            pool_lvm_remove_volume(pool, text_of(volume, "lv_name"), machine, may_remove, &why))
+            r = error_set(err, why.code, "%s", why.message);
+    }
+    json_decref(volumes);
+    return r;
+}
+
+static int pool_lvm_space(const struct pool *pool, struct pool_space *out, struct error *err)
+{
+    json_t *groups = pool_lvm_report("vgs", "vg_size,vg_free", group_of(pool), err);
+    const json_t *group = json_array_get(groups, 0);
+    *out = (struct pool_space){.size = pool_lvm_number_of(group, "vg_size"),
+                               .free = pool_lvm_number_of(group, "vg_free")};
+    json_decref(groups);
+    return groups ? 0 : -err->code;
+}
+
+// ---- using ----
+
+// Another host may have made or enlarged the volume. A path is a volume's if LVM knows its group.
+static int activate(const char *path, struct error *err)
+{
+    char group[NAME_SIZE] = "", name[NAME_SIZE] = "", end;
+    if (sscanf(path, "/dev/%127[^/]/%127[^/]%c", group, name, &end) != 2 ||
+        !pool_lvm_is_name(group) || !pool_lvm_is_name(name))
+        return 0;
+    const char *const known[] = {"vgs", "--quiet", group, NULL};
+    struct error ignored = {0};
+    if (pool_run(known, PACKAGE, NULL, &ignored))
+        return 0;
+    char id[2 * NAME_SIZE + 2], epoch[sizeof(id) + sizeof(EPOCH)];
+    snprintf(id, sizeof(id), "%s/%s", group, name);
+    snprintf(epoch, sizeof(epoch), "%s" EPOCH, id);
+    const char *const arguments[] = {
+        "lvchange", "--quiet", "--activate", "y", id, sanlock_guards(path) ? epoch : NULL, NULL};
+    const char *const refresh[] = {"lvchange", "--quiet", "--refresh", id, NULL};
+    int r = pool_run(arguments, PACKAGE, NULL, err);
+    return r ? r : pool_run(refresh, PACKAGE, NULL, err);
+}
+
+const struct pool_type pool_type_lvm = {
+    .name = "lvm",
+    .syntax = "lvm:GROUP",
+    .find = pool_lvm_find,
+    .create = pool_lvm_create,
+    .remove = remove_tagged,
+    .space = pool_lvm_space,
+    .join = pool_lvm_join,
+    .activate = activate,
+};

@@ -1,0 +1,110 @@
+#include "host/pools/pools.h"
+
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/run_program.h"
+
+static const struct pool_type *const types[] = {&pool_type_dir, &pool_type_lvm, &pool_type_nbd,
+                                                &pool_type_rbd};
+enum { TYPES = sizeof(types) / sizeof(types[0]), PROGRAM_LIMIT_MS = 60000, NUMBER_LENGTH = 8 };
+
+static const struct pool_type *find_type(const char *name, size_t length)
+{
+    for (unsigned i = 0; i < TYPES; i++)
+        if (strlen(types[i]->name) == length && memcmp(types[i]->name, name, length) == 0)
+            return types[i];
+    return NULL;
+}
+
+const char *pool_type_list(char *out, size_t size)
+{
+    size_t used = (size_t)snprintf(out, size, "/DIRECTORY");
+    for (unsigned i = 0; i < TYPES && used < size; i++)
+        used += (size_t)snprintf(out + used, size - used, "%s%s", i + 1 < TYPES ? ", " : " or ",
+                                 types[i]->syntax);
+    return out;
+}
+
+int pool_parse(const char *text, struct pool *pool, struct error *err)
+{
+    char list[260];
+    const char *colon = strchr(text, ':');
+    if (*text == '/') {
+        pool->type = &pool_type_dir;
+        return pool->type->find(text, pool->path, err);
+    }
+    pool->type = colon ? find_type(text, (size_t)(colon - text)) : NULL;
+    return pool->type ? pool->type->find(colon + 1, pool->path, err)
+                      : error_set(err, EINVAL, "'%s' is no place for a pool: give %s", text,
+                                  pool_type_list(list, sizeof(list)));
+}
+
+json_t *pool_to_json(const struct pool *pool, const char *name)
+{
+    json_t *object =
+        json_pack("{s:s, s:s, s:b}", "name", name, "path", pool->path, "shared", pool->is_shared);
+    if (pool->type != &pool_type_dir)
+        json_object_set_new(object, "type", json_string(pool->type->name));
+    return object;
+}
+
+int pool_from_json(const json_t *object, struct pool *pool, struct error *err)
+{
+    const char *type = json_string_value(json_object_get(object, "type"));
+    const char *path = json_string_value(json_object_get(object, "path"));
+    pool->type = type ? find_type(type, strlen(type)) : &pool_type_dir;
+    pool->is_shared = json_is_true(json_object_get(object, "shared"));
+    if (!pool->type)
+        return error_set(err, ENOTSUP, "this version of ferry knows no pools of the type '%s'",
+                         type);
+    return path && (size_t)snprintf(pool->path, sizeof(pool->path), "%s", path) < sizeof(pool->path)
+               ? 0
+               : error_set(err, EINVAL, "a pool needs a path");
+}
+
+int pool_activate(const char *path, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < TYPES && !r; i++)
+        if (types[i]->activate)
+            r = types[i]->activate(path, err);
+    return r;
+}
+
+bool pool_volume_is_generated(const char *volume)
+{
+    const char *number = strrchr(volume, '-');
+    if (!number || strchr(volume, '/') || strlen(number + 1) != NUMBER_LENGTH)
+        return false;
+    for (number++; *number; number++)
+        if (!isdigit((unsigned char)*number) && (*number < 'a' || *number > 'f'))
+            return false;
+    return true;
+}
+
+int pool_run(const char *const *arguments, const char *package, char **output, struct error *err)
+{
+    char *text = NULL;
+    int r = run_program_within(arguments, package, PROGRAM_LIMIT_MS, &text, err);
+    if (output)
+        *output = text;
+    else
+        free(text);
+    return r;
+}
+
+size_t pool_name_length(const char *path)
+{
+    const char *colon = strchr(path, ':');
+    char name[NAME_LIMIT + 1];
+    // The address of a server has no pool. rbd:POOL/IMAGE is an image of Ceph, and any host may
+    // have it.
+    if (!colon || colon - path > NAME_LIMIT || strncmp(colon, "://", 3) == 0 ||
+        strncmp(path, "rbd:", 4) == 0)
+        return 0;
+    snprintf(name, sizeof(name), "%.*s", (int)(colon - path), path);
+    return name_is_valid(name) ? strlen(name) : 0;
+}

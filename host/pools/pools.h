@@ -1,0 +1,88 @@
+// Storage pools: where the hosts of a cluster keep the disks of machines.
+//
+// A host has the pools that `ferryd --host-pool NAME=TYPE:WHERE[,local]` names. A disk
+// "POOL:VOLUME" has the path PATH/VOLUME on the host, where PATH is what the type makes of WHERE: a
+// directory, "/dev/GROUP", or the beginning of a server's address.
+//
+// To add a type of storage, write one file with a struct pool_type, and name it in the table of
+// pools.c. Storage can hang. So everything except find() runs only in short-lived processes that
+// ferryd starts (host/make/worker_program.h), and never on ferryd's own threads. Programs of the
+// storage run with pool_run(), which limits their time.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#include "base/error.h"
+#include "base/ids.h"
+
+struct pool {
+    const struct pool_type *type;
+    char path[PATH_MAX];
+    bool is_shared;   // other hosts have the same volumes
+    const char *host; // this host's name in the cluster, for join(); else NULL
+    // Where create() writes what it is doing, a line for each step of something long. May be NULL.
+    FILE *progress;
+};
+
+struct pool_space {
+    uint64_t size, free; // bytes
+};
+
+// Whether the volume at `path` can be removed: no process uses it, and no other machine has used it
+// since. Returns 0 or -errno with a message.
+typedef int pool_may_remove(const char *path, const struct uuid *machine, struct error *err);
+
+struct pool_type {
+    const char *name;   // in --host-pool
+    const char *syntax; // for messages, as "lvm:GROUP"
+    // Checks WHERE, and writes the path of the pool. Doesn't touch the storage.
+    int (*find)(const char *where, char path[PATH_MAX], struct error *err);
+    // Makes the volume, filled with zeros, and marks it as the machine's (NULL: it has no mark). If
+    // there is one of that name already, only enlarges it if it is smaller. Another host may do the
+    // same at once.
+    int (*create)(const struct pool *pool, const char *volume, uint64_t size,
+                  const struct uuid *machine, struct error *err);
+    // Removes all volumes that create() has made for the machine, after its deletion. Those for
+    // which may_remove() fails stay.
+    int (*remove)(const struct pool *pool, const struct uuid *machine, pool_may_remove *may_remove,
+                  struct error *err);
+    int (*space)(const struct pool *pool, struct pool_space *space, struct error *err);
+    // Optional. Makes this host a member of what guards the pool's disks. Runs again and again.
+    int (*join)(const struct pool *pool, struct error *err);
+    // Optional. Makes an existing volume usable on this host, with its present size. Runs before
+    // each start of a cluster's machine. Does nothing for paths of other types.
+    int (*activate)(const char *path, struct error *err);
+};
+
+extern const struct pool_type pool_type_dir, pool_type_lvm, pool_type_nbd, pool_type_rbd;
+
+// Parses TYPE:WHERE, or the path of a directory. `is_shared` stays as it is.
+int pool_parse(const char *text, struct pool *pool, struct error *err);
+// The names of all types with their syntax, as "/DIRECTORY, dir:/DIRECTORY or lvm:GROUP".
+const char *pool_type_list(char *out, size_t size);
+
+// Returns the length of the pool's name in "POOL:FILE", or 0 for a plain path and for an image of
+// Ceph.
+size_t pool_name_length(const char *path);
+
+// A pool in JSON, as the facts of a host have it (cluster/records/facts.h): {name, path, shared},
+// and "type" unless it is a directory.
+json_t *pool_to_json(const struct pool *pool, const char *name);
+int pool_from_json(const json_t *object, struct pool *pool, struct error *err);
+
+// Makes the volume at `path` usable on this host, whatever its type.
+int pool_activate(const char *path, struct error *err);
+// Makes the directory of a file in a pool, for a machine from an image, and marks it as that
+// machine's: POOL_DIRECTORY_MARK and its UUID are the name of a file in it. So the deletion of the
+// machine removes no other directory. Does nothing if it exists.
+int pool_make_directory_of(const char *path, const struct uuid *machine, struct error *err);
+#define POOL_DIRECTORY_MARK "machine-"
+// Whether ferry has chosen this name for a new volume: NAME-1f2e3d4c, with a random number.
+bool pool_volume_is_generated(const char *volume);
+// Runs a program of the storage for at most a minute. *output returns what it has printed, which
+// the caller frees; NULL if that isn't needed. Returns 0, or -errno with a message.
+int pool_run(const char *const *arguments, const char *package, char **output, struct error *err);

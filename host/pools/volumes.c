@@ -1,0 +1,174 @@
+#include "host/pools/volumes.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/units.h"
+#include "devices/block/block_image.h"
+#include "host/life/disk_guard.h"
+#include "host/pools/pools.h"
+#include "vmm/disk_epoch.h"
+
+// ---- names ----
+
+static int name_volume(struct disk_config *disk, const char *name, uint64_t size, struct error *err)
+{
+    size_t pool = pool_name_length(disk->path);
+    char *path;
+    uint32_t number;
+    int r = random_bytes(&number, sizeof(number));
+    if (r)
+        return error_set_errno(err, -r, "random bytes");
+    if (disk->size || disk->base)
+        return error_set(err, EINVAL,
+                         "disk '%s' is a new volume of that size, so it has no other size and no "
+                         "base",
+                         disk->path);
+    // The machine's name may be that of a tenant before it, TENANT/NAME.
+    const char *last = strrchr(name, '/');
+    if (asprintf(&path, "%.*s:%s-%08x", (int)pool, disk->path, last ? last + 1 : name,
+                 (unsigned)number) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    free(disk->path);
+    disk->path = path;
+    disk->size = size;
+    return 0;
+}
+
+int volumes_choose_names(struct machine_config *config, const char *name, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        struct disk_config *disk = &config->disks[i];
+        size_t pool = pool_name_length(disk->path);
+        uint64_t size;
+        if (pool && units_parse_size(disk->path + pool + 1, &size) == 0 && size)
+            r = name_volume(disk, name, size, err);
+    }
+    return r;
+}
+
+// ---- on the hosts ----
+
+int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
+                 struct error *err)
+{
+    const json_t *volume;
+    size_t i;
+    json_array_foreach(volumes, i, volume)
+    {
+        struct pool pool = {0};
+        const char *name = json_string_value(json_object_get(volume, "name"));
+        json_int_t size = json_integer_value(json_object_get(volume, "size"));
+        int r = pool_from_json(json_object_get(volume, "pool"), &pool, err);
+        if (!r && (!name || size <= 0))
+            r = error_set(err, EINVAL, "a volume must have \"name\" and \"size\"");
+        pool.progress = progress;
+        if (!r)
+            r = pool.type->create(&pool, name, (uint64_t)size,
+                                  pool_volume_is_generated(name) ? machine : NULL, err);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err)
+{
+    const struct block_file_config writable = {0};
+    int fd = block_image_open(path, &writable, err);
+    if (fd < 0)
+        return fd;
+    int r = block_image_lock(fd, path, false, err);
+    close(fd);
+    char local[PATH_MAX] = "";
+    if (!r)
+        r = disk_guard_name_local(path, local, err);
+    if (!r && (disk_epoch_is_of_another(path, machine) || disk_epoch_is_of_another(local, machine)))
+        r = error_set(err, EPERM, "'%s' belongs to another machine now", path);
+    snprintf(local + strlen(local), sizeof(local) - strlen(local), ".epoch");
+    if (!r)
+        unlink(local);
+    return r;
+}
+
+// The epochs of other storage than files are in the hands of a disk guard. An old or incomplete
+// copy stays marked as such, because the machine's disk is on another host.
+static int give_up(const char *path, const struct uuid *machine, struct error *err)
+{
+    char epoch[PATH_MAX];
+    struct stat st;
+    bool exists = stat(path, &st) == 0;
+    if ((exists && (!S_ISREG(st.st_mode) || disk_epoch_is_outdated(path, machine, 0))) ||
+        disk_epoch_is_of_another(path, machine) ||
+        snprintf(epoch, sizeof(epoch), "%s.epoch", path) >= (int)sizeof(epoch))
+        return 0;
+    int r = exists ? volumes_may_remove(path, machine, err) : 0;
+    if (r || unlink(epoch) == 0 || errno == ENOENT)
+        return r;
+    return error_set_errno(err, errno, "removing '%s'", epoch);
+}
+
+int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err)
+{
+    const json_t *disk;
+    size_t i;
+    int result = 0;
+    json_array_foreach(disks, i, disk)
+    {
+        const char *path = json_string_value(disk);
+        int r = path ? give_up(path, machine, err) : 0;
+        result = r ? r : result;
+    }
+    return result;
+}
+
+int volumes_remove(const json_t *pools, const struct uuid *machine, struct error *err)
+{
+    const json_t *object;
+    size_t i;
+    int result = 0;
+    json_array_foreach(pools, i, object)
+    {
+        struct pool pool = {0};
+        int r = pool_from_json(object, &pool, err);
+        if (!r)
+            r = pool.type->remove(&pool, machine, volumes_may_remove, err);
+        result = r ? r : result; // the other pools all the same
+    }
+    return result;
+}
+
+void volumes_print_space(const json_t *facts)
+{
+    const json_t *object;
+    size_t i;
+    json_array_foreach(json_object_get(facts, "pools"), i, object)
+    {
+        struct pool pool = {0};
+        struct pool_space space = {0};
+        struct error err = {0};
+        int r = pool_from_json(object, &pool, &err);
+        pool.host = json_string_value(json_object_get(facts, "host"));
+        if (!r && pool.type->join && pool.host)
+            r = pool.type->join(&pool, &err);
+        if (!r)
+            r = pool.type->space(&pool, &space, &err);
+        json_t *line = json_pack("{s:O}", "name", json_object_get(object, "name"));
+        if (r) {
+            json_object_set_new(line, "error", json_string(err.message));
+        } else {
+            json_object_set_new(line, "size", json_integer((json_int_t)space.size));
+            json_object_set_new(line, "free", json_integer((json_int_t)space.free));
+        }
+        json_dumpf(line, stdout, JSON_COMPACT);
+        putchar('\n');
+        fflush(stdout);
+        json_decref(line);
+    }
+}

@@ -1,0 +1,28 @@
+// The volumes of machines in a cluster's pools (host/pools/pools.h): `--disk POOL:20G`.
+#pragma once
+
+#include <jansson.h>
+#include <stdio.h>
+
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+
+// Gives each disk "POOL:SIZE" a new volume's name, POOL:NAME-1f2e3d4c. `name` is the machine's.
+int volumes_choose_names(struct machine_config *config, const char *name, struct error *err);
+
+// The functions below run on hosts, in processes of their own, because storage can hang.
+//
+// Makes volumes, as the cluster lists them in a description. Those that exist are only enlarged.
+int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
+                 struct error *err);
+// Removes those whose names ferry has chosen for this machine, from a list of pools.
+int volumes_remove(const json_t *pools, const struct uuid *machine, struct error *err);
+// Prints a line for each pool of a host's facts, as soon as it is known:
+// {"name", "size", "free"} or {"name", "error"}.
+void volumes_print_space(const json_t *facts);
+// Whether a deleted machine's disk can be removed: no process uses it, and no other machine has
+// used it since (pool_may_remove). Then forgets the epoch that this host has of it.
+int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err);
+// Removes the epoch files of a deleted machine's disks, so that other machines can have them. A
+// disk that has another machine by now stays as it is.
+int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err);

@@ -1,0 +1,17 @@
+// Checks of images before a machine uses them.
+#pragma once
+
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/runtime_dir.h"
+
+// If KVM emulates ring 0 on this host, only images that run at CPL 3 get far. Other images are
+// refused with a message, unless `force` is set. With debug_exit there is only a warning. Returns 0
+// or -errno.
+int image_check(const struct runtime_dir *dir, const struct machine_config *config, int kvm_fd,
+                int kernel_fd, struct error *err);
+
+// Refuses files that are no raw disks, such as qcow2 or an archive: the guest would see the file's
+// own contents, and could destroy them. Gives the guest the sectors in which a disk's partition
+// table counts, unless the description names others. Returns 0 or -EINVAL with a message.
+int image_check_disks(struct machine_config *config, struct error *err);

@@ -1,0 +1,61 @@
+// What machine_process.c and machine_creation.c share.
+#pragma once
+
+#include <time.h>
+#include <uv.h>
+
+#include "devices/execution_trace.h"
+#include "host/process/foreground.h"
+#include "host/process/machine_process.h"
+#include "host/process/machine_saving.h"
+#include "migrate/migrate_control.h"
+#include "vmm/control/console_hub.h"
+#include "vmm/control/control.h"
+#include "vmm/cpu/cpu_control.h"
+#include "vmm/machine.h"
+#include "vmm/runtime_dir.h"
+
+enum { MACHINE_SIGNALS = 4 };
+
+struct process {
+    struct machine_config *config;
+    const struct start_request *request;
+    struct runtime_dir dir;
+    struct runtime_machine place;
+    uv_loop_t loop;
+    uv_signal_t signals[MACHINE_SIGNALS];
+    uv_timer_t log_timer;
+    uv_timer_t lock_timer; // while a managed machine waits for its disks
+    char waits_for[600];   // the reason that was reported last
+    uv_async_t ended;
+    int log_fd;
+    struct machine_saving saving;
+    int keeper;       // -1 for none (host/life/keeper.h)
+    int control_fd;   // the machine's socket, until `control` listens at it
+    int machine_lock; // of a machine of a cluster (vmm/machine_lock.h), or -1
+    // Of a machine of a cluster: its control socket, or -1. Its host's agent reaches it by this
+    // descriptor if the socket's path is gone (cluster/agent/process_search.h).
+    int way_in;
+    struct machine_files files;
+    struct execution_trace *trace; // NULL without a trace
+    struct machine_listener listener;
+    struct console_hub *hub;
+    struct machine *machine;
+    struct control *control;
+    struct migrate_control *migrate;
+    struct cpu_prepared cpu;
+    struct error incoming_err; // why a machine from another host never ran here
+    struct foreground *foreground;
+    bool button_pressed;
+    bool ending; // the machine has stopped, and only its last output and events are left to deliver
+    time_t started;
+};
+
+// The steps of a start: 1. a place in the runtime directory, 2. files, 3. console, 4. machine, 5.
+// control socket, 6. foreground, 7. the first instruction. The place comes first, because it
+// decides which process may be this machine. Disks are locked after it. These are steps 1, 3, 5 and
+// 4 with 2, each of which needs those before it.
+int machine_creation_claim(struct process *p, struct error *err);
+int machine_creation_console(struct process *p, struct error *err);
+int machine_creation_control_socket(struct process *p, struct error *err);
+int machine_creation_machine(struct process *p, struct error *err);

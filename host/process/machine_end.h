@@ -1,0 +1,25 @@
+// What a machine's process tells about the machine's end.
+#pragma once
+
+#include <stdbool.h>
+#include <time.h>
+
+#include "migrate/migrate_control.h"
+#include "vmm/machine.h"
+#include "vmm/runtime_dir.h"
+
+struct machine_end {
+    const struct machine_config *config;
+    struct machine *machine; // has stopped
+    struct migrate_control *migrate;
+    const struct runtime_machine *place;
+    time_t started;
+    bool foreground;
+};
+
+// Returns the exit status of the process.
+int machine_end_status(const struct machine_end *end);
+// Logs a crash of the guest, and in the foreground prints why the machine has ended.
+void machine_end_report(const struct machine_end *end);
+// Writes exit.json.
+void machine_end_write(const struct machine_end *end, int status);

@@ -1,0 +1,394 @@
+// Opens all files of a machine by name, before it starts.
+#include <errno.h>
+#include <fcntl.h>
+#include <stdbool.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/control/local_socket.h"
+#include "base/files/confined_path.h"
+#include "devices/block/block_create.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
+#include "devices/block/rbd_address.h"
+#include "devices/net/net_tap.h"
+#include "host/networks/network.h"
+#include "vmm/disk_epoch.h"
+#include "vmm/firmware_files.h"
+#include "vmm/helpers/helper.h"
+#include "vmm/machine.h"
+
+static int open_kvm(struct error *err)
+{
+    int fd = open("/dev/kvm", O_RDWR | O_CLOEXEC);
+    if (fd >= 0)
+        return fd;
+    switch (errno) {
+    case ENOENT:
+    case ENODEV:
+    case ENXIO:
+        return error_set(err, errno,
+                         "/dev/kvm: this host offers no KVM (is virtualisation on in the firmware, "
+                         "and kvm_intel or kvm_amd loaded? see `ferry doctor`)");
+    case EACCES:
+    case EPERM:
+        return error_set(err, errno,
+                         "/dev/kvm: no right to open it (join the group kvm: "
+                         "`usermod -aG kvm USER`, then log in again)");
+    default:
+        return error_set_errno(err, errno, "opening /dev/kvm");
+    }
+}
+
+static int machine_files_check_disk(const struct disk_config *disk, struct error *err)
+{
+    if (disk->size || disk->base || block_nbd_is_address(disk->path) ||
+        access(disk->path, F_OK) == 0 || errno != ENOENT)
+        return 0;
+    return error_set(err, ENOENT, "disk image '%s' can't be opened: No such file or directory%s",
+                     disk->path, disk->read_only ? "" : " (with ',size=20G' it is created)");
+}
+
+static int machine_files_check_net(const struct net_config *net, struct error *err)
+{
+    json_auto_t *network = NULL;
+    return net->kind == NET_USER    ? helper_passt_check(err)
+           : net->kind == NET_NAMED ? network_inspect(net->interface, &network, err)
+                                    : 0;
+}
+
+static int check_shares(const struct machine_config *config, struct error *err)
+{
+    struct stat st;
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const char *path = config->shares[i].path;
+        int r = stat(path, &st) != 0 ? -errno : S_ISDIR(st.st_mode) ? 0 : -ENOTDIR;
+        if (r)
+            return error_set_errno(err, -r, "share '%s'", path);
+    }
+    return config->share_count ? helper_share_check(err) : 0;
+}
+
+int machine_files_check_host(const struct machine_config *config, struct error *err)
+{
+    int fd = open_kvm(err);
+    if (fd < 0)
+        return fd;
+    close(fd);
+    int r = config->kernel ? 0 : firmware_check_installed(config->firmware, err);
+    for (unsigned i = 0; i < config->disk_count && r == 0; i++)
+        r = machine_files_check_disk(&config->disks[i], err);
+    for (unsigned i = 0; i < config->net_count && r == 0; i++)
+        r = machine_files_check_net(&config->nets[i], err);
+    return r ? r : check_shares(config, err);
+}
+
+static int machine_files_open_image(const char *what, const char *path, struct error *err)
+{
+    // Non-blocking, so that opening a FIFO cannot block the start. Reading it fails later.
+    int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    return fd >= 0 ? fd : error_set_errno(err, -fd, "%s '%s'", what, path);
+}
+
+// Forgets the base of an image that doesn't need it.
+static int settle_base(struct disk_config *disk, struct error *err)
+{
+    int kind = disk->base ? block_overlay_find_kind(disk->path, err) : BLOCK_OVERLAY_NEEDED;
+    if (kind == BLOCK_OVERLAY_NONE && access(disk->path, F_OK) != 0)
+        return 0; // opening it reports that it is missing
+    if (kind == BLOCK_OVERLAY_NONE)
+        return error_set(err, EINVAL,
+                         "disk image '%s' exists and was not made from a base ('%s.map' is "
+                         "missing): leave out 'base', or name a new image",
+                         disk->path, disk->path);
+    if (kind != BLOCK_OVERLAY_COPY)
+        return kind < 0 ? kind : 0;
+    free(disk->base);
+    disk->base = NULL;
+    return 0;
+}
+
+static int machine_files_create_disk(struct disk_config *disk, bool create, struct error *err)
+{
+    int missing = create ? machine_files_check_disk(disk, err) : 0;
+    if (missing)
+        return missing;
+    int created = create && !disk->read_only && (disk->size || disk->base)
+                      ? block_create(disk->path, disk->base, disk->size, err)
+                      : 0;
+    int r = created < 0 ? created : settle_base(disk, err);
+    if (r < 0 && created > 0)
+        block_create_undo(disk->path);
+    disk->size = 0;
+    return r < 0 ? r : created;
+}
+
+int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err)
+{
+    int created = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        int r = machine_files_create_disk(&config->disks[i], create & 1u << i, err);
+        if (r < 0) {
+            machine_files_undo_disks(config, (unsigned)created);
+            return r;
+        }
+        created |= r << i;
+    }
+    return created;
+}
+
+void machine_files_undo_disks(const struct machine_config *config, unsigned created)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (created & 1u << i)
+            block_create_undo(config->disks[i].path);
+}
+
+// Opens what the image needs besides: nothing, or the map and the base of an overlay.
+static int open_overlay(const struct disk_config *disk, const struct block_file_config *config,
+                        struct block_files *files, struct error *err)
+{
+    int kind = disk->base ? BLOCK_OVERLAY_NEEDED : block_overlay_find_kind(disk->path, err);
+    if (disk->base)
+        return block_overlay_open(disk->path, disk->base, config, files, err);
+    return kind == BLOCK_OVERLAY_NEEDED
+               ? error_set(err, EINVAL,
+                           "disk image '%s' has only the changes to another image, its base: name "
+                           "that with ',base=IMAGE'",
+                           disk->path)
+           : kind < 0 ? kind
+                      : 0;
+}
+
+int machine_files_open_disk(const struct disk_config *disk, bool lock, struct block_files *files,
+                            struct error *err)
+{
+    struct block_file_config config = {
+        .cache = disk->cache, .read_only = disk->read_only, .no_links = disk->no_links};
+    int *image_fd = &files->fds[BLOCK_IN_IMAGE];
+    *files = (struct block_files){{-1, -1, -1}};
+    if (rbd_address_is(disk->path))
+        return helper_rbd_start(disk->path, disk->read_only, lock, image_fd, err);
+    if (block_nbd_is_address(disk->path))
+        return helper_nbd_start(disk->path, image_fd, err);
+    *image_fd = block_image_open(disk->path, &config, err);
+    if (*image_fd < 0)
+        return *image_fd;
+    int r = open_overlay(disk, &config, files, err);
+    if (r == 0 && lock)
+        r = block_image_claim(*image_fd, disk->path, disk->read_only, err);
+    if (r < 0)
+        block_files_close(files);
+    return r;
+}
+
+static int open_images(struct machine_files *files, const struct machine_config *config, bool lock,
+                       struct error *err)
+{
+    if (config->firmware)
+        return firmware_files_open(config, lock, &files->kernel_fd, &files->vars_fd, err);
+    if (!config->kernel)
+        return error_set(err, EINVAL, "the machine has neither a kernel nor firmware");
+    files->kernel_fd = machine_files_open_image("kernel", config->kernel, err);
+    if (files->kernel_fd < 0)
+        return files->kernel_fd;
+    if (config->initrd) {
+        files->initrd_fd = machine_files_open_image("initrd", config->initrd, err);
+        if (files->initrd_fd < 0)
+            return files->initrd_fd;
+    }
+    return 0;
+}
+
+int machine_files_open_net(const struct net_config *net, bool at_once,
+                           int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err)
+{
+    switch (net->kind) {
+    case NET_TAP:
+        return net_tap_open(net->interface, net->queues, fds, err);
+    case NET_NAMED:
+        return network_connect(net->interface, net->queues, fds, err);
+    case NET_USER:
+        return helper_passt_start(net->forwards, net->allow, at_once, &fds[0], err);
+    case NET_SOCKET:
+        return helper_stream_start(net->interface, net->listens, &fds[0], err);
+    case NET_NONE:
+        break;
+    }
+    return 0;
+}
+
+// Finds the MTU of a card's tap, and tells a named network which machine is there.
+static int settle_net(const struct machine_config *config, unsigned index, int fd, uint16_t *mtu,
+                      struct error *err)
+{
+    const struct net_config *net = &config->nets[index];
+    char interface[IFNAMSIZ];
+    uint8_t mac[6];
+    *mtu = 0;
+    if (!net_has_tap(net))
+        return 0;
+    int r = net_tap_name(fd, interface, err);
+    if (r)
+        return r;
+    *mtu = net_tap_mtu(interface);
+    machine_config_net_mac(config, index, mac);
+    return net->kind == NET_NAMED
+               ? network_name_machine(net->interface, interface,
+                                      machine_config_network_name(config), mac, err)
+               : 0;
+}
+
+int machine_files_check_macs(const struct machine_config *config, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->net_count && r == 0; i++) {
+        uint8_t mac[6];
+        machine_config_net_mac(config, i, mac);
+        if (config->nets[i].kind == NET_NAMED)
+            r = network_check_mac(config->nets[i].interface, mac, err);
+    }
+    return r;
+}
+
+static int open_vsock(struct machine_files *files, const char *path, struct error *err)
+{
+    files->vsock_fd = local_socket_listen(path, err);
+    if (files->vsock_fd < 0)
+        return error_prefix(err, "vsock");
+    return helper_vsock_start(path, &files->vsock_helper_fd, err);
+}
+
+// Starts virtiofsd for each shared folder, and connects it.
+static int open_shares(struct machine_files *files, const struct machine_config *config,
+                       struct error *err)
+{
+    files->share_user = geteuid() ? HELPER_SHARE_USER : 0;
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const struct share_config *share = &config->shares[i];
+        struct fs_server_files *server = &files->shares[i];
+        int r = helper_share_start(share->path, share->read_only, &server->socket, &server->helper,
+                                   err);
+        if (!r)
+            r = fs_server_connect(server, err);
+        if (r)
+            return error_prefix(err, "share '%s'", share->path);
+    }
+    return 0;
+}
+
+static int open_devices(struct machine_files *files, const struct machine_config *config,
+                        bool lock_disks, bool at_once, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        int rc = machine_files_open_disk(&config->disks[i], lock_disks, &files->disks[i], err);
+        if (rc < 0)
+            return rc;
+    }
+    for (unsigned i = 0; i < config->net_count; i++) {
+        int rc = machine_files_open_net(&config->nets[i], at_once, files->net_fds[i], err);
+        if (rc == 0)
+            rc = settle_net(config, i, files->net_fds[i][0], &files->net_mtus[i], err);
+        if (rc < 0)
+            return rc;
+    }
+    if (config->vsock.socket) {
+        int rc = open_vsock(files, config->vsock.socket, err);
+        if (rc < 0)
+            return rc;
+    }
+    files->kvm_fd = open_kvm(err);
+    return files->kvm_fd < 0 ? files->kvm_fd : 0;
+}
+
+static int open_all(struct machine_files *files, const struct machine_config *config,
+                    bool lock_disks, bool at_once, struct error *err)
+{
+    memset(files, 0xff, sizeof(*files)); // all descriptors -1
+    int rc = lock_disks
+                 ? 0
+                 : machine_config_check_no_shares(config, "a cluster can't run the machine", err);
+    if (rc == 0)
+        rc = open_images(files, config, lock_disks, err);
+    if (rc == 0)
+        rc = open_devices(files, config, lock_disks, at_once, err);
+    if (rc < 0)
+        machine_files_close(files);
+    return rc;
+}
+
+int machine_files_open(struct machine_files *files, const struct machine_config *config,
+                       struct error *err)
+{
+    int r = open_all(files, config, true, true, err);
+    if (r)
+        return r;
+    r = open_shares(files, config, err);
+    if (r)
+        machine_files_close(files);
+    return r;
+}
+
+int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
+                                bool at_once, struct error *err)
+{
+    return open_all(files, config, false, at_once, err);
+}
+
+int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
+                                struct error *err)
+{
+    memset(files, 0xff, sizeof(*files)); // all descriptors -1
+    int rc = open_devices(files, config, false, false, err);
+    if (rc == 0 && config->firmware == FIRMWARE_UEFI)
+        rc = firmware_vars_open(config, &files->vars_fd, err);
+    if (rc < 0)
+        machine_files_close(files);
+    return rc;
+}
+
+int machine_files_check_unmanaged(const struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
+            return error_set(err, EPERM,
+                             "disk image '%s' is that of a machine which a cluster manages, as its "
+                             "'.epoch' file says: let the cluster start it, or say --force",
+                             config->disks[i].path);
+    return 0;
+}
+
+static void machine_files_close_one(int *fd)
+{
+    if (*fd >= 0)
+        close(*fd);
+    *fd = -1;
+}
+
+void machine_files_close(struct machine_files *files)
+{
+    machine_files_close_one(&files->kvm_fd);
+    machine_files_close_one(&files->kernel_fd);
+    machine_files_close_one(&files->initrd_fd);
+    machine_files_close_one(&files->vars_fd);
+    machine_files_close_one(&files->boot_files_fd);
+    machine_files_close_one(&files->vsock_fd);
+    machine_files_close_one(&files->vsock_helper_fd);
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        block_files_close(&files->disks[i]);
+        machine_files_close_one(&files->epoch_fds[i]);
+    }
+    for (unsigned i = 0; i < MACHINE_NETS_LIMIT; i++)
+        for (unsigned j = 0; j < MACHINE_NET_QUEUES_LIMIT; j++)
+            machine_files_close_one(&files->net_fds[i][j]);
+    for (unsigned i = 0; i < MACHINE_SHARES_LIMIT; i++) {
+        machine_files_close_one(&files->shares[i].socket);
+        machine_files_close_one(&files->shares[i].helper);
+        machine_files_close_one(&files->shares[i].memory);
+        machine_files_close_one(&files->shares[i].kick);
+        machine_files_close_one(&files->shares[i].call);
+    }
+}

@@ -1,0 +1,137 @@
+#include "host/process/machine_program.h"
+
+#include <jansson.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/options.h"
+#include "host/process/image_check.h"
+#include "host/process/machine_launch.h"
+#include "host/process/receiver.h"
+
+static const char *text_of(const json_t *object, const char *key)
+{
+    return json_string_value(json_object_get(object, key));
+}
+
+// Copies a text that may be missing. Returns whether it fits.
+static bool machine_program_copy_text(const json_t *object, const char *key, char *out, size_t size)
+{
+    const char *text = text_of(object, key);
+    return snprintf(out, size, "%s", text ? text : "") < (int)size;
+}
+
+static uint64_t machine_program_number_of(const json_t *object, const char *key)
+{
+    json_int_t number = json_integer_value(json_object_get(object, key));
+    return number > 0 ? (uint64_t)number : 0;
+}
+
+static int machine_program_read_lease(const json_t *object, struct machine_lease_params *lease,
+                                      struct error *err)
+{
+    const char *uuid = text_of(object, "uuid");
+    *lease = (struct machine_lease_params){
+        .epoch = machine_program_number_of(object, "epoch"),
+        .deadline_ns = machine_program_number_of(object, "deadline_ns"),
+        .keep_ns = LEASE_KEEP_DEFAULT,
+        .new_disks = (unsigned)machine_program_number_of(object, "new_disks")};
+    bool complete =
+        uuid && uuid_parse(uuid, &lease->uuid) == 0 && lease->epoch && lease->deadline_ns &&
+        text_of(object, "boot_id") &&
+        machine_program_copy_text(object, "boot_id", lease->boot_id, sizeof(lease->boot_id)) &&
+        machine_program_copy_text(object, "name", lease->name, sizeof(lease->name)) &&
+        name_is_valid(lease->name) &&
+        machine_program_copy_text(object, "host", lease->host, sizeof(lease->host)) &&
+        machine_program_copy_text(object, "trace", lease->trace, sizeof(lease->trace));
+    if (!complete)
+        return error_set(err, EINVAL, "the start request has no valid lease");
+    if (json_is_true(json_object_get(object, "unbounded"))) {
+        lease->begin_until_ns = lease->deadline_ns;
+        lease->deadline_ns = LEASE_UNBOUNDED;
+    }
+    return 0;
+}
+
+static int start_new(struct machine_config *config, struct start_request *request,
+                     struct error *err)
+{
+    int r = image_check_disks(config, err);
+    if (!r)
+        r = machine_launch_manage(config, request->lease, err);
+    if (!r)
+        r = machine_config_check(config, err);
+    return r ? STATUS_FAILED : machine_launch(config, request, err);
+}
+
+static int start_receiver(const json_t *place, const struct start_request *request, json_t *answer,
+                          struct error *err)
+{
+    struct receiver receiver = {.listen = text_of(place, "listen"),
+                                .token = "auto",
+                                .tls_certificate = text_of(place, "certificate"),
+                                .tls_key = text_of(place, "key"),
+                                .tls_ca = text_of(place, "ca"),
+                                .tls_peer = text_of(place, "peer"),
+                                .request = *request};
+    char address[sizeof(receiver.params.listen.text)];
+    int status = receiver_open(&receiver, err);
+    if (status != STATUS_OK)
+        return status;
+    pid_t child = receiver_fork();
+    if (child == 0)
+        _exit(receiver_run(&receiver, err));
+    if (child < 0) {
+        error_set_errno(err, errno, "starting a process");
+        return STATUS_FAILED;
+    }
+    channel_address_format(&receiver.params.listen, address, sizeof(address));
+    json_object_set_new(answer, "address", json_string(address));
+    json_object_set_new(answer, "token", json_string(receiver.params.token));
+    return STATUS_OK;
+}
+
+static int machine_program_start(json_t *document, json_t *answer, struct error *err)
+{
+    struct machine_lease_params lease;
+    struct grants grants;
+    struct start_request request = {.runtime_dir = text_of(document, "runtime_dir"),
+                                    .grants = &grants,
+                                    .force = json_is_true(json_object_get(document, "force")),
+                                    .lease = &lease};
+    const char *snapshot = text_of(document, "snapshot");
+    const json_t *place = json_object_get(document, "receive");
+    int r = grants_init(&grants) ? error_set(err, ENOMEM, "out of memory") : 0;
+    if (!r)
+        r = machine_program_read_lease(json_object_get(document, "lease"), &lease, err);
+    if (!r)
+        r = machine_config_from_json(&grants.devices, json_object_get(document, "description"),
+                                     err);
+    if (r)
+        return STATUS_FAILED;
+    json_object_del(document, "description"); // the machine's process doesn't need it any more
+    grants.config = "the start request";
+    // In a cluster, a machine's process has its UUID as name.
+    request.name = grants.devices.name;
+    return place      ? start_receiver(place, &request, answer, err)
+           : snapshot ? machine_launch_snapshot(snapshot, &request, err)
+                      : start_new(&grants.devices, &request, err);
+}
+
+int machine_program_run(void)
+{
+    struct error err = {0};
+    json_error_t why;
+    json_t *document = json_loadfd(STDIN_FILENO, 0, &why), *answer = json_object();
+    int status = STATUS_FAILED;
+    if (document)
+        status = machine_program_start(document, answer, &err);
+    else
+        error_set(&err, EINVAL, "the start request can't be read: %s", why.text);
+    json_object_set_new(answer, "code", json_integer(err.code));
+    json_object_set_new(answer, "text", json_string(err.message));
+    if (json_dumpfd(answer, STDOUT_FILENO, JSON_COMPACT) != 0)
+        status = STATUS_FAILED;
+    return status;
+}

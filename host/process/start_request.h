@@ -1,0 +1,50 @@
+// What a machine's process has to know besides the machine's description. Commands fill this in.
+// ferryd and keepers send it as a document (start_document.h).
+#pragma once
+
+#include <stdbool.h>
+
+#include "host/life/arrival.h"
+#include "migrate/snapshot.h"
+#include "migrate/target.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/grants.h"
+#include "vmm/machine_lease.h"
+
+struct start_request {
+    const char *runtime_dir; // NULL: the default
+    bool foreground;         // standard input and output are the guest's console
+    // For the first start from an image: the file with which it starts without firmware
+    // (vmm/boot/boot_files.h). NULL, or a missing file: by firmware.
+    const char *boot_files;
+    // Called once the machine runs. May be NULL.
+    void (*started)(void *opaque, const char *name);
+    void *opaque;
+    // For a machine that comes from another host. The description then belongs to this target. NULL
+    // otherwise.
+    struct migration_target *incoming;
+    struct arrival arrival; // the files that it gets on this host
+    // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
+    // otherwise.
+    struct snapshot_file *snapshot;
+    // For both: the name that the machine gets (NULL: it keeps its own), and what it may use of
+    // this host.
+    const char *name;
+    struct grants *grants;
+    bool own_images; // the kernel and initrd are those of `grants`, not those that came with it
+    bool load_whole; // read the snapshot's memory instead of mapping it
+    bool keep_clock; // the guest's clock continues from the time of the snapshot
+    // With a snapshot: restore it even if a disk has changed since. With `again`: start the machine
+    // even if it may run on another host.
+    bool force;
+    // Keep the description for `ferry start` (host/life/saved_machine.h).
+    bool save;
+    bool again; // the description comes from there
+    // The guest doesn't run: the machine is paused from its start, migrates, and ends. For both
+    // hosts.
+    bool offline;
+    int record; // of migrations, from saved_migration_open(); 0: the process opens it
+    // For a machine that a cluster manages. NULL otherwise.
+    const struct machine_lease_params *lease;
+    bool sandbox_off;
+};

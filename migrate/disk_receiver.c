@@ -1,0 +1,306 @@
+#include "migrate/disk_receiver.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/falloc.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/files/file_range.h"
+#include "migrate/disk_fingerprint.h"
+#include "migrate/protocol.h"
+#include "vmm/machine_migration.h"
+
+enum { SECTOR = 512, CLUSTER = BLOCK_CHANGES_CLUSTER };
+
+void disk_receiver_init(struct disk_receiver *r)
+{
+    *r = (struct disk_receiver){0};
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        r->disks[i] = (struct arriving_disk){.fd = -1, .map_fd = -1, .old.files = {{-1, -1, -1}}};
+    pthread_mutex_init(&r->lock, NULL);
+}
+
+void disk_receiver_close(struct disk_receiver *r)
+{
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        struct arriving_disk *disk = &r->disks[i];
+        if (disk->fd >= 0)
+            close(disk->fd);
+        if (disk->map_fd >= 0) {
+            close(disk->map_fd);
+            block_map_free(&disk->map);
+        }
+        disk->fd = disk->map_fd = -1;
+        block_reader_close(&disk->old);
+    }
+}
+
+void disk_receiver_destroy(struct disk_receiver *r)
+{
+    disk_receiver_close(r);
+    pthread_mutex_destroy(&r->lock);
+}
+
+static int disk_receiver_refuse(struct error *err, const char *what)
+{
+    return error_set(err, EPROTO, "the stream of disks is damaged: %s", what);
+}
+
+static int disk_receiver_fail(const struct disk_receiver *r, const struct arriving_disk *disk,
+                              int code, struct error *err)
+{
+    return error_set_errno(err, code, "writing the copy of the machine's disk%u on this host",
+                           (unsigned)(disk - r->disks));
+}
+
+// Returns the disk that a frame names, or NULL if it doesn't arrive or has no such range.
+static struct arriving_disk *find_disk(struct disk_receiver *r, uint32_t index, uint64_t offset,
+                                       uint64_t length)
+{
+    struct arriving_disk *disk = index < MACHINE_DISKS_LIMIT ? &r->disks[index] : NULL;
+    bool fits = disk && disk->fd >= 0 && length && offset % SECTOR == 0 && length % SECTOR == 0 &&
+                offset <= disk->size && length <= disk->size - offset;
+    return fits ? disk : NULL;
+}
+
+// ---- changing a disk ----
+
+// An overlay's map says that the image has the range.
+static void disk_receiver_mark(struct disk_receiver *r, struct arriving_disk *disk, uint64_t offset,
+                               uint64_t length)
+{
+    if (disk->map_fd < 0)
+        return;
+    pthread_mutex_lock(&r->lock);
+    block_map_mark(&disk->map, offset, length);
+    pthread_mutex_unlock(&r->lock);
+}
+
+static int disk_receiver_zero(struct disk_receiver *r, struct arriving_disk *disk, uint64_t offset,
+                              uint64_t length, struct error *err)
+{
+    static const uint8_t zeroes[4096];
+    int rc = 0;
+    disk_receiver_mark(r, disk, offset, length);
+    if (fallocate(disk->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)offset,
+                  (off_t)length) == 0)
+        return 0;
+    while (rc == 0 && length > 0) {
+        size_t piece = length < sizeof(zeroes) ? (size_t)length : sizeof(zeroes);
+        rc = file_range_write(disk->fd, zeroes, piece, offset);
+        offset += piece;
+        length -= piece;
+    }
+    return rc < 0 ? disk_receiver_fail(r, disk, -rc, err) : 0;
+}
+
+// ---- what a connection brings ----
+
+// Receives the beginning of a frame: a disk, and a place on it.
+static int take_place(struct channel *channel, uint8_t *contents, size_t size, uint32_t *disk,
+                      uint64_t *offset, struct error *err)
+{
+    int rc = channel_receive(channel, contents, size);
+    *disk = bytes_get_u32(contents);
+    *offset = bytes_get_u64(contents + 4);
+    return rc < 0 ? channel_exchange_error(rc, "receiving a disk from the source", err) : 0;
+}
+
+int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, uint32_t length,
+                            uint8_t *buffer, struct error *err)
+{
+    uint8_t header[MIGRATE_DISK_PLACE_SIZE];
+    uint32_t index;
+    uint64_t offset;
+    if (length <= sizeof(header) || length - sizeof(header) > MIGRATE_DISK_DATA_LIMIT)
+        return disk_receiver_refuse(err, "a piece has an impossible length");
+    int rc = take_place(channel, header, sizeof(header), &index, &offset, err);
+    if (rc < 0)
+        return rc;
+    length -= (uint32_t)sizeof(header);
+    struct arriving_disk *disk = find_disk(r, index, offset, length);
+    if (!disk)
+        return disk_receiver_refuse(err, "a piece lies on no disk that is copied");
+    rc = channel_receive(channel, buffer, length);
+    if (rc < 0)
+        return channel_exchange_error(rc, "receiving a disk from the source", err);
+    rc = file_range_write(disk->fd, buffer, length, offset);
+    if (rc < 0)
+        return disk_receiver_fail(r, disk, -rc, err);
+    disk_receiver_mark(r, disk, offset, length);
+    // Begins to write at once. Otherwise all of it would wait for the end of the round, and the
+    // source would take this host for dead. Small pieces are few.
+    if (length == MIGRATE_DISK_DATA_LIMIT)
+        sync_file_range(disk->fd, (off_t)offset, length, SYNC_FILE_RANGE_WRITE);
+    return 0;
+}
+
+int disk_receiver_take_zeroes(struct disk_receiver *r, struct channel *channel, uint32_t length,
+                              struct error *err)
+{
+    uint8_t contents[MIGRATE_DISK_ZERO_SIZE];
+    uint32_t index;
+    uint64_t offset;
+    if (length != sizeof(contents))
+        return disk_receiver_refuse(err, "a run of zeroes has an impossible length");
+    int rc = take_place(channel, contents, sizeof(contents), &index, &offset, err);
+    if (rc < 0)
+        return rc;
+    uint64_t run = bytes_get_u64(contents + MIGRATE_DISK_PLACE_SIZE);
+    struct arriving_disk *disk = find_disk(r, index, offset, run);
+    if (!disk || run > MIGRATE_DISK_DATA_LIMIT)
+        return disk_receiver_refuse(err, "zeroes lie on no disk that is copied");
+    return disk_receiver_zero(r, disk, offset, run, err);
+}
+
+// ---- what this host has already ----
+
+// The source has only zeroes there. An overlay is zero behind the end of its base anyway.
+static int compare_hole(struct disk_receiver *r, struct arriving_disk *disk, uint64_t offset,
+                        uint64_t length, struct error *err)
+{
+    uint64_t end = disk->map_fd < 0 ? disk->size : disk->map.header.base_size;
+    end = (end + SECTOR - 1) / SECTOR * SECTOR;
+    if (!disk->is_filled || offset >= end)
+        return 0;
+    return disk_receiver_zero(r, disk, offset, length < end - offset ? length : end - offset, err);
+}
+
+struct comparison {
+    struct disk_receiver *receiver;
+    struct arriving_disk *disk;
+    struct machine *machine;
+    const uint8_t *key, *fingerprints; // one for each cluster
+    uint8_t *missing;                  // one bit for each cluster
+    uint8_t *buffer;
+};
+
+// Compares the missing clusters of a piece with what the new disk began with, or with its old copy,
+// from which they are taken over. Returns the number of those that are still missing, or -errno.
+static int compare_piece(const struct comparison *c, uint64_t start, uint64_t offset, size_t length,
+                         bool with_old, struct error *err)
+{
+    const unsigned index = (unsigned)(c->disk - c->receiver->disks);
+    int rc = with_old ? block_reader_read(&c->disk->old, c->buffer, length, offset)
+                      : machine_disk_read(c->machine, index, c->buffer, length, offset, err);
+    if (rc < 0)
+        return with_old ? error_set_errno(err, -rc, "reading the old copy of disk%u", index) : rc;
+    memset(c->buffer + length, 0, MIGRATE_DISK_DATA_LIMIT - length);
+    int missing = 0;
+    for (size_t at = 0; at < length; at += CLUSTER) {
+        uint64_t cluster = (offset + at - start) / CLUSTER;
+        uint8_t own[MIGRATE_FINGERPRINT_SIZE], bit = (uint8_t)(1 << cluster % 8);
+        if (!(c->missing[cluster / 8] & bit))
+            continue;
+        disk_fingerprint(c->key, c->buffer + at, own);
+        if (memcmp(own, c->fingerprints + cluster * sizeof(own), sizeof(own)) != 0) {
+            missing++;
+            continue;
+        }
+        c->missing[cluster / 8] &= (uint8_t)~bit;
+        if (!with_old)
+            continue;
+        size_t bytes = length - at < CLUSTER ? length - at : CLUSTER;
+        rc = file_range_write(c->disk->fd, c->buffer + at, bytes, offset + at);
+        if (rc < 0)
+            return disk_receiver_fail(c->receiver, c->disk, -rc, err);
+        disk_receiver_mark(c->receiver, c->disk, offset + at, bytes);
+    }
+    return missing;
+}
+
+static int compare_clusters(struct comparison *c, uint64_t offset, uint64_t length,
+                            struct error *err)
+{
+    uint64_t end = offset + length;
+    if (posix_memalign((void **)&c->buffer, CLUSTER, MIGRATE_DISK_DATA_LIMIT))
+        return error_set_errno(err, ENOMEM, "comparing a disk with the source's");
+    int rc = 0;
+    for (uint64_t at = offset; at < end && rc >= 0; at += MIGRATE_DISK_DATA_LIMIT) {
+        size_t piece =
+            end - at < MIGRATE_DISK_DATA_LIMIT ? (size_t)(end - at) : MIGRATE_DISK_DATA_LIMIT;
+        rc = compare_piece(c, offset, at, piece, false, err);
+        if (rc > 0 && c->disk->old.files.fds[BLOCK_IN_IMAGE] >= 0)
+            rc = compare_piece(c, offset, at, piece, true, err);
+    }
+    // As for data that arrives: otherwise all of it would wait for the end of the round.
+    sync_file_range(c->disk->fd, (off_t)offset, (off_t)length, SYNC_FILE_RANGE_WRITE);
+    free(c->buffer);
+    return rc < 0 ? rc : 0;
+}
+
+int disk_receiver_compare(struct disk_receiver *r, struct machine *machine,
+                          struct byte_reader *question, struct byte_writer *answer,
+                          struct error *err)
+{
+    uint32_t index = byte_reader_u32(question);
+    uint64_t offset = byte_reader_u64(question), length = byte_reader_u64(question);
+    struct arriving_disk *disk = question->failed ? NULL : find_disk(r, index, offset, length);
+    if (!disk)
+        return disk_receiver_refuse(err, "the source compares no disk that is copied");
+    if (byte_reader_left(question) == 0)
+        return compare_hole(r, disk, offset, length, err);
+    uint64_t clusters = (length - 1) / CLUSTER + 1;
+    if (offset % CLUSTER || clusters > MIGRATE_COMPARE_LIMIT ||
+        byte_reader_left(question) !=
+            MIGRATE_COMPARE_KEY_SIZE + clusters * MIGRATE_FINGERPRINT_SIZE)
+        return disk_receiver_refuse(err, "a comparison has an impossible length");
+    size_t bytes = (clusters + 7) / 8;
+    uint8_t *missing = byte_writer_reserve(answer, bytes);
+    if (!missing)
+        return error_set_errno(err, ENOMEM, "comparing the machine's disk%u", index);
+    memset(missing, 0xff, bytes);
+    struct comparison c = {
+        .receiver = r,
+        .disk = disk,
+        .machine = machine,
+        .key = byte_reader_view(question, MIGRATE_COMPARE_KEY_SIZE),
+        .fingerprints = byte_reader_view(question, clusters * MIGRATE_FINGERPRINT_SIZE),
+        .missing = missing,
+    };
+    return compare_clusters(&c, offset, length, err);
+}
+
+// ---- the end of a round ----
+
+// The marks become durable after the data (docs/internals/disks.md).
+static int sync_map(struct disk_receiver *r, struct arriving_disk *disk)
+{
+    struct iovec data;
+    uint64_t offset;
+    int rc = 0;
+    pthread_mutex_lock(&r->lock);
+    block_map_stage(&disk->map);
+    while (rc == 0 && block_map_next(&disk->map, &data, &offset)) {
+        rc = file_range_write(disk->map_fd, data.iov_base, data.iov_len, offset);
+        if (rc == 0)
+            block_map_written(&disk->map, &data);
+    }
+    pthread_mutex_unlock(&r->lock);
+    return rc == 0 && fdatasync(disk->map_fd) < 0 ? -errno : rc;
+}
+
+// Whether the file still has a name. Otherwise the disk would be lost with the machine's process.
+static bool arriving_disk_exists(const struct arriving_disk *disk)
+{
+    struct stat st;
+    return disk->fd < 0 || (fstat(disk->fd, &st) == 0 && st.st_nlink);
+}
+
+int disk_receiver_sync(struct disk_receiver *r, struct error *err)
+{
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        struct arriving_disk *disk = &r->disks[i];
+        int rc = disk->fd >= 0 && fdatasync(disk->fd) < 0 ? -errno : 0;
+        if (rc == 0 && disk->map_fd >= 0)
+            rc = sync_map(r, disk);
+        if (rc < 0)
+            return disk_receiver_fail(r, disk, -rc, err);
+        if (!arriving_disk_exists(disk))
+            return error_set(err, ENOENT, "the copy of disk%u was removed on the target", i);
+    }
+    return 0;
+}

@@ -1,0 +1,198 @@
+#include "migrate/disk_sender.h"
+
+#include <errno.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/bytes.h"
+
+enum { RUN = DISK_SENDER_BUFFER / BLOCK_CHANGES_CLUSTER }; // clusters in one frame
+
+struct copy {
+    unsigned index; // of the machine's disk
+    uint64_t size;
+    struct block_changes changes;
+};
+
+struct disk_sender {
+    struct machine *machine;
+    struct copy copies[MACHINE_DISKS_LIMIT];
+    unsigned count;
+    uint64_t words;        // of all disks' marks
+    _Atomic uint64_t next; // the first word that no thread has taken in this round
+};
+
+int disk_sender_create(struct disk_sender **sender, struct machine *machine, unsigned disks,
+                       struct error *err)
+{
+    struct disk_sender *s = calloc(1, sizeof(*s));
+    int rc = s ? 0 : -ENOMEM;
+    for (unsigned i = 0; rc == 0 && i < MACHINE_DISKS_LIMIT; i++) {
+        if (!(disks & 1u << i))
+            continue;
+        struct copy *copy = &s->copies[s->count];
+        *copy = (struct copy){.index = i, .size = machine_disk_size(machine, i)};
+        rc = block_changes_init(&copy->changes, copy->size);
+        s->words += copy->changes.word_count;
+        s->count += rc == 0;
+    }
+    if (rc < 0) {
+        disk_sender_free(s);
+        return error_set_errno(err, -rc, "preparing to copy the machine's disks");
+    }
+    s->machine = machine;
+    disk_sender_limit(s, 0);
+    *sender = s;
+    return 0;
+}
+
+void disk_sender_limit(struct disk_sender *s, uint64_t bytes_per_second)
+{
+    for (unsigned i = 0; i < s->count; i++)
+        machine_disk_track(s->machine, s->copies[i].index, &s->copies[i].changes,
+                           bytes_per_second / s->count);
+}
+
+void disk_sender_find_data(struct disk_sender *s)
+{
+    for (unsigned i = 0; i < s->count; i++)
+        machine_disk_mark_data(s->machine, s->copies[i].index, &s->copies[i].changes);
+}
+
+struct block_changes *disk_sender_changes(struct disk_sender *s, unsigned disk)
+{
+    unsigned i = 0;
+    while (s->copies[i].index != disk)
+        i++;
+    return &s->copies[i].changes;
+}
+
+void disk_sender_begin_round(struct disk_sender *s)
+{
+    atomic_store(&s->next, 0);
+}
+
+// ---- one run of clusters ----
+
+// Returns how many bytes from here on are in clusters that are all zero, or all not.
+static size_t find_piece(const uint8_t *bytes, size_t length, bool *is_zero)
+{
+    size_t end = 0;
+    while (end < length) {
+        size_t left = length - end;
+        size_t cluster = left < BLOCK_CHANGES_CLUSTER ? left : BLOCK_CHANGES_CLUSTER;
+        bool zero = bytes_are_zero(bytes + end, cluster);
+        if (end == 0)
+            *is_zero = zero;
+        if (zero != *is_zero)
+            break;
+        end += cluster;
+    }
+    return end;
+}
+
+static int send_data(struct channel *channel, struct send_rate *rate, const struct copy *copy,
+                     uint64_t offset, uint8_t *bytes, size_t length)
+{
+    uint8_t header[FRAME_HEADER_SIZE + MIGRATE_DISK_PLACE_SIZE];
+    bytes_put_u32(header, MIGRATE_DISK_DATA);
+    bytes_put_u32(header + 4, (uint32_t)length + MIGRATE_DISK_PLACE_SIZE);
+    bytes_put_u32(header + 8, copy->index);
+    bytes_put_u64(header + 12, offset);
+    struct iovec iov[2] = {{header, sizeof(header)}, {bytes, length}};
+    send_rate_take(rate, sizeof(header) + length);
+    return channel_send(channel, iov, 2);
+}
+
+static int disk_sender_send_zeroes(struct channel *channel, struct send_rate *rate,
+                                   const struct copy *copy, uint64_t offset, size_t length)
+{
+    uint8_t contents[MIGRATE_DISK_ZERO_SIZE];
+    struct byte_writer w;
+    byte_writer_init_fixed(&w, contents, sizeof(contents));
+    byte_writer_u32(&w, copy->index);
+    byte_writer_u64(&w, offset);
+    byte_writer_u64(&w, length);
+    send_rate_take(rate, FRAME_HEADER_SIZE + sizeof(contents));
+    return channel_send_frame(channel, MIGRATE_DISK_ZERO, &w);
+}
+
+static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t offset, size_t length,
+                    struct channel *channel, struct send_rate *rate, uint8_t *buffer,
+                    struct error *err)
+{
+    if (length > copy->size - offset)
+        length = (size_t)(copy->size - offset);
+    int rc = machine_disk_read(s->machine, copy->index, buffer, length, offset, err);
+    if (rc < 0)
+        return rc;
+    for (size_t done = 0, piece; done < length && rc == 0; done += piece) {
+        bool is_zero;
+        piece = find_piece(buffer + done, length - done, &is_zero);
+        if (is_zero) {
+            rc = disk_sender_send_zeroes(channel, rate, copy, offset + done, piece);
+        } else {
+            piece = send_rate_piece(rate, piece);
+            rc = send_data(channel, rate, copy, offset + done, buffer + done, piece);
+        }
+    }
+    return rc < 0 ? channel_exchange_error(rc, "sending a disk to the target", err) : 0;
+}
+
+// ---- rounds ----
+
+// Returns the disk of a word, which becomes the word's number in that disk.
+static struct copy *find_copy(struct disk_sender *s, uint64_t *word)
+{
+    struct copy *copy = s->copies;
+    for (; *word >= copy->changes.word_count; copy++)
+        *word -= copy->changes.word_count;
+    return copy;
+}
+
+int disk_sender_run(struct disk_sender *s, struct channel *channel, struct send_rate *rate,
+                    uint8_t *buffer, struct error *err)
+{
+    for (;;) {
+        uint64_t word = atomic_fetch_add(&s->next, 1);
+        if (word >= s->words)
+            return 0;
+        struct copy *copy = find_copy(s, &word);
+        uint64_t marks = block_changes_take(&copy->changes, word);
+        while (marks) {
+            unsigned first = (unsigned)__builtin_ctzll(marks), count = 0;
+            for (; count < RUN && first + count < 64 && marks >> (first + count) & 1; count++)
+                marks &= ~(UINT64_C(1) << (first + count));
+            if (atomic_load(&rate->cancelled))
+                return error_set(err, ECANCELED, "cancelled");
+            int rc = send_run(s, copy, word * BLOCK_CHANGES_WORD + first * BLOCK_CHANGES_CLUSTER,
+                              count * BLOCK_CHANGES_CLUSTER, channel, rate, buffer, err);
+            if (rc < 0)
+                return rc;
+        }
+    }
+}
+
+uint64_t disk_sender_left(const struct disk_sender *s)
+{
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < s->count; i++)
+        bytes += block_changes_bytes(&s->copies[i].changes);
+    return bytes;
+}
+
+// ---- the end ----
+
+void disk_sender_untrack(struct disk_sender *s)
+{
+    for (unsigned i = 0; s && i < s->count; i++)
+        machine_disk_track(s->machine, s->copies[i].index, NULL, 0);
+}
+
+void disk_sender_free(struct disk_sender *s)
+{
+    for (unsigned i = 0; s && i < s->count; i++)
+        block_changes_free(&s->copies[i].changes);
+    free(s);
+}

@@ -1,0 +1,25 @@
+// Writes to the files of a snapshot, while the machine runs and while it is paused.
+//
+// A file system can make a writer wait for its disk. So what is written during the pause stays in
+// memory until the machine runs again.
+#pragma once
+
+#include <stdatomic.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+struct snapshot_output {
+    atomic_bool cancelled; // writes fail with -ECANCELED
+    uint64_t bytes;        // written, holes left out
+    uint8_t *held;         // a record for each write of the pause; NULL: nothing is held back
+    size_t length;         // of all records
+};
+
+// Writes all bytes. Returns 0 or -errno.
+int snapshot_output_write(struct snapshot_output *output, int fd, const void *bytes, size_t length,
+                          uint64_t offset);
+// Holds back what is written from now on, as far as there is memory. 0 or -ENOMEM.
+int snapshot_output_hold(struct snapshot_output *output);
+// Writes what was held back. Returns 0 or -errno.
+int snapshot_output_release(struct snapshot_output *output);

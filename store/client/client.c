@@ -1,0 +1,445 @@
+#include "store/client/client.h"
+
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/crc32c.h"
+#include "base/host_port.h"
+#include "base/tcp.h"
+#include "base/tls/tls_stream.h"
+#include "store/net/connection.h"
+
+enum { ADDRESSES_MAX = 16, RETRY_NS = 50000000, SILENCE_MS = 30000 };
+
+struct store_client {
+    char addresses[ADDRESSES_MAX][MEMBER_ADDRESS_SIZE];
+    unsigned count, next;
+    char hint[MEMBER_ADDRESS_SIZE]; // address of the leader, if a member has named one
+    struct tls_stream stream;       // plain to the member of this host
+    uint64_t timeout;
+    uint64_t request;
+    bool sticky;
+    struct byte_writer in; // received bytes
+    size_t taken;          // length of the last returned frame in `in`
+    struct tls_credentials *credentials;
+    char *tls_files[3]; // the certificate, key and CA that are loaded when TLS is needed, or NULL
+    bool pinned;
+    uint8_t pin[TLS_FINGERPRINT_BYTES];
+    char *tls_name; // required name in the member's certificate, or NULL
+};
+
+int store_client_create(struct store_client **out, const char *addresses, struct error *err)
+{
+    struct store_client *client = calloc(1, sizeof(*client));
+    if (!client)
+        return error_set(err, ENOMEM, "store client: out of memory");
+    client->stream.fd = -1;
+    client->timeout = 5 * NSEC_PER_SEC;
+    byte_writer_init(&client->in);
+    while (*addresses) {
+        size_t length = strcspn(addresses, ",");
+        if (length == 0 || length >= MEMBER_ADDRESS_SIZE || client->count == ADDRESSES_MAX) {
+            free(client);
+            return error_set(err, EINVAL, "'%s': not a list of addresses HOST:PORT or unix:PATH",
+                             addresses);
+        }
+        memcpy(client->addresses[client->count++], addresses, length);
+        addresses += length + (addresses[length] == ',');
+    }
+    *out = client;
+    return 0;
+}
+
+static bool is_local(const char *address)
+{
+    return strncmp(address, "unix:", 5) == 0;
+}
+
+int store_client_set_tls(struct store_client *client, const char *certificate, const char *key,
+                         const char *ca, struct error *err)
+{
+    const char *files[] = {certificate, key, ca};
+    if (!is_local(client->addresses[0]))
+        return tls_credentials_load(&client->credentials, tls_source(certificate), tls_source(key),
+                                    tls_source(ca), err);
+    // Most clients never leave the member of their own host. Loading takes longer than a request.
+    for (int i = 0; i < 3; i++) {
+        client->tls_files[i] = files[i] ? strdup(files[i]) : NULL;
+        if (files[i] && !client->tls_files[i])
+            return error_set(err, ENOMEM, "store client: out of memory");
+    }
+    return 0;
+}
+
+int store_client_set_pin(struct store_client *client,
+                         const uint8_t fingerprint[TLS_FINGERPRINT_BYTES], struct error *err)
+{
+    client->pinned = true;
+    memcpy(client->pin, fingerprint, sizeof(client->pin));
+    return tls_credentials_none(&client->credentials, err);
+}
+
+int store_client_set_tls_name(struct store_client *client, const char *name, struct error *err)
+{
+    free(client->tls_name);
+    client->tls_name = strdup(name);
+    return client->tls_name ? 0 : error_set(err, ENOMEM, "store client: out of memory");
+}
+
+void store_client_set_timeout(struct store_client *client, uint64_t ns)
+{
+    client->timeout = ns;
+}
+
+void store_client_set_sticky(struct store_client *client, bool sticky)
+{
+    client->sticky = sticky;
+}
+
+static void client_disconnect(struct store_client *client)
+{
+    tls_stream_end(&client->stream);
+    byte_writer_reset(&client->in);
+    client->taken = 0;
+}
+
+void store_client_leave(struct store_client *client)
+{
+    client_disconnect(client);
+}
+
+void store_client_destroy(struct store_client *client)
+{
+    if (!client)
+        return;
+    client_disconnect(client);
+    tls_credentials_free(client->credentials);
+    free(client->tls_name);
+    for (int i = 0; i < 3; i++)
+        free(client->tls_files[i]);
+    byte_writer_free(&client->in);
+    free(client);
+}
+
+static int connect_tcp(struct tls_stream *stream, const char *where, uint64_t deadline)
+{
+    struct host_port place;
+    if (!host_port_parse(where, &place))
+        return -EINVAL;
+    int r = tls_stream_connect(stream, place.host, place.port, deadline, NULL);
+    // Requests have a timeout, but a watch waits without one and would not notice a dead member.
+    if (!r)
+        tcp_limit_silence(stream->fd, SILENCE_MS, false);
+    return r;
+}
+
+static int load_tls(struct store_client *client)
+{
+    char **files = client->tls_files;
+    struct error err = {0};
+    int r = tls_credentials_load(&client->credentials, tls_source(files[0]), tls_source(files[1]),
+                                 tls_source(files[2]), &err);
+    if (r)
+        snprintf(client->stream.fault, sizeof(client->stream.fault), "%.*s", TLS_FAILURE_SIZE - 1,
+                 err.message);
+    return r;
+}
+
+static int begin_tls(struct store_client *client, uint64_t deadline)
+{
+    int r = client->credentials ? 0 : load_tls(client);
+    if (r)
+        return r;
+    struct tls_stream *stream = &client->stream;
+    int opened = tls_session_open(&stream->session, client->credentials, false, GNUTLS_NONBLOCK,
+                                  client->tls_name);
+    if (opened) {
+        stream->session = NULL;
+        return opened;
+    }
+    if (client->pinned)
+        tls_session_pin(stream->session, client->pin);
+    gnutls_transport_set_int(stream->session, stream->fd);
+    return tls_handshake(stream->session, stream->fd, deadline, stream->fault);
+}
+
+static int client_connect_to(struct store_client *client, const char *where, uint64_t deadline)
+{
+    bool is_unix = is_local(where);
+    client_disconnect(client);
+    client->stream.fault[0] = 0;
+    if (is_unix)
+        client->stream.fd = local_socket_connect_now(where + 5);
+    int r = is_unix ? client->stream.fd : connect_tcp(&client->stream, where, deadline);
+    if (r >= 0 && !is_unix && (client->credentials || client->tls_files[2]))
+        r = begin_tls(client, deadline);
+    if (r < 0)
+        client_disconnect(client);
+    return r < 0 ? r : 0;
+}
+
+static int client_connect_any(struct store_client *client, uint64_t deadline, struct error *err)
+{
+    char where[MEMBER_ADDRESS_SIZE];
+    if (client->stream.fd >= 0)
+        return 0;
+    if (client->hint[0]) {
+        memcpy(where, client->hint, sizeof(where));
+        client->hint[0] = 0;
+    } else {
+        memcpy(where, client->addresses[client->next % client->count], sizeof(where));
+        client->next++;
+    }
+    // Limit the time for one member, so that time remains for the others if it is dead.
+    uint64_t soon = clock_monotonic_ns() + NSEC_PER_SEC;
+    int r = client_connect_to(client, where, soon < deadline ? soon : deadline);
+    if (r && client->stream.fault[0])
+        return error_set(err, EPROTO, "store: no connection to %s: TLS: %s", where,
+                         client->stream.fault);
+    if (r)
+        return error_set_errno(err, -r, "store: no connection to %s", where);
+    return 0;
+}
+
+static int receive_some(struct store_client *client, uint64_t deadline)
+{
+    uint8_t buffer[65536];
+    ssize_t n = tls_stream_read(&client->stream, buffer, sizeof(buffer), deadline);
+    if (n <= 0)
+        return n == -ETIMEDOUT ? -ETIMEDOUT : -ECONNRESET;
+    byte_writer_bytes(&client->in, buffer, (size_t)n);
+    return client->in.failed ? -ENOMEM : 0;
+}
+
+// A member that expects TLS answers plain text with an alert: a record of type 21, version 3.x.
+static bool was_answered_in_tls(const struct store_client *client)
+{
+    const struct byte_writer *in = &client->in;
+    return !client->stream.session && in->length >= 2 && in->data[0] == 21 && in->data[1] == 3;
+}
+
+static int connection_lost(struct store_client *client, int error, struct error *err)
+{
+    bool tls = was_answered_in_tls(client);
+    client_disconnect(client);
+    if (tls)
+        return error_set(err, EPROTO,
+                         "store: the member speaks TLS: give --tls-cert, --tls-key and --tls-ca");
+    if (client->stream.fault[0])
+        return error_set(err, EPROTO, "store: TLS: %s", client->stream.fault);
+    return error_set_errno(err, -error, "store: the connection is lost");
+}
+
+int store_client_descriptor(const struct store_client *client)
+{
+    return client->stream.fd;
+}
+
+int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t *type,
+                      struct byte_reader *payload, struct error *err)
+{
+    uint64_t deadline = clock_monotonic_ns() + timeout_ns;
+    struct byte_writer *in = &client->in;
+    if (client->stream.fd < 0)
+        return error_set(err, ENOTCONN, "store: not connected");
+    for (;;) {
+        if (client->taken) {
+            memmove(in->data, in->data + client->taken, in->length - client->taken);
+            in->length -= client->taken;
+            client->taken = 0;
+        }
+        long length = in->length ? connection_frame_check(in->data, in->length, type) : 0;
+        if (length < 0 &&
+            was_answered_in_tls(client)) // as by a leader to whom a local member refers
+            return connection_lost(client, -EPROTO, err);
+        if (length < 0) {
+            client_disconnect(client);
+            return error_set(err, EBADMSG, "store: the answer is damaged or of another version");
+        }
+        if (length > 0) {
+            client->taken = (size_t)length;
+            byte_reader_init(payload, in->data + CONNECTION_HEADER,
+                             (size_t)length - CONNECTION_HEADER);
+            if (byte_reader_u64(payload) == client->request && !payload->failed)
+                return 0;
+            continue; // the answer to an earlier request that was given up
+        }
+        int r = receive_some(client, deadline);
+        if (r == -ETIMEDOUT)
+            return r;
+        if (r)
+            return connection_lost(client, r, err);
+    }
+}
+
+static int client_send_request(struct store_client *client, enum protocol_request kind,
+                               const void *body, size_t length, uint64_t deadline)
+{
+    struct byte_writer w;
+    byte_writer_init(&w);
+    byte_writer_u32(&w, (uint32_t)(9 + length));
+    byte_writer_u32(&w, 0);
+    byte_writer_u16(&w, CONNECTION_VERSION);
+    byte_writer_u16(&w, PROTOCOL_REQUEST);
+    byte_writer_u64(&w, client->request);
+    byte_writer_u8(&w, (uint8_t)kind);
+    byte_writer_bytes(&w, body, length);
+    if (!w.failed)
+        byte_writer_patch_u32(&w, 4, crc32c(0, w.data + 8, w.length - 8));
+    int r = w.failed ? -ENOMEM : tls_stream_write(&client->stream, w.data, w.length, deadline);
+    byte_writer_free(&w);
+    return r;
+}
+
+static bool tries_elsewhere(enum store_status status)
+{
+    return status == STORE_NOT_LEADER || status == STORE_NO_LEADER || status == STORE_BUSY;
+}
+
+static void take_hint(struct store_client *client, struct byte_reader answer)
+{
+    byte_reader_u8(&answer);
+    byte_reader_u64(&answer);
+    if (!byte_reader_string(&answer, client->hint, sizeof(client->hint)))
+        client->hint[0] = 0;
+}
+
+// A request that is sent just before the deadline gets no answer in time, so its outcome would be
+// unknown although all members have refused it. Therefore the last pause lasts until the deadline.
+static void pause_before_retry(uint64_t deadline)
+{
+    uint64_t now = clock_monotonic_ns(), left = now < deadline ? deadline - now : 0;
+    poll(NULL, 0, (int)((left < 2 * RETRY_NS ? left : RETRY_NS) / NSEC_PER_MSEC + 1));
+}
+
+enum store_status store_client_request(struct store_client *client, enum protocol_request kind,
+                                       const void *body, size_t length, struct byte_reader *answer,
+                                       struct error *err)
+{
+    uint64_t deadline = clock_monotonic_ns() + client->timeout;
+    *answer = (struct byte_reader){0};
+    enum store_status status = STORE_NO_LEADER;
+    bool refused = false; // a member answered, and refused the request
+    bool reason_known = false;
+    error_set(err, ETIMEDOUT, "store: no answer in time");
+    while (clock_monotonic_ns() < deadline) {
+        uint16_t type = 0;
+        struct error why = {0};
+        if (client_connect_any(client, deadline, &why)) {
+            // If the last attempt only ran out of time, the earlier reason is more useful.
+            if (err && (why.code != ETIMEDOUT || !reason_known))
+                *err = why;
+            reason_known = true;
+            // This member does not belong to the pinned CA. Another attempt will not change that.
+            if (client->pinned && client->stream.fault[0])
+                return STORE_NO_LEADER;
+            pause_before_retry(deadline);
+            continue;
+        }
+        client->request++;
+        if (client_send_request(client, kind, body, length, deadline)) {
+            // Part of the request may have arrived. The member discards an incomplete frame, so it
+            // is safe to repeat the request.
+            client_disconnect(client);
+            pause_before_retry(deadline);
+            continue;
+        }
+        uint64_t now = clock_monotonic_ns();
+        int r = store_client_next(client, now < deadline ? deadline - now : 0, &type, answer, err);
+        if (r) {
+            // The member may have executed the request.
+            client_disconnect(client);
+            if (r == -ETIMEDOUT)
+                error_set(err, ETIMEDOUT, "store: no answer in time: %s",
+                          store_status_text(STORE_UNKNOWN));
+            return STORE_UNKNOWN;
+        }
+        status = answer->length > answer->offset ? (enum store_status)answer->data[answer->offset]
+                                                 : STORE_UNKNOWN;
+        if (err)
+            *err = (struct error){0}; // the status says what is wrong
+        if (!tries_elsewhere(status) || client->sticky)
+            return status;
+        refused = true;
+        if (status == STORE_NOT_LEADER)
+            take_hint(client, *answer);
+        if (status != STORE_BUSY)
+            client_disconnect(client);
+        if (!client->hint[0])
+            pause_before_retry(deadline);
+    }
+    if (refused)
+        error_set(err, ETIMEDOUT, "store: %s", store_status_text(status));
+    return refused ? status : STORE_NO_LEADER;
+}
+
+enum store_status store_client_send(struct store_client *client, enum protocol_request kind,
+                                    struct byte_writer *body, struct byte_reader *answer,
+                                    struct error *err)
+{
+    enum store_status status = STORE_BUSY;
+    if (!body->failed)
+        status = store_client_request(client, kind, body->data, body->length, answer, err);
+    byte_writer_free(body);
+    return status;
+}
+
+int store_client_watch(struct store_client *client, struct store_bytes prefix,
+                       struct store_bytes except, uint64_t from, uint8_t flags, struct error *err)
+{
+    uint8_t end[STORE_KEY_MAX];
+    struct byte_writer body;
+    struct byte_reader answer;
+    byte_writer_init(&body);
+    byte_writer_blob(&body, prefix.data, prefix.length);
+    byte_writer_u8(&body, STORE_UNTIL);
+    byte_writer_blob(&body, end, store_prefix_end(prefix, end));
+    byte_writer_u64(&body, from);
+    byte_writer_u8(&body, flags | (except.length ? PROTOCOL_WATCH_EXCEPT : 0));
+    if (except.length)
+        byte_writer_blob(&body, except.data, except.length);
+    enum store_status status = store_client_send(client, REQUEST_WATCH, &body, &answer, err);
+    return status == STORE_OK ? 0 : error_set(err, EAGAIN, "store: %s", store_status_text(status));
+}
+
+void store_client_ask_progress(struct store_client *client, uint64_t revision)
+{
+    uint8_t body[sizeof(revision)];
+    bytes_put_u64(body, revision);
+    if (client->stream.fd >= 0 && client_send_request(client, REQUEST_PROGRESS, body, sizeof(body),
+                                                      clock_monotonic_ns() + client->timeout))
+        client_disconnect(client); // store_client_next() reports it
+}
+
+int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,
+                     struct store_result *result, struct error *err)
+{
+    struct byte_writer body;
+    struct byte_reader answer;
+    *result = (struct store_result){.status = store_txn_check(txn, false)};
+    if (result->status != STORE_OK)
+        return 0;
+    byte_writer_init(&body);
+    byte_writer_u8(&body, stale ? PROTOCOL_STALE : 0);
+    store_txn_encode(&body, txn);
+    if (body.failed) {
+        byte_writer_free(&body);
+        return error_set(err, ENOMEM, "store client: out of memory");
+    }
+    enum store_status status =
+        store_client_request(client, REQUEST_TXN, body.data, body.length, &answer, err);
+    byte_writer_free(&body);
+    result->status = status;
+    if (status == STORE_UNKNOWN || tries_elsewhere(status))
+        return 0;
+    if (store_result_decode(result, answer.data + answer.offset, answer.length - answer.offset))
+        return error_set(err, EBADMSG, "store: the answer can't be understood");
+    if (store_result_fits(result, txn))
+        return 0;
+    store_result_free(result);
+    return error_set(err, EBADMSG, "store: the answer is to another question");
+}

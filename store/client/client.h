@@ -1,0 +1,62 @@
+// A blocking client of the store, for the command line, for joining hosts and for tests.
+//
+// It knows several addresses, and follows hints to the leader. If a member refuses a request
+// because it is not the leader, is busy or has no leader, the client tries again until the timeout.
+// It never repeats a write that may have been executed: the result is STORE_UNKNOWN.
+#pragma once
+
+#include "base/error.h"
+#include "base/tls/tls.h"
+#include "store/client/protocol.h"
+
+struct store_client;
+
+// `addresses` has one or more of "HOST:PORT" and "unix:PATH", separated by commas. The client
+// connects at its first request.
+int store_client_create(struct store_client **client, const char *addresses, struct error *err);
+// Uses mutual TLS for TCP addresses.
+int store_client_set_tls(struct store_client *client, const char *certificate, const char *key,
+                         const char *ca, struct error *err);
+// Uses TLS without a client certificate, for a host that does not have one yet. The member's CA
+// must have this SHA-256 fingerprint. The member accepts only REQUEST_ENROL from such clients.
+int store_client_set_pin(struct store_client *client,
+                         const uint8_t fingerprint[TLS_FINGERPRINT_BYTES], struct error *err);
+// Requires this name in the member's certificate. Without a name, the client accepts any
+// certificate of the CA.
+int store_client_set_tls_name(struct store_client *client, const char *name, struct error *err);
+void store_client_set_timeout(struct store_client *client, uint64_t ns); // default: 5 s
+// Keeps the client on the member that it is connected to: it ignores hints and other addresses.
+void store_client_set_sticky(struct store_client *client, bool sticky);
+// Closes the connection. The next request uses another member.
+void store_client_leave(struct store_client *client);
+void store_client_destroy(struct store_client *client);
+
+// Sends one request and returns the status. *answer is the whole answer with its status, and is
+// valid until the next call. If no answer arrives, also for a read, the result is STORE_UNKNOWN
+// with a message in `err`.
+enum store_status store_client_request(struct store_client *client, enum protocol_request kind,
+                                       const void *body, size_t length, struct byte_reader *answer,
+                                       struct error *err);
+
+// Does the same with a body that was written for this request, and frees it. Returns STORE_BUSY if
+// memory was short for the body.
+enum store_status store_client_send(struct store_client *client, enum protocol_request kind,
+                                    struct byte_writer *body, struct byte_reader *answer,
+                                    struct error *err);
+// Asks for all changes of keys with this prefix since revision `from`, for store_client_next().
+// Leaves out those that begin with `except`, unless that is empty.
+int store_client_watch(struct store_client *client, struct store_bytes prefix,
+                       struct store_bytes except, uint64_t from, uint8_t flags, struct error *err);
+// Asks the watch that was the last request to report when it is complete up to `revision`.
+void store_client_ask_progress(struct store_client *client, uint64_t revision);
+
+// Executes a transaction. result->status has its status. The caller must free the result.
+int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,
+                     struct store_result *result, struct error *err);
+
+// The socket. Something to read there may be the next frame. -1: not connected.
+int store_client_descriptor(const struct store_client *client);
+// Waits for the next frame that belongs to the last request (watch, snapshot). Returns 0 with its
+// type and its payload (after the request's id), -ETIMEDOUT, or another error.
+int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t *type,
+                      struct byte_reader *payload, struct error *err);

@@ -1,0 +1,239 @@
+// Runs with --losses: once in each run the store goes back by some seconds, and loses changes that
+// it has confirmed. A host notices that if it had seen one of them, and takes no part from then on.
+// Its processes go on until their deadline. Other hosts only notice that they had no contact.
+//
+// The host that has noticed it also notes that in the store. From then on no host starts machines
+// or fences others, so machines without a deadline don't run twice either. There is one exception:
+// no host has noticed the loss within the length of a lease.
+//
+// This is what a member does whose cluster keeps its data in etcd (docs/internals/leases.md).
+#include <stdlib.h>
+#include <string.h>
+
+#include "world.h"
+
+enum { STATES = 64, STEP_MS = 200 };
+
+struct sim_losses {
+    struct sim_random random;
+    struct record_view states[STATES]; // a ring of earlier states
+    unsigned count;
+    unsigned branch;             // 1 after the loss
+    sim_time lost_at;            // the time of the loss
+    uint64_t last_kept;          // revision
+    bool noted;                  // all hosts can know of the loss
+    uint64_t noted_at;           // revision
+    bool taken_before[MACHINES]; // the last start was allowed before the note, but after the loss
+    struct memory {
+        unsigned branch;   // of the last contact
+        uint64_t seen;     // by the watch
+        uint64_t saved;    // also known after a restart
+        bool restarted;    // and had no contact since
+        uint64_t waits_to; // no machine starts, and no host is fenced before (CLOCK_BOOTTIME)
+    } hosts[HOSTS];
+};
+
+static void note_state(void *owner, uint64_t argument)
+{
+    struct world *world = owner;
+    struct sim_losses *losses = world->losses;
+    (void)argument;
+    if (losses->branch)
+        return;
+    store_view_copy(&losses->states[losses->count++ % STATES], &world->store);
+    sim_events_add(&world->events, STEP_MS * SIM_MILLISECOND, note_state, world, 0);
+}
+
+static void go_back(void *owner, uint64_t argument)
+{
+    struct world *world = owner;
+    struct sim_losses *losses = world->losses;
+    unsigned back = 1 + (unsigned)sim_random_below(&losses->random, STATES - 2);
+    const struct record_view *state = &losses->states[(losses->count - back) % STATES];
+    (void)argument;
+    world_trace(world, "the store goes back from revision %lu to %lu", world->revision,
+                state->revision);
+    losses->branch = 1;
+    losses->lost_at = world->events.now;
+    losses->last_kept = state->revision;
+    store_view_copy(&world->store, state);
+    world->revision = state->revision;
+}
+
+void losses_begin(struct world *world, uint64_t seed)
+{
+    if (!world->loses)
+        return;
+    struct sim_losses *losses = world->losses = sim_allocate(sizeof(*losses));
+    memset(losses, 0, sizeof(*losses));
+    for (int i = 0; i < STATES; i++)
+        record_view_init(&losses->states[i]);
+    sim_random_seed(&losses->random, seed, 7);
+    note_state(world, 0);
+    sim_events_add(&world->events,
+                   sim_random_between(&losses->random, 20 * SIM_SECOND, 70 * SIM_SECOND), go_back,
+                   world, 0);
+}
+
+void losses_free(struct world *world)
+{
+    for (int i = 0; world->losses && i < STATES; i++)
+        record_view_free(&world->losses->states[i]);
+    free(world->losses);
+    world->losses = NULL;
+}
+
+bool losses_happened(const struct world *world)
+{
+    return world->losses && world->losses->branch;
+}
+
+unsigned losses_branch(const struct world *world)
+{
+    return world->losses ? world->losses->branch : 0;
+}
+
+// The watches of most hosts bring each change.
+void losses_committed(struct world *world)
+{
+    struct sim_losses *losses = world->losses;
+    for (int i = 0; losses && i < world->host_count; i++)
+        if (!world->hosts[i].cut_from_store && losses->hosts[i].branch == losses->branch &&
+            sim_random_chance(&losses->random, 700000))
+            losses->hosts[i].seen = world->revision;
+}
+
+// ferryd repeats the note until the store has it.
+static void note_loss(void *owner, uint64_t argument)
+{
+    struct host *host = owner;
+    struct world *world = host->world;
+    struct sim_losses *losses = world->losses;
+    if (!host->up || host->boots != argument || losses->noted)
+        return;
+    if (host->cut_to_store || world->store_stalled_until > world->events.now ||
+        sim_random_chance(&losses->random, 600000)) {
+        sim_events_add(&world->events, SIM_SECOND, note_loss, host, argument);
+        return;
+    }
+    world_trace(world, "%s notes the loss in the store", host->name);
+    losses->noted = true;
+    losses->noted_at = world->revision;
+}
+
+void losses_restart(struct host *host)
+{
+    struct sim_losses *losses = host->world->losses;
+    struct memory *memory = losses ? &losses->hosts[host->index] : NULL;
+    if (!memory)
+        return;
+    if (IS_MUTANT(LOSS_FORGOTTEN)) {
+        host->retired = false;
+        *memory = (struct memory){.branch = losses->branch};
+        return;
+    }
+    if (host->retired)
+        note_loss(host, host->boots);
+    memory->seen = memory->saved;
+    memory->restarted = true;
+}
+
+// The service manager starts ferryd again.
+static void starts_again(void *owner, uint64_t argument)
+{
+    struct host *host = owner;
+    if (!host->up || host->boots != argument || host->agent.part.up)
+        return;
+    agent_begin(host);
+    manager_begin(host);
+}
+
+// Whether a change gives a right that would be wrong if a lost change was still in force somewhere.
+static bool takes_machine(const struct world *world, const struct change *change)
+{
+    for (unsigned i = 0; i < change->put_count; i++) {
+        const struct change_put *put = &change->puts[i];
+        const struct owner_record *owner = &put->value.owner;
+        if (put->key.kind == RECORD_HOST_STATUS && put->value.host_status.fenced)
+            return true;
+        if (put->key.kind != RECORD_OWNER || put->remove || owner->stage != OWNER_STARTED ||
+            owner->migration.stage == MIGRATION_DONE)
+            continue;
+        const struct machine_entry *entry = record_view_machine(&world->store, put->key.name);
+        if (!entry || owner->epoch > entry->owner.epoch)
+            return true;
+    }
+    return false;
+}
+
+bool losses_send(struct host *host, struct request *request)
+{
+    struct sim_losses *losses = host->world->losses;
+    if (!losses || request->reads)
+        return true;
+    request->takes = takes_machine(host->world, &request->change);
+    if (!request->takes)
+        return true;
+    // The watch may not have brought the note yet.
+    bool knows =
+        losses->noted && sim_random_chance(&losses->random, 500000) && !IS_MUTANT(LOSS_UNREPORTED);
+    return !knows && (IS_MUTANT(STARTS_AFTER_LOSS) ||
+                      host_clock(host) >= losses->hosts[host->index].waits_to);
+}
+
+bool losses_refuse_fence(const struct world *world)
+{
+    return losses_happened(world) &&
+           (world->losses->noted ||
+            world->events.now < world->losses->lost_at + world->settings.lease_ns / 1000);
+}
+
+// The host takes a machine only if nothing has spoken against it up to this change.
+static void judge_taking(struct host *host, struct request *request)
+{
+    struct sim_losses *losses = host->world->losses;
+    if (!request->takes || request->outcome != CHANGE_COMMITTED)
+        return;
+    if ((losses->noted && request->revision > losses->noted_at && !IS_MUTANT(LOSS_UNREPORTED)) ||
+        (host_clock(host) < losses->hosts[host->index].waits_to && !IS_MUTANT(STARTS_AFTER_LOSS)))
+        request->outcome = CHANGE_UNKNOWN;
+    else if (request->kind == REQUEST_AGENT)
+        losses->taken_before[request->machine] = losses->branch && !losses->noted;
+}
+
+bool losses_excuse(const struct world *world, int machine)
+{
+    return world->machines[machine].no_ha && world->losses && world->losses->taken_before[machine];
+}
+
+bool losses_accept(struct host *host, struct request *request)
+{
+    struct world *world = host->world;
+    struct sim_losses *losses = world->losses;
+    if (!losses)
+        return true;
+    struct memory *memory = &losses->hosts[host->index];
+    if (request->branch < memory->branch)
+        return false; // the watch doesn't have it
+    if (request->branch > memory->branch && memory->seen > losses->last_kept) {
+        world_trace(world, "%s notices that the store has lost changes", host->name);
+        host->retired = true;
+        agent_kill(host);
+        manager_kill(host);
+        world->retired++;
+        note_loss(host, host->boots);
+        sim_events_add(&world->events, SIM_SECOND, starts_again, host, host->boots);
+        return false;
+    }
+    if (request->branch > memory->branch || memory->restarted)
+        memory->waits_to = host_clock(host) + world->settings.lease_ns;
+    memory->branch = request->branch;
+    memory->restarted = false;
+    if (request->revision > memory->seen)
+        memory->seen = request->revision;
+    judge_taking(host, request);
+    bool lasts = !request->reads && request->kind != REQUEST_RENEWAL;
+    if (lasts && request->outcome == CHANGE_COMMITTED && request->revision > memory->saved)
+        memory->saved = request->revision;
+    return true;
+}

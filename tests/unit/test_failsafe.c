@@ -1,0 +1,157 @@
+// The failsafe mode (cluster/agent/failsafe.h): which hosts must confirm this one, and since when
+// all of them have.
+#include <check.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/agent/failsafe.h"
+#include "tests/unit/run_suite.h"
+
+static struct failsafe failsafe;
+
+struct cluster {
+    enum failsafe_mode mode;
+    unsigned generation;
+    uint64_t revision;
+    struct host_status_record a; // this host
+    struct host_status_record b, c;
+    bool b_is_client;
+};
+
+#define KNOWN                                                                                      \
+    {                                                                                              \
+        .incarnation = 1                                                                           \
+    }
+
+static void learn(const struct cluster *cluster, uint64_t incarnation)
+{
+    struct record_view view;
+    struct change change;
+    record_view_init(&view);
+    change_clear(&change);
+    struct settings_record *settings = &change_put(&change, RECORD_SETTINGS, "")->settings;
+    settings->failsafe = cluster->mode;
+    settings->generation = cluster->generation;
+    if (cluster->a.incarnation)
+        change_put(&change, RECORD_HOST_STATUS, "a")->host_status = cluster->a;
+    if (cluster->b.incarnation)
+        change_put(&change, RECORD_HOST_STATUS, "b")->host_status = cluster->b;
+    if (cluster->c.incarnation)
+        change_put(&change, RECORD_HOST_STATUS, "c")->host_status = cluster->c;
+    struct host_record *host = &change_put(&change, RECORD_HOST, "b")->host;
+    host->client = cluster->b_is_client;
+    snprintf(host->address, sizeof(host->address), "10.0.0.2:7001");
+    ck_assert_int_eq(record_view_apply(&view, &change, cluster->revision), 0);
+    ck_assert_int_eq(failsafe_learn(&failsafe, &view, "a", incarnation), 0);
+    record_view_free(&view);
+}
+
+// The hosts that must confirm this one, such as "bc".
+static const char *peers(void)
+{
+    static char names[8];
+    size_t i = 0;
+    for (; i < failsafe.count; i++)
+        names[i] = failsafe.peers[i].host[0];
+    names[i] = 0;
+    return names;
+}
+
+START_TEST(test_who_must_confirm)
+{
+    static const struct {
+        struct cluster cluster;
+        bool on;
+        const char *peers;
+    } cases[] = {
+        {{FAILSAFE_ON, 1, 9, KNOWN, KNOWN, .c = KNOWN}, true, "bc"},
+        {{FAILSAFE_ON, 1, 9, KNOWN, KNOWN, .c = {0}}, true, "b"},
+        {{FAILSAFE_ON, 1, 9, KNOWN, {0}, .c = KNOWN}, true, "c"}, // "b" has never registered
+        {{FAILSAFE_ON, 1, 9, KNOWN, {.incarnation = 1, .fenced = true}, .c = KNOWN}, true, "c"},
+        {{FAILSAFE_ON, 1, 9, KNOWN, KNOWN, KNOWN, .b_is_client = true}, true, "c"},
+        {{FAILSAFE_OFF, 1, 9, KNOWN, KNOWN, .c = KNOWN}, false, "bc"},
+        {{FAILSAFE_NEVER, 1, 9, KNOWN, KNOWN, .c = KNOWN}, false, "bc"},
+        {{FAILSAFE_ON, 1, 9, {.incarnation = 2}, KNOWN, .c = KNOWN}, false, "bc"},
+        {{FAILSAFE_ON, 1, 9, {.incarnation = 1, .fenced = true}, KNOWN, .c = KNOWN}, false, "bc"},
+        {{FAILSAFE_ON, 1, 9, {0}, KNOWN, .c = KNOWN}, false, "bc"},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        learn(&cases[i].cluster, 1);
+        ck_assert_msg(failsafe.on == cases[i].on, "case %zu", i);
+        ck_assert_msg(strcmp(peers(), cases[i].peers) == 0, "case %zu: %s", i, peers());
+        if (peers()[0] == 'b')
+            ck_assert_str_eq(failsafe.peers[0].address, "10.0.0.2:7001");
+        ck_assert_uint_eq(failsafe_since(&failsafe, 50), 0); // no host has confirmed it
+        failsafe_free(&failsafe);
+        ck_assert(!failsafe.on && !failsafe.count);
+    }
+}
+END_TEST
+
+// An older state of the same store may lack a host that has to confirm this one.
+START_TEST(test_an_older_state_is_ignored)
+{
+    struct cluster cluster = {FAILSAFE_ON, 1, 9, KNOWN, KNOWN, .c = KNOWN};
+    learn(&cluster, 1);
+    cluster.c = (struct host_status_record){0};
+    cluster.revision = 8;
+    learn(&cluster, 1);
+    ck_assert_str_eq(peers(), "bc");
+    ck_assert(failsafe.on);
+    ck_assert_uint_eq(failsafe.seen, 9);
+    learn(&cluster, 2); // this host has registered anew since
+    ck_assert(!failsafe.on);
+    cluster.generation = 2; // restored from a backup: revisions begin anew
+    learn(&cluster, 1);
+    ck_assert_str_eq(peers(), "b");
+    ck_assert(failsafe.on);
+    ck_assert_uint_eq(failsafe.seen, 8);
+    cluster.revision = 10;
+    cluster.c.incarnation = 1;
+    learn(&cluster, 1);
+    ck_assert_str_eq(peers(), "bc");
+    failsafe_free(&failsafe);
+}
+END_TEST
+
+// The last host decides. Confirmations are those of one incarnation.
+START_TEST(test_since_when_all_confirm)
+{
+    struct cluster cluster = {FAILSAFE_ON, 1, 9, KNOWN, KNOWN, .c = KNOWN};
+    learn(&cluster, 1);
+    failsafe_confirmed(&failsafe, "b", 20);
+    failsafe_confirmed(&failsafe, "d", 20);
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 0);
+    failsafe_confirmed(&failsafe, "c", 30);
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 20);
+    failsafe_confirmed(&failsafe, "b", 40);
+    failsafe_confirmed(&failsafe, "b", 10); // an old answer
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 30);
+    cluster.revision = 10;
+    learn(&cluster, 1);
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 30);
+    cluster.mode = FAILSAFE_OFF;
+    learn(&cluster, 1);
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 0);
+    cluster.mode = FAILSAFE_ON;
+    cluster.a.incarnation = 2;
+    learn(&cluster, 2);
+    ck_assert(failsafe.on);
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 0);
+    cluster.b = cluster.c = (struct host_status_record){0};
+    learn(&cluster, 2);
+    ck_assert_uint_eq(failsafe_since(&failsafe, 99), 99); // no other host could fence it
+    failsafe_free(&failsafe);
+}
+END_TEST
+
+int main(void)
+{
+    Suite *suite = suite_create("failsafe");
+    TCase *tc = tcase_create("failsafe");
+    tcase_add_test(tc, test_who_must_confirm);
+    tcase_add_test(tc, test_an_older_state_is_ignored);
+    tcase_add_test(tc, test_since_when_all_confirm);
+    suite_add_tcase(suite, tc);
+    return run_suite(suite);
+}

@@ -1,0 +1,547 @@
+// The thread that keeps a host's lease (cluster/agent/host_lease.h), with a real store and the
+// control socket of a machine: which deadlines reach the machine, and when the host must register
+// again.
+#include <check.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "cluster/agent/host_lease.h"
+#include "cluster/records/host_directory.h"
+#include "tests/unit/run_suite.h"
+#include "tests/unit/store_server.h"
+
+#define UUID "6a0e4d6e-3a51-4a5a-9a7f-2b7c3c1d5e01"
+#define MS   NSEC_PER_MSEC
+
+static struct store_server server;
+static struct host_lease lease;
+static int machine;      // its control socket
+static FILE *connection; // the connection there
+static json_int_t epoch; // that of the last deadline there
+
+static void prepare(void)
+{
+    union record_value settings = {0};
+    struct error err;
+    char path[LOCAL_SOCKET_PATH_LIMIT];
+    store_server_start(&server);
+    settings_default(&settings.settings);
+    settings.settings.generation = 3;
+    settings.settings.deadline_ns = 900 * MS;
+    settings.settings.lease_ns = 1500 * MS;
+    settings.settings.renew_ns = 100 * MS;
+    store_server_put(&server, RECORD_SETTINGS, "", &settings);
+    snprintf(path, sizeof(path), "%s/control", server.directory);
+    machine = local_socket_listen(path, &err);
+    ck_assert_int_ge(machine, 0);
+    ck_assert_int_eq(fcntl(machine, F_SETFL, 0), 0); // wait for connections
+    connection = NULL;
+    lease = (struct host_lease){.host = "a",
+                                .identity = "id",
+                                .boot_id = "boot1",
+                                .data = server.directory,
+                                .address = "10.0.0.1:7001",
+                                .place = "here",
+                                .settings = settings.settings,
+                                .records = server.records};
+}
+
+static void set_target(uint64_t of_epoch)
+{
+    struct lease_target target = {.uuid = UUID, .epoch = of_epoch};
+    snprintf(target.path, sizeof(target.path), "%s/control", server.directory);
+    ck_assert_int_eq(host_lease_set_targets(&lease, &target, 1), 0);
+}
+
+static void start(void)
+{
+    struct error err;
+    ck_assert_int_eq(host_lease_start(&lease, &err), 0);
+    set_target(7);
+}
+
+static void set_up(void)
+{
+    prepare();
+    start();
+}
+
+static void tear_down(void)
+{
+    char command[80];
+    host_lease_stop(&lease);
+    if (connection)
+        fclose(connection);
+    close(machine);
+    snprintf(command, sizeof(command), "rm -rf %s", server.directory);
+    store_server_stop(&server);
+    ck_assert_int_eq(system(command), 0);
+}
+
+// Waits for the next deadline that the machine gets.
+static uint64_t next_deadline(void)
+{
+    char line[512];
+    json_int_t deadline;
+    const char *uuid, *boot, *method;
+    while (!connection || !fgets(line, sizeof(line), connection)) {
+        if (connection)
+            fclose(connection);
+        int fd = accept(machine, NULL, NULL);
+        ck_assert_int_ge(fd, 0);
+        connection = fdopen(fd, "r");
+    }
+    json_t *message = json_loads(line, 0, NULL);
+    ck_assert_int_eq(json_unpack(message, "{s:s, s:{s:s, s:s, s:I, s:I}}", "method", &method,
+                                 "params", "uuid", &uuid, "boot_id", &boot, "epoch", &epoch,
+                                 "deadline_ns", &deadline),
+                     0);
+    ck_assert_str_eq(method, "lease.renew");
+    ck_assert_str_eq(uuid, UUID);
+    ck_assert_str_eq(boot, "boot1");
+    json_decref(message);
+    return (uint64_t)deadline;
+}
+
+static struct agent_self self_when(uint64_t incarnation)
+{
+    struct agent_self self = {0};
+    char trouble[RECORD_TEXT_SIZE];
+    while (self.incarnation != incarnation) {
+        nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
+        host_lease_self(&lease, &self, trouble);
+    }
+    return self;
+}
+
+// The deadline counts from the time before the renewal was sent, however late the answer is.
+START_TEST(test_a_deadline_counts_from_the_attempt)
+{
+    uint64_t last = next_deadline();
+    store_server_set(&server, false, 60 * MS);
+    next_deadline(); // it may have been under way
+    for (int i = 0; i < 4; i++) {
+        uint64_t deadline = next_deadline();
+        ck_assert_uint_gt(deadline, last);
+        // No later request than this renewal has reached the store when its answer is sent on.
+        pthread_mutex_lock(&server.lock);
+        uint64_t received_at = server.received_at;
+        pthread_mutex_unlock(&server.lock);
+        ck_assert_uint_le(deadline, received_at + lease.settings.deadline_ns);
+        last = deadline;
+    }
+    struct agent_self self = self_when(1);
+    ck_assert_str_eq(self.host, "a");
+    ck_assert_str_eq(self.place, "here");
+    ck_assert(!self.over);
+    ck_assert(!host_lease_is_confirmed(&lease)); // by other hosts
+}
+END_TEST
+
+START_TEST(test_machines_get_their_own_epoch)
+{
+    char line[512];
+    next_deadline();
+    ck_assert_int_eq(epoch, 7);
+    set_target(8);
+    while (epoch != 8)
+        next_deadline();
+    ck_assert_int_eq(host_lease_set_targets(&lease, NULL, 0), 0);
+    while (fgets(line, sizeof(line), connection)) // until the thread closes it
+        ;
+}
+END_TEST
+
+START_TEST(test_the_store_has_new_addresses)
+{
+    char addresses[200];
+    next_deadline();
+    snprintf(addresses, sizeof(addresses), "%s,unix:%s/other", server.address, server.directory);
+    pthread_mutex_lock(&lease.lock);
+    snprintf(lease.learned, sizeof(lease.learned), "%s", addresses);
+    pthread_mutex_unlock(&lease.lock);
+    for (int i = 0; i < 3; i++)
+        next_deadline();
+    host_lease_stop(&lease);
+    ck_assert_str_eq(lease.records.addresses, addresses);
+}
+END_TEST
+
+static void fence_now(struct store_server *of)
+{
+    union record_value status = {
+        .host_status = {.incarnation = 5, .fenced = true, .identity = "id", .boot_id = "boot1"}};
+    store_server_put(of, RECORD_HOST_STATUS, "a", &status);
+}
+
+// Another host was quicker: the registration is refused.
+START_TEST(test_a_refused_registration_gives_no_lease)
+{
+    union record_value status, renewal;
+    server.before_write = fence_now;
+    start();
+    next_deadline();
+    ck_assert_uint_eq(self_when(6).incarnation, 6);
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+    ck_assert_uint_eq(status.host_status.incarnation, 6);
+    ck_assert_uint_eq(renewal.renewal.incarnation, 6);
+}
+END_TEST
+
+// ferryd starts again in the same boot. A renewal that isn't in its list of starts is from a copy.
+START_TEST(test_a_start_knows_the_last_renewal)
+{
+    union record_value status = {
+        .host_status = {.incarnation = 4, .identity = "id", .boot_id = "boot1"}};
+    union record_value renewal = {.renewal = {.incarnation = 4, .count = 9}};
+    struct host_starts starts = {0};
+    struct agent_self self = {0};
+    char trouble[RECORD_TEXT_SIZE] = "";
+    uint64_t last = host_starts_begin(&starts, server.directory, 0);
+    renewal.renewal.start = _i ? last + 1 : last;
+    store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
+    store_server_put(&server, RECORD_RENEWAL, "a", &renewal);
+    start();
+    while (!self.incarnation && !strstr(trouble, "must not exist twice"))
+        host_lease_self(&lease, &self, trouble);
+    ck_assert_uint_eq(self.incarnation, _i ? 0 : 4);
+}
+END_TEST
+
+static void lose_answer(struct store_server *of)
+{
+    store_server_set(of, true, 0);
+}
+
+// The answer to the registration is lost. The host finds out later that it is registered.
+START_TEST(test_an_unknown_registration_gives_no_lease)
+{
+    union record_value status;
+    struct agent_self self;
+    char trouble[RECORD_TEXT_SIZE] = "";
+    server.before_write = lose_answer;
+    start();
+    while (!trouble[0])
+        host_lease_self(&lease, &self, trouble);
+    ck_assert_uint_eq(self.incarnation, 0);
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    ck_assert_uint_eq(status.host_status.incarnation, 1);
+    store_server_set(&server, false, 0);
+    next_deadline();
+    ck_assert_uint_eq(self_when(1).status_mod, status.mod);
+}
+END_TEST
+
+// The new host removes the member of the one whose name it takes, and no other one.
+START_TEST(test_a_replaced_host_loses_its_member)
+{
+    static const struct {
+        const char *identity; // of the host that was fenced
+        uint64_t member, removed;
+    } cases[] = {{"other", 7, 5}, {"id", 7, 0}, {"other", 0, 0}};
+    union record_value status = {.host_status = {.incarnation = 4, .first = 1, .fenced = true}};
+    snprintf(status.host_status.identity, UUID_TEXT_SIZE, "%s", cases[_i].identity);
+    store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
+    server.members = "{\"members\":[{\"name\":\"b\",\"id\":\"0000000000000006\"},"
+                     "{\"name\":\"a\",\"id\":\"0000000000000005\"},"
+                     "{\"name\":\"a\",\"id\":\"0000000000000007\"}]}";
+    lease.member = cases[_i].member;
+    lease.settings.renew_ns = 10 * NSEC_PER_SEC; // also the timeout: it asks only once
+    start();
+    ck_assert_uint_eq(self_when(5).incarnation, 5);
+    pthread_mutex_lock(&server.lock);
+    ck_assert_uint_eq(server.removed[0], cases[_i].removed);
+    ck_assert_uint_eq(server.removed[1], 0);
+    pthread_mutex_unlock(&server.lock);
+}
+END_TEST
+
+// The host has left when its member is removed. Until then, it tries again.
+START_TEST(test_a_host_leaves)
+{
+    char path[64], trouble[RECORD_TEXT_SIZE];
+    struct agent_self self;
+    unsigned requests = 0;
+    server.removal = STORE_DENIED;
+    lease.member = 7;
+    start();
+    next_deadline();
+    host_lease_leave(&lease, HOST_LEAVES);
+    host_lease_self(&lease, &self, trouble);
+    ck_assert_uint_eq(self.incarnation, 0);
+    ck_assert_uint_eq(server.removed[0], 0);
+    host_lease_leave(&lease, HOST_HAS_LEFT);
+    snprintf(path, sizeof(path), "%s/" HOST_LEFT_FILE, server.directory);
+    pthread_mutex_lock(&server.lock);
+    for (unsigned before = server.requests; requests < before + 3; requests = server.requests) {
+        pthread_mutex_unlock(&server.lock);
+        nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
+        pthread_mutex_lock(&server.lock);
+    }
+    ck_assert_uint_eq(server.removed[0], 7);
+    ck_assert_int_ne(access(path, F_OK), 0);
+    server.removal = STORE_MEMBER_NOT_FOUND; // an earlier attempt has removed it
+    pthread_mutex_unlock(&server.lock);
+    while (access(path, F_OK) != 0)
+        nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
+}
+END_TEST
+
+// A refused renewal gives no deadline. The host registers anew, and its old incarnation is over.
+START_TEST(test_a_fence_ends_the_incarnation)
+{
+    union record_value status, renewal;
+    next_deadline();
+    struct agent_self before = self_when(1);
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    ck_assert_uint_eq(before.status_mod, status.mod);
+    status.host_status.fenced = true;
+    store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
+    struct agent_self after = self_when(2);
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    ck_assert_uint_eq(status.host_status.incarnation, 2);
+    ck_assert(!status.host_status.fenced);
+    ck_assert_uint_eq(after.status_mod, status.mod);
+    while (next_deadline() <= after.deadline)
+        ;
+    store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+    ck_assert_uint_eq(renewal.renewal.incarnation, 2);
+}
+END_TEST
+
+START_TEST(test_another_generation_gives_no_lease)
+{
+    union record_value settings, status;
+    struct agent_self self;
+    char trouble[RECORD_TEXT_SIZE] = "";
+    next_deadline();
+    store_server_get(&server, RECORD_SETTINGS, "", &settings);
+    settings.settings.generation = _i ? 2 : 4;
+    store_server_put(&server, RECORD_SETTINGS, "", &settings);
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    status.host_status.fenced = true;
+    store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
+    while (!strstr(trouble, "restored from a backup"))
+        host_lease_self(&lease, &self, trouble);
+    ck_assert(self.over);
+}
+END_TEST
+
+// Another host has registered with this one's data since.
+START_TEST(test_a_copy_stays_out)
+{
+    union record_value status, copy = {0};
+    char trouble[RECORD_TEXT_SIZE] = "";
+    struct agent_self self;
+    struct error err;
+    next_deadline();
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    status.host_status.incarnation = 9;
+    snprintf(status.host_status.boot_id, UUID_TEXT_SIZE, "boot2");
+    store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
+    while (!copy.mod)
+        store_server_get(&server, RECORD_HOST_COPY, "a", &copy);
+    ck_assert_str_eq(copy.host_copy.address, "10.0.0.1:7001");
+    while (!strstr(trouble, "must not exist twice"))
+        host_lease_self(&lease, &self, trouble);
+    ck_assert_int_eq(host_copy_check(server.directory, &err), -ENOTUNIQ);
+    // Also when another host could register.
+    status.host_status.unreported = true;
+    store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
+    nanosleep(&(struct timespec){.tv_nsec = 300 * (long)MS}, NULL); // some attempts to register
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    ck_assert_uint_eq(status.host_status.incarnation, 9);
+}
+END_TEST
+
+// A copy of this host's memory and disk renews the same lease, with the same number of the start.
+START_TEST(test_a_copy_of_the_memory_is_found)
+{
+    struct host_starts starts;
+    union record_value renewal;
+    struct agent_self self;
+    char trouble[RECORD_TEXT_SIZE] = "";
+    next_deadline();
+    self_when(1);
+    host_starts_read(&starts, server.directory);
+    while (!strstr(trouble, "must not exist twice")) {
+        store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+        ck_assert_uint_eq(renewal.renewal.start, starts.numbers[0]);
+        renewal.renewal.count += 1000;
+        store_server_put(&server, RECORD_RENEWAL, "a", &renewal);
+        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+        host_lease_self(&lease, &self, trouble);
+    }
+    ck_assert(self.over);
+}
+END_TEST
+
+// It wanted to leave its cluster, and couldn't.
+START_TEST(test_a_host_that_stays_is_no_copy)
+{
+    next_deadline();
+    next_deadline();
+    host_lease_leave(&lease, HOST_LEAVES);
+    host_lease_leave(&lease, HOST_STAYS);
+    struct agent_self self = self_when(1);
+    while (next_deadline() <= self.deadline)
+        ;
+}
+END_TEST
+
+static void learn_peer(uint64_t incarnation, enum failsafe_mode mode)
+{
+    struct record_view view;
+    struct change change;
+    record_view_init(&view);
+    change_clear(&change);
+    struct settings_record *settings = &change_put(&change, RECORD_SETTINGS, "")->settings;
+    *settings = lease.settings;
+    settings->failsafe = mode;
+    snprintf(settings->cluster, sizeof(settings->cluster), "cluster");
+    change_put(&change, RECORD_HOST_STATUS, "a")->host_status.incarnation = incarnation;
+    change_put(&change, RECORD_HOST_STATUS, "b")->host_status.incarnation = 1;
+    ck_assert_int_eq(record_view_apply(&view, &change, 1000), 0);
+    host_lease_learn(&lease, &view);
+    record_view_free(&view);
+}
+
+// Other hosts are asked only while their confirmations could count.
+START_TEST(test_when_others_are_asked)
+{
+    enum { NOW = 100 }; // seconds
+    static const struct {
+        struct renewal renewal; // with times in seconds
+        uint64_t incarnation;   // in the view
+        enum failsafe_mode mode;
+        bool asks;
+    } cases[] = {
+        {{.deadline = NOW + 50, .renewed = NOW - 10}, 1, FAILSAFE_ON, true},
+        {{.deadline = NOW + 50, .renewed = NOW - 10}, 2, FAILSAFE_ON, false},
+        {{.deadline = NOW + 50, .renewed = NOW - 10}, 1, FAILSAFE_OFF, false},
+        {{.deadline = NOW + 50, .renewed = NOW}, 1, FAILSAFE_ON, false},
+        {{.deadline = NOW - 1, .renewed = NOW - 10}, 1, FAILSAFE_ON, false},
+        {{.deadline = NOW + 50, .renewed = NOW - 10, .over = true}, 1, FAILSAFE_ON, false},
+    };
+    size_t count;
+    char store[STORE_ID_SIZE];
+    uint64_t start_ns = clock_boottime_ns() - NOW * NSEC_PER_SEC;
+    lease.settings.renew_ns = 4 * NSEC_PER_SEC;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        lease.self.incarnation = 1;
+        lease.published = cases[i].renewal;
+        lease.published.deadline = start_ns + cases[i].renewal.deadline * NSEC_PER_SEC;
+        lease.published.renewed = start_ns + cases[i].renewal.renewed * NSEC_PER_SEC;
+        learn_peer(cases[i].incarnation, cases[i].mode);
+        struct failsafe_peer *peers = host_lease_peers(&lease, &count);
+        ck_assert_msg((peers != NULL) == cases[i].asks, "case %zu", i);
+        ck_assert_uint_eq(count, cases[i].asks);
+        free(peers);
+    }
+    host_lease_store(&lease, store);
+    ck_assert_str_eq(store, "cluster/3");
+    failsafe_free(&lease.failsafe);
+}
+END_TEST
+
+// Waits until the other hosts must be asked, because the store doesn't answer.
+static void lose_store(void)
+{
+    struct failsafe_peer *peers = NULL;
+    size_t count = 0;
+    union record_value renewal = {0};
+    next_deadline();
+    self_when(1);
+    learn_peer(1, FAILSAFE_ON);
+    ck_assert_ptr_null(host_lease_peers(&lease, &count)); // the store answers
+    while (renewal.renewal.seen != 1000)                  // the revision of that view
+        store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+    store_server_set(&server, true, 0);
+    while (!peers)
+        peers = host_lease_peers(&lease, &count);
+    ck_assert_uint_eq(count, 1);
+    ck_assert_str_eq(peers[0].host, "b");
+    free(peers);
+}
+
+static void pass(uint64_t deadline)
+{
+    while (clock_boottime_ns() <= deadline)
+        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+}
+
+// Without the store, the deadline follows from the time of the question that others have confirmed.
+START_TEST(test_confirmations_replace_renewals)
+{
+    lose_store();
+    uint64_t asked_at = clock_boottime_ns();
+    host_lease_confirmed(&lease, "c", asked_at + 1); // it wasn't asked
+    host_lease_confirmed(&lease, "b", asked_at);
+    uint64_t deadline = 0;
+    while (deadline < asked_at + lease.settings.deadline_ns)
+        deadline = next_deadline();
+    ck_assert_uint_eq(deadline, asked_at + lease.settings.deadline_ns);
+    while (!host_lease_is_confirmed(&lease)) // the machines come first
+        ;
+    // A deadline that has passed is final.
+    pass(deadline);
+    host_lease_confirmed(&lease, "b", clock_boottime_ns());
+    nanosleep(&(struct timespec){.tv_nsec = 300 * (long)MS}, NULL); // some attempts to renew
+    struct agent_self self = self_when(1);
+    ck_assert_uint_eq(self.deadline, deadline);
+    ck_assert(!host_lease_is_confirmed(&lease));
+}
+END_TEST
+
+// The thread is held up at the lock while it takes confirmations. The deadline passes meanwhile.
+START_TEST(test_confirmations_come_too_late)
+{
+    lose_store();
+    pthread_mutex_lock(&lease.lock);
+    uint64_t deadline = lease.published.deadline;
+    pass(deadline);
+    failsafe_confirmed(&lease.failsafe, "b", clock_boottime_ns());
+    pthread_mutex_unlock(&lease.lock);
+    nanosleep(&(struct timespec){.tv_nsec = 300 * (long)MS}, NULL); // some attempts to renew
+    ck_assert_uint_eq(self_when(1).deadline, deadline);
+}
+END_TEST
+
+int main(void)
+{
+    Suite *suite = suite_create("host lease thread");
+    TCase *tc = tcase_create("host lease thread");
+    tcase_set_timeout(tc, 60);
+    tcase_add_checked_fixture(tc, set_up, tear_down);
+    tcase_add_test(tc, test_a_deadline_counts_from_the_attempt);
+    tcase_add_test(tc, test_a_fence_ends_the_incarnation);
+    tcase_add_loop_test(tc, test_another_generation_gives_no_lease, 0, 2);
+    tcase_add_test(tc, test_a_copy_stays_out);
+    tcase_add_test(tc, test_a_copy_of_the_memory_is_found);
+    tcase_add_test(tc, test_a_host_that_stays_is_no_copy);
+    tcase_add_test(tc, test_machines_get_their_own_epoch);
+    tcase_add_test(tc, test_the_store_has_new_addresses);
+    tcase_add_test(tc, test_confirmations_replace_renewals);
+    tcase_add_test(tc, test_confirmations_come_too_late);
+    suite_add_tcase(suite, tc);
+    tc = tcase_create("first registration");
+    tcase_set_timeout(tc, 60);
+    tcase_add_checked_fixture(tc, prepare, tear_down);
+    tcase_add_test(tc, test_a_refused_registration_gives_no_lease);
+    tcase_add_loop_test(tc, test_a_start_knows_the_last_renewal, 0, 2);
+    tcase_add_test(tc, test_an_unknown_registration_gives_no_lease);
+    tcase_add_loop_test(tc, test_a_replaced_host_loses_its_member, 0, 3);
+    tcase_add_test(tc, test_a_host_leaves);
+    tcase_add_test(tc, test_when_others_are_asked);
+    suite_add_tcase(suite, tc);
+    return run_suite(suite);
+}

@@ -1,0 +1,325 @@
+// What placement learns from the records (cluster/manager/placer.h): which hosts a machine uses,
+// with which sizes, and where it may run.
+#include <check.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/manager/placer.h"
+#include "tests/unit/run_suite.h"
+
+static struct record_view view;
+static uint64_t revision;
+static struct placement *placement;
+
+static void apply(struct change *change)
+{
+    ck_assert_int_eq(record_view_apply(&view, change, ++revision), 0);
+}
+
+static void set_host(const char *name, const char *facts, bool fenced, bool draining)
+{
+    struct change change;
+    change_clear(&change);
+    struct host_record *host = &change_put(&change, RECORD_HOST, name)->host;
+    *host = (struct host_record){.cpus = 4,
+                                 .memory = 1000,
+                                 .draining = draining,
+                                 .format = FORMAT_COPIES,
+                                 .facts = (char *)(uintptr_t)(facts ? facts : "{}")};
+    struct host_status_record *status = &change_put(&change, RECORD_HOST_STATUS, name)->host_status;
+    *status = (struct host_status_record){.incarnation = 2, .fenced = fenced};
+    apply(&change);
+}
+
+static void set_format(const char *name, uint32_t format)
+{
+    struct change change;
+    change_clear(&change);
+    struct host_record *host = &change_put(&change, RECORD_HOST, name)->host;
+    *host = record_view_host(&view, name)->host;
+    host->format = format;
+    apply(&change);
+}
+
+static void set_machine(const char *uuid, const struct machine_record *machine,
+                        const struct owner_record *owner)
+{
+    struct change change;
+    change_clear(&change);
+    struct machine_record *new = &change_put(&change, RECORD_MACHINE, uuid)->machine;
+    *new = *machine;
+    snprintf(new->name, sizeof(new->name), "%s", uuid);
+    new->memory = machine->memory ? machine->memory : 600;
+    new->cpus = machine->cpus ? machine->cpus : 1;
+    change_put(&change, RECORD_OWNER, uuid)->owner = *owner;
+    apply(&change);
+}
+
+static void set_up(void)
+{
+    record_view_init(&view);
+    revision = 0;
+    placement = NULL;
+    set_host("a", NULL, false, false);
+    set_host("b", NULL, false, false);
+    set_host("c", NULL, false, false);
+}
+
+static void tear_down(void)
+{
+    placement_destroy(placement);
+    record_view_free(&view);
+}
+
+static enum placement_reason reason_at(const char *uuid, const char *host)
+{
+    struct placement_verdict verdict;
+    placement_destroy(placement);
+    placement = placer_create(&view);
+    ck_assert_ptr_nonnull(placement);
+    ck_assert_int_eq(placement_explain_host(placement, uuid, host, &verdict), 0);
+    return verdict.reason;
+}
+
+// The hosts on which a second machine of this size has no place, such as "ab".
+static const char *hosts_without(enum placement_reason reason)
+{
+    static char hosts[4];
+    size_t count = 0;
+    for (char name[2] = "a"; name[0] <= 'c'; name[0]++)
+        if (reason_at("new", name) == reason)
+            hosts[count++] = name[0];
+    hosts[count] = 0;
+    return hosts;
+}
+
+#define MIGRATION(step) .migration = {.stage = (step), .target = "b", .target_incarnation = 2}
+#define STARTED         .stage = OWNER_STARTED, .host = "a", .epoch = 5
+
+static const struct {
+    struct owner_record owner;
+    const char *full; // hosts that have no memory left
+} users[] = {
+    {{.stage = OWNER_NONE}, ""},
+    {{.stage = OWNER_NONE, .home = "a"}, ""},
+    {{.stage = OWNER_ASSIGNED, .host = "a", .incarnation = 2}, "a"},
+    {{STARTED, .incarnation = 2}, "a"},
+    {{STARTED, .incarnation = 1}, ""}, // that incarnation is over
+    {{STARTED, .incarnation = 2, MIGRATION(MIGRATION_RESERVED)}, "ab"},
+    {{STARTED, .incarnation = 2, MIGRATION(MIGRATION_INCOMING)}, "ab"},
+    {{STARTED, .incarnation = 2, MIGRATION(MIGRATION_SWITCHING)}, "ab"},
+    {{STARTED, .incarnation = 2, MIGRATION(MIGRATION_DONE)}, "a"},
+    {{STARTED, .incarnation = 2, MIGRATION(MIGRATION_ABORTED)}, "a"},
+    {{STARTED, .incarnation = 1, MIGRATION(MIGRATION_SWITCHING)}, ""},
+};
+
+START_TEST(test_a_machine_uses_its_hosts)
+{
+    const struct machine_record none = {0};
+    const struct owner_record nowhere = {0};
+    set_machine("old", &none, &users[_i].owner);
+    set_machine("new", &none, &nowhere);
+    ck_assert_str_eq(hosts_without(PLACEMENT_MEMORY), users[_i].full);
+    // The same hosts are closed to a machine that must stay away from it.
+    const struct machine_record away = {
+        .placement = (char *)(uintptr_t) "{\"rules\":[{\"away\":\"machine:old\"}]}", .memory = 1};
+    set_machine("new", &away, &nowhere);
+    ck_assert_str_eq(hosts_without(PLACEMENT_AWAY), users[_i].full);
+    // And if the other machine has the rule.
+    const struct machine_record other = {
+        .placement = (char *)(uintptr_t) "{\"rules\":[{\"away\":\"machine:new\"}]}"};
+    const struct machine_record small = {.memory = 1};
+    set_machine("old", &other, &users[_i].owner);
+    set_machine("new", &small, &nowhere);
+    ck_assert_str_eq(hosts_without(PLACEMENT_AWAY), users[_i].full);
+}
+END_TEST
+
+// A change of its sizes is valid from the next start on.
+START_TEST(test_the_next_sizes_count_from_the_next_start_on)
+{
+    const struct machine_record grows = {
+        .memory = 100, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t) "{}"};
+    const struct machine_record none = {0};
+    const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2},
+                              starts = {.stage = OWNER_ASSIGNED, .host = "a", .incarnation = 2},
+                              ended = {STARTED, .incarnation = 1};
+    set_machine("new", &none, &nowhere);
+    set_machine("old", &grows, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_MEMORY), "");
+    set_machine("old", &grows, &starts);
+    ck_assert_str_eq(hosts_without(PLACEMENT_MEMORY), "a");
+    const struct machine_record shrinks = {
+        .memory = 2000, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t) "{}"};
+    set_machine("new", &shrinks, &nowhere);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
+    set_machine("new", &shrinks, &ended);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
+    set_machine("new", &shrinks, &runs);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_MEMORY);
+}
+END_TEST
+
+START_TEST(test_hosts_that_take_no_machine)
+{
+    const struct machine_record none = {0};
+    const struct owner_record nowhere = {0};
+    struct change change;
+    set_machine("new", &none, &nowhere);
+    set_host("a", NULL, true, false);
+    set_host("b", NULL, false, true);
+    ck_assert_int_eq(reason_at("new", "a"), PLACEMENT_UNHEALTHY);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_DRAINING);
+    ck_assert_int_eq(reason_at("new", "c"), PLACEMENT_FITS);
+    change_clear(&change);
+    change_put(&change, RECORD_HOST, "d")->host.cpus = 4; // it hasn't registered yet
+    apply(&change);
+    ck_assert_int_eq(reason_at("new", "d"), PLACEMENT_UNHEALTHY);
+}
+END_TEST
+
+#define LOCAL_POOL                                                                                 \
+    "{\"pools\":[{\"name\":\"data\",\"path\":\"/d\",\"shared\":false},"                            \
+    "{\"name\":\"more\",\"path\":\"/m\",\"shared\":true}]}"
+#define SHARED_POOL "{\"pools\":[{\"name\":\"data\",\"path\":\"/d\",\"shared\":true}]}"
+#define POOL_WITH(more)                                                                            \
+    "{\"pools\":[{\"name\":\"data\",\"path\":\"/d\",\"shared\":false," more "},"                   \
+    "{\"name\":\"more\",\"path\":\"/m\",\"shared\":true}]}"
+#define WITH_DISK .placement = (char *)(uintptr_t) "{\"pools\":[\"data\",\"more\"]}"
+
+// Its files may be on one host only.
+START_TEST(test_a_machine_is_bound_to_a_host)
+{
+    const struct machine_record none = {0}, chosen = {.host = "b"}, disk = {WITH_DISK},
+                                shared = {.placement =
+                                              (char *)(uintptr_t) "{\"pools\":[\"more\"]}"};
+    const struct owner_record nowhere = {0}, ran = {.home = "a", .ran = true},
+                              starts_first = {.home = "a"},
+                              lost = {STARTED, .incarnation = 1, .ran = true, .home = "c"};
+    set_machine("new", &chosen, &nowhere);
+    ck_assert_str_eq(hosts_without(PLACEMENT_OTHER_HOST), "ac");
+    set_machine("new", &chosen, &ran);
+    ck_assert_str_eq(hosts_without(PLACEMENT_OTHER_HOST), "ac");
+    for (char name[2] = "a"; name[0] <= 'c'; name[0]++)
+        set_host(name, LOCAL_POOL, false, false);
+    set_machine("new", &disk, &ran);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
+    set_machine("new", &disk, &lost); // on the host that had it last
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
+    set_machine("new", &disk, &starts_first);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "");
+    set_machine("new", &shared, &ran); // the host also has a local pool
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "");
+    set_machine("new", &none, &ran);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "");
+    for (char name[2] = "a"; name[0] <= 'c'; name[0]++)
+        set_host(name, SHARED_POOL, false, false);
+    set_machine("new", &disk, &ran);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "");
+}
+END_TEST
+
+// A migration copies the disks of a running machine, if the other host has such a pool with enough
+// space, and a version of ferry that can do it.
+START_TEST(test_a_running_machine_takes_its_disks_along)
+{
+    static char description[] =
+        "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, {\"path\":\"more:f\"}]}";
+    static char overlay[] = "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\"}]}";
+    const struct machine_record disks = {.description = description},
+                                based = {.description = overlay},
+                                pinned = {.description = description, .host = "b"};
+    struct owner_record runs = {STARTED, .incarnation = 2, .ran = true, .usage.disks = "2 3 9000"};
+    struct owner_record stopped = {.home = "a", .ran = true};
+    set_host("a", LOCAL_POOL, false, false);
+    set_host("b", LOCAL_POOL, false, false);
+    set_host("c", LOCAL_POOL, false, false);
+    set_machine("new", &disks, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "bc");
+    set_machine("new", &based, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
+    set_machine("new", &disks, &stopped);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
+    set_machine("new", &disks, &runs);
+    set_host("b", POOL_WITH("\"free\":5242879"), false, false);
+    set_host("c", POOL_WITH("\"free\":5242880"), false, false);
+    ck_assert_str_eq(hosts_without(PLACEMENT_SPACE), "b");
+    ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "c");
+    set_host("b", POOL_WITH("\"type\":\"lvm\""), false, false);
+    set_format("c", FORMAT_FAILSAFE);
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
+    // Its old host still has a copy. That one doesn't count, even if the pool of the last host is
+    // gone, or an operator names the old host.
+    set_host("a", NULL, true, false);
+    set_host("b", LOCAL_POOL, false, false);
+    stopped.copied = true;
+    set_machine("new", &disks, &stopped);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_DISKS);
+    set_machine("new", &pinned, &stopped);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_DISKS);
+    // A backup may be older than a migration. Then only an operator knows the last host.
+    stopped.restored = true;
+    set_machine("new", &disks, &stopped);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_DISKS);
+    set_machine("new", &pinned, &stopped);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
+}
+END_TEST
+
+// A guest that sees the CPU of its host stays with this model while it runs.
+START_TEST(test_a_migration_needs_the_same_cpu)
+{
+    const struct machine_record host_cpu = {.description =
+                                                (char *)(uintptr_t) "{\"cpu\":\"host\"}"};
+    const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2};
+    set_host("a", "{\"cpu_id\":\"x\"}", false, false);
+    set_host("b", "{\"cpu_id\":\"x\"}", false, false);
+    set_host("c", "{\"cpu_id\":\"y\"}", false, false);
+    set_machine("new", &host_cpu, &runs);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
+    ck_assert_int_eq(reason_at("new", "c"), PLACEMENT_CPU_MODEL);
+    set_machine("new", &host_cpu, &nowhere);
+    ck_assert_int_eq(reason_at("new", "c"), PLACEMENT_FITS);
+}
+END_TEST
+
+// Names are those of the tenant. A machine without a record uses nothing.
+START_TEST(test_rules_name_machines_of_the_same_tenant)
+{
+    const struct owner_record runs = {STARTED, .incarnation = 2}, nowhere = {0};
+    const struct machine_record other = {.tenant = "acme", .memory = 1};
+    struct machine_record away = {
+        .placement = (char *)(uintptr_t) "{\"rules\":[{\"away\":\"machine:old\"}]}", .memory = 1};
+    struct change change;
+    set_machine("old", &other, &runs);
+    snprintf(away.tenant, sizeof(away.tenant), "acme");
+    set_machine("new", &away, &nowhere);
+    ck_assert_int_eq(reason_at("new", "a"), PLACEMENT_AWAY);
+    snprintf(away.tenant, sizeof(away.tenant), "zeta");
+    set_machine("new", &away, &nowhere);
+    ck_assert_int_eq(reason_at("new", "a"), PLACEMENT_FITS);
+    change_clear(&change);
+    change_remove(&change, RECORD_MACHINE, "old");
+    apply(&change);
+    away.tenant[0] = 0;
+    set_machine("new", &away, &nowhere);
+    ck_assert_int_eq(reason_at("new", "a"), PLACEMENT_FITS);
+}
+END_TEST
+
+int main(void)
+{
+    Suite *suite = suite_create("placer");
+    TCase *tc = tcase_create("placer");
+    tcase_add_checked_fixture(tc, set_up, tear_down);
+    tcase_add_loop_test(tc, test_a_machine_uses_its_hosts, 0,
+                        (int)(sizeof(users) / sizeof(users[0])));
+    tcase_add_test(tc, test_the_next_sizes_count_from_the_next_start_on);
+    tcase_add_test(tc, test_hosts_that_take_no_machine);
+    tcase_add_test(tc, test_a_machine_is_bound_to_a_host);
+    tcase_add_test(tc, test_a_running_machine_takes_its_disks_along);
+    tcase_add_test(tc, test_a_migration_needs_the_same_cpu);
+    tcase_add_test(tc, test_rules_name_machines_of_the_same_tenant);
+    suite_add_tcase(suite, tc);
+    return run_suite(suite);
+}

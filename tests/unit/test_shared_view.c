@@ -1,0 +1,247 @@
+// A view that follows a store whose reads may show an earlier state.
+#include <check.h>
+#include <errno.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "cluster/records/shared_view.h"
+#include "tests/unit/run_suite.h"
+
+#define MACHINE "00000000-0000-0000-0000-000000000001"
+
+// The machine's owner record changes with each revision.
+static struct {
+    atomic_ulong newest, shown; // the present revision, and the one that reads show
+    atomic_bool fails;          // reads end with an error, after a part
+    atomic_bool watch_fails;
+    int watch;          // readable after a change
+    atomic_ulong asked; // the watch has to report this revision
+    // For the thread of the view.
+    uint64_t sent; // the last revision that the watch has sent
+    struct byte_writer frame;
+} store;
+
+// ---- in place of cluster/records/record_client.c and store/client/client.c ----
+
+int record_view_take(struct record_view *view, const struct store_key_value *kv, struct error *err)
+{
+    struct record record = {0};
+    ck_assert_int_eq(record_key_parse(kv->key, &record.key), 0);
+    record.value.mod = kv->mod_revision;
+    return record_view_add(view, &record);
+}
+
+static struct store_key_value owner_at(uint64_t revision, char key[RECORD_KEY_SIZE])
+{
+    struct record_key parts = record_key_of(RECORD_OWNER, MACHINE);
+    record_key_format(&parts, key);
+    return (struct store_key_value){
+        .key = store_string(key), .value = store_string("{}"), .mod_revision = revision};
+}
+
+int record_client_read(struct record_client *records, struct record_view *view, struct error *err)
+{
+    char key[RECORD_KEY_SIZE];
+    uint64_t shown = store.shown;
+    struct store_key_value kv = owner_at(shown, key);
+    record_view_clear(view);
+    view->revision = shown;
+    ck_assert_int_eq(record_view_take(view, &kv, err), 0);
+    return store.fails ? error_set(err, EAGAIN, "no answer") : 0;
+}
+
+int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err)
+{
+    *revision = store.shown;
+    return 0;
+}
+
+int record_client_watch(const struct record_client *records, uint64_t from,
+                        struct store_client **client, struct error *err)
+{
+    *client = (struct store_client *)&store;
+    store.sent = from - 1;
+    return 0;
+}
+
+int record_client_learn(struct record_client *records, const struct record_view *view,
+                        struct error *err)
+{
+    return 0;
+}
+
+void record_client_close(struct record_client *records)
+{
+}
+
+void store_client_destroy(struct store_client *client)
+{
+}
+
+int store_client_descriptor(const struct store_client *client)
+{
+    return store.watch;
+}
+
+void store_client_ask_progress(struct store_client *client, uint64_t revision)
+{
+    store.asked = revision;
+}
+
+// Returns a frame of the watch, which has one change or none.
+static int show_frame(const struct store_key_value *kv, uint64_t revision, uint16_t *type,
+                      struct byte_reader *payload)
+{
+    byte_writer_reset(&store.frame);
+    byte_writer_u8(&store.frame, STORE_OK);
+    byte_writer_u64(&store.frame, revision);
+    byte_writer_u32(&store.frame, kv != NULL);
+    if (kv) {
+        byte_writer_u8(&store.frame, STORE_PUT);
+        store_key_value_encode(&store.frame, kv);
+    }
+    byte_reader_init(payload, store.frame.data, store.frame.length);
+    *type = PROTOCOL_EVENTS;
+    return 0;
+}
+
+int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t *type,
+                      struct byte_reader *payload, struct error *err)
+{
+    char key[RECORD_KEY_SIZE];
+    if (store.watch_fails)
+        return -ECONNRESET;
+    if (store.sent >= store.newest && store.sent >= store.asked)
+        return -ETIMEDOUT;
+    if (store.sent >= store.newest) {
+        store.sent = store.asked;
+        return show_frame(NULL, store.sent, type, payload);
+    }
+    struct store_key_value kv = owner_at(++store.sent, key);
+    return show_frame(&kv, store.sent, type, payload);
+}
+
+// ---- tests ----
+
+static struct shared_view shared;
+static struct record_view last; // of the thread of the test
+
+static void change_until(uint64_t revision)
+{
+    store.newest = revision;
+    eventfd_write(store.watch, 1);
+}
+
+// Returns the revision of the machine's record, or an error.
+static long read_machine(void)
+{
+    struct record_client records = {0};
+    struct error err;
+    int r = shared_view_begin(&shared, &records, &last, &err);
+    if (r)
+        return r;
+    const struct machine_entry *machine = record_view_machine(&last, MACHINE);
+    long revision = machine ? (long)machine->owner.mod : 0;
+    ck_assert_int_eq(last.revision, revision);
+    shared_view_end(&shared);
+    return revision;
+}
+
+static void set_up(void)
+{
+    struct record_client records = {0};
+    struct error err;
+    byte_writer_init(&store.frame);
+    store.watch = eventfd(0, EFD_CLOEXEC);
+    store.newest = store.shown = 10;
+    ck_assert_int_eq(shared_view_start(&shared, &records, &err), 0);
+    ck_assert_int_eq(read_machine(), 10);
+    store.shown = 12;
+    change_until(12);
+    ck_assert_int_eq(read_machine(), 12);
+}
+
+static void tear_down(void)
+{
+    shared_view_stop(&shared);
+    byte_writer_free(&store.frame);
+    close(store.watch);
+}
+
+START_TEST(test_reading_an_older_state)
+{
+    store.watch_fails = true;
+    store.fails = true;
+    store.shown = 13;
+    change_until(13);
+    ck_assert_int_eq(read_machine(), -EBUSY);
+    store.shown = 11;
+    ck_assert_int_eq(read_machine(), -EBUSY);
+    store.fails = false;
+    ck_assert_int_eq(read_machine(), -EBUSY);
+    store.watch_fails = false;
+    store.newest = store.shown = 12;
+    ck_assert_int_eq(read_machine(), 12);
+}
+END_TEST
+
+// A thread that has committed a change sees it from then on, also if the store's revision is old.
+START_TEST(test_an_own_change)
+{
+    last.revision = 15;
+    store.shown = 13;
+    change_until(15);
+    ck_assert_int_eq(read_machine(), 15);
+}
+END_TEST
+
+START_TEST(test_changes_wake_their_followers)
+{
+    struct sleeper agent, manager;
+    struct error err;
+    ck_assert_int_eq(sleeper_open(&agent, &err), 0);
+    ck_assert_int_eq(sleeper_open(&manager, &err), 0);
+    shared_view_set_follower(&shared, FOLLOWS_HOST, &agent);
+    shared_view_set_follower(&shared, FOLLOWS_ALL, &manager);
+    change_until(13); // of a machine that no host has
+    ck_assert(sleeper_sleep(&manager, UINT32_MAX * NSEC_PER_SEC));
+    ck_assert(!sleeper_sleep(&agent, 0));
+    shared_view_set_follower(&shared, FOLLOWS_HOST, NULL);
+    shared_view_set_follower(&shared, FOLLOWS_ALL, NULL);
+    sleeper_close(&agent);
+    sleeper_close(&manager);
+}
+END_TEST
+
+// Other hosts renew their leases meanwhile, which the watch doesn't bring.
+START_TEST(test_a_view_without_renewals)
+{
+    struct record_client records = {.without_renewals = true};
+    struct error err;
+    shared_view_stop(&shared);
+    memset(&shared, 0, sizeof(shared));
+    memset(&last, 0, sizeof(last));
+    ck_assert_int_eq(shared_view_start(&shared, &records, &err), 0);
+    ck_assert_int_eq(read_machine(), 12);
+    store.shown = 20;
+    ck_assert_int_eq(shared_view_begin(&shared, &records, &last, &err), 0);
+    ck_assert_uint_eq(last.revision, 20);
+    ck_assert_uint_eq(record_view_machine(&last, MACHINE)->owner.mod, 12);
+    shared_view_end(&shared);
+}
+END_TEST
+
+int main(void)
+{
+    Suite *suite = suite_create("shared view");
+    TCase *tests = tcase_create("old states");
+    tcase_add_checked_fixture(tests, set_up, tear_down);
+    tcase_add_test(tests, test_reading_an_older_state);
+    tcase_add_test(tests, test_an_own_change);
+    tcase_add_test(tests, test_changes_wake_their_followers);
+    tcase_add_test(tests, test_a_view_without_renewals);
+    suite_add_tcase(suite, tests);
+    return run_suite(suite);
+}

@@ -1,0 +1,9 @@
+// Adds boot entries to the variables of UEFI firmware, before its first start.
+#pragma once
+
+#include "vmm/boot/uefi_loader.h"
+
+// `fd` is a copy of the package's file, which has no variables yet. The firmware tries the loaders
+// in this order, and then what it finds itself. Returns 0 or -errno: -EINVAL if the file has
+// another format.
+int uefi_variables_add_loaders(int fd, const struct uefi_loader *loaders, unsigned count);

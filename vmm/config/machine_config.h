@@ -1,0 +1,214 @@
+// The description of a machine. `ferry run` builds it from its options, --config reads it from a
+// file, and `ferry inspect` prints it. The struct owns its strings.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "base/ids.h"
+#include "devices/block/block_backend.h"
+#include "devices/rate_limiter.h"
+#include "vmm/firmware.h"
+#include "vmm/sched/cpu_settings.h"
+
+enum {
+    MACHINE_CPUS_LIMIT = 64,
+    MACHINE_DISKS_LIMIT = 16,
+    MACHINE_NETS_LIMIT = 8,
+    MACHINE_NET_QUEUES_LIMIT = 8, // queue pairs of one card
+    MACHINE_OEM_STRINGS_LIMIT = 16,
+    MACHINE_SHARES_LIMIT = 8,
+};
+
+// Disks and networks keep their number, from which their ID ("disk0") and their default MAC address
+// are derived. After the first hot plug, they also keep their PCI slot. The number and the slot
+// determine how the guest sees the device.
+struct disk_config {
+    unsigned number; // unique among the disks
+    unsigned slot;   // PCI slot; 0 = the lowest free one
+    char *path;
+    char *base;    // a raw image that the disk begins as; NULL for none. The image at `path` then
+                   // has only the changes (devices/block/block_overlay.h).
+    uint64_t size; // at the start, an image that is missing or smaller gets this size; 0: as it is
+    // It is a raw image, whatever it begins with. Guests write what they like to their disks, so
+    // this holds for all disks of a description. Never saved.
+    bool is_raw;
+    // Do not follow symbolic links in the path: whoever sent the machine may be able to make some.
+    bool no_links;
+    // Only this host can reach the storage, so a lock on a block device keeps all others away. The
+    // cluster says so with each start; never saved.
+    bool is_local;
+    bool read_only;
+    enum block_cache cache;
+    uint32_t sector_size; // sector size for the guest: 512 or 4096; 0 = that of the image
+    struct rate_limits limits;
+    struct reconnect_delay reconnect_delay; // of an NBD disk
+};
+
+// NET_NONE: no network; must be the only entry. NET_USER: through passt, without privileges.
+// NET_SOCKET: to another machine, or to any program that speaks its format. NET_NAMED: a network
+// that `ferry net create` has made (host/networks/network.h).
+enum net_kind { NET_TAP, NET_NONE, NET_USER, NET_SOCKET, NET_NAMED };
+
+struct net_config {
+    unsigned number; // unique among the networks
+    unsigned slot;
+    enum net_kind kind;
+    char *interface; // of a tap; the path of a socket; the name of a network
+    char *forwards;  // for NET_USER: "tcp=8080:80,udp=53", or NULL for none
+    char *allow;     // for NET_USER: what the guest may reach (vmm/net_reach.h); NULL: the default
+    bool listens;    // for a socket: the other end connects to this one
+    unsigned queues; // of taps and named networks: queue pairs of the card
+    struct rate_limits limits; // of each direction
+    uint8_t mac[6];            // all zero: derived from the machine's name and the network's number
+};
+
+// Connections between guest and host (virtio-vsock); the socket's path is NULL for none.
+struct vsock_config {
+    uint32_t cid;
+    char *socket;
+};
+
+// A folder of the host that the guest can mount (devices/virtio/virtio_fs.h).
+struct share_config {
+    char *path;
+    char *tag;   // the name of the file system in the guest
+    char *mount; // where the guest mounts it, if the machine has a seed (host/images/seed.h)
+    bool read_only;
+};
+
+enum on_reboot { ON_REBOOT_RESTART, ON_REBOOT_EXIT };
+// What happens after the guest's kernel has reported a panic.
+enum on_panic { ON_PANIC_CRASH, ON_PANIC_RESET, ON_PANIC_PAUSE, ON_PANIC_IGNORE };
+enum on_triple_fault { ON_TRIPLE_FAULT_CRASH, ON_TRIPLE_FAULT_RESET };
+// When ferry starts the machine again after its end. The values mean what they mean for docker.
+enum restart_policy { RESTART_NO, RESTART_ON_FAILURE, RESTART_ALWAYS, RESTART_UNLESS_STOPPED };
+// The names by value. Each list ends with NULL.
+extern const char *const machine_on_reboot_names[];
+extern const char *const machine_on_panic_names[];
+extern const char *const machine_on_triple_fault_names[];
+extern const char *const machine_restart_names[];
+
+struct machine_config {
+    char name[NAME_LIMIT + 1];
+    // What other machines of a named network call it, if that isn't `name`: the processes of a
+    // cluster's machines have their UUID as name. It is no part of the description.
+    char network_name[NAME_LIMIT + 1];
+    struct uuid uuid;
+    char *kernel;
+    char *initrd; // NULL for none
+    char *append; // "" for none
+    enum firmware firmware;
+    // The file with the UEFI variables, which is made if it is missing. NULL: the variables last as
+    // long as the process.
+    char *firmware_vars;
+    // The numbers of the disks that firmware tries first. The other disks follow in their order.
+    unsigned boot[MACHINE_DISKS_LIMIT];
+    unsigned boot_count;
+    // Type 11 strings of the SMBIOS tables, from which systemd also reads credentials:
+    // "io.systemd.credential:NAME=VALUE". Only machines with firmware have these tables.
+    char *oem_strings[MACHINE_OEM_STRINGS_LIMIT];
+    unsigned oem_string_count;
+    unsigned cpus;
+    uint64_t memory; // bytes
+    char *cpu_model; // "host", "x86-64-v2", ... and optionally ",+feature,-feature"
+    struct cpu_settings cpu_time;
+    struct disk_config disks[MACHINE_DISKS_LIMIT];
+    unsigned disk_count;
+    struct net_config nets[MACHINE_NETS_LIMIT];
+    unsigned net_count;
+    bool virtio_console; // a virtio console beside the serial port
+    bool guest_agent;    // a port for the QEMU guest agent (vmm/machine_agent.h)
+    bool rng;
+    bool balloon;
+    struct vsock_config vsock;
+    struct share_config shares[MACHINE_SHARES_LIMIT];
+    unsigned share_count;
+    enum on_reboot on_reboot;
+    enum on_triple_fault on_triple_fault;
+    enum on_panic on_panic;
+    enum restart_policy restart;
+    unsigned restart_limit; // of RESTART_ON_FAILURE: how often in a row; 0: always
+    bool temporary;         // removed with its files at its end
+    bool debug_exit;
+    bool force; // run a stock image even if this KVM emulates ring 0
+};
+
+// Sets the defaults: 1 CPU, 512 MiB, CPU model "host", with console and rng, restart on reboot,
+// stop as crashed on triple fault and panic. Returns 0 or -ENOMEM.
+int machine_config_init(struct machine_config *config);
+void machine_config_free(struct machine_config *config);
+// Parses no, on-failure[:N], always or unless-stopped.
+int machine_config_parse_restart(const char *text, enum restart_policy *restart, unsigned *limit,
+                                 struct error *err);
+const char *machine_config_network_name(const struct machine_config *config);
+// Checks everything that needs no access to files: ranges, names, duplicates.
+int machine_config_check(const struct machine_config *config, struct error *err);
+// Returns a new JSON object, or NULL if memory is exhausted.
+json_t *machine_config_to_json(const struct machine_config *config);
+// Applies the object's fields to *config. Fails on an unknown key or a wrong type, and names it in
+// the message.
+int machine_config_from_json(struct machine_config *config, const json_t *object,
+                             struct error *err);
+// The same for a file. The message names the file and, if it is not JSON, the line.
+int machine_config_from_file(struct machine_config *config, const char *path, struct error *err);
+// The same for an open file, which stays open. `path` is only for messages.
+int machine_config_from_fd(struct machine_config *config, int fd, const char *path,
+                           struct error *err);
+
+// Parses the names of disks, as "disk1,disk0", into config->boot.
+int machine_config_set_boot(struct machine_config *config, const char *text, struct error *err);
+// Adds a copy of `text` to config->oem_strings.
+int machine_config_add_oem_string(struct machine_config *config, const char *text,
+                                  struct error *err);
+void machine_config_clear_oem_strings(struct machine_config *config);
+
+// Adds the folder of a --share option: DIR[:/PATH][,ro]. A comma in a path must be doubled.
+int machine_config_add_share(void *to, const char *text, struct error *err);
+// Returns 0, or -ENOTSUP with a message that names a shared folder and begins with `what`, the
+// thing that is impossible with it.
+int machine_config_check_no_shares(const struct machine_config *config, const char *what,
+                                   struct error *err);
+
+// Parses a --vsock option: cid=N,socket=PATH.
+int machine_config_set_vsock(void *to, const char *text, struct error *err);
+
+// Remove one entry. The entries after it move up by one.
+void machine_config_remove_disk(struct machine_config *config, unsigned index);
+void machine_config_remove_net(struct machine_config *config, unsigned index);
+// Add a disk or network from an element of the JSON arrays "disks" or "networks".
+int machine_config_add_disk_json(struct machine_config *config, json_t *object, struct error *err);
+int machine_config_add_net_json(struct machine_config *config, json_t *object, struct error *err);
+// Return a disk or network as such an element: a new object.
+json_t *machine_config_disk_json(const struct machine_config *config, unsigned index);
+json_t *machine_config_net_json(const struct machine_config *config, unsigned index);
+
+// Parses a --cpus option: from 1 to MACHINE_CPUS_LIMIT.
+int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *err);
+// Adds the disk of a --disk option: PATH[,ro][,size=SIZE][,base=PATH][,cache=...]... A comma in a
+// path must be doubled.
+int machine_config_add_disk(struct machine_config *config, const char *text, struct error *err);
+// Whether the card is connected through a tap interface.
+static inline bool net_has_tap(const struct net_config *net)
+{
+    return net->kind == NET_TAP || net->kind == NET_NAMED;
+}
+// Adds the network of a --net option: NAME[,queues=N], tap=INTERFACE[,queues=N],
+// user[,tcp=SPEC][,udp=SPEC]... or socket=PATH[,listen], each with [,mac=XX:XX:XX:XX:XX:XX] and
+// limits like a disk; or none.
+int machine_config_add_net(struct machine_config *config, const char *text, struct error *err);
+// Forwards a port of the host to the guest, as a --publish option says:
+// [ADDRESS:]HOSTPORT[:GUESTPORT][/udp]. The first network of the kind NET_USER gets it. A machine
+// without networks gets one.
+int machine_config_publish(struct machine_config *config, const char *text, struct error *err);
+// Returns the MAC address of a network card: the configured one, or one derived from the machine's
+// name.
+void machine_config_net_mac(const struct machine_config *config, unsigned index, uint8_t mac[6]);
+// Give an address to each card without one. The first function is for a new machine, which has its
+// name already, and the second one for cards that are added to a machine.
+void machine_config_choose_macs(struct machine_config *config);
+int machine_config_add_macs(struct machine_config *config, struct error *err);
+// Gives another name to a machine whose guest runs and knows its addresses.
+void machine_config_rename(struct machine_config *config, const char *name);

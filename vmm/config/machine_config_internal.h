@@ -1,0 +1,42 @@
+// Shared by the files that process a machine's description: checks (machine_config.c), command line
+// options (machine_config_options.c) and JSON (machine_config_json.c).
+#pragma once
+
+#include <limits.h>
+
+#include "vmm/config/machine_config.h"
+
+enum { NUMBER_ANY = UINT_MAX, NUMBER_LIMIT = 100, SLOT_LIMIT = 32 };
+
+extern const uint32_t config_sector_sizes[];        // allowed sizes, ended by 0
+extern const char *const config_disk_cache_names[]; // by enum block_cache, ended by NULL
+
+// Returns the index of a name in a list that ends with NULL, or -1 if the list does not contain it.
+int config_find_name(const char *const *names, const char *text, size_t length);
+void config_free_disk(struct disk_config *disk);
+// Parses an ID such as "disk0", with `kind` "disk". Returns its number, or -1.
+int config_parse_id(const char *kind, const char *text);
+// Checks firmware, boot order and SMBIOS strings.
+int config_check_firmware(const struct machine_config *config, struct error *err);
+// Removes a disk from the boot order.
+void config_forget_boot(struct machine_config *config, unsigned number);
+void config_clear_shares(struct machine_config *config);
+int config_check_shares(const struct machine_config *config, struct error *err);
+int config_read_shares(struct machine_config *config, const json_t *value, struct error *err);
+json_t *config_write_shares(const struct machine_config *config);
+// Copies the text up to the next comma, and moves *at there. A doubled comma stands for one that
+// belongs to the text. Returns NULL if memory is exhausted.
+char *config_take_text(const char **at);
+void config_clear_disks(struct machine_config *config);
+void config_clear_nets(struct machine_config *config);
+void config_free_net(struct net_config *net);
+// Both take ownership of the disk or network and its strings, also on failure. They replace the
+// number NUMBER_ANY by the lowest free one.
+int config_add_disk(struct machine_config *config, struct disk_config *disk, struct error *err);
+int config_add_net(struct machine_config *config, struct net_config *net, struct error *err);
+int config_parse_mac(const char *text, uint8_t mac[6], struct error *err);
+// Appends a port forward for passt; `protocol` is "tcp" or "udp".
+int config_add_forward(struct net_config *net, const char *protocol, const char *spec,
+                       struct error *err);
+// Appends what the guest may reach (vmm/net_reach.h).
+int config_add_allow(struct net_config *net, const char *entry, struct error *err);

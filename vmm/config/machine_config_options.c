@@ -1,0 +1,406 @@
+// Parses the command line options for disks, networks and vsock devices.
+#include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/hex.h"
+#include "base/units.h"
+#include "devices/virtio/virtio_vsock.h"
+#include "vmm/config/machine_config_internal.h"
+#include "vmm/config/machine_limits.h"
+#include "vmm/config/network_name.h"
+#include "vmm/helpers/port_forward.h"
+#include "vmm/net_reach.h"
+
+int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *err)
+{
+    uint64_t number;
+    if (units_parse_number(text, MACHINE_CPUS_LIMIT, &number) || number == 0)
+        return error_set(err, EINVAL, "'%s' is not a number from 1 to %d", text,
+                         MACHINE_CPUS_LIMIT);
+    *cpus = (unsigned)number;
+    return 0;
+}
+
+char *config_take_text(const char **at)
+{
+    char *text = malloc(strlen(*at) + 1);
+    size_t used = 0;
+    if (!text)
+        return NULL;
+    while (**at && !((*at)[0] == ',' && (*at)[1] != ',')) {
+        text[used++] = **at;
+        *at += **at == ',' ? 2 : 1;
+    }
+    text[used] = 0;
+    return text;
+}
+
+static bool set_sector_size(struct disk_config *disk, const char *value)
+{
+    char known[24];
+    for (const uint32_t *size = config_sector_sizes; *size; size++) {
+        snprintf(known, sizeof(known), "%u", *size);
+        if (strcmp(value, known) != 0)
+            continue;
+        disk->sector_size = *size;
+        return true;
+    }
+    return false;
+}
+
+// As for QEMU, a number without a unit is in seconds.
+static bool set_reconnect_delay(struct disk_config *disk, const char *value)
+{
+    uint64_t seconds, *ns = &disk->reconnect_delay.ns;
+    disk->reconnect_delay.limited = true;
+    if (units_parse_number(value, INT32_MAX, &seconds) != 0)
+        return units_parse_duration(value, ns) == 0;
+    *ns = seconds * NSEC_PER_SEC;
+    return true;
+}
+
+// Parses one option after a disk's path. Returns false if it is unknown.
+static bool set_disk_option(struct disk_config *disk, const char *option)
+{
+    const char *equals = strchr(option, '='), *value = equals ? equals + 1 : "";
+    size_t length = equals ? (size_t)(equals - option) : strlen(option);
+    if (strcmp(option, "ro") == 0) {
+        disk->read_only = true;
+        return true;
+    }
+    if (strcmp(option, "format=raw") == 0) {
+        disk->is_raw = true;
+        return true;
+    }
+    if (!*value)
+        return false;
+    if (strncmp(option, "sector", length) == 0 && length == 6)
+        return set_sector_size(disk, value);
+    if (strncmp(option, "reconnect-delay", length) == 0 && length == 15)
+        return set_reconnect_delay(disk, value);
+    if (strncmp(option, "size", length) == 0 && length == 4)
+        return units_parse_size(value, &disk->size) == 0 && disk->size > 0;
+    if (strncmp(option, "base", length) == 0 && length == 4) {
+        free(disk->base);
+        disk->base = strdup(value);
+        return disk->base;
+    }
+    if (strncmp(option, "cache", length) != 0 || length != 5)
+        return false;
+    int cache = config_find_name(config_disk_cache_names, value, strlen(value));
+    if (cache >= 0)
+        disk->cache = (enum block_cache)cache;
+    return cache >= 0;
+}
+
+static int parse_disk(struct disk_config *disk, const char *text, struct error *err)
+{
+    // virt-install and QEMU write the path as an option.
+    const char *at =
+        text + (strncmp(text, "path=", 5) == 0 || strncmp(text, "file=", 5) == 0 ? 5 : 0);
+    if (strncmp(text, "size=", 5) == 0)
+        return error_set(err, EINVAL,
+                         "disk '%s': no path given: write FILE,%s (the disk of a machine from an "
+                         "image gets its size by --disk-size)",
+                         text, text);
+    disk->path = config_take_text(&at);
+    if (!disk->path)
+        return error_set(err, ENOMEM, "out of memory");
+    while (*at == ',') {
+        at++;
+        char *option = config_take_text(&at);
+        if (!option)
+            return error_set(err, ENOMEM, "out of memory");
+        int r = machine_limits_set_option(&disk->limits, option, strlen(option), err);
+        if (r < 0)
+            error_prefix(err, "disk '%s'", text);
+        else if (!r && !set_disk_option(disk, option))
+            r = error_set(err, EINVAL,
+                          "disk '%s': '%s' is no option of a disk (known: ro, size=SIZE, "
+                          "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
+                          "sector=4096, format=raw, reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
+                          "; a comma in a path is written twice)",
+                          text, option);
+        free(option);
+        if (r < 0)
+            return r;
+    }
+    return *disk->path ? 0 : error_set(err, EINVAL, "disk '%s': no path given", text);
+}
+
+int machine_config_add_disk(struct machine_config *config, const char *text, struct error *err)
+{
+    struct disk_config disk = {.number = NUMBER_ANY};
+    int r = parse_disk(&disk, text, err);
+    if (r) {
+        config_free_disk(&disk);
+        return r;
+    }
+    return config_add_disk(config, &disk, err);
+}
+
+int config_parse_mac(const char *text, uint8_t mac[6], struct error *err)
+{
+    unsigned any = 0;
+    const char *at = text;
+    for (int i = 0; i < 6; i++, at += 3) {
+        if (!hex_parse(at, &mac[i], 1) || at[2] != (i < 5 ? ':' : 0))
+            return error_set(err, EINVAL, "'%s' is not a network address (XX:XX:XX:XX:XX:XX)",
+                             text);
+        any |= mac[i];
+    }
+    if (!any || mac[0] & 1)
+        return error_set(err, EINVAL,
+                         "'%s' is not the address of one card (all zero, or a multicast address)",
+                         text);
+    return 0;
+}
+
+static int parse_queues(const char *text, unsigned *queues, struct error *err)
+{
+    uint64_t count;
+    if (units_parse_number(text, MACHINE_NET_QUEUES_LIMIT, &count) != 0 || count == 0)
+        return error_set(err, EINVAL, "queues: '%s' is not a number from 1 to %d", text,
+                         MACHINE_NET_QUEUES_LIMIT);
+    *queues = (unsigned)count;
+    return 0;
+}
+
+// Adds a port forward for passt.
+int config_add_forward(struct net_config *net, const char *protocol, const char *spec,
+                       struct error *err)
+{
+    struct port_forward forward;
+    if (strspn(spec, "0123456789:-/%.~abcdefghijklmnopqrstuvwxyz") != strlen(spec))
+        return error_set(err, EINVAL, "%s: '%s' is no port to forward (HOSTPORT[:GUESTPORT])",
+                         protocol, spec);
+    if (port_forward_parse(spec, &forward, err) < 0)
+        return error_prefix(err, "%s", protocol);
+    unsigned count = net->forwards ? 1 : 0;
+    for (const char *comma = net->forwards; comma && (comma = strchr(comma, ',')); comma++)
+        count++;
+    if (strlen(spec) >= PORT_FORWARD_SIZE || count >= PORT_FORWARDS_LIMIT)
+        return error_set(err, E2BIG,
+                         "%s: '%.20s' is too much: a network forwards up to %d ports or ranges of "
+                         "ports, each of up to %d characters",
+                         protocol, spec, PORT_FORWARDS_LIMIT, PORT_FORWARD_SIZE - 1);
+    char *list;
+    if (asprintf(&list, "%s%s%s=%s", net->forwards ? net->forwards : "", net->forwards ? "," : "",
+                 protocol, spec) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    free(net->forwards);
+    net->forwards = list;
+    return 0;
+}
+
+int config_add_allow(struct net_config *net, const char *entry, struct error *err)
+{
+    struct net_reach reach;
+    char *list;
+    if (asprintf(&list, "%s%s%s", net->allow ? net->allow : "", net->allow ? "," : "", entry) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = *entry && !strchr(entry, ',') ? net_reach_parse(&reach, list, err)
+                                          : error_set(err, EINVAL, "'%s' is no network", entry);
+    if (r) {
+        free(list);
+        return error_prefix(err, "allow");
+    }
+    free(net->allow);
+    net->allow = list;
+    return 0;
+}
+
+// Parses one KEY=VALUE of a network. Returns 0 or -errno with a message.
+static int set_net_option(struct net_config *net, const char *key, const char *value,
+                          struct error *err)
+{
+    static const char *const known[] = {
+        [NET_TAP] = "no option of a tap (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_NONE] = "no option: the network 'none' has none",
+        [NET_USER] =
+            "no option of the network 'user' (known: tcp=, udp=, allow=, mac=, " MACHINE_LIMITS_KEYS
+            ")",
+        [NET_SOCKET] = "no option of a socket (known: listen, mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_NAMED] =
+            "no option of a named network (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")"};
+    if (strcmp(key, "mac") == 0)
+        return config_parse_mac(value, net->mac, err);
+    if (net_has_tap(net) && strcmp(key, "queues") == 0)
+        return parse_queues(value, &net->queues, err);
+    if (net->kind == NET_USER && (strcmp(key, "tcp") == 0 || strcmp(key, "udp") == 0))
+        return config_add_forward(net, key, value, err);
+    if (net->kind == NET_USER && strcmp(key, "allow") == 0)
+        return config_add_allow(net, value, err);
+    if (net->kind == NET_SOCKET && strcmp(key, "listen") == 0 && !*value) {
+        net->listens = true;
+        return 0;
+    }
+    return error_set(err, EINVAL, "'%s' is %s", key, known[net->kind]);
+}
+
+// Parses the options after the first comma. Splits `text` in place.
+static int set_net_options(struct net_config *net, char *text, struct error *err)
+{
+    char *rest = text;
+    for (char *option; (option = strsep(&rest, ","));) {
+        int limit = machine_limits_set_option(&net->limits, option, strlen(option), err);
+        if (limit < 0)
+            return limit;
+        if (limit)
+            continue;
+        char *value = strchr(option, '=');
+        if (value)
+            *value++ = 0;
+        int r = set_net_option(net, option, value ? value : "", err);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+static const struct {
+    const char *word;
+    enum net_kind kind;
+    bool has_value;
+    const char *lacks; // what is missing if there is no value
+} net_words[] = {
+    {"tap=", NET_TAP, true, "no interface given"},
+    {"socket=", NET_SOCKET, true, "no path given"},
+    {"user", NET_USER, false, NULL},
+    {"none", NET_NONE, false, NULL},
+};
+
+// Any other word is the name of a network.
+static int config_options_take_name(struct net_config *net, const char **at, struct error *err)
+{
+    size_t length = strcspn(*at, ",");
+    net->kind = NET_NAMED;
+    net->interface = strndup(*at, length);
+    if (!net->interface)
+        return error_set(err, ENOMEM, "out of memory");
+    *at += length;
+    return network_name_is_valid(net->interface)
+               ? 0
+               : error_set(err, EINVAL,
+                           "not a network: use user, tap=INTERFACE, socket=PATH, none, or the "
+                           "NAME of a network that `ferry net create NAME` has made (for a "
+                           "bridge: `ferry net create NAME --bridge BRIDGE`)");
+}
+
+static int parse_net(struct net_config *net, const char *text, struct error *err)
+{
+    const char *at = NULL;
+    for (size_t i = 0; i < sizeof(net_words) / sizeof(net_words[0]) && !at; i++) {
+        size_t length = strlen(net_words[i].word);
+        if (strncmp(text, net_words[i].word, length) != 0)
+            continue;
+        at = text + length;
+        net->kind = net_words[i].kind;
+        size_t value = strcspn(at, ",");
+        if (!net_words[i].has_value && value > 0)
+            at = NULL; // a longer word
+        else if (net_words[i].has_value && !value)
+            return error_set(err, EINVAL, "%s", net_words[i].lacks);
+        else if (net_words[i].has_value && !(net->interface = strndup(at, value)))
+            return error_set(err, ENOMEM, "out of memory");
+        else
+            at += value;
+    }
+    int r = 0;
+    if (!at) {
+        at = text;
+        r = config_options_take_name(net, &at, err);
+    }
+    if (r || !*at)
+        return r;
+    char *options = strdup(at + 1);
+    r = options ? set_net_options(net, options, err) : error_set(err, ENOMEM, "out of memory");
+    free(options);
+    if (r == 0 && net->kind == NET_NONE)
+        r = error_set(err, EINVAL, "the network 'none' has no options");
+    return r;
+}
+
+int machine_config_add_net(struct machine_config *config, const char *text, struct error *err)
+{
+    struct net_config net = {.number = NUMBER_ANY, .queues = 1};
+    int r = parse_net(&net, text, err);
+    if (r) {
+        config_free_net(&net);
+        return error_prefix(err, "net '%s'", text);
+    }
+    return config_add_net(config, &net, err);
+}
+
+// Finds the network that forwards ports.
+static struct net_config *find_user_net(struct machine_config *config, struct error *err)
+{
+    if (!config->net_count && machine_config_add_net(config, "user", err) != 0)
+        return NULL;
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_USER)
+            return &config->nets[i];
+    error_set(err, EINVAL, "only the network 'user' forwards ports: add --net user");
+    return NULL;
+}
+
+// passt separates the address from the port with a slash. The last two colons, or the only one,
+// belong to ports, and IPv6 addresses have brackets.
+int machine_config_publish(struct machine_config *config, const char *text, struct error *err)
+{
+    char spec[PORT_FORWARD_SIZE + 8];
+    if ((size_t)snprintf(spec, sizeof(spec), "%s", text) >= sizeof(spec))
+        return error_set(err, EINVAL, "port '%.40s...': too long", text);
+    char *address = spec, *protocol = strrchr(spec, '/');
+    if (protocol)
+        *protocol++ = 0;
+    if (protocol && strcmp(protocol, "tcp") != 0 && strcmp(protocol, "udp") != 0)
+        return error_set(err, EINVAL, "port '%s': the protocol is tcp or udp", text);
+    char *bracket = *spec == '[' ? strstr(spec, "]:") : NULL;
+    char *colon = strchr(spec, ':');
+    if (bracket) {
+        address++;
+        *bracket = '/';
+        memmove(bracket + 1, bracket + 2, strlen(bracket + 2) + 1);
+    } else if (colon && strchr(colon + 1, ':')) {
+        *colon = '/';
+    }
+    struct net_config *net = find_user_net(config, err);
+    int r = net ? config_add_forward(net, protocol ? protocol : "tcp", address, err) : -err->code;
+    return r ? error_prefix(err, "port '%s'", text) : 0;
+}
+
+static int parse_cid(const char *text, uint32_t *cid, struct error *err)
+{
+    uint64_t n;
+    if (units_parse_number(text, UINT32_MAX - 1, &n) != 0 || n < VIRTIO_VSOCK_GUEST_CID_MIN)
+        return error_set(err, EINVAL, "cid: '%s' is not a number from %d to 4294967294", text,
+                         VIRTIO_VSOCK_GUEST_CID_MIN);
+    *cid = (uint32_t)n;
+    return 0;
+}
+
+int machine_config_set_vsock(void *to, const char *text, struct error *err)
+{
+    struct machine_config *config = to;
+    static const char path_key[] = ",socket=";
+    const char *path = strstr(text, path_key);
+    if (strncmp(text, "cid=", 4) != 0 || !path || !path[sizeof(path_key) - 1])
+        return error_set(err, EINVAL, "vsock '%s': must be cid=NUMBER,socket=PATH", text);
+    char *number = strndup(text + 4, (size_t)(path - text) - 4);
+    char *copy = strdup(path + sizeof(path_key) - 1);
+    int r = number && copy ? parse_cid(number, &config->vsock.cid, err)
+                           : error_set(err, ENOMEM, "out of memory");
+    free(number);
+    if (r) {
+        free(copy);
+        return error_prefix(err, "vsock '%s'", text);
+    }
+    free(config->vsock.socket);
+    config->vsock.socket = copy;
+    return 0;
+}

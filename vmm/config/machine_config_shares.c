@@ -1,0 +1,212 @@
+// The shared folders in a machine's description: the command line option, JSON and checks.
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "devices/virtio/virtio_fs.h"
+#include "vmm/config/machine_config_internal.h"
+
+#define TAG_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
+
+static void free_share(struct share_config *share)
+{
+    free(share->path);
+    free(share->tag);
+    free(share->mount);
+    *share = (struct share_config){0};
+}
+
+void config_clear_shares(struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->share_count; i++)
+        free_share(&config->shares[i]);
+    config->share_count = 0;
+}
+
+// Takes ownership of `share` and its strings, also on failure. Chooses a missing tag and place.
+static int add_share(struct machine_config *config, struct share_config *share, struct error *err)
+{
+    int r = 0;
+    if (config->share_count == MACHINE_SHARES_LIMIT)
+        r = error_set(err, EINVAL, "more than %d shared folders", MACHINE_SHARES_LIMIT);
+    if (!r && !share->tag && asprintf(&share->tag, "share%u", config->share_count) < 0)
+        r = error_set(err, ENOMEM, "out of memory");
+    if (!r && !share->mount && asprintf(&share->mount, "/mnt/%s", share->tag) < 0)
+        r = error_set(err, ENOMEM, "out of memory");
+    if (r) {
+        free_share(share);
+        return r;
+    }
+    config->shares[config->share_count++] = *share;
+    return 0;
+}
+
+// ---- the option ----
+
+// Splits DIR[:/PATH] in place.
+static int set_places(struct share_config *share, char *places, struct error *err)
+{
+    char *mount = strstr(places, ":/");
+    if (mount)
+        *mount++ = 0;
+    // Docker's spelling. As a part of the path, it would leave the folder writable.
+    const char *end = mount ? strrchr(mount, ':') : NULL;
+    if (end && (strcmp(end, ":ro") == 0 || strcmp(end, ":rw") == 0))
+        return error_set(err, EINVAL,
+                         "'%s' is not an option: the guest can write to the folder, unless ',ro' "
+                         "follows the path",
+                         end);
+    share->path = strdup(places);
+    share->mount = mount ? strdup(mount) : NULL;
+    if (!share->path || (mount && !share->mount))
+        return error_set(err, ENOMEM, "out of memory");
+    return 0;
+}
+
+int machine_config_add_share(void *to, const char *text, struct error *err)
+{
+    struct machine_config *config = to;
+    struct share_config share = {0};
+    const char *at = text;
+    char *places = config_take_text(&at);
+    int r = places ? set_places(&share, places, err) : error_set(err, ENOMEM, "out of memory");
+    free(places);
+    if (!r && strcmp(at, ",ro") == 0)
+        share.read_only = true;
+    else if (!r && *at)
+        r = error_set(err, EINVAL,
+                      "'%s' is no option of a shared folder (known: ro; a comma in a path is "
+                      "written twice)",
+                      at + 1);
+    if (!r && !*share.path)
+        r = error_set(err, EINVAL, "no folder given");
+    if (r)
+        free_share(&share);
+    else
+        r = add_share(config, &share, err);
+    return r ? error_prefix(err, "share '%s'", text) : 0;
+}
+
+// ---- JSON ----
+
+static int config_shares_read_key(struct share_config *share, const char *key, const json_t *value,
+                                  struct error *err)
+{
+    char **member = strcmp(key, "path") == 0    ? &share->path
+                    : strcmp(key, "tag") == 0   ? &share->tag
+                    : strcmp(key, "mount") == 0 ? &share->mount
+                                                : NULL;
+    // What `ferry inspect` says of a folder that the running machine has lost.
+    if (strcmp(key, "connected") == 0 || strcmp(key, "reason") == 0)
+        return 0;
+    if (strcmp(key, "read_only") == 0) {
+        share->read_only = json_is_true(value);
+        return json_is_boolean(value) ? 0
+                                      : error_set(err, EINVAL, "read_only: must be true or false");
+    }
+    if (!member)
+        return error_set(err, EINVAL, "'%s' is not a key that is known here", key);
+    if (!json_is_string(value))
+        return error_set(err, EINVAL, "%s: must be a string", key);
+    *member = strdup(json_string_value(value));
+    return *member ? 0 : error_set(err, ENOMEM, "out of memory");
+}
+
+static int read_share(struct machine_config *config, json_t *object, struct error *err)
+{
+    struct share_config share = {0};
+    const char *key;
+    json_t *value;
+    int r = json_is_object(object) ? 0 : error_set(err, EINVAL, "must be an object");
+    json_object_foreach(object, key, value)
+    {
+        if (!r)
+            r = config_shares_read_key(&share, key, value, err);
+    }
+    if (!r && !share.path)
+        r = error_set(err, EINVAL, "no path given");
+    if (!r)
+        return add_share(config, &share, err);
+    free_share(&share);
+    return r;
+}
+
+int config_read_shares(struct machine_config *config, const json_t *value, struct error *err)
+{
+    size_t i;
+    json_t *element;
+    if (!json_is_array(value))
+        return error_set(err, EINVAL, "must be an array");
+    config_clear_shares(config);
+    json_array_foreach(value, i, element)
+    {
+        if (read_share(config, element, err) != 0)
+            return error_prefix(err, "number %zu", i);
+    }
+    return 0;
+}
+
+json_t *config_write_shares(const struct machine_config *config)
+{
+    if (!config->share_count)
+        return json_null();
+    json_t *array = json_array();
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const struct share_config *share = &config->shares[i];
+        json_array_append_new(array, json_pack("{s:s, s:s, s:s, s:b}", "path", share->path, "tag",
+                                               share->tag, "mount", share->mount, "read_only",
+                                               share->read_only));
+    }
+    return array;
+}
+
+// ---- checks ----
+
+static int check_share(const struct share_config *share, struct error *err)
+{
+    size_t tag = strlen(share->tag);
+    if (!*share->path)
+        return error_set(err, EINVAL, "a shared folder has no path");
+    if (tag == 0 || tag > VIRTIO_FS_TAG_LIMIT || strspn(share->tag, TAG_CHARACTERS) != tag)
+        return error_set(err, EINVAL,
+                         "share '%s': the tag '%s' must have 1 to %d letters, digits, '.', '_' or "
+                         "'-'",
+                         share->path, share->tag, VIRTIO_FS_TAG_LIMIT);
+    // Control characters have no place in the files that mount the folder in the guest.
+    bool control = false;
+    for (const char *c = share->mount; *c; c++)
+        control = control || (unsigned char)*c < ' ' || *c == 0x7f;
+    if (share->mount[0] != '/' || !share->mount[1] || control)
+        return error_set(err, EINVAL,
+                         "share '%s': '%s' is no place in the guest (an absolute path of a "
+                         "directory, as /srv)",
+                         share->path, share->mount);
+    return 0;
+}
+
+int config_check_shares(const struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const struct share_config *a = &config->shares[i];
+        int r = check_share(a, err);
+        if (r)
+            return r;
+        for (unsigned j = 0; j < i; j++) {
+            const struct share_config *b = &config->shares[j];
+            bool same_tag = strcmp(a->tag, b->tag) == 0;
+            if (same_tag || strcmp(a->mount, b->mount) == 0)
+                return error_set(err, EINVAL, "the shared folders '%s' and '%s' have the same %s",
+                                 b->path, a->path, same_tag ? "tag" : "place in the guest");
+        }
+    }
+    return 0;
+}
+
+int machine_config_check_no_shares(const struct machine_config *config, const char *what,
+                                   struct error *err)
+{
+    if (!config->share_count)
+        return 0;
+    return error_set(err, ENOTSUP, "%s: it uses the folder '%s' of one host (--share)", what,
+                     config->shares[0].path);
+}

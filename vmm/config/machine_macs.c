@@ -1,0 +1,93 @@
+// MAC addresses of new machines.
+//
+// An address depends on the machine's name, so that a machine that is made again has the same
+// address, and gets the same one by DHCP. Two hosts often have machines of one name. So it also
+// depends on a random number of the data directory, and on the host's /etc/machine-id, because the
+// directory may be in an image from which hosts are made. The description keeps the address.
+// Descriptions without one are of version 0.1.0, which used only the name.
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/files/data_dir.h"
+#include "base/files/replace_file.h"
+#include "base/hex.h"
+#include "base/ids.h"
+#include "devices/net/net_mac.h"
+#include "vmm/config/machine_config.h"
+
+enum { SEED_DIGITS = 32 };
+#define SEED_FILE "mac-seed"
+
+static void machine_macs_read_line(const char *path, char *line, size_t size)
+{
+    FILE *file = fopen(path, "re");
+    line[0] = 0;
+    if (file && fgets(line, (int)size, file))
+        line[strcspn(line, "\n")] = 0;
+    if (file)
+        fclose(file);
+}
+
+// Reads the number of the data directory, or makes it. Without a directory, each machine gets
+// another number.
+static void read_seed(char seed[SEED_DIGITS + 1])
+{
+    char directory[PATH_MAX], path[PATH_MAX + 16];
+    uint8_t bytes[SEED_DIGITS / 2] = {0};
+    bool has_directory = data_dir_path("", directory, NULL) == 0 && data_dir_create(directory) == 0;
+    snprintf(path, sizeof(path), "%s/" SEED_FILE, directory);
+    if (has_directory)
+        machine_macs_read_line(path, seed, SEED_DIGITS + 1);
+    if (has_directory && strlen(seed) == SEED_DIGITS)
+        return;
+    random_bytes(bytes, sizeof(bytes));
+    hex_format(bytes, sizeof(bytes), seed);
+    if (has_directory)
+        replace_file_in(directory, SEED_FILE, seed, 0600);
+}
+
+void machine_config_choose_macs(struct machine_config *config)
+{
+    static const uint8_t none[6];
+    char seed[SEED_DIGITS + 1] = "", host[64], text[sizeof(seed) + sizeof(host) + NAME_LIMIT + 2];
+    for (unsigned i = 0; i < config->net_count; i++) {
+        struct net_config *net = &config->nets[i];
+        if (net->kind == NET_NONE || memcmp(net->mac, none, sizeof(none)) != 0)
+            continue;
+        if (!seed[0]) {
+            read_seed(seed);
+            machine_macs_read_line("/etc/machine-id", host, sizeof(host));
+            snprintf(text, sizeof(text), "%s %s %s", seed, host, config->name);
+        }
+        net_mac_derive(text, net->number, net->mac);
+    }
+}
+
+int machine_config_add_macs(struct machine_config *config, struct error *err)
+{
+    static const uint8_t none[6];
+    for (unsigned i = 0; i < config->net_count; i++) {
+        struct net_config *net = &config->nets[i];
+        struct uuid id;
+        char text[UUID_TEXT_SIZE];
+        if (net->kind == NET_NONE || memcmp(net->mac, none, sizeof(none)) != 0)
+            continue;
+        if (uuid_generate_random(&id) != 0)
+            return error_set(err, EIO, "this host gives no random bytes for a network address");
+        net_mac_derive(uuid_format(&id, text), 0, net->mac);
+    }
+    return 0;
+}
+
+void machine_config_rename(struct machine_config *config, const char *name)
+{
+    if (strcmp(config->name, name) == 0)
+        return;
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind != NET_NONE)
+            machine_config_net_mac(config, i, config->nets[i].mac);
+    snprintf(config->name, sizeof(config->name), "%s", name);
+}

@@ -1,0 +1,39 @@
+// The CPUID table of a vCPU (Intel SDM vol. 2, CPUID; AMD APM vol. 3, appendix E).
+//
+// The table is a pure function of KVM's supported features, the CPU model and the number of vCPUs,
+// so it can be tested without KVM. Topology: one package, one core for each vCPU, one thread for
+// each core. The APIC ID is the vCPU's index. The leaves 1, 4, 0xb, 0x80000008, 0x8000001d and
+// 0x8000001e must agree on this.
+#pragma once
+
+#include <linux/kvm.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "vmm/cpu/cpu_model.h"
+#include "vmm/cpu/kvm.h"
+
+enum { CPUID_ENTRIES_LIMIT = 256 };
+
+struct cpuid_table {
+    uint32_t count;
+    struct kvm_cpuid_entry2 entries[CPUID_ENTRIES_LIMIT];
+};
+
+// Reads what this host's KVM supports (KVM_GET_SUPPORTED_CPUID).
+int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err);
+// Sets the CPUID of a vCPU. Call it before setting registers, because KVM checks them against the
+// CPUID.
+int cpuid_set(int vcpu_fd, const struct cpuid_table *table);
+// Builds the table that all vCPUs share, without the APIC ID. Returns -ENOTSUP with a message that
+// names the feature if the model has a feature that the host lacks.
+int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *model, unsigned cpus,
+                bool tsc_deadline, struct cpuid_table *table, struct error *err);
+// Sets the APIC ID in all leaves that contain it.
+void cpuid_set_apic_id(struct cpuid_table *table, uint32_t apic_id);
+
+// Checks whether this host can run a machine whose CPUID table `wanted` comes from another host.
+// The vendor must be the same, and this host must support each feature. Returns 0, or -ENOTSUP with
+// a message that names what is missing.
+int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supported,
+                bool tsc_deadline, struct error *err);

@@ -1,0 +1,66 @@
+// Helper processes do what a sandboxed machine can no longer do: open sockets and start programs by
+// name. A helper is forked before the machine enters its sandbox and knows only what it got then.
+// It ends when the machine's end of its socket closes. It inherits no other descriptor, because a
+// disk's lock would survive in it.
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/error.h"
+#include "base/sandbox/sandbox.h"
+
+enum { HELPER_EXTRA_FD = 4 };
+
+// Runs body(socket, opaque) in a new process, which ends when `body` returns. *socket is the
+// machine's end: SOCK_SEQPACKET, close-on-exec and non-blocking. Call this before the process
+// starts threads. The helper gets `extra_fd` (-1 for none) as HELPER_EXTRA_FD. The caller does not
+// wait for the process. Returns 0 or -errno with a message.
+int helper_start(const char *name, void (*body)(int socket, const void *opaque), const void *opaque,
+                 int extra_fd, int *socket, struct error *err);
+// Sends a message with a descriptor (-1 for none). Returns 0 or -errno.
+int helper_send(int socket, const void *message, size_t length, int fd);
+// Confines a helper that others could take over by what they send. It keeps its sockets and can
+// make new ones, can open files only at `places`, and can't start processes or touch others. Its
+// later threads inherit this.
+int helper_drop_rights(const struct sandbox_places *places, struct error *err);
+// Waits until a helper that provides connections has the first one, and leaves it in the socket.
+// Returns -ENOTCONN with the helper's message if there is none, or -ETIMEDOUT.
+int helper_await_connection(int socket, int limit_ms, struct error *err);
+
+// Starts the helper of virtio-vsock, which connects to PATH_PORT on request
+// (devices/virtio/virtio_vsock.h).
+int helper_vsock_start(const char *path, int *socket, struct error *err);
+
+// The helpers below serve networks over a stream (devices/net/net_stream.h). Each provides a
+// connection and, when that has ended, the next one.
+//
+// helper_passt_check() returns -ENOENT with a message if passt is not installed, and
+// helper_passt_start() does so, too. It starts passt for each connection. `forwards` has entries
+// "tcp=SPEC" or "udp=SPEC", separated by commas, and `allow` is a list for net_reach_parse(). Both
+// may be NULL. With `at_once` it also fails if passt cannot have its ports now; otherwise the
+// helper tries again until they are free.
+int helper_passt_check(struct error *err);
+int helper_passt_start(const char *forwards, const char *allow, bool at_once, int *socket,
+                       struct error *err);
+// Uses a Unix socket. Connects to it and tries again until there is a listener, or listens itself.
+int helper_stream_start(const char *path, bool listens, int *socket, struct error *err);
+// Does the same for a disk of an NBD server (devices/block/block_nbd.h). Returns -EINVAL with a
+// message if `address` is invalid. The helper reports why there is no connection.
+int helper_nbd_start(const char *address, int *socket, struct error *err);
+// Serves an image of a Ceph cluster to the machine, as an NBD server does
+// (vmm/helpers/helper_rbd.c), and waits until it is open. With `lock`, a writable image is locked
+// at once, or this fails. Without it, the image is locked before the first write, or by its guard.
+int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err);
+// Makes the process behind `socket` the disk's guard. Returns the socket for disk_epoch_claim().
+int helper_rbd_guard(int socket, struct error *err);
+
+// If root runs the machine, virtiofsd acts as the users of the guest. For another user it can only
+// act as that one, who has this user and group ID in the guest.
+enum { HELPER_SHARE_USER = 1000 };
+// Returns -ENOENT with a message if virtiofsd is not installed.
+int helper_share_check(struct error *err);
+// Starts virtiofsd for the folder at `path`. Returns the vhost-user connection to it, and the
+// helper's socket, which reports why virtiofsd has ended (devices/virtio/fs_server.h).
+int helper_share_start(const char *path, bool read_only, int *connection, int *socket,
+                       struct error *err);

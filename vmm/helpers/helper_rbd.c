@@ -1,0 +1,265 @@
+// The process beside a machine that serves an image of Ceph to it, and claims the image.
+//
+// A thread serves the machine's connection. The main thread answers what the machine asks of a disk
+// guard: this process is the disk's guard itself, because Ceph gives the lock to the client that
+// writes. Without a guard's socket no cluster manages the machine. Then the image is locked at the
+// start or, if the machine comes from another host that still has the lock, before the first write.
+#include <errno.h>
+#include <linux/capability.h>
+#include <linux/landlock.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/control/descriptor_message.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/rbd_library.h"
+#include "devices/block/rbd_server.h"
+#include "vmm/disk_epoch.h"
+#include "vmm/helpers/helper.h"
+
+enum {
+    OPEN_MS = 30000,      // for connecting to the cluster and opening the image
+    ANSWER_MS = 10000,    // for Ceph to end the requests in flight
+    LAST_REQUESTS_S = 60, // the same, after the machine's end
+    FIRST_LOCK_S = 30,    // for the source of a migration to end
+    PAUSE_MS = 100,
+};
+
+struct rbd_helper {
+    struct rbd_image image;
+    struct rbd_server server;
+    bool lock; // at once
+    atomic_bool is_refused;
+    int control, guard; // sockets to the machine; guard: -1 for none
+    uint64_t claimed;   // the machine's last epoch for this image
+};
+
+static void helper_rbd_tell(const struct rbd_helper *h, const char *text)
+{
+    helper_send(h->control, text, strlen(text), -1);
+}
+
+static void on_refused(void *opaque)
+{
+    struct rbd_helper *h = opaque;
+    if (!atomic_exchange(&h->is_refused, true)) // not for each request
+        helper_rbd_tell(h, "Ceph refuses its writes: another owner has the image");
+}
+
+// ---- the machine's connection ----
+
+static void *serve_connections(void *opaque)
+{
+    struct rbd_helper *h = opaque;
+    const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
+    int ends[2];
+    while (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0) {
+        int r = helper_send(h->control, "c", 1, ends[1]);
+        close(ends[1]);
+        if (r < 0) { // the machine has ended
+            close(ends[0]);
+            break;
+        }
+        rbd_server_run(&h->server, ends[0]);
+        nanosleep(&pause, NULL);
+    }
+    return NULL;
+}
+
+// Locks the image for a machine that has come from another host, where its process may not have
+// ended yet.
+static void lock_for_write(void *opaque)
+{
+    struct rbd_helper *h = opaque;
+    const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
+    uint64_t end = clock_monotonic_ns() + FIRST_LOCK_S * NSEC_PER_SEC;
+    struct error err = {0};
+    int r;
+    while ((r = rbd_image_lock(&h->image, &err)) == -EAGAIN && clock_monotonic_ns() < end)
+        nanosleep(&pause, NULL);
+    if (r < 0)
+        helper_rbd_tell(h, err.message);
+    else
+        rbd_server_continue(&h->server, true);
+}
+
+// ---- the guard ----
+
+static void helper_rbd_claim(struct rbd_helper *h, const struct disk_guard_request *request)
+{
+    struct disk_guard_answer answer = {.id = request->id};
+    struct error *err = &answer.error;
+    int r = rbd_server_suspend(&h->server, ANSWER_MS)
+                ? rbd_image_claim(&h->image, &request->uuid, request->epoch,
+                                  disk_epoch_most(request->epoch, request->most, h->claimed),
+                                  request->create, err)
+                : error_set(err, EAGAIN, "Ceph has not answered earlier requests yet");
+    if (r < 0)
+        error_prefix(err, "disk 'rbd:%s/%s'", h->image.address.pool, h->image.address.image);
+    if (r < 0 && r != -EAGAIN)
+        rbd_image_unlock(&h->image);
+    if (r == 0) {
+        h->claimed = request->epoch;
+        h->is_refused = false;
+    }
+    rbd_server_continue(&h->server, r == 0);
+    send(h->guard, &answer, sizeof(answer), MSG_NOSIGNAL);
+}
+
+static void helper_rbd_release(struct rbd_helper *h)
+{
+    // Otherwise the lock stays, and the next owner takes it, which also keeps away what is in
+    // flight.
+    if (rbd_server_suspend(&h->server, ANSWER_MS))
+        rbd_image_unlock(&h->image);
+    rbd_server_continue(&h->server, false);
+}
+
+static void close_guard(struct rbd_helper *h)
+{
+    if (h->guard >= 0)
+        close(h->guard);
+    h->guard = -1;
+}
+
+static void serve_guard(struct rbd_helper *h)
+{
+    struct disk_guard_request request;
+    if (!disk_guard_receive(h->guard, &request))
+        close_guard(h);
+    else if (request.action == DISK_GUARD_CLAIM)
+        helper_rbd_claim(h, &request);
+    else
+        helper_rbd_release(h);
+}
+
+// Takes the guard's socket. Returns false when the machine has ended or has removed the disk.
+static bool receive_guard(struct rbd_helper *h)
+{
+    char text[1];
+    int fd = -1;
+    ssize_t n = descriptor_message_receive(h->control, text, sizeof(text), &fd, 0);
+    if (n <= 0)
+        return false;
+    close_guard(h);
+    h->guard = fd;
+    rbd_server_have_guard(&h->server); // before its first claim the machine writes nothing
+    return true;
+}
+
+static void serve_machine(struct rbd_helper *h)
+{
+    for (;;) {
+        struct pollfd sockets[2] = {{.fd = h->control, .events = POLLIN},
+                                    {.fd = h->guard, .events = POLLIN}};
+        if (poll(sockets, 2, -1) < 0)
+            continue;
+        if (sockets[1].revents)
+            serve_guard(h);
+        if (sockets[0].revents && !receive_guard(h))
+            return;
+    }
+}
+
+// ---- the process ----
+
+#define READ  (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR)
+#define WRITE (READ | LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_MAKE_REG)
+
+// Ceph's servers could take this process over. So it can't change files, except Ceph's logs and
+// sockets, and can't touch other processes. It can read files, because Ceph's configuration says
+// where the keyring is. Threads inherit this, so it comes before librbd.
+static int helper_rbd_drop_rights(struct error *err)
+{
+    static const struct sandbox_readable places[] = {
+        {"/", READ},
+        {"/dev/null", LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE},
+        {"/var/log/ceph", WRITE},
+        {"/run/ceph", WRITE | LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_REMOVE_FILE},
+        {0}};
+    // The keyring and the logs may belong to Ceph's own user.
+    const struct sandbox_places sandbox = {.readable = places,
+                                           .keeps_network = true,
+                                           .capabilities =
+                                               1 << CAP_DAC_OVERRIDE | 1 << CAP_DAC_READ_SEARCH};
+    return helper_drop_rights(&sandbox, err);
+}
+
+static int helper_rbd_prepare(struct rbd_helper *h, struct error *err)
+{
+    int r = helper_rbd_drop_rights(err);
+    if (r == 0)
+        r = rbd_library_load(err);
+    if (r == 0)
+        r = rbd_image_open(&h->image, err);
+    if (r == 0 && h->lock && !h->image.read_only)
+        r = rbd_image_lock(&h->image, err);
+    return r;
+}
+
+static void helper_rbd_serve(int control, const void *opaque)
+{
+    struct rbd_helper h = *(const struct rbd_helper *)opaque;
+    struct error err = {0};
+    struct timespec limit;
+    pthread_t thread;
+    h.control = control;
+    if (helper_rbd_prepare(&h, &err) < 0) {
+        helper_rbd_tell(&h, err.message);
+        return;
+    }
+    rbd_server_init(&h.server, &h.image);
+    h.server.may_write = h.lock;
+    h.server.locks_itself = true;
+    h.server.lock = lock_for_write;
+    h.server.refused = on_refused;
+    h.server.opaque = &h;
+    if (pthread_create(&thread, NULL, serve_connections, &h) != 0)
+        return;
+    serve_machine(&h);
+    // The machine has closed its connection, and the thread ends with the last request. If Ceph
+    // doesn't answer in time, the lock stays with this client, and the next owner takes it.
+    clock_gettime(CLOCK_MONOTONIC, &limit);
+    limit.tv_sec += LAST_REQUESTS_S;
+    if (pthread_clockjoin_np(thread, NULL, CLOCK_MONOTONIC, &limit) != 0)
+        return;
+    rbd_image_unlock(&h.image);
+    rbd_image_close(&h.image);
+}
+
+int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err)
+{
+    struct rbd_helper h = {.image.read_only = read_only, .lock = lock, .guard = -1};
+    int r = rbd_address_parse(path, &h.image.address, err);
+    if (r == 0)
+        r = helper_start("ferry-rbd", helper_rbd_serve, &h, -1, socket, err);
+    if (r < 0)
+        return r;
+    r = helper_await_connection(*socket, OPEN_MS, err);
+    if (r < 0) {
+        error_prefix(err, "disk '%s'", path);
+        close(*socket);
+        *socket = -1;
+    }
+    return r;
+}
+
+int helper_rbd_guard(int socket, struct error *err)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "a socket to the disk's guard");
+    int r = helper_send(socket, "g", 1, ends[1]);
+    close(ends[1]);
+    if (r == 0)
+        return ends[0];
+    close(ends[0]);
+    return error_set(err, -r, "the process of a disk of Ceph has ended");
+}

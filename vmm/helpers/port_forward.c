@@ -1,0 +1,121 @@
+#include "vmm/helpers/port_forward.h"
+
+#include <arpa/inet.h>
+#include <ctype.h>
+#include <errno.h>
+#include <netinet/in.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+// Parses PORT[-PORT] and advances *text. Returns false if the text is no valid port or range.
+static bool port_forward_read_range(const char **text, uint16_t *first, uint16_t *last)
+{
+    unsigned long numbers[2] = {0};
+    for (int i = 0; i < 2; i++) {
+        char *end;
+        if (!isdigit((unsigned char)**text))
+            return false;
+        numbers[i] = strtoul(*text, &end, 10);
+        *text = end;
+        if (numbers[i] < 1 || numbers[i] > UINT16_MAX)
+            return false;
+        if (i == 0 && *end != '-') {
+            numbers[1] = numbers[0];
+            break;
+        }
+        if (i == 0)
+            ++*text;
+    }
+    *first = (uint16_t)numbers[0];
+    *last = (uint16_t)numbers[1];
+    return *first <= *last;
+}
+
+int port_forward_parse(const char *text, struct port_forward *forward, struct error *err)
+{
+    *forward = (struct port_forward){0};
+    const char *at = text, *slash = strchr(text, '/');
+    if (slash) {
+        size_t length = strcspn(text, "%/");
+        if (!length)
+            return error_set(err, EINVAL, "'%s': the address is missing", text);
+        if ((size_t)(slash - text) >= sizeof(forward->address))
+            return error_set(err, EINVAL, "'%s': the address is too long", text);
+        memcpy(forward->address, text, length);
+        struct in6_addr address;
+        if (inet_pton(AF_INET, forward->address, &address) != 1 &&
+            inet_pton(AF_INET6, forward->address, &address) != 1)
+            return error_set(err, EINVAL, "'%s': '%s' is no IP address", text, forward->address);
+        at = slash + 1;
+    }
+    if (strcmp(at, "all") == 0 || strcmp(at, "auto") == 0 || strcmp(at, "none") == 0)
+        return 0;
+    bool excludes = *at == '~';
+    uint16_t first, last, guest_first, guest_last;
+    at += excludes;
+    bool fits = port_forward_read_range(&at, &first, &last);
+    if (fits && *at == ':' && !excludes) {
+        at++;
+        fits = port_forward_read_range(&at, &guest_first, &guest_last) &&
+               guest_last - guest_first == last - first;
+    }
+    if (!fits || *at)
+        return error_set(err, EINVAL,
+                         "'%s' is no port to forward: HOSTPORT[:GUESTPORT], each from 1 to 65535, "
+                         "or two ranges of the same length",
+                         text);
+    if (!excludes) {
+        forward->first = first;
+        forward->last = last;
+    }
+    return 0;
+}
+
+int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET};
+    const int on = 1;
+    // Checks only IPv4 addresses and ports that are numbers. For others, passt itself reports ports
+    // in use.
+    if (forward->first == 0 ||
+        (forward->address[0] && inet_pton(AF_INET, forward->address, &address.sin_addr) != 1))
+        return 0;
+    for (unsigned port = forward->first; port <= forward->last; port++) {
+        int fd = socket(AF_INET, (tcp ? SOCK_STREAM : SOCK_DGRAM) | SOCK_CLOEXEC, 0);
+        if (fd < 0)
+            return 0;
+        address.sin_port = htons((uint16_t)port);
+        if (tcp) // connections that have ended do not block the port
+            setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
+        bool taken =
+            bind(fd, (struct sockaddr *)&address, sizeof(address)) < 0 && errno == EADDRINUSE;
+        close(fd);
+        if (taken)
+            return error_set(err, EADDRINUSE, "%s port %u of this host is already in use",
+                             tcp ? "TCP" : "UDP", port);
+    }
+    return 0;
+}
+
+int port_forwards_check_free(const char *forwards, struct error *err)
+{
+    while (forwards && *forwards) {
+        char spec[PORT_FORWARD_SIZE + 4];
+        size_t length = strcspn(forwards, ",");
+        struct port_forward forward;
+        if (length < sizeof(spec)) {
+            memcpy(spec, forwards, length);
+            spec[length] = 0;
+            bool tcp = strncmp(spec, "tcp=", 4) == 0;
+            int r = length > 4 ? port_forward_parse(spec + 4, &forward, err) : 0;
+            if (!r && length > 4)
+                r = port_forward_check_free(&forward, tcp, err);
+            if (r)
+                return r;
+        }
+        forwards += length + (forwards[length] == ',');
+    }
+    return 0;
+}

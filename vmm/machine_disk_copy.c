@@ -1,0 +1,94 @@
+// Reads the disks of a running machine, for a copy on another host (migrate/disk_sender.h).
+#include <errno.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "devices/virtio/virtio_blk.h"
+#include "vmm/machine_internal.h"
+#include "vmm/machine_migration.h"
+
+enum { PAGE = 4096 };
+
+bool machine_disk_can_be_copied(struct machine *m, unsigned index)
+{
+    // The copy is a file, which has sectors of 512 bytes unless the description names others.
+    const struct block_backend *disk = m->disks[index];
+    return disk->ops->find &&
+           (disk->logical_block_size == 512 || m->config.disks[index].sector_size);
+}
+
+void machine_disk_track(struct machine *m, unsigned index, struct block_changes *changes,
+                        uint64_t bytes_per_second)
+{
+    virtio_blk_track(machine_devices_find_disk(m, m->config.disks[index].number), changes,
+                     bytes_per_second);
+}
+
+// Finds the next part of the disk that may have data, from `offset` on. Returns false if there is
+// none. A hole of the file reads as zero.
+static bool find_data(const struct block_backend *disk, uint64_t *offset, uint64_t *length)
+{
+    while (*offset < disk->size) {
+        uint64_t run = disk->size - *offset;
+        int fd = disk->ops->find(disk, BLOCK_IN_IMAGE, *offset, &run);
+        off_t data = fd < 0 ? -1 : lseek(fd, (off_t)*offset, SEEK_DATA);
+        if (fd >= 0 && data < 0 && errno != ENXIO)
+            data = (off_t)*offset; // the file system doesn't say
+        if (data < 0 || (uint64_t)data >= *offset + run) {
+            *offset += run;
+            continue;
+        }
+        off_t hole = lseek(fd, data, SEEK_HOLE);
+        uint64_t end = *offset + run;
+        *offset = (uint64_t)data;
+        *length = (hole > data && (uint64_t)hole < end ? (uint64_t)hole : end) - *offset;
+        return true;
+    }
+    return false;
+}
+
+void machine_disk_mark_data(struct machine *m, unsigned index, struct block_changes *changes)
+{
+    uint64_t length;
+    for (uint64_t at = 0; find_data(m->disks[index], &at, &length); at += length)
+        block_changes_mark(changes, at, length);
+}
+
+uint64_t machine_disk_data(struct machine *m, unsigned index)
+{
+    uint64_t length, sum = 0;
+    for (uint64_t at = 0; find_data(m->disks[index], &at, &length); at += length)
+        sum += length;
+    return sum;
+}
+
+int machine_file_read(int fd, uint8_t *buffer, size_t length, uint64_t offset)
+{
+    size_t whole = (length + PAGE - 1) / PAGE * PAGE;
+    for (size_t done = 0; done < length;) {
+        ssize_t n = pread(fd, buffer + done, whole - done, (off_t)(offset + done));
+        if (n <= 0 && !(n < 0 && errno == EINTR))
+            return n < 0 ? -errno : -EIO;
+        done += n > 0 ? (size_t)n : 0;
+    }
+    return 0;
+}
+
+int machine_disk_read(struct machine *m, unsigned index, uint8_t *buffer, size_t length,
+                      uint64_t offset, struct error *err)
+{
+    const struct block_backend *disk = m->disks[index];
+    int r = 0;
+    for (size_t done = 0; done < length && r == 0;) {
+        uint64_t run = length - done;
+        int fd = disk->ops->find(disk, BLOCK_IN_IMAGE, offset + done, &run);
+        if (fd < 0)
+            memset(buffer + done, 0, run);
+        else
+            r = machine_file_read(fd, buffer + done, run, offset + done);
+        done += run;
+    }
+    return r < 0 ? error_set_errno(err, -r, "reading disk '%s' to copy it",
+                                   m->config.disks[index].path)
+                 : 0;
+}

@@ -1,0 +1,49 @@
+// Which addresses a guest may reach through its host: the rule behind `--net user,allow=...`.
+//
+// Addresses have 16 bytes. IPv4 ones are in the mapped form, ::ffff:a.b.c.d.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+
+enum {
+    NET_REACH_RANGES = 32,
+    NET_REACH_TEXT = 64, // limit of one entry, with its terminating zero
+    NET_ADDRESS_SIZE = 16,
+};
+
+struct net_range {
+    uint8_t address[NET_ADDRESS_SIZE];
+    uint8_t bits; // length of the prefix
+};
+
+struct net_reach {
+    bool internet; // public addresses
+    bool private;  // private networks, such as 10.0.0.0/8 and fd00::/8
+    bool host;     // the host's own addresses, except loopback
+    unsigned range_count;
+    struct net_range ranges[NET_REACH_RANGES]; // may also name link-local and metadata addresses
+};
+
+// Public and private addresses.
+extern const struct net_reach net_reach_default;
+
+// Adds an entry: "internet", "private", "host", "none", an address or a network such as
+// "10.1.0.0/16". Returns 0, or -errno with a message.
+int net_reach_add(struct net_reach *reach, const char *entry, struct error *err);
+// Does so for a list with commas. An empty list, or NULL, is the default.
+int net_reach_parse(struct net_reach *reach, const char *list, struct error *err);
+// Whether the rule names an address. Loopback, multicast and unspecified addresses are never
+// allowed. The caller finds out whether the address is the host's own, which needs `host`, too.
+bool net_reach_allows(const struct net_reach *reach, const uint8_t address[NET_ADDRESS_SIZE]);
+// Whether the rule allows nothing that net_reach_default refuses.
+bool net_reach_is_usual(const struct net_reach *reach);
+// Writes an IPv4 address in its 16-byte form.
+void net_address_map(const uint8_t ipv4[4], uint8_t address[NET_ADDRESS_SIZE]);
+bool net_address_is_ipv4(const uint8_t address[NET_ADDRESS_SIZE]);
+// Whether a router may send packets for this IPv6 address on to an IPv4 address (NAT64). Returns
+// that one.
+bool net_address_translate(const uint8_t address[NET_ADDRESS_SIZE],
+                           uint8_t translated[NET_ADDRESS_SIZE]);

@@ -1,0 +1,103 @@
+// The runtime directory contains the files of all machines of one user on this host.
+//
+//   DIR/.lock            held for moments, while machines are added or removed
+//   DIR/.cpu-board       the shared run queue of all machines with the CPU backend "own"
+//   DIR/NAME/lock        locked by the machine's process while it lives
+//   DIR/NAME/control.sock, console.sock, log, console.log
+//   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
+//   DIR/NAME/restart     locked by a process that will start the machine again (host/life/keeper.h)
+//   DIR/NAME/exit.json   how the last run ended; missing if a signal ended the process
+//
+// All locks are OFD locks. The kernel releases them when the process ends, in whatever way, and
+// they can be checked without taking them. Only NAME/lock shows whether a machine is alive: if no
+// process holds it, the machine is dead, whatever other files exist. NAME/lock is taken and NAME is
+// removed only under DIR/.lock. So a directory is never removed while a process has just locked it.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <sys/types.h>
+
+#include "base/error.h"
+#include "base/ids.h"
+
+#define RUNTIME_DIR_OF_ROOT "/run/ferry"
+
+struct runtime_dir {
+    int fd;
+    char path[PATH_MAX];
+};
+
+// Opens `path`. If `path` is NULL, uses the first of these that applies: $FERRY_RUNTIME_DIR,
+// /run/ferry for root, $XDG_RUNTIME_DIR/ferry, /tmp/ferry-UID. Creates the directory if it does not
+// exist. Refuses a directory that belongs to another user, or to which other users may write.
+// Returns 0 or -errno with a message.
+int runtime_dir_open(struct runtime_dir *dir, const char *path, struct error *err);
+void runtime_dir_close(struct runtime_dir *dir);
+// Opens the run queue that machines share (vmm/sched/run_queue.h), and creates it if it does not
+// exist. Returns a descriptor, or -errno with a message.
+int runtime_dir_open_run_queue(const struct runtime_dir *dir, struct error *err);
+
+// The directory of one machine, held by the machine's process.
+struct runtime_machine {
+    int fd;      // the directory
+    int lock_fd; // locked; the name is free when this is closed or the process ends
+    char name[NAME_LIMIT + 1];
+    char path[PATH_MAX];
+};
+
+// Creates the directory for `name` and locks it. Removes the files that a dead machine with this
+// name left. An empty name is replaced by a new one: "vm-" and six letters or digits. Returns 0,
+// -EEXIST if a machine with this name is running, or another -errno; with a message.
+int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
+                          struct runtime_machine *machine, struct error *err);
+// Opens a file of the machine. New files have mode 0600. Returns the descriptor, or -errno with a
+// message.
+int runtime_machine_open(const struct runtime_machine *machine, const char *file, int flags,
+                         struct error *err);
+// Makes `user` the owner of the directory and its files. The machine's process will run as that
+// user.
+int runtime_machine_give(const struct runtime_machine *machine, uid_t user, struct error *err);
+// Writes the path of a file or socket of the machine to `out`, which has PATH_MAX bytes. Returns
+// `out`.
+char *runtime_machine_path(const struct runtime_machine *machine, const char *file, char *out);
+// Writes exit.json atomically: readers see all of it or none. If the disk is full, leaves out
+// "crash_report" and uses the space that runtime_machine_claim() has reserved.
+int runtime_machine_write_exit(const struct runtime_machine *machine, const json_t *status,
+                               struct error *err);
+// Removes the sockets and frees the name. The other files remain for `ferry logs` and `ferry ps
+// -a`. With `forget`, removes all files. If `dir` was closed, because the machine is in its
+// sandbox, an empty directory remains, and the next command that finds it removes it.
+void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machine *machine,
+                             bool forget);
+
+// ---- access to machines from outside ----
+
+// Whether the machine's process is alive: 1 or 0. Returns -ENOENT if there is no such machine, or
+// another -errno if the answer is unknown (no free descriptors, for example).
+int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name);
+// Calls visit() for each machine in the order of their names, including dead ones, until it returns
+// non-zero. Returns 0, the result of visit(), or -errno with a message.
+int runtime_dir_list(const struct runtime_dir *dir,
+                     int (*visit)(const char *name, bool alive, void *opaque), void *opaque,
+                     struct error *err);
+// Writes the path of a machine's file to `out`, which has PATH_MAX bytes. Returns 0 or
+// -ENAMETOOLONG.
+int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char *file, char *out);
+// Returns the contents of exit.json as a new object, or NULL if it does not exist or cannot be
+// read.
+json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
+// Describes how a machine without exit.json died, in `out` of RUNTIME_DEATH_SIZE bytes: "died: "
+// with the fatal signal that its log contains (base/fatal_signal.h), or the likely reasons if the
+// log contains none.
+enum { RUNTIME_DEATH_SIZE = 400 };
+void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out);
+// Removes a dead machine. Returns 0, -ENOENT, or -EBUSY if it is running; with a message.
+int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err);
+
+// Caches facts about this host that are slow to determine. They are valid until the host reboots.
+// runtime_dir_recall() fills `value`, which has `size` bytes, and returns false if the fact is
+// unknown.
+bool runtime_dir_recall(const struct runtime_dir *dir, const char *fact, char *value, size_t size);
+void runtime_dir_remember(const struct runtime_dir *dir, const char *fact, const char *value);
