@@ -8,7 +8,7 @@
 #include <bsd/sys/queue.h>
 #include <uv.h>
 
-#include "api/stream.h"
+#include "api/streams/stream.h"
 #include "cluster/agent/host_lease.h"
 
 struct confirmation;

@@ -12,7 +12,7 @@
 #include <bsd/sys/queue.h>
 
 #include "api/api.h"
-#include "api/stream.h"
+#include "api/streams/stream.h"
 #include "base/tls/tls.h"
 #include "store/net/connection.h"
 

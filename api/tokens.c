@@ -7,8 +7,8 @@
 #include "api/audit.h"
 #include "api/methods.h"
 #include "base/clock.h"
-#include "base/hex.h"
 #include "base/secret_digest.h"
+#include "base/text/hex.h"
 
 #define REREAD_NS NSEC_PER_SEC
 // A token that was just created may be missing from the list.

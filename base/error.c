@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/printable.h"
+#include "base/text/printable.h"
 
 static void format_into(struct error *err, int code, const char *format, va_list args)
 {

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <sys/random.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
 
 enum { ID_DIGITS = 16 }; // of a host, token or certificate
 

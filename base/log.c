@@ -9,8 +9,8 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/printable.h"
-#include "base/utc.h"
+#include "base/text/printable.h"
+#include "base/text/utc.h"
 
 static atomic_int log_fd = STDERR_FILENO;
 static atomic_int log_limit = LOG_LEVEL_WARNING;

@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/text/wrapped_text.h"
 #include "base/units.h"
-#include "base/wrapped_text.h"
 
 // getopt codes below LETTER_BASE are letters. The others are rows of the table.
 enum { LETTER_BASE = 256 };

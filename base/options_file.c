@@ -10,7 +10,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
-#include "base/word_distance.h"
+#include "base/text/word_distance.h"
 
 enum { FILE_SIZE_LIMIT = 1 << 20 };
 

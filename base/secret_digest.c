@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
 
 bool secret_digest(const char *secret, char digest[SECRET_DIGEST_SIZE])

@@ -3,8 +3,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/word_distance.h"
-#include "base/wrapped_text.h"
+#include "base/text/word_distance.h"
+#include "base/text/wrapped_text.h"
 #include "cli/command.h"
 #include "cli/text/other_names.h"
 

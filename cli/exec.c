@@ -5,8 +5,8 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/base64.h"
 #include "base/clock.h"
+#include "base/text/base64.h"
 #include "cli/access/agent_access.h"
 #include "cli/commands.h"
 #include "cli/text/guest_text.h"

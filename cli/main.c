@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/files/standard_files.h"
-#include "base/wrapped_text.h"
+#include "base/text/wrapped_text.h"
 #include "cli/command.h"
 #include "cli/command_group.h"
 #include "cli/commands.h"

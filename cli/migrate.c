@@ -24,8 +24,8 @@
 #include "host/process/machine_launch.h"
 #include "migrate/channel.h"
 #include "migrate/source.h"
+#include "vmm/control/migration_sockets.h"
 #include "vmm/helpers/helper.h"
-#include "vmm/migration_sockets.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
 

@@ -1,5 +1,5 @@
 // ferry relay: the far end of `ferry vm stats` and similar commands. On the machine's host, ferryd
-// starts it with the caller's connection as standard input and output (api/stream.h). It
+// starts it with the caller's connection as standard input and output (api/streams/stream.h). It
 // speaks the control protocol there, and passes the methods on to the machine that callers
 // elsewhere may use.
 //
@@ -18,8 +18,8 @@
 #include <unistd.h>
 
 #include "api/methods.h"
-#include "base/byte_relay.h"
 #include "base/control/control_server.h"
+#include "base/net/byte_relay.h"
 #include "cli/access/daemon_access.h"
 #include "cli/access/snapshot_stream.h"
 #include "cli/access/ssh_server.h"

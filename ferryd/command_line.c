@@ -6,9 +6,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/host_port.h"
 #include "base/ids.h"
 #include "base/log.h"
+#include "base/net/host_port.h"
 #include "base/units.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/origins.h"

@@ -12,8 +12,8 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/connector.h"
-#include "base/host_port.h"
+#include "base/net/connector.h"
+#include "base/net/host_port.h"
 #include "base/units.h"
 #include "migrate/channel_tls.h"
 

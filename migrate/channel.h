@@ -49,7 +49,7 @@ void channel_address_set_port(struct channel_address *address, uint16_t port);
 int channel_listen(struct channel_address *address, struct error *err);
 
 // Connects within the limit. -ECANCELED soon after *cancelled (NULL for never) became true. In the
-// sandbox only `connector` (base/connector.h) can do it; -1 without one.
+// sandbox only `connector` (base/net/connector.h) can do it; -1 without one.
 int channel_connect(struct channel *channel, int connector, const struct channel_address *address,
                     uint64_t limit_ns, const atomic_bool *cancelled, struct error *err);
 // Takes over a connected descriptor.

@@ -1,5 +1,5 @@
 // Sends disks that the target doesn't have, while the guest uses them. They go in the same rounds
-// as RAM (migrate/ram_sender.h), and over the same connections.
+// as RAM (migrate/ram/ram_sender.h), and over the same connections.
 //
 // In the first round, everything counts as changed that isn't a hole. Each later round sends what
 // was written since the one before. If the guest writes faster than the link carries, its writes

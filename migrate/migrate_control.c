@@ -7,7 +7,7 @@
 
 #include "base/control/control_server.h"
 #include "base/filter/thread_filter.h"
-#include "migrate/snapshot.h"
+#include "migrate/snapshot/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
 #include "vmm/machine_lease.h"

@@ -44,7 +44,7 @@ struct migration_params {
     unsigned streams;            // 1 to MIGRATE_STREAMS_LIMIT
     unsigned throttle_limit;     // thousandths of a vCPU's time that throttling may take; 0 = none
     struct tls_credentials *tls; // for a tls:// target
-    int connector;      // opens the connections (base/connector.h); -1: the source does it itself
+    int connector; // opens the connections (base/net/connector.h); -1: the source does it itself
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated

@@ -11,7 +11,7 @@
 #include "migrate/arbiter.h"
 #include "migrate/convergence.h"
 #include "migrate/description.h"
-#include "migrate/ram_sender.h"
+#include "migrate/ram/ram_sender.h"
 #include "migrate/source.h"
 #include "vmm/machine.h"
 

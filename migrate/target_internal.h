@@ -8,7 +8,7 @@
 #include "base/clock.h"
 #include "base/loop_call.h"
 #include "migrate/arbiter.h"
-#include "migrate/ram_receiver.h"
+#include "migrate/ram/ram_receiver.h"
 #include "migrate/target.h"
 #include "vmm/machine_clock.h"
 

@@ -2,8 +2,8 @@
 //
 // The agent's answers come from the guest and are not trusted. So this process does not read them:
 // it connects one client at a time to the port, and the client speaks the protocol
-// (vmm/agent_client.h). The machine itself only sends requests whose answers do not matter: it
-// thaws file systems that a client has frozen, and sets the guest's clock. What it still has to
+// (vmm/control/agent_client.h). The machine itself only sends requests whose answers do not matter:
+// it thaws file systems that a client has frozen, and sets the guest's clock. What it still has to
 // send is part of the machine's state, so a restored or migrated machine does it too.
 #pragma once
 

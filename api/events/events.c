@@ -1,6 +1,6 @@
 #include "api/events/events.h"
 
-#include "base/utc.h"
+#include "base/text/utc.h"
 
 // A tombstone changes when the other records are deleted, and with each host that has cleaned up.
 static json_t *describe_tombstone(const struct tombstone_record *tombstone)

@@ -5,8 +5,8 @@
 
 #include "api/methods.h"
 #include "base/clock.h"
-#include "base/hex.h"
 #include "base/json_fields.h"
+#include "base/text/hex.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/records/facts.h"

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "api/methods.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "store/client/store_admin.h"
 
 struct role_change {

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <strings.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "base/units.h"
 
 bool web_decode_path(const char *url, char *path)

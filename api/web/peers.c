@@ -10,7 +10,7 @@
 #include "api/web/web_internal.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/tcp.h"
+#include "base/net/tcp.h"
 #include "store/net/connection.h"
 
 enum { SILENT_MS = 60000, UNREAD_SECONDS = 5 };

@@ -9,8 +9,8 @@
 #include "api/web/web_internal.h"
 #include "base/background.h"
 #include "base/clock.h"
-#include "base/host_port.h"
 #include "base/log.h"
+#include "base/net/host_port.h"
 #include "base/share.h"
 #include "store/net/connection.h"
 

@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "api/web/web_internal.h"
-#include "base/byte_relay.h"
+#include "base/net/byte_relay.h"
 
 struct web_socket {
     struct web *web;

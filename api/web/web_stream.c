@@ -7,9 +7,9 @@
 #include <unistd.h>
 
 #include "api/web/web_internal.h"
-#include "base/base64.h"
 #include "base/log.h"
 #include "base/share.h"
+#include "base/text/base64.h"
 
 enum { BLOCK = 1024, SHA1_BYTES = 20 };
 

@@ -11,7 +11,7 @@
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
 #include "base/log.h"
-#include "base/utc.h"
+#include "base/text/utc.h"
 
 enum { RECEIVE_SIZE = 64 * 1024, DRAIN_MS = 1000 };
 #define MESSAGE_FORMAT (JSON_COMPACT | JSON_SHORT_NUMBERS)

@@ -8,9 +8,9 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
+#include "base/text/utc.h"
 #include "base/tls/tls_signer.h"
-#include "base/utc.h"
 #include "base/wait_ready.h"
 
 enum {

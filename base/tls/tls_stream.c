@@ -9,8 +9,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/byte_relay.h"
-#include "base/tcp.h"
+#include "base/net/byte_relay.h"
+#include "base/net/tcp.h"
 #include "base/wait_ready.h"
 
 enum { SILENCE_MS = 30000 };

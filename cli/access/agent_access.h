@@ -2,7 +2,7 @@
 #pragma once
 
 #include "cli/access/machine_link.h"
-#include "vmm/agent_client.h"
+#include "vmm/control/agent_client.h"
 
 enum {
     AGENT_TURN_MS = 15000,   // how long other clients may use the agent

@@ -11,9 +11,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/printable.h"
+#include "base/net/tcp.h"
 #include "base/run_program.h"
-#include "base/tcp.h"
+#include "base/text/printable.h"
 #include "migrate/channel.h"
 #include "store/net/certificates.h"
 

@@ -8,8 +8,8 @@
 #include <time.h>
 
 #include "base/clock.h"
-#include "base/host_port.h"
-#include "base/utc.h"
+#include "base/net/host_port.h"
+#include "base/text/utc.h"
 #include "cluster/member/subject.h"
 #include "store/client/protocol.h"
 

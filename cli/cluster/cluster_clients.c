@@ -11,7 +11,7 @@
 
 #include "base/clock.h"
 #include "base/files/whole_file.h"
-#include "base/utc.h"
+#include "base/text/utc.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/command.h"

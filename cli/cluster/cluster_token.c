@@ -5,7 +5,7 @@
 #include <time.h>
 
 #include "base/clock.h"
-#include "base/utc.h"
+#include "base/text/utc.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/command.h"

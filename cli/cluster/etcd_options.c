@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/host_port.h"
+#include "base/net/host_port.h"
 
 enum { FILE_MAX = 256 << 10 };
 

@@ -6,13 +6,13 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/byte_relay.h"
 #include "base/files/data_dir.h"
+#include "base/net/byte_relay.h"
 #include "cli/access/daemon_access.h"
 #include "cli/access/machine_link.h"
 #include "cli/access/ssh_server.h"
 #include "cli/text/output.h"
-#include "host/images/seed.h"
+#include "host/make/seed.h"
 
 // ---- options of ssh ----
 

@@ -1,6 +1,6 @@
 // ferry store: the subcommands of the cluster's key-value store.
 #include "cli/store/store.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "base/units.h"
 #include "cli/store/store.h"
 #include "cli/text/output.h"

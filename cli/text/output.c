@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "base/json_fields.h"
-#include "base/printable.h"
+#include "base/text/printable.h"
 #include "cli/options.h"
 
 const char *const output_format_names[] = {"text", "json", NULL};

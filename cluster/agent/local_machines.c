@@ -18,7 +18,7 @@
 #include "cluster/records/origins.h"
 #include "host/make/worker_program.h"
 #include "host/process/machine_program.h"
-#include "vmm/migration_sockets.h"
+#include "vmm/control/migration_sockets.h"
 
 enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
 

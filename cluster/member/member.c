@@ -11,9 +11,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/host_port.h"
 #include "base/ids.h"
 #include "base/log.h"
+#include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/etcd/etcd_file.h"

@@ -16,9 +16,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/hex.h"
 #include "base/ids.h"
 #include "base/secret_digest.h"
+#include "base/text/hex.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_host_file.h"
 #include "cluster/member/etcd/etcd_create.h"

@@ -10,8 +10,8 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hex.h"
 #include "base/secret_digest.h"
+#include "base/text/hex.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"

@@ -2,8 +2,8 @@
 
 #include <string.h>
 
-#include "base/hex.h"
 #include "base/ids.h"
+#include "base/text/hex.h"
 #include "cluster/member/member.h"
 
 enum { HEX = 16 }; // digits of an id

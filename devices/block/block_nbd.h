@@ -20,7 +20,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
-#include "base/host_port.h"
+#include "base/net/host_port.h"
 #include "devices/block/block_backend.h"
 
 enum { BLOCK_NBD_TEXT = 200 }; // a message's limit, with its terminating zero

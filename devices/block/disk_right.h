@@ -22,8 +22,8 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "base/host_port.h"
 #include "base/ids.h"
+#include "base/net/host_port.h"
 #include "base/tls/tls_stream.h"
 
 #define DISK_RIGHT_PROTOCOL "ferry-disk/1"

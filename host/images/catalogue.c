@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/word_distance.h"
+#include "base/text/word_distance.h"
 #include "host/images/checksum_file.h"
 #include "host/images/store_internal.h"
 

@@ -3,7 +3,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
 
 enum { LINE_SIZE = 1024 };
 

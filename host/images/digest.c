@@ -7,7 +7,7 @@
 
 #include "base/bytes.h"
 #include "base/files/file_range.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
 #include "host/images/worker.h"
 

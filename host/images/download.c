@@ -10,9 +10,9 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/curl_library.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
+#include "base/net/curl_library.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_user.h"
 #include "host/images/worker.h"

@@ -14,7 +14,7 @@
 #include "base/crc32c.h"
 #include "base/files/data_dir.h"
 #include "base/files/regular_file.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "host/images/catalogue.h"
 #include "host/images/store_internal.h"
 

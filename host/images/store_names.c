@@ -6,7 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "host/images/store_internal.h"
 
 // Calls visit() for the entries of a directory in alphabetical order, until it returns non-zero.

@@ -402,7 +402,7 @@ int snapshot_copy_open_file(int from, const char *to_path, const struct timespec
 }
 
 // Copies a file beside the one that it will replace. Snapshots of memory know their disks by size
-// and time (migrate/snapshot.h).
+// and time (migrate/snapshot/snapshot.h).
 static int copy_back(const char *from_path, const json_t *file, struct error *err)
 {
     char path[PATH_MAX];

@@ -1,8 +1,8 @@
 // Named snapshots of a machine of this host, with its disks.
 //
 //   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   what it has
-//                              /state           memory and devices (migrate/snapshot.h); missing if
-//                                               only the disks were saved
+//                              /state           memory and devices (migrate/snapshot/snapshot.h);
+//                                               missing if only the disks were saved
 //                              /0, 1, ...       copies of the files that the machine writes to
 //   DIR/NAME/snapshots/.SNAPSHOT                the same, incomplete, or about to be removed
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from

@@ -8,10 +8,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/base64.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
+#include "base/text/base64.h"
 #include "devices/block/block_image.h"
 #include "host/images/sparse.h"
 #include "host/make/cluster_machine.h"

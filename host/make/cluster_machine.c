@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base64.h"
+#include "base/text/base64.h"
 #include "host/make/machine_options.h"
 #include "host/pools/volumes.h"
 #include "host/process/image_check.h"

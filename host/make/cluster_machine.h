@@ -5,7 +5,7 @@
 // later ones find all files in the pool. Before the first start, ferryd makes the files there
 // (host/make/cluster_disk.h). What that needs is in the description:
 //
-//   "disks"   the first one is the machine's own, the last one is its seed (host/images/seed.h)
+//   "disks"   the first one is the machine's own, the last one is its seed (host/make/seed.h)
 //   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
 //             user_data}}: the exact version of the image, the size of the disk if the user has
 //             chosen it, and what the seed will say. `user_data` is in Base64.

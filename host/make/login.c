@@ -9,9 +9,9 @@
 
 #include "base/files/whole_file.h"
 #include "base/run_program.h"
-#include "host/images/seed.h"
 #include "host/images/work_files.h"
 #include "host/make/machine_options.h"
+#include "host/make/seed.h"
 #include "vmm/helpers/port_forward.h"
 
 // Below the ports that Linux gives to clients, which come and go.

@@ -1,5 +1,5 @@
 // How users log in to a machine that was started from an image. A new machine gets a seed
-// (host/images/seed.h), SSH keys and a forwarded port. So `ferry ssh` needs neither an address nor
+// (host/make/seed.h), SSH keys and a forwarded port. So `ferry ssh` needs neither an address nor
 // a password, and verifies the guest from the first connection on.
 //
 // In the machine's data directory (host/life/saved_machine.h):
@@ -15,8 +15,8 @@
 
 #include "base/error.h"
 #include "base/options.h"
-#include "host/images/seed.h"
 #include "host/make/login_keys.h"
+#include "host/make/seed.h"
 #include "vmm/config/machine_config.h"
 
 enum { LOGIN_USER_SIZE = 40 };

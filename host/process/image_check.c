@@ -13,7 +13,7 @@
 #include "base/log.h"
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
-#include "vmm/doctor.h"
+#include "vmm/doctor/doctor.h"
 
 static int lives_at_cpl3(const struct machine_config *config, int fd, bool *answer,
                          struct error *err)

@@ -18,7 +18,7 @@
 #include "host/life/keeper.h"
 #include "host/pools/pools.h"
 #include "host/process/image_check.h"
-#include "vmm/firmware_files.h"
+#include "vmm/boot/firmware_files.h"
 #include "vmm/machine_lock.h"
 #include "vmm/machine_migration.h"
 #include "vmm/sched/cpu_cgroup.h"

@@ -5,7 +5,7 @@
 
 #include "base/log.h"
 #include "base/options.h"
-#include "base/utc.h"
+#include "base/text/utc.h"
 #include "host/process/machine_process.h"
 #include "vmm/control/control.h"
 

@@ -16,8 +16,8 @@
 #include "devices/block/rbd_address.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network.h"
+#include "vmm/boot/firmware_files.h"
 #include "vmm/disk_epoch.h"
-#include "vmm/firmware_files.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/machine.h"
 

@@ -6,9 +6,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/hex.h"
 #include "base/ids.h"
 #include "base/options.h"
+#include "base/text/hex.h"
 #include "base/tls/tls_signer.h"
 #include "host/process/machine_launch.h"
 #include "host/process/machine_process.h"

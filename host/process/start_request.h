@@ -5,7 +5,7 @@
 #include <stdbool.h>
 
 #include "host/life/arrival.h"
-#include "migrate/snapshot.h"
+#include "migrate/snapshot/snapshot.h"
 #include "migrate/target.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/grants.h"

@@ -8,8 +8,8 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/crc32c.h"
-#include "base/host_port.h"
-#include "base/tcp.h"
+#include "base/net/host_port.h"
+#include "base/net/tcp.h"
 #include "base/tls/tls_stream.h"
 #include "store/net/connection.h"
 

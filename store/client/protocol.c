@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/hex.h"
+#include "base/text/hex.h"
 
 static const char member_prefix[8] = {0, 'm', 'e', 'm', 'b', 'e', 'r', '/'};
 

@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hex.h"
 #include "base/ids.h"
+#include "base/text/hex.h"
 #include "base/tls/tls.h"
 
 enum { SECRET_BYTES = (STORE_SECRET_SIZE - 1) / 2 };

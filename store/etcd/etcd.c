@@ -7,8 +7,8 @@
 
 #include "base/bytes.h"
 #include "base/clock.h"
-#include "base/curl_library.h"
 #include "base/ids.h"
+#include "base/net/curl_library.h"
 
 enum {
     CONNECT_MS = 2000,

@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base64.h"
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/text/base64.h"
 #include "store/etcd/etcd.h"
 
 struct store_bytes etcd_change_key(void)

@@ -8,8 +8,8 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/crc32c.h"
-#include "base/host_port.h"
-#include "base/tcp.h"
+#include "base/net/host_port.h"
+#include "base/net/tcp.h"
 #include "store/net/connection_internal.h"
 
 static void connection_flush(struct connection *c);

@@ -82,8 +82,8 @@ void connection_identified(struct connection *connection);
 struct connection *connection_dial(struct connection_set *set, const char *address,
                                    const struct tls_credentials *tls,
                                    const struct connection_callbacks *callbacks, void *owner);
-// Closes the connection when the other side is silent for this long (base/tcp.h). It can be called
-// at any time after connection_dial() or connection_accept().
+// Closes the connection when the other side is silent for this long (base/net/tcp.h). It can be
+// called at any time after connection_dial() or connection_accept().
 void connection_limit_silence(struct connection *connection, uint64_t limit_ns, bool may_pause);
 // Returns whether the socket is connected. TLS may not be ready yet.
 bool connection_is_connected(const struct connection *connection);

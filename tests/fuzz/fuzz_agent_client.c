@@ -7,9 +7,9 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/base64.h"
-#include "base/printable.h"
-#include "vmm/agent_client.h"
+#include "base/text/base64.h"
+#include "base/text/printable.h"
+#include "vmm/control/agent_client.h"
 
 enum { TIMEOUT_MS = 20000, CALLS = 3 };
 

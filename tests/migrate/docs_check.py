@@ -72,7 +72,7 @@ def documented(text):
 
 def names_in_sources(pattern):
     found = set()
-    for path in glob.glob("migrate/*.[ch]"):
+    for path in glob.glob("migrate/**/*.[ch]", recursive=True):
         with open(path, encoding="utf-8") as file:
             found |= set(re.findall(pattern, file.read()))
     return found

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""start_move.py SOCKET PARAMETERS: migrate.start at a machine's control socket, with a connector as in base/connector.h;
+"""start_move.py SOCKET PARAMETERS: migrate.start at a machine's control socket, with a connector as in base/net/connector.h;
 prints the answer. For parameters that `ferry migrate` has no option for. The connector runs on in the background until
 the migration ends."""
 

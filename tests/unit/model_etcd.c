@@ -9,7 +9,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/base64.h"
+#include "base/text/base64.h"
 #include "store/etcd/etcd.h"
 #include "store/etcd/etcd_txn.h"
 

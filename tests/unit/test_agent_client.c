@@ -5,10 +5,10 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/base64.h"
-#include "base/printable.h"
+#include "base/text/base64.h"
+#include "base/text/printable.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/agent_client.h"
+#include "vmm/control/agent_client.h"
 
 enum { TIMEOUT_MS = 20000, SHORT_MS = 50 };
 

@@ -1,5 +1,5 @@
-// base/byte_relay.h, without TLS: tests/devices/nbd_tls.sh and tests/cluster/test_web_live.sh have
-// that.
+// base/net/byte_relay.h, without TLS: tests/devices/nbd_tls.sh and tests/cluster/test_web_live.sh
+// have that.
 #include <check.h>
 #include <fcntl.h>
 #include <pthread.h>
@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/byte_relay.h"
+#include "base/net/byte_relay.h"
 #include "tests/unit/run_suite.h"
 
 enum { MUCH = 3 << 20 };

@@ -10,7 +10,7 @@
 
 #include "base/bytes.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/firmware_files.h"
+#include "vmm/boot/firmware_files.h"
 
 static char root[] = "/tmp/ferry-firmware.XXXXXX";
 static struct machine_config config;

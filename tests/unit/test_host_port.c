@@ -2,7 +2,7 @@
 #include <check.h>
 #include <string.h>
 
-#include "base/host_port.h"
+#include "base/net/host_port.h"
 #include "tests/unit/run_suite.h"
 
 START_TEST(addresses)

@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/connector.h"
+#include "base/net/connector.h"
 #include "tests/unit/migrate/fake_sides.h"
 #include "tests/unit/run_suite.h"
 

@@ -8,8 +8,8 @@
 #include <unistd.h>
 
 #include "migrate/protocol.h"
-#include "migrate/ram_receiver.h"
-#include "migrate/ram_sender.h"
+#include "migrate/ram/ram_receiver.h"
+#include "migrate/ram/ram_sender.h"
 #include "tests/unit/run_suite.h"
 
 enum { PIECE = 2 << 20, SIZE = 6 * PIECE, PAGES = SIZE / GUEST_PAGE_SIZE, STREAMS = 4 };

@@ -6,8 +6,8 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/base64.h"
-#include "host/images/seed.h"
+#include "base/text/base64.h"
+#include "host/make/seed.h"
 #include "tests/unit/run_suite.h"
 
 static char directory[] = "/tmp/ferry-seed-XXXXXX";

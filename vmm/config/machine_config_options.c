@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "base/units.h"
 #include "devices/virtio/virtio_vsock.h"
 #include "vmm/config/machine_config_internal.h"

@@ -13,8 +13,8 @@
 
 #include "base/files/data_dir.h"
 #include "base/files/replace_file.h"
-#include "base/hex.h"
 #include "base/ids.h"
+#include "base/text/hex.h"
 #include "devices/net/net_mac.h"
 #include "vmm/config/machine_config.h"
 

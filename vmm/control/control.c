@@ -6,7 +6,7 @@
 
 #include "base/clock.h"
 #include "base/control/control_server.h"
-#include "base/hex.h"
+#include "base/text/hex.h"
 #include "devices/pvpanic.h"
 #include "vmm/control/console_hub.h"
 #include "vmm/control/control_agent.h"

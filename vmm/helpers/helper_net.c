@@ -21,9 +21,9 @@
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
+#include "base/net/tcp.h"
 #include "base/run_program.h"
 #include "base/sandbox/sandbox_user.h"
-#include "base/tcp.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/disk_right.h"
 #include "devices/net/net_stream.h"

@@ -10,10 +10,10 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/byte_relay.h"
 #include "base/bytes.h"
 #include "base/clock.h"
-#include "base/hex.h"
+#include "base/net/byte_relay.h"
+#include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
 #include "devices/block/disk_right.h"
 

@@ -1,0 +1,602 @@
+#include "api/streams/stream.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "api/streams/stream_command.h"
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/ids.h"
+#include "base/log.h"
+#include "base/share.h"
+#include "cluster/member/subject.h"
+#include "store/net/bridge.h"
+
+enum { LINE_LIMIT = 4096, BEGIN_SECONDS = 10 };
+
+// The stream owns the connection until the bridge takes it over.
+struct stream {
+    LIST_ENTRY(stream) link;
+    struct streams *streams;
+    struct connection *connection; // NULL once the bridge has it, or it is closed
+    struct bridge *bridge;
+    struct tls_subject subject; // of the other side
+    uint64_t begun_ns;
+    char line[LINE_LIMIT + 1]; // what has arrived of the first line
+    size_t length;
+    char machine[UUID_TEXT_SIZE]; // once it is served
+    // For a stream that was requested on this host: the request, and the descriptor to connect.
+    struct control_request *request;
+    int fd; // also the command's other end, until it has started
+    char *question;
+    char host[TLS_NAME_SIZE];
+    struct stream_command *command; // or NULL
+    bool dialled;
+    bool preparing;       // the answer is still to come
+    bool is_allowed;      // a tenant's client may reach the machine
+    const char *protocol; // if it was dialled
+    unsigned users;       // the connection or bridge, the command, and the check of the tenant
+};
+
+// ---- create and end ----
+
+static struct stream *stream_create(struct streams *streams)
+{
+    struct stream *stream = calloc(1, sizeof(*stream));
+    if (!stream)
+        return NULL;
+    stream->streams = streams;
+    stream->fd = -1;
+    stream->begun_ns = clock_monotonic_ns();
+    stream->users = 1;
+    LIST_INSERT_HEAD(&streams->all, stream, link);
+    streams->count++;
+    if (!uv_is_active((uv_handle_t *)streams->timer))
+        uv_timer_again(streams->timer);
+    return stream;
+}
+
+static void stream_release(struct stream *stream)
+{
+    if (--stream->users)
+        return;
+    if (stream->fd >= 0)
+        close(stream->fd);
+    LIST_REMOVE(stream, link);
+    stream->streams->count--;
+    free(stream->question);
+    free(stream);
+}
+
+// Answers the request on this host, if that hasn't happened yet.
+static void fail_request(struct stream *stream, const char *code, const char *reason)
+{
+    struct control_request *request = stream->request;
+    stream->request = NULL;
+    if (request)
+        control_request_fail(request, code, "%s", reason);
+}
+
+static void stream_end(struct stream *stream, const char *code, const char *reason)
+{
+    if (stream->bridge) {
+        bridge_end(stream->bridge, reason);
+        return;
+    }
+    fail_request(stream, code, reason);
+    if (stream->connection)
+        connection_close(stream->connection);
+    stream->connection = NULL;
+    stream_release(stream);
+}
+
+static void stream_bridge_ended(void *context, const char *reason)
+{
+    struct stream *stream = context;
+    stream->bridge = NULL;
+    stream_command_stop(stream->command);
+    stream_release(stream);
+}
+
+static void stream_closed(void *owner, struct connection *connection, const char *reason)
+{
+    struct stream *stream = owner;
+    stream->connection = NULL;
+    stream_end(stream, "failed", reason);
+}
+
+// ---- the host's side ----
+
+void stream_refuse(struct connection *connection, const char *what, const char *code,
+                   const char *message)
+{
+    json_auto_t *line = json_pack("{s:{s:s, s:s}}", what, "code", code, "message", message);
+    auto_free char *text = line ? json_dumps(line, JSON_COMPACT) : NULL;
+    if (text) {
+        connection_send_bytes(connection, text, strlen(text));
+        connection_send_bytes(connection, "\n", 1);
+    }
+    connection_finish(connection);
+}
+
+static void api_stream_refuse(struct stream *stream, const char *code, const char *message)
+{
+    stream_refuse(stream->connection, "error", code, message);
+    stream->connection = NULL;
+    stream_release(stream);
+}
+
+static bool is_valid(const json_t *question)
+{
+    static const char *const known[] = {"console", "log", "vmm-log", "why", "control"};
+    const char *machine = json_string_value(json_object_get(question, "machine"));
+    const char *what = json_string_value(json_object_get(question, "what"));
+    struct uuid uuid;
+    bool valid = false;
+    for (size_t i = 0; what && i < sizeof(known) / sizeof(known[0]); i++)
+        valid = valid || strcmp(what, known[i]) == 0;
+    return valid && machine && uuid_parse(machine, &uuid) == 0;
+}
+
+static const char gone[] = "the machine isn't on this host (any more): try again";
+static const char too_many[] = "there are too many consoles and logs open";
+
+// ---- clients of a tenant ----
+
+struct tenant_check {
+    uv_work_t work;
+    struct stream *stream;
+    struct record_client records;
+    char uuid[UUID_TEXT_SIZE], tenant[NAME_LIMIT + 1];
+    bool same;
+};
+
+static void read_tenant(uv_work_t *work)
+{
+    struct tenant_check *check = work->data;
+    struct record record;
+    struct error err;
+    check->records.timeout_ns = BEGIN_SECONDS * NSEC_PER_SEC / 2;
+    if (record_client_get(&check->records, RECORD_MACHINE, check->uuid, &record, &err) == 0)
+        check->same = record.value.mod && strcmp(record.value.machine.tenant, check->tenant) == 0;
+    record_free(RECORD_MACHINE, &record.value);
+    record_client_close(&check->records);
+}
+
+static void stream_serve(struct stream *stream);
+
+static void tenant_read(uv_work_t *work, int status)
+{
+    struct tenant_check *check = work->data;
+    struct stream *stream = check->stream;
+    stream->preparing = false;
+    stream->is_allowed = check->same;
+    if (stream->connection && check->same)
+        stream_serve(stream);
+    else if (stream->connection)
+        api_stream_refuse(stream, "not-found", gone);
+    // The check has a reference of its own.
+    // NOLINTNEXTLINE(clang-analyzer-unix.Malloc)
+    stream_release(stream);
+    free(check);
+}
+
+// Reads from the store whether the machine belongs to the tenant of this client.
+static void check_tenant(struct stream *stream, const char *uuid)
+{
+    struct tenant_check *check = calloc(1, sizeof(*check));
+    if (!check) {
+        api_stream_refuse(stream, "no-memory", "out of memory");
+        return;
+    }
+    check->work.data = check;
+    check->stream = stream;
+    check->records = stream->streams->records;
+    snprintf(check->uuid, sizeof(check->uuid), "%s", uuid);
+    snprintf(check->tenant, sizeof(check->tenant), "%.40s", subject_tenant(&stream->subject));
+    if (uv_queue_work(stream->streams->loop, &check->work, read_tenant, tenant_read)) {
+        free(check);
+        api_stream_refuse(stream, "failed", "can't start a thread for it");
+        return;
+    }
+    stream->preparing = true;
+    stream->users++;
+}
+
+// ---- commands ----
+
+// Connects the caller with the other end of the command or console, which is stream->fd.
+static void connect_source(struct stream *stream)
+{
+    struct connection *connection = stream->connection;
+    int fd = stream->fd;
+    connection_send_bytes(connection, "{\"ok\":true}\n", 12);
+    stream->connection = NULL;
+    stream->fd = -1;
+    if (bridge_create(&stream->bridge, stream->streams->loop, connection, fd, NULL, 0,
+                      stream_bridge_ended, stream)) {
+        close(fd);
+        connection_close(connection);
+        stream_command_stop(stream->command);
+        stream_release(stream);
+    }
+}
+
+static const char not_started[] = "ferry can't be started on this host";
+
+static void command_started(void *context, bool runs)
+{
+    struct stream *stream = context;
+    struct control_request *request = stream->request;
+    stream->preparing = false;
+    stream->request = NULL;
+    if (request && runs)
+        control_request_reply(request, json_object());
+    else if (request)
+        control_request_fail(request, "failed", "%s", not_started);
+    else if (!stream->connection) // the caller left meanwhile
+        stream_command_stop(stream->command);
+    else if (runs)
+        connect_source(stream);
+    else
+        api_stream_refuse(stream, "failed", not_started);
+}
+
+static void stream_command_ended(void *context)
+{
+    struct stream *stream = context;
+    stream->command = NULL;
+    stream_release(stream);
+}
+
+// Starts the command that answers the question. Closes `fd`, which becomes its standard input and
+// output.
+static int stream_start_command(struct stream *stream, const char *machine, const json_t *question,
+                                int fd)
+{
+    static const struct stream_command_callbacks events = {command_started, stream_command_ended};
+    const struct tls_subject *subject = &stream->subject;
+    struct stream_caller caller = {
+        // A tenant could add devices with files of this host. ferryd's methods have what it may do.
+        .read_only = subject_is_read_only(subject) || subject_tenant(subject)[0],
+        .audited = !subject->client && json_is_true(json_object_get(question, "audited")),
+        .name = "local user",
+    };
+    if (stream->connection) {
+        snprintf(caller.name, sizeof(caller.name), "%s '%s'", subject->client ? "client" : "host",
+                 subject->name);
+        snprintf(caller.origin, sizeof(caller.origin), "%s",
+                 connection_peer_address(stream->connection));
+    }
+    stream->command =
+        stream_command_start(stream->streams, machine, question, &caller, fd, &events, stream);
+    if (!stream->command)
+        return -EAGAIN;
+    stream->preparing = true;
+    stream->users++;
+    return 0;
+}
+
+// Opens what the question asks for: the machine's console, or a command, which takes a moment.
+static int stream_open_source(struct stream *stream, const char *machine, const json_t *question)
+{
+    char path[PATH_MAX];
+    int pair[2], alive = runtime_dir_is_alive(stream->streams->dir, machine);
+    if (alive < 0)
+        return -ENOENT;
+    if (strcmp(json_string_value(json_object_get(question, "what")), "console") == 0) {
+        if (alive != 1 ||
+            runtime_dir_path(stream->streams->dir, machine, "console.sock", path) != 0)
+            return -ESRCH;
+        stream->fd = local_socket_connect_now(path); // the machine's process may be stopped
+        return stream->fd < 0 ? stream->fd : 0;
+    }
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0)
+        return -errno;
+    stream->fd = pair[0];
+    return stream_start_command(stream, machine, question, pair[1]);
+}
+
+// Confirms another host, which can't renew its lease.
+static void stream_confirm(struct stream *stream, const json_t *question)
+{
+    const struct streams *streams = stream->streams;
+    const char *store = json_string_value(json_object_get(question, "store"));
+    if (stream->subject.client) {
+        api_stream_refuse(stream, "not-allowed", "only hosts may ask for this");
+        return;
+    }
+    if (!store || !streams->confirm(streams->confirm_context, stream->subject.name, store)) {
+        api_stream_refuse(stream, "wrong-state", "this host hasn't read the same store");
+        return;
+    }
+    connection_send_bytes(stream->connection, "{\"ok\":true}\n", 12);
+    connection_finish(stream->connection);
+    stream->connection = NULL;
+    stream_release(stream);
+}
+
+// Whether the machine may have another stream. Otherwise one machine's consoles could keep others'
+// from opening.
+static bool has_place(const struct stream *stream, const char *machine)
+{
+    const struct streams *streams = stream->streams;
+    const struct stream *other;
+    unsigned own = 0;
+    LIST_FOREACH (other, &streams->all, link)
+        own += other != stream && strcmp(other->machine, machine) == 0;
+    return share_allows(STREAMS_MAX, streams->count - 1, own, 1);
+}
+
+// The request has arrived.
+static void stream_serve(struct stream *stream)
+{
+    json_auto_t *question = json_loads(stream->line, 0, NULL);
+    const char *machine = json_string_value(json_object_get(question, "machine"));
+    const char *what = json_string_value(json_object_get(question, "what"));
+    char text[160];
+    int r;
+    if (what && strcmp(what, "confirm") == 0)
+        stream_confirm(stream, question);
+    else if (!is_valid(question))
+        api_stream_refuse(stream, "invalid-request",
+                          "a request is {\"machine\": UUID, \"what\": "
+                          "\"console\"|\"log\"|\"vmm-log\"|\"why\"|\"control\"}");
+    else if (!has_place(stream, machine))
+        api_stream_refuse(stream, "busy", too_many);
+    else if (subject_is_read_only(&stream->subject) && strcmp(what, "console") == 0)
+        api_stream_refuse(stream, "not-allowed", "a read-only certificate doesn't allow consoles");
+    else if (subject_tenant(&stream->subject)[0] &&
+             (strcmp(what, "vmm-log") == 0 || strcmp(what, "why") == 0))
+        api_stream_refuse(stream, "not-allowed",
+                          "this tells about the host, and isn't for tenants");
+    else if (subject_tenant(&stream->subject)[0] && !stream->is_allowed)
+        check_tenant(stream, machine);
+    else if ((r = stream_open_source(stream, machine, question))) {
+        snprintf(text, sizeof(text), "%s", r == -ENOENT || r == -ESRCH ? gone : strerror(-r));
+        api_stream_refuse(stream, r == -ENOENT ? "not-found" : "failed", text);
+    } else {
+        snprintf(stream->machine, sizeof(stream->machine), "%s", machine);
+        log_info("%s '%s' at %s: %s of %s", stream->subject.client ? "client" : "host",
+                 stream->subject.name, connection_peer_address(stream->connection), what, machine);
+        if (!stream->command)
+            connect_source(stream);
+    }
+}
+
+// ---- the caller's side ----
+
+// The other host has agreed: connects the caller with it.
+static void connect_caller(struct stream *stream, const char *rest, size_t length)
+{
+    struct connection *connection = stream->connection;
+    struct control_request *request = stream->request;
+    int fd = stream->fd;
+    stream->request = NULL;
+    stream->connection = NULL;
+    stream->fd = -1;
+    if (bridge_create(&stream->bridge, stream->streams->loop, connection, fd, rest, length,
+                      stream_bridge_ended, stream)) {
+        close(fd);
+        connection_close(connection);
+        control_request_fail(request, "no-memory", "out of memory");
+        stream_release(stream);
+    } else {
+        control_request_reply(request, json_object());
+    }
+}
+
+static void stream_answered(struct stream *stream, const char *rest, size_t length)
+{
+    json_auto_t *answer = json_loads(stream->line, 0, NULL);
+    const json_t *error = json_object_get(answer, "error");
+    if (!error)
+        error = json_object_get(answer, "refused");
+    const char *code = json_string_value(json_object_get(error, "code"));
+    const char *message = json_string_value(json_object_get(error, "message"));
+    if (json_is_true(json_object_get(answer, "ok")))
+        connect_caller(stream, rest, length);
+    else
+        stream_end(stream, code ? code : "failed",
+                   message ? message : "the host's answer makes no sense");
+}
+
+static void stream_ready(void *owner, struct connection *connection)
+{
+    struct stream *stream = owner;
+    char text[2 * TLS_NAME_SIZE + 40];
+    if (!stream->dialled)
+        return;
+    connection_subject(connection, &stream->subject);
+    if (!connection_speaks(connection, stream->protocol))
+        stream_end(stream, "not-supported", "the ferryd there is older and has no streams");
+    else if (stream->subject.client || strcmp(stream->subject.name, stream->host) != 0) {
+        snprintf(text, sizeof(text), "at the address of '%s' there is '%s'", stream->host,
+                 stream->subject.name);
+        stream_end(stream, "failed", text);
+    } else if (strcmp(stream->protocol, PROTOCOL_CONTROL) == 0) {
+        connect_caller(stream, NULL, 0);
+    } else {
+        connection_send_bytes(connection, stream->question, strlen(stream->question));
+        connection_send_bytes(connection, "\n", 1);
+    }
+}
+
+// ---- the first line ----
+
+static const char early[] = "wait for the answer before you send more";
+
+static void stream_came(void *owner, struct connection *connection, const uint8_t *bytes,
+                        size_t length)
+{
+    struct stream *stream = owner;
+    const uint8_t *newline = memchr(bytes, '\n', length);
+    if (stream->preparing) {
+        api_stream_refuse(stream, "invalid-request", early);
+        return;
+    }
+    size_t piece = newline ? (size_t)(newline - bytes) : length;
+    if (stream->length + piece > LINE_LIMIT) {
+        if (stream->dialled)
+            stream_end(stream, "failed", "the host's answer makes no sense");
+        else
+            api_stream_refuse(stream, "too-large", "the line is too long");
+        return;
+    }
+    memcpy(stream->line + stream->length, bytes, piece);
+    stream->length += piece;
+    stream->line[stream->length] = 0;
+    if (!newline)
+        return;
+    size_t rest = length - piece - 1;
+    if (stream->dialled)
+        stream_answered(stream, (const char *)newline + 1, rest);
+    else if (rest)
+        api_stream_refuse(stream, "invalid-request", early);
+    else
+        stream_serve(stream);
+}
+
+static const struct connection_callbacks callbacks = {
+    .ready = stream_ready, .closed = stream_closed, .bytes = stream_came};
+
+// ---- interface ----
+
+static unsigned stream_count_of(const struct streams *streams, const struct tls_subject *subject)
+{
+    const struct stream *stream;
+    unsigned count = 0;
+    LIST_FOREACH (stream, &streams->all, link)
+        count += !stream->dialled && subject_is_same_party(&stream->subject, subject);
+    return count;
+}
+
+void streams_accept(struct streams *streams, struct connection *connection,
+                    const struct tls_subject *subject)
+{
+    // Hosts ask for all their users.
+    if (subject->client && stream_count_of(streams, subject) >= STREAMS_EACH_MAX) {
+        stream_refuse(connection, "refused", "busy",
+                      "too many consoles and logs are open with this certificate");
+        return;
+    }
+    unsigned most = subject->client ? STREAMS_MAX : STREAMS_MAX + STREAMS_CONFIRM_MAX;
+    struct stream *stream = streams->count < most ? stream_create(streams) : NULL;
+    if (!stream) {
+        log_warning("'%s' at %s was refused: too many consoles and logs are open", subject->name,
+                    connection_peer_address(connection));
+        connection_close(connection);
+        return;
+    }
+    stream->connection = connection;
+    stream->subject = *subject;
+    connection_set_owner(connection, stream, &callbacks);
+}
+
+static const char *text_of(const json_t *params, const char *name)
+{
+    const char *text = json_string_value(json_object_get(params, name));
+    return text ? text : "";
+}
+
+static json_t *make_question(const json_t *params)
+{
+    static const char *const numbers[] = {"tail", "interval_ns"};
+    json_t *question = json_pack("{s:s, s:s, s:b, s:b}", "machine", text_of(params, "machine"),
+                                 "what", text_of(params, "what"), "follow",
+                                 json_is_true(json_object_get(params, "follow")), "audited",
+                                 json_is_true(json_object_get(params, "audited")));
+    for (int i = 0; i < 2; i++)
+        if (json_object_get(params, numbers[i]))
+            json_object_set(question, numbers[i], json_object_get(params, numbers[i]));
+    return question;
+}
+
+// The machine is on this host. The caller's socket becomes the input and output of a command.
+static void serve_here(struct stream *stream, const json_t *question)
+{
+    const char *machine = text_of(question, "machine");
+    int fd = stream->fd;
+    if (!is_valid(question) || strcmp(text_of(question, "what"), "console") == 0) {
+        stream_end(stream, "invalid-params",
+                   "this host's machines have a console.sock, and \"control\"");
+        return;
+    }
+    if (runtime_dir_is_alive(stream->streams->dir, machine) < 0) {
+        stream_end(stream, "not-found", gone);
+        return;
+    }
+    stream->fd = -1;
+    if (stream_start_command(stream, machine, question, fd))
+        stream_end(stream, "failed", not_started);
+    else
+        stream_release(stream); // the command still uses it
+}
+
+void streams_call(void *opaque, struct control_request *request, json_t *params)
+{
+    struct streams *streams = opaque;
+    struct error err = {0};
+    struct stream *stream = streams->count < STREAMS_MAX ? stream_create(streams) : NULL;
+    if (!stream) {
+        control_request_fail(request, "busy", "%s", too_many);
+        return;
+    }
+    stream->dialled = true;
+    stream->request = request;
+    snprintf(stream->host, sizeof(stream->host), "%s", text_of(params, "host"));
+    stream->fd = control_request_take_fd(request, json_object_get(params, "stream"), &err);
+    if (stream->fd < 0) {
+        stream_end(stream, "invalid-params", err.message);
+        return;
+    }
+    json_t *question = make_question(params);
+    if (strcmp(stream->host, streams->host) == 0) {
+        serve_here(stream, question);
+        json_decref(question);
+        return;
+    }
+    stream->question = question ? json_dumps(question, JSON_COMPACT) : NULL;
+    json_decref(question);
+    stream->protocol =
+        strcmp(text_of(params, "what"), "ferryd") == 0 ? PROTOCOL_CONTROL : PROTOCOL_STREAM;
+    stream->connection = stream->question
+                             ? streams->dial(streams->context, text_of(params, "address"),
+                                             stream->protocol, &callbacks, stream)
+                             : NULL;
+    if (!stream->connection)
+        stream_end(
+            stream, "not-supported",
+            "this cluster has no certificates of its hosts, or that one no address: ask there");
+}
+
+void streams_check(struct streams *streams)
+{
+    struct stream *stream, *next;
+    uint64_t now = clock_monotonic_ns();
+    LIST_FOREACH_SAFE (stream, &streams->all, link, next) {
+        const char *fault = NULL;
+        if (!stream->dialled && (stream->connection || stream->bridge))
+            fault = streams->fault(streams->context, &stream->subject);
+        if (!fault && stream->connection && now - stream->begun_ns > BEGIN_SECONDS * NSEC_PER_SEC)
+            fault = stream->dialled ? "the host doesn't answer" : "no request came";
+        if (fault)
+            stream_end(stream, "failed", fault);
+    }
+}
+
+void streams_stop(struct streams *streams)
+{
+    struct stream *stream, *next;
+    LIST_FOREACH_SAFE (stream, &streams->all, link, next) {
+        if (stream->connection || stream->bridge)
+            stream_end(stream, "failed", "ferryd stops");
+        else
+            stream_command_stop(stream->command);
+    }
+}

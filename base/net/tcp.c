@@ -1,0 +1,40 @@
+#include "base/net/tcp.h"
+
+#include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <unistd.h>
+
+#include "base/wait_ready.h"
+
+int tcp_connect(const struct sockaddr *address, socklen_t length, uint64_t deadline_ns)
+{
+    int code = 0, fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    socklen_t size = sizeof(code);
+    if (fd < 0)
+        return -errno;
+    int r = connect(fd, address, length) == 0 ? 0 : -errno;
+    if (r == -EINPROGRESS) {
+        r = wait_ready(fd, POLLOUT, deadline_ns);
+        if (r == 0 && getsockopt(fd, SOL_SOCKET, SO_ERROR, &code, &size) == 0)
+            r = -code;
+    }
+    if (r == 0)
+        return fd;
+    close(fd);
+    return r;
+}
+
+void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause)
+{
+    enum { PROBES = 3 };
+    int on = 1, probes = PROBES, seconds = (int)(limit_ms / 1000 / (PROBES + 1));
+    unsigned unacknowledged = may_pause ? 0 : limit_ms;
+    seconds = seconds ? seconds : 1; // the kernel's minimum
+    // Unix sockets refuse these options and do not need them.
+    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof(on));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &seconds, sizeof(seconds));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &seconds, sizeof(seconds));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof(probes));
+    setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged, sizeof(unacknowledged));
+}

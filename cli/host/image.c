@@ -1,0 +1,248 @@
+// ferry image: ls, search, rm and prune
+#include "cli/host/image.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/commands.h"
+#include "cli/text/output.h"
+#include "host/images/catalogue.h"
+
+enum { DIGEST_SHOWN = 12 };
+
+int image_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct image_options *o = values;
+    struct image_store store;
+    char **argument = o->common.arguments;
+    int status = image_store_open(&store, o->directory, err);
+    if (status)
+        return status;
+    do {
+        *err = (struct error){0};
+        if (o->each(o, &store, *argument, err))
+            status = command_fail(command, err);
+    } while (*argument && *++argument);
+    image_store_close(&store);
+    return status;
+}
+
+static json_t *image_to_json(const struct image *image)
+{
+    return json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:i}", "name", image->name,
+                     "digest", image->digest, "distribution", image->distribution, "user",
+                     image->user, "firmware", firmware_names[image->firmware], "path", image->path,
+                     "size", (json_int_t)image->size, "stored", (json_int_t)image->stored, "added",
+                     (json_int_t)image->added, "machines", (int)image->users);
+}
+
+void image_print(const struct image *image, const char *state, int format)
+{
+    if (format == OUTPUT_JSON) {
+        json_t *object = image_to_json(image);
+        json_object_set_new(object, "state", json_string(state));
+        output_json_line(object);
+        json_decref(object);
+    } else if (*image->name) {
+        printf("%s\n", image->name);
+    } else {
+        printf("%.*s\n", DIGEST_SHOWN, image->digest);
+    }
+}
+
+// ---- ls ----
+
+static const struct option_spec plain_options[] = {IMAGE_OPTIONS_DIRECTORY, OPTIONS_FORMAT, {0}};
+
+static int image_collect(const struct image *image, void *opaque)
+{
+    json_array_append_new(opaque, image_to_json(image));
+    return 0;
+}
+
+static int image_print_row(const struct image *image, void *opaque)
+{
+    char size[32], stored[32], date[20];
+    time_t added = (time_t)image->added;
+    struct tm local;
+    localtime_r(&added, &local);
+    strftime(date, sizeof(date), "%Y-%m-%d", &local);
+    printf("%-20s %-*.*s %10s %10s %-10s %8u\n", *image->name ? image->name : "-", DIGEST_SHOWN + 1,
+           DIGEST_SHOWN, image->digest, units_format_size(image->size, size, sizeof(size)),
+           units_format_size(image->stored, stored, sizeof(stored)), date, image->users);
+    return 0;
+}
+
+static int image_list_all(const struct image_options *o, struct image_store *store,
+                          const char *name, struct error *err)
+{
+    if (o->common.format != OUTPUT_JSON) {
+        printf("%-20s %-13s %10s %10s %-10s %8s\n", "NAME", "DIGEST", "SIZE", "STORED", "ADDED",
+               "MACHINES");
+        return image_store_list(store, image_print_row, NULL, err);
+    }
+    json_auto_t *images = json_array();
+    int r = image_store_list(store, image_collect, images, err);
+    if (!r)
+        output_json(images);
+    return r;
+}
+
+static const struct subcommand image_ls = {
+    .name = "image ls",
+    .arguments = "",
+    .summary = "lists the images of this host",
+    .details = "STORED is the space that an image takes. MACHINES is the number of machines whose "
+               "disks are based on it.",
+    .options = plain_options,
+    OPTION_VALUES(struct image_options, .each = image_list_all),
+    .act = image_run,
+};
+
+// ---- inspect ----
+
+static int image_inspect_one(const struct image_options *o, struct image_store *store,
+                             const char *name, struct error *err)
+{
+    struct image image;
+    int r = image_store_find(store, name, &image, err);
+    if (r)
+        return r;
+    json_t *object = image_to_json(&image), *machine = image_read_machine(&image);
+    if (machine)
+        json_object_set_new(object, "machine", machine);
+    output_json(object);
+    json_decref(object);
+    image_release(&image);
+    return 0;
+}
+
+static const struct subcommand image_inspect = {
+    .name = "image inspect",
+    .arguments = "IMAGE",
+    .summary = "prints what is known of an image as JSON",
+    .details =
+        "IMAGE is a name, or at least 8 digits of a digest. `path` is the raw disk, which must "
+        "not be changed.",
+    .options = plain_options,
+    OPTION_VALUES(struct image_options, .each = image_inspect_one),
+    .act = image_run,
+};
+
+// ---- search ----
+
+static const struct option_spec search_options[] = {OPTIONS_FORMAT, {0}};
+
+static void image_print_found(const json_t *found)
+{
+    const char *name;
+    json_t *entry, *alias;
+    size_t i;
+    printf("%-16s %-28s %s\n", "NAME", "TITLE", "ALSO");
+    json_object_foreach((json_t *)(uintptr_t)found, name, entry)
+    {
+        printf("%-16s %-28s ", name, output_text_of(entry, "title"));
+        json_array_foreach(json_object_get(entry, "aliases"), i, alias)
+            printf("%s%s", i ? ", " : "", json_string_value(alias));
+        putchar('\n');
+    }
+}
+
+static int cli_image_search(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    const char *text = common->arguments[0] ? common->arguments[0] : "", *name;
+    struct catalogue catalogue;
+    json_t *entry, *found = json_object();
+    int r = catalogue_load(&catalogue, err);
+    if (r) {
+        json_decref(found);
+        return r;
+    }
+    json_object_foreach(catalogue.images, name, entry)
+    {
+        if (strstr(name, text) || strcasestr(output_text_of(entry, "title"), text))
+            json_object_set(found, name, entry);
+    }
+    output_answer(found, common->format, image_print_found);
+    catalogue_free(&catalogue);
+    return 0;
+}
+
+static const struct subcommand image_search = {
+    .name = "image search",
+    .arguments = "[TEXT]",
+    .summary = "lists the images that can be downloaded",
+    .options = search_options,
+    .act = cli_image_search,
+};
+
+// ---- rm, prune ----
+
+static int image_remove_one(const struct image_options *o, struct image_store *store,
+                            const char *name, struct error *err)
+{
+    int r = image_store_remove(store, name, err);
+    if (!r)
+        output_name(name, "removed", o->common.format);
+    return r;
+}
+
+static const struct subcommand image_rm = {
+    .name = "image rm",
+    .arguments = "IMAGE...",
+    .summary = "removes images that no machine uses",
+    .options = plain_options,
+    OPTION_VALUES(struct image_options, .each = image_remove_one),
+    .act = image_run,
+};
+
+struct pruned {
+    int format;
+    uint64_t bytes;
+};
+
+static void on_removed(const struct image *image, void *opaque)
+{
+    struct pruned *pruned = opaque;
+    pruned->bytes += image->stored;
+    image_print(image, "removed", pruned->format);
+}
+
+static int image_prune_all(const struct image_options *o, struct image_store *store,
+                           const char *name, struct error *err)
+{
+    struct pruned pruned = {.format = o->common.format};
+    char size[32];
+    int r = image_store_prune(store, on_removed, &pruned, err);
+    if (!r && o->common.format == OUTPUT_TEXT)
+        fprintf(stderr, "freed %s\n", units_format_size(pruned.bytes, size, sizeof(size)));
+    return r;
+}
+
+static const struct subcommand image_prune = {
+    .name = "image prune",
+    .arguments = "",
+    .summary = "removes all images that no machine uses, and interrupted downloads",
+    .options = plain_options,
+    OPTION_VALUES(struct image_options, .each = image_prune_all),
+    .act = image_run,
+};
+
+// ---- the group ----
+
+static const struct subcommand *const subcommands[] = {
+    &image_ls,     &image_inspect, &image_search, &image_pull,
+    &image_import, &image_rm,      &image_prune,  NULL,
+};
+
+const struct subcommand command_image = {
+    .name = "image",
+    .arguments = "COMMAND ...",
+    .summary = "disk images that machines start from",
+    .group = subcommands,
+};

@@ -1,0 +1,87 @@
+// ferry image pull and import
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/host/image.h"
+#include "cli/text/image_progress.h"
+
+#define OPTIONS_TRANSFER                                                                           \
+    {.name = "max-size",                                                                           \
+     .kind = OPTION_SIZE,                                                                          \
+     .offset = offsetof(struct image_options, limit),                                              \
+     .argument = "SIZE",                                                                           \
+     .help = "refuse larger disks (256G)"},                                                        \
+    {                                                                                              \
+        .name = "quiet", .letter = 'q', .kind = OPTION_FLAG,                                       \
+        .offset = offsetof(struct image_options, quiet), .help = "show no progress"                \
+    }
+
+// Downloads an image, or reads it from a file.
+static int image_transfer(const struct image_options *o, struct image_store *store,
+                          const char *source, struct error *err)
+{
+    struct image_progress_display display;
+    const struct image_pull_options options = {.progress = image_progress_show,
+                                               .opaque = &display,
+                                               .allow_http = o->http,
+                                               .size_limit = o->limit};
+    struct image image;
+    image_progress_begin(&display);
+    display.quiet = o->quiet;
+    int r = o->download ? image_store_pull(store, source, &options, &image, err)
+                        : image_store_import(store, source, o->name, &options, &image, err);
+    image_progress_end(&display);
+    if (r)
+        return r;
+    image_print(&image, o->download ? "pulled" : "imported", o->common.format);
+    image_release(&image);
+    return 0;
+}
+
+static const struct option_spec pull_options[] = {
+    {.name = "allow-http",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct image_options, http),
+     .help = "also download by http, without encryption"},
+    OPTIONS_TRANSFER,
+    IMAGE_OPTIONS_DIRECTORY,
+    OPTIONS_FORMAT,
+    {0},
+};
+
+const struct subcommand image_pull = {
+    .name = "image pull",
+    .arguments = "NAME...",
+    .summary = "downloads the present images of distributions",
+    .details = "An interrupted download continues with the next pull. Proxies are taken from "
+               "https_proxy, http_proxy and no_proxy.",
+    .options = pull_options,
+    OPTION_VALUES(struct image_options, .each = image_transfer, .download = true),
+    .act = image_run,
+};
+
+static const struct option_spec import_options[] = {
+    {.name = "name",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct image_options, name),
+     .argument = "NAME",
+     .help = "how machines refer to the image (its digest does, too)"},
+    OPTIONS_TRANSFER,
+    IMAGE_OPTIONS_DIRECTORY,
+    OPTIONS_FORMAT,
+    {0},
+};
+
+const struct subcommand image_import = {
+    .name = "image import",
+    .arguments = "FILE",
+    .summary =
+        "copies a disk image into the store (raw, qcow2, vmdk, vhd, vhdx or vdi, also compressed)",
+    .details =
+        "FILE can also be a machine of another system: an OVA archive, or a description in "
+        "OVF or of libvirt\n(virsh dumpxml). `ferry run NAME` then gives the new machine the "
+        "same size, disks and network cards.",
+    .options = import_options,
+    OPTION_VALUES(struct image_options, .each = image_transfer),
+    .act = image_run,
+};

@@ -1,0 +1,74 @@
+// Snapshots: saves a machine's state and RAM to a file, and loads them
+// (docs/reference/state-format.md).
+//
+//   0      header: magic, version, where the metadata is, its length and checksum; written last
+//   4096   metadata: description, image offsets, RAM table, disks, running, machine state
+//   ...    images (page-aligned), then RAM, each region at a multiple of 2 MiB, with holes for zero
+//   pages
+//
+// Everything is written while the machine runs, and then what it has changed meanwhile, in rounds
+// as in a migration. A short pause gets the last changes. After a failure the machine continues as
+// before, and the file has no header, so it cannot be loaded.
+//
+// A restore maps the RAM copy-on-write from the file, so that the machine runs at once. Then the
+// file must not change while that machine exists. Alternatively the RAM is loaded as a whole.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "base/error.h"
+#include "migrate/description.h"
+#include "migrate/snapshot/snapshot_disks.h"
+#include "vmm/machine.h"
+
+struct snapshot_writer;
+
+struct snapshot_result {
+    uint64_t bytes; // written, without holes
+    uint64_t paused_ns;
+    bool was_running;
+    const struct snapshot_disks *disks; // the copied files
+};
+
+struct snapshot_listener {
+    // The machine runs again, or stays paused if it was. On the main thread.
+    void (*done)(void *opaque, const struct snapshot_result *result, const struct error *err);
+    void *opaque;
+};
+
+// Writes a snapshot to `fd`, an empty file opened for writing; -1: the memory isn't saved. Copies
+// the files of `disks`, whose `files` and `count` are set. Takes over all descriptors, also on
+// failure.
+int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
+                   int fd, const struct snapshot_disks *disks,
+                   const struct snapshot_listener *listener, struct error *err);
+// The machine has stopped, so its snapshot fails. NULL is allowed.
+void snapshot_writer_cancel(struct snapshot_writer *writer);
+// Call it after `done`; before that it cancels and waits for the end. NULL is allowed.
+void snapshot_writer_free(struct snapshot_writer *writer);
+
+struct snapshot_file;
+
+// Reads and checks the metadata of a snapshot, which may be hostile. `path` is for messages.
+int snapshot_open(struct snapshot_file **file, const char *path, struct error *err);
+struct machine_config *snapshot_config(struct snapshot_file *file);
+const struct cpuid_table *snapshot_cpuid(const struct snapshot_file *file);
+// Sets the images of `files`, which then belong to the machine.
+int snapshot_give_images(struct snapshot_file *file, struct machine_files *files,
+                         struct error *err);
+// Checks that the machine's disks have not changed since the snapshot. -ESTALE names the disk that
+// has.
+int snapshot_check_disks(const struct snapshot_file *file, const struct machine_files *files,
+                         struct error *err);
+// Loads RAM and state into a machine of machine_create_incoming(). RAM is mapped from the file, or
+// read completely if `whole`. The guest's clock advances by the time since the snapshot, unless
+// `keep_clock`. The guest gets a new generation ID, because it is a copy.
+int snapshot_load(struct snapshot_file *file, struct machine *machine, bool whole, bool keep_clock,
+                  struct error *err);
+// Whether the machine was running when the snapshot was taken.
+bool snapshot_was_running(const struct snapshot_file *file);
+// Changes the number of the file's descriptor.
+void snapshot_move_fd(struct snapshot_file *file, int fd);
+void snapshot_close(struct snapshot_file *file);

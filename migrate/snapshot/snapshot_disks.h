@@ -1,0 +1,53 @@
+// Copies the files that a machine writes to, for a snapshot, while the guest uses them.
+//
+// Where the file system can share blocks, the pause makes such a copy, which takes no time.
+// Elsewhere everything is copied while the guest runs, and then what it has written meanwhile, in
+// rounds. The last round is in the pause. Small files are copied in the pause: the maps of overlays
+// and the UEFI variables.
+//
+// Threads: begin, limit and end on the main thread, while the machine is held.
+#pragma once
+
+#include "base/error.h"
+#include "devices/block/block_changes.h"
+#include "migrate/snapshot/snapshot_output.h"
+#include "vmm/machine.h"
+
+enum { SNAPSHOT_FILES_LIMIT = 2 * MACHINE_DISKS_LIMIT + 1 };
+
+struct snapshot_file_copy {
+    char *path; // as the machine's description has it
+    int fd;     // the copy, an empty file
+    // Results: the original as it was in the pause.
+    uint64_t size, changed_ns;
+    // The rest is for snapshot_disks.c.
+    int from;
+    int disk;                     // whose image this is; -1: another file
+    bool is_tracked;              // the guest's writes are marked in `changes`
+    uint64_t unit;                // what the image gets at once, in bytes
+    struct block_changes changes; // without marks if the copy shares its blocks
+};
+
+struct snapshot_disks {
+    struct machine *machine;
+    struct snapshot_file_copy files[SNAPSHOT_FILES_LIMIT];
+    unsigned count;
+    uint8_t *buffer;
+};
+
+// Begins with `files` and `count` set. Call snapshot_disks_end() also after a failure.
+int snapshot_disks_begin(struct snapshot_disks *disks, struct machine *machine, struct error *err);
+// Copies what has changed since the last round, or everything in the first one.
+int snapshot_disks_round(struct snapshot_disks *disks, struct snapshot_output *output, bool first,
+                         struct error *err);
+// How many bytes the next round would copy.
+uint64_t snapshot_disks_left(const struct snapshot_disks *disks);
+// Limits how many bytes of all disks may change in a second; 0: no limit.
+void snapshot_disks_limit(struct snapshot_disks *disks, uint64_t bytes_per_second);
+// Writes the disks and their copies to stable storage, so that little is left for the pause.
+int snapshot_disks_sync(struct snapshot_disks *disks, struct error *err);
+// The last step, in the pause.
+int snapshot_disks_finish(struct snapshot_disks *disks, struct snapshot_output *output,
+                          struct error *err);
+// Closes the files. Their results stay. May be called again.
+void snapshot_disks_end(struct snapshot_disks *disks);

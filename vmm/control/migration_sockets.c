@@ -1,0 +1,107 @@
+#include "vmm/control/migration_sockets.h"
+
+#include <fcntl.h>
+#include <netdb.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+
+#include "base/net/host_port.h"
+
+// Parses "tcp://10.0.0.1:77", "tls://[fd00::1]:77" or the path of a Unix socket.
+static int parse_target(const char *to, struct sockaddr_storage *target, struct error *err)
+{
+    const struct addrinfo hints = {.ai_flags = AI_NUMERICHOST | AI_NUMERICSERV,
+                                   .ai_socktype = SOCK_STREAM};
+    const char *scheme = strstr(to, "://");
+    struct addrinfo *found;
+    struct host_port place;
+    memset(target, 0, sizeof(*target));
+    if (to[0] == '/') {
+        struct sockaddr_un *local = (struct sockaddr_un *)target;
+        local->sun_family = AF_UNIX;
+        return snprintf(local->sun_path, sizeof(local->sun_path), "%s", to) <
+                       (int)sizeof(local->sun_path)
+                   ? 0
+                   : error_set(err, ENAMETOOLONG, "'%s'", to);
+    }
+    if (!host_port_parse(scheme ? scheme + 3 : to, &place) ||
+        getaddrinfo(place.host, place.port, &hints, &found) != 0)
+        return error_set(err, EINVAL, "'%s' is no numeric address with a port", to);
+    memcpy(target, found->ai_addr, found->ai_addrlen);
+    freeaddrinfo(found);
+    return 0;
+}
+
+static int migration_sockets_add_file(const struct tls_source *file, int *fds, unsigned *count,
+                                      struct error *err)
+{
+    int fd = open(file->name, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "opening '%s'", file->name);
+    fds[(*count)++] = fd;
+    return 0;
+}
+
+int migration_tls_add(const struct control_client *client, json_t *params,
+                      const struct tls_files *files, tls_signer_start *start, int *fds,
+                      unsigned *count, struct error *err)
+{
+    bool signer = control_client_has_feature(client, "migrate-signer");
+    int first = (int)*count;
+    int r = migration_sockets_add_file(&files->certificate, fds, count, err);
+    if (r == 0 && signer) {
+        r = start(files, TLS_SIGNER_CLIENT, &fds[*count], err);
+        *count += r == 0;
+    } else if (r == 0) {
+        r = migration_sockets_add_file(&files->key, fds, count, err);
+    }
+    if (r == 0)
+        r = migration_sockets_add_file(&files->ca, fds, count, err);
+    if (r < 0)
+        return r;
+    json_t *tls = json_pack("{s:{s:i}, s:{s:i}, s:{s:i}}", "certificate", "fd", first,
+                            signer ? "signer" : "key", "fd", first + 1, "ca", "fd", first + 2);
+    return json_object_set_new(params, "tls", tls) < 0 ? error_set_errno(err, ENOMEM, "TLS") : 0;
+}
+
+// For machines that an older version has started.
+static int add_sockets(json_t *params, const char *to, int family, unsigned streams, int *fds,
+                       unsigned *count, struct error *err)
+{
+    json_t *sockets = json_array();
+    for (unsigned i = 0; i < streams + MIGRATION_SOCKETS_BESIDE_DATA; i++) {
+        int fd = socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        if (fd < 0) {
+            json_decref(sockets);
+            return error_set_errno(err, errno, "making a socket for '%s'", to);
+        }
+        json_array_append_new(sockets, json_pack("{s:i}", "fd", (int)*count));
+        fds[(*count)++] = fd;
+    }
+    return json_object_set_new(params, "sockets", sockets) < 0
+               ? error_set_errno(err, ENOMEM, "naming the sockets for '%s'", to)
+               : 0;
+}
+
+int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
+                          unsigned streams, connector_start *start, int *fds, unsigned *count,
+                          struct error *err)
+{
+    struct sockaddr_storage target;
+    int r = parse_target(to, &target, err);
+    if (r < 0)
+        return r;
+    if (control_client_has_feature(client, "migrate-sockets"))
+        return add_sockets(params, to, target.ss_family, streams, fds, count, err);
+    if (!control_client_has_feature(client, "migrate-connector"))
+        return 0; // its version connects by itself
+    r = start(&target, &fds[*count], err);
+    if (r < 0)
+        return r;
+    json_t *connector = json_pack("{s:i}", "fd", (int)(*count)++);
+    return json_object_set_new(params, "connector", connector) < 0
+               ? error_set_errno(err, ENOMEM, "naming the connector to '%s'", to)
+               : 0;
+}
