@@ -12,7 +12,9 @@ check "stock Linux starts" at a ferry run --name linux --detach --kernel build/l
     --initrd build/linux/initramfs.cpio.gz --memory 256M --cpus 2 --append "console=ttyS0 quiet ferry.mode=wait"
 check "it boots" await console a ready
 says "a snapshot" 0 "*written*" at a ferry snapshot linux "$work/snap"
+# A stopped machine would keep its name, and the one that migrates here would be refused.
 at a ferry kill linux >/dev/null
+check "the original is removed" at a ferry rm linux
 says "a restore" 0 "linux" at b ferry restore --detach "$work/snap"
 receive a
 says "a migration" 0 "*linux migrated to*" at b ferry migrate linux "$place" --downtime 5s
