@@ -46,6 +46,9 @@ int source_interruption(struct migration_source *s, struct error *err)
         return error_set(err, ETIMEDOUT, "%s",
                          frozen ? "the target took too long at the switch"
                                 : "the timeout has passed in the middle of a round");
+    if (cancelled && atomic_load(&s->abandoned))
+        return error_set(err, ECANCELED,
+                         "the machine has ended during the migration (`ferry why` says how)");
     return cancelled ? error_set(err, ECANCELED, "cancelled") : 0;
 }
 

@@ -14,6 +14,7 @@ move() {
     receive "$to"
     at "$from" ferry migrate "$name" "$place" --downtime 3s "$@" >"$work/output" 2>&1 && return
     cat "$work/output" "$heard"
+    tail -n 20 "$work/$from/$name/log"
     await gone "$receiver" # its end holds the name for a moment
     return 1
 }
@@ -129,6 +130,14 @@ at a ferry resume p >/dev/null
 before=$(date +%s)
 check "a bandwidth cap" move a b p --bandwidth 256K --downtime 60s
 check "holds" [ $(($(date +%s) - before)) -ge 3 ]
+
+at a run ends idle >/dev/null
+receive b
+at a ferry migrate ends "$place" --bandwidth 4K >"$work/ended" 2>&1 &
+await phase_is a ends rounds
+at a ferry kill ends >/dev/null
+wait $!
+says "a machine that ends meanwhile is named as the cause" 0 "*has ended during the migration*" cat "$work/ended"
 
 # Port 1 has no listener. A client that polls the status can try again as soon as that has failed.
 PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-ended:delay at a run again idle >/dev/null
