@@ -1,11 +1,14 @@
 /*
- * Is /dev/kvm a working one that runs ring 0 natively? Creates a machine of one page, runs four
+ * Is /dev/kvm a working one that runs ring 0 natively? Creates a machine of one page, runs five
  * real-mode instructions and expects the exit of an OUT. Says in TAP what it found. Static and free
  * of ferry's code on purpose: when it fails in the lab, the lab is broken, not ferry.
  */
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/kvm.h>
+#include <sched.h>
+#include <signal.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>
@@ -13,10 +16,10 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-enum { CODE_ADDRESS = 0x1000, CODE_SIZE = 0x1000, PORT = 0x3f8, A = 20, B = 22 };
+enum { CODE_ADDRESS = 0x1000, CODE_SIZE = 0x1000, PORT = 0x3f8, A = 20, B = 22, EXITS = 20000 };
 
-/* mov $PORT, %dx; mov $A, %al; add $B, %al; out %al, (%dx); hlt */
-static const uint8_t code[] = {0xba, PORT & 0xff, PORT >> 8, 0xb0, A, 0x04, B, 0xee, 0xf4};
+/* mov $PORT, %dx; mov $A, %al; add $B, %al; out %al, (%dx); jmp to the beginning */
+static const uint8_t code[] = {0xba, PORT & 0xff, PORT >> 8, 0xb0, A, 0x04, B, 0xee, 0xeb, 0xf6};
 
 static const char *step;
 
@@ -26,7 +29,7 @@ static int tried(const char *what, int result)
     return result;
 }
 
-/* Returns 0, or -1 with `step` naming what failed and errno set. */
+/* Returns the vCPU after its first exit, or -1 with `step` naming what failed and errno set. */
 static int smoke_run(struct kvm_run **shared)
 {
     int kvm = tried("open /dev/kvm", open("/dev/kvm", O_RDWR | O_CLOEXEC));
@@ -70,23 +73,65 @@ static int smoke_run(struct kvm_run **shared)
     struct kvm_regs regs = {.rip = CODE_ADDRESS, .rflags = 2};
     if (tried("KVM_SET_REGS", ioctl(vcpu, KVM_SET_REGS, &regs)) < 0)
         return -1;
-    return tried("KVM_RUN", ioctl(vcpu, KVM_RUN, 0));
+    return tried("KVM_RUN", ioctl(vcpu, KVM_RUN, 0)) < 0 ? -1 : vcpu;
+}
+
+static bool smoke_has_written(const struct kvm_run *run)
+{
+    return run->exit_reason == KVM_EXIT_IO && run->io.port == PORT &&
+           *((const uint8_t *)run + run->io.data_offset) == A + B;
+}
+
+static void smoke_stay_on(int cpu)
+{
+    cpu_set_t set;
+    CPU_ZERO(&set);
+    CPU_SET(cpu, &set);
+    sched_setaffinity(0, sizeof(set), &set);
+}
+
+static void smoke_restore_fpu_for_ever(void)
+{
+    static _Alignas(16) uint8_t state[512];
+    smoke_stay_on(1);
+    __asm__ volatile("fxsave %0" : "=m"(state));
+    for (;;)
+        __asm__ volatile("fxrstor %0" : : "m"(state));
+}
+
+/* Provokes the race that scripts/qemu-patch removes. Returns the number of correct exits. */
+static int smoke_run_beside_fpu(int vcpu, const struct kvm_run *run)
+{
+    pid_t other = fork();
+    if (other < 0)
+        return 0;
+    if (other == 0)
+        smoke_restore_fpu_for_ever();
+    smoke_stay_on(0);
+    int exits = 0;
+    while (exits < EXITS && ioctl(vcpu, KVM_RUN, 0) == 0 && smoke_has_written(run))
+        exits++;
+    kill(other, SIGKILL);
+    return exits;
 }
 
 int main(void)
 {
     struct kvm_run *run = NULL;
-    puts("1..1");
-    if (smoke_run(&run) < 0) {
+    puts("1..2");
+    int vcpu = smoke_run(&run);
+    if (vcpu < 0) {
         printf("not ok 1 - /dev/kvm runs a real-mode guest\n# %s: %s\n", step, strerror(errno));
         return 1;
     }
-    uint8_t value = *((uint8_t *)run + run->io.data_offset);
-    if (run->exit_reason != KVM_EXIT_IO || run->io.port != PORT || value != A + B) {
-        printf("not ok 1 - /dev/kvm runs a real-mode guest\n# exit reason %u, port %#x, value %u\n",
-               run->exit_reason, run->io.port, value);
+    if (!smoke_has_written(run)) {
+        printf("not ok 1 - /dev/kvm runs a real-mode guest\n# exit reason %u, port %#x\n",
+               run->exit_reason, run->io.port);
         return 1;
     }
     puts("ok 1 - /dev/kvm runs a real-mode guest");
-    return 0;
+    int exits = smoke_run_beside_fpu(vcpu, run);
+    printf("%s 2 - another CPU's floating-point state doesn't disturb it\n# %d exits\n",
+           exits == EXITS ? "ok" : "not ok", exits);
+    return exits != EXITS;
 }

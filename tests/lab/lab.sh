@@ -76,6 +76,7 @@ check "--env passes a variable" contains "$work/out" '^value=a  b$'
 check "the current directory is the checkout's" contains "$work/out" "^$PWD\$"
 check "the checkout's files are there" contains "$work/out" "$(sha256sum <scripts/lab | cut -d' ' -f1)"
 check "/dev/kvm runs a guest" contains "$work/out" '^ok 1 - /dev/kvm runs a real-mode guest$'
+check "whatever the other CPU does meanwhile" contains "$work/out" '^ok 2 - '
 # The real-time clock is of QEMU's making; the kernel's own clock counts TSC cycles since the boot.
 check "the clock has the right rate" awk '
     /^clocks / { found = 1; bad = $3 < $2 - 2 || $3 > $4 + 2; print }
