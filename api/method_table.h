@@ -374,7 +374,7 @@ const struct api_method_entry api_methods[] = {
             {"driver", API_BOOLEAN, "the guest has a driver for it"},
             {"statistics", API_OBJECT, "of the guest", OPTIONAL})},
 
-    // Only the machine's process has these. `ferry relay` passes them on, if the caller has the
+    // Only the machine's process has these. The relay passes them on, if the caller has the
     // role.
     RELAYED("hello", API_VIEWER, "Says which version and features the machine's process has."),
     RELAYED("query", API_VIEWER, "Describes the machine in a few words."),
@@ -458,7 +458,7 @@ const struct api_method_entry api_methods[] = {
      .summary = "Revokes the certificates of a client. `not-found` if there are none.",
      PARAMS({"name", API_STRING, "the client's name, or the ID of a certificate"})},
     {"audit.write", METHOD(api_audit_write), API_LOCAL, .reads = true,
-     .summary = "Writes an entry of the audit, or its result. `ferry relay` does this for what it "
+     .summary = "Writes an entry of the audit, or its result. The relay does this for what it "
                 "passes on to a machine.",
      PARAMS({"who", API_STRING, "as in `cluster.audit`"}, {"origin", API_STRING, ""}, MACHINE,
             {"method", API_STRING, "of the machine's control socket"},

@@ -1,6 +1,6 @@
 // The methods of ferryd's API. One table has all that is known about them (method_table.h). The
 // checks of the socket and of HTTPS, the rights, the audit, the HTTP routes, /openapi.json, the
-// reference page, `ferry api` and what `ferry relay` passes on to machines come from it.
+// reference page, `ferry api` and what the relay passes on to machines come from it.
 //
 // To add a method, add an entry to the table and write its function (api.h has what it needs).
 #pragma once
@@ -60,7 +60,7 @@ struct api_method_entry {
     const char *verb, *path;          // of HTTP: "POST", "/v1/hosts/{host}/drain"; NULL: none
     const char *summary;              // a sentence for the reference page
     // The method of the machine's own process that does this (docs/reference/control.md). NULL:
-    // none. `ferry relay` passes it on for callers on other hosts.
+    // none. The relay passes it on for callers on other hosts.
     const char *machine;
     const char *reads_without; // the machine's method changes nothing without this parameter
     const char *here_only;     // a parameter that only callers on the machine's host may use

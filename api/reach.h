@@ -1,7 +1,7 @@
 // How the methods of ferryd's API reach machines and other hosts. The calls block, so they are for
 // threads that can wait.
 //
-// All connections go through this ferryd's own socket (`vm.stream`): it starts `ferry relay` for a
+// All connections go through this ferryd's own socket (`vm.stream`): it starts a relay for a
 // machine on this host, and connects to other hosts with this host's certificate (stream.h).
 #pragma once
 

@@ -13,3 +13,9 @@ json_t *json_from_fields(const struct json_field *fields)
     json_decref(object);
     return NULL;
 }
+
+const char *json_field_text(const json_t *object, const char *name)
+{
+    const char *text = json_string_value(json_object_get(object, name));
+    return text ? text : "";
+}

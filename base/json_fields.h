@@ -1,5 +1,5 @@
-// JSON objects of many fields. json_pack() separates the types, names and values of the fields, so
-// it only suits objects with a few of them.
+// Reads the fields of JSON objects, and makes objects of many fields. json_pack() separates the
+// types, names and values of the fields, so it only suits objects with a few of them.
 #pragma once
 
 #include <jansson.h>
@@ -16,3 +16,6 @@ struct json_field {
 // Creates an object of the fields before the first one without a name. Takes ownership of their
 // values. Returns NULL if one of these is NULL, or without memory.
 json_t *json_from_fields(const struct json_field *fields);
+// Returns the string in a field, or "" if it is missing or something else. For text that is
+// printed, see cli/text/output.h.
+const char *json_field_text(const json_t *object, const char *name);

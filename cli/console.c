@@ -126,7 +126,7 @@ int console_connect(const struct runtime_dir *dir, const char *name, struct erro
     char path[PATH_MAX];
     json_auto_t *summary = NULL;
     // This call explains why a machine can't be reached. An error of connect() wouldn't.
-    int r = machine_access_call(dir, name, "query", &summary, err);
+    int r = machine_client_call(dir, name, "query", &summary, err);
     if (r)
         return r;
     if (runtime_dir_path(dir, name, "console.sock", path) != 0)

@@ -1,12 +1,10 @@
 // ferry cpu: shows and changes the CPU time settings of a machine.
 #include <stdio.h>
-#include <unistd.h>
 
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/cpu.h"
 #include "cli/options/cpu_options.h"
 #include "cli/text/output.h"
 
@@ -15,29 +13,14 @@ struct cpu_command_options {
     json_t *changes;
 };
 
-int cpu_call(const struct runtime_dir *dir, struct control_client *client, json_t *changes,
-             json_t **result, struct error *err)
-{
-    if (!changes)
-        return control_client_call(client, "cpu", NULL, NULL, 0, ACCESS_TIMEOUT_MS, result, err);
-    // A machine that has no slicer yet needs the shared run queue of this host.
-    int fd = runtime_dir_open_run_queue(dir, err);
-    if (fd < 0)
-        return fd;
-    json_t *params = json_pack("{s:O, s:{s:i}}", "cpu_time", changes, "run_queue", "fd", 0);
-    int r = control_client_call(client, "cpu", params, &fd, 1, ACCESS_TIMEOUT_MS, result, err);
-    close(fd);
-    return r;
-}
-
 static int cpu_here(const struct runtime_dir *dir, const char *name, void *opaque,
                     struct error *err)
 {
     const struct cpu_command_options *o = opaque;
     struct control_client *client = NULL;
     json_t *result = NULL;
-    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
-    if (!r && (r = cpu_call(dir, client, o->changes, &result, err)))
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (!r && (r = machine_client_cpu(dir, client, o->changes, &result, err)))
         error_prefix(err, "'%s'", name);
     if (!r)
         output_answer(result, o->common.format, NULL);

@@ -5,12 +5,12 @@
 
 #include "base/clock.h"
 #include "base/units.h"
-#include "cli/access/device_calls.h"
 #include "cli/cluster/vm_device.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
+#include "host/access/device_calls.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
 
@@ -39,7 +39,7 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
     struct device_options *o = opaque;
     struct control_client *client = NULL;
     json_auto_t *result = NULL;
-    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (r)
         return r;
     snprintf(o->config.name, sizeof(o->config.name), "%s", name);
@@ -139,7 +139,7 @@ static int device_remove_here(const struct runtime_dir *dir, const char *name, v
 {
     const struct device_options *o = opaque;
     struct control_client *client = NULL;
-    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (r)
         return r;
     r = device_call_remove(client, o->common.arguments[1], o->force, o->timeout_ns, err);

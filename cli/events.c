@@ -62,7 +62,7 @@ static int events_follow_here(const struct runtime_dir *dir, const char *name, v
 {
     const struct events_options *o = opaque;
     struct control_client *client = NULL;
-    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (r)
         return r;
     r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,

@@ -87,7 +87,7 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
     if ((o->next || runtime_dir_is_alive(dir, name) != 1) &&
         saved_machine_exists(common->runtime_dir, name))
         return inspect_saved(common->runtime_dir, name, err);
-    int r = machine_access_call(dir, name, "inspect", &description, err);
+    int r = machine_client_call(dir, name, "inspect", &description, err);
     if (!r) {
         output_json(description);
         note_changes(common, name, description);

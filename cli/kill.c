@@ -51,7 +51,7 @@ static pid_t peer_of(const struct runtime_dir *dir, const char *name)
 int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     struct control_client *client = NULL;
-    int r = machine_access_connect(dir, name, ANSWER_MS, &client, err);
+    int r = machine_client_connect(dir, name, ANSWER_MS, &client, err);
     if (!r)
         r = control_client_call(client, "kill", NULL, NULL, 0, ANSWER_MS, NULL, err);
     control_client_close(client);
@@ -59,7 +59,7 @@ int kill_machine(const struct runtime_dir *dir, const char *name, struct error *
         r = kill_process(dir, name, peer_of(dir, name), err);
     if (r && r != -ECONNRESET) // the machine may have ended by itself
         return r;
-    if (!machine_access_await_end(dir, name, END_MS))
+    if (!machine_client_await_end(dir, name, END_MS))
         return error_set(err, ETIMEDOUT, "'%s' was killed, but its process hasn't ended yet", name);
     return 0;
 }

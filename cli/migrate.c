@@ -428,7 +428,7 @@ static int migrate_open_stopped(const struct runtime_dir *dir, const char *name,
     struct start_request request = {.runtime_dir = o->vm.common.runtime_dir, .offline = true};
     if (machine_launch_saved(name, &request, err) != STATUS_OK)
         return err->code ? -err->code : -EIO;
-    return machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
+    return machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
 }
 
 // `*client` is NULL for a stopped machine, and gets a connection to it.
@@ -491,7 +491,7 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
                                struct error *err)
 {
     json_t *status = NULL;
-    int r = machine_access_call(dir, name, "migrate.status", &status, err);
+    int r = machine_client_call(dir, name, "migrate.status", &status, err);
     if (r == -ESRCH) {
         json_t *end = runtime_dir_read_exit(dir, name);
         status = json_incref(json_object_get(end, "migration"));
@@ -524,7 +524,7 @@ static int migrate_open(const struct runtime_dir *dir, const char *name,
                          "'%s' is not running: start it first (ferry start %s), or migrate it as "
                          "it is (--offline)",
                          name, name);
-    return machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
+    return machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
 }
 
 static int migrate_here(const struct runtime_dir *dir, const char *name, void *opaque,

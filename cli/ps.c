@@ -50,7 +50,7 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
     struct error err = {0};
     struct control_client *client;
     json_t *summary = NULL;
-    int r = machine_access_connect(dir, name, ANSWER_MS, &client, &err);
+    int r = machine_client_connect(dir, name, ANSWER_MS, &client, &err);
     if (!r) {
         r = control_client_call(client, "query", NULL, NULL, 0, ANSWER_MS, &summary, &err);
         control_client_close(client);

@@ -3,16 +3,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli/access/device_calls.h"
 #include "cli/access/machine_access.h"
 #include "cli/cluster/vm.h"
 #include "cli/commands.h"
-#include "cli/cpu.h"
 #include "cli/options/cpu_options.h"
 #include "cli/options/set_options.h"
 #include "cli/start.h"
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
+#include "host/access/device_calls.h"
 #include "host/life/saved_machine.h"
 #include "vmm/machine.h"
 
@@ -173,9 +172,9 @@ static int set_change_memory(struct change *change, struct error *err)
 static int set_cpu_time(struct change *change, struct error *err)
 {
     json_auto_t *result = NULL;
-    int r = change->client
-                ? cpu_call(change->dir, change->client, change->set->cpu_time, &result, err)
-                : 0;
+    int r = change->client ? machine_client_cpu(change->dir, change->client, change->set->cpu_time,
+                                                &result, err)
+                           : 0;
     if (!r)
         set_options_report(change->set, change->report, change->name, change->client, "CPU time");
     return r;
@@ -247,7 +246,7 @@ static int set_change_machine(struct change *change, struct error *err)
         return error_prefix(err, "'%s'", change->name);
     }
     if (runtime_dir_is_alive(change->dir, change->name) == 1)
-        r = machine_access_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
+        r = machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
                                    err);
     if (!r)
         r = set_apply(change, err);

@@ -2,10 +2,10 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "api/streams/snapshot_stream.h"
 #include "base/files/whole_file.h"
 #include "base/units.h"
 #include "cli/access/agent_access.h"
-#include "cli/access/snapshot_stream.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/snapshots.h"

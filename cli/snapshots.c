@@ -68,7 +68,7 @@ static int cli_snapshots_take(const struct common_options *common, const struct 
                          "'%s' has no data directory for snapshots, because it was started without "
                          "a name, or belongs to a cluster: name a file (ferry snapshot %s ./%s)",
                          machine, machine, name);
-    int r = machine_access_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
+    int r = machine_client_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     if (r == -ESRCH) { // no other command may start it meanwhile
         *err = (struct error){0};
         record = saved_migration_open(common->runtime_dir, machine, false, err);
@@ -154,7 +154,7 @@ static int continue_from(const struct common_options *common, const struct runti
     if (!r)
         r = launch(common, machine, state, record, err);
     if (!r && runs) // it was paused for the snapshot
-        r = machine_access_call(dir, machine, "resume", NULL, err);
+        r = machine_client_call(dir, machine, "resume", NULL, err);
     return r;
 }
 

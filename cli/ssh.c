@@ -10,10 +10,10 @@
 
 #include "base/files/regular_file.h"
 #include "cli/access/machine_access.h"
-#include "cli/access/ssh_server.h"
 #include "cli/cluster/vm_ssh.h"
 #include "cli/commands.h"
 #include "cli/text/start_phases.h"
+#include "host/access/ssh_server.h"
 #include "host/life/saved_machine.h"
 #include "host/make/login.h"
 #include "vmm/runtime_dir.h"

@@ -40,17 +40,17 @@ static bool press_until_end(const struct runtime_dir *dir, const char *name, uin
     struct error err = {0};
     unsigned presses = 1;
     while (timeout_ns > again_ns) {
-        if (machine_access_await_end(dir, name, (int)(again_ns / NSEC_PER_MSEC)))
+        if (machine_client_await_end(dir, name, (int)(again_ns / NSEC_PER_MSEC)))
             return true;
         timeout_ns -= again_ns;
         // Ignore errors: the machine may have ended or been paused since the first press.
-        machine_access_call(dir, name, "power-button", NULL, &err);
+        machine_client_call(dir, name, "power-button", NULL, &err);
         // Some guests have nothing that handles the button. The agent answers only if it refuses.
         if (++presses == 3)
             agent_link_call(&(struct common_options){.runtime_dir = dir->path}, name,
                             "guest-shutdown", NULL, SHUTDOWN_MS, NULL, &err);
     }
-    return machine_access_await_end(dir, name, (int)(timeout_ns / NSEC_PER_MSEC));
+    return machine_client_await_end(dir, name, (int)(timeout_ns / NSEC_PER_MSEC));
 }
 
 uint64_t stop_timeout(const struct vm_options *o)
@@ -61,7 +61,7 @@ uint64_t stop_timeout(const struct vm_options *o)
 int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                  uint64_t timeout_ns, const char **how, struct error *err)
 {
-    int r = machine_access_call(dir, name, "power-button", NULL, err);
+    int r = machine_client_call(dir, name, "power-button", NULL, err);
     *how = "stopped";
     // It has ended, but would be started again.
     if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
@@ -117,7 +117,7 @@ static int stop_end_all(const struct runtime_dir *dir, const struct names *names
     int status = STATUS_OK;
     // First presses all buttons, so that the guests shut down at the same time.
     for (unsigned i = 0; i < names->count; i++)
-        machine_access_call(dir, names->list[i], "power-button", NULL, NULL);
+        machine_client_call(dir, names->list[i], "power-button", NULL, NULL);
     for (unsigned i = 0; i < names->count; i++) {
         uint64_t now = clock_monotonic_ns();
         struct error err = {0};

@@ -137,7 +137,7 @@ static int top_visit_machine(const char *name, bool alive, void *opaque)
     struct error err = {0};
     json_auto_t *stats = NULL;
     // A machine that starts, ends or hangs isn't part of this sample.
-    if (!alive || machine_access_call(visit->dir, name, "stats", &stats, &err) != 0)
+    if (!alive || machine_client_call(visit->dir, name, "stats", &stats, &err) != 0)
         return 0;
     return top_add_machine(visit->sample, name, stats);
 }

@@ -43,7 +43,7 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
             err, ENOENT,
             "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
             name);
-    machine_access_await_end(dir, name, -1);
+    machine_client_await_end(dir, name, -1);
     return wait_report(dir, name, opaque, err);
 }
 

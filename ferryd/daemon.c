@@ -510,7 +510,6 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
     daemon->remote.streams = (struct streams){.loop = daemon->loop,
                                               .host = daemon->options.host,
                                               .dir = &daemon->agent.local.dir,
-                                              .program = daemon->agent.local.program,
                                               .records = daemon->api.records,
                                               .dial = daemon->options.dial,
                                               .fault = daemon->options.fault,

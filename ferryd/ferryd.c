@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "api/api.h"
+#include "api/streams/stream_program.h"
 #include "api/web/web.h"
 #include "base/clock.h"
 #include "base/fatal_signal.h"
@@ -620,6 +621,8 @@ int ferryd_run(int argc, char **argv, const struct ferryd_test *test)
 {
     if (argc > 2 && strcmp(argv[1], WORKER_PROGRAM) == 0)
         return worker_program_run(argv[2], argv[3]);
+    if (argc == 5 && strcmp(argv[1], STREAM_PROGRAM) == 0)
+        return stream_program_run(argv[2], argv[3], argv[4]);
     struct command_line line;
     struct daemon daemon = {.supervision = {.reload = reload, .context = &daemon},
                             .reload = {.argc = argc, .argv = argv, .started = &line}};

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "store/client/store_admin.h"
 
@@ -11,12 +12,6 @@ struct role_change {
     uint64_t id;
     enum desired_role role;
 };
-
-static const char *text_of(const json_t *object, const char *name)
-{
-    const char *text = json_string_value(json_object_get(object, name));
-    return text ? text : "";
-}
 
 // A leader of an older version doesn't report it, so the default is true.
 bool api_member_is_alive(const json_t *member)
@@ -26,7 +21,7 @@ bool api_member_is_alive(const json_t *member)
 
 bool api_member_votes(const json_t *member)
 {
-    const char *role = text_of(member, "role");
+    const char *role = json_field_text(member, "role");
     return strcmp(role, "voter") == 0 || strcmp(role, "leader") == 0;
 }
 
@@ -48,7 +43,7 @@ const json_t *api_find_name(const json_t *list, const char *name)
     size_t i;
     json_array_foreach(list, i, one)
     {
-        if (name && strcmp(text_of(one, "name"), name) == 0)
+        if (name && strcmp(json_field_text(one, "name"), name) == 0)
             return one;
     }
     return NULL;
@@ -95,7 +90,8 @@ static unsigned api_members_plan(const struct api_call *call, const json_t *memb
     *voters = *alive = 0;
     json_array_foreach(members, i, member)
     {
-        const char *name = text_of(member, "name"), *desired = text_of(member, "desired_role");
+        const char *name = json_field_text(member, "name"),
+                   *desired = json_field_text(member, "desired_role");
         bool stays = api_member_votes(member) && strcmp(desired, "learner") != 0;
         bool added = names(add, name), removed = names(remove, name);
         bool votes = !removed && (added || stays || strcmp(desired, "voter") == 0);
@@ -103,7 +99,7 @@ static unsigned api_members_plan(const struct api_call *call, const json_t *memb
         *alive += votes && api_member_is_alive(member);
         if ((added || removed) && count < STORE_MEMBERS_MAX)
             roles[count++] =
-                (struct role_change){hex_parse_id(text_of(member, "id")),
+                (struct role_change){hex_parse_id(json_field_text(member, "id")),
                                      added ? DESIRED_ROLE_VOTER : DESIRED_ROLE_LEARNER};
     }
     return count;
@@ -133,7 +129,7 @@ int api_check_removal(struct api_call *call, const json_t *members, const char *
     size_t i;
     json_array_foreach(members, i, member)
     {
-        bool stays = api_member_votes(member) && strcmp(text_of(member, "name"), name) != 0;
+        bool stays = api_member_votes(member) && strcmp(json_field_text(member, "name"), name) != 0;
         voters += stays;
         alive += stays && api_member_is_alive(member);
     }

@@ -7,11 +7,12 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "api/streams/stream_command.h"
+#include "api/streams/stream_process.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/share.h"
 #include "cluster/member/subject.h"
@@ -32,15 +33,15 @@ struct stream {
     char machine[UUID_TEXT_SIZE]; // once it is served
     // For a stream that was requested on this host: the request, and the descriptor to connect.
     struct control_request *request;
-    int fd; // also the command's other end, until it has started
+    int fd; // also the process's other end, until it has started
     char *question;
     char host[TLS_NAME_SIZE];
-    struct stream_command *command; // or NULL
+    struct stream_process *process; // or NULL
     bool dialled;
     bool preparing;       // the answer is still to come
     bool is_allowed;      // a tenant's client may reach the machine
     const char *protocol; // if it was dialled
-    unsigned users;       // the connection or bridge, the command, and the check of the tenant
+    unsigned users;       // the connection or bridge, the process, and the check of the tenant
 };
 
 // ---- create and end ----
@@ -99,7 +100,7 @@ static void stream_bridge_ended(void *context, const char *reason)
 {
     struct stream *stream = context;
     stream->bridge = NULL;
-    stream_command_stop(stream->command);
+    stream_process_stop(stream->process);
     stream_release(stream);
 }
 
@@ -210,7 +211,7 @@ static void check_tenant(struct stream *stream, const char *uuid)
 
 // ---- commands ----
 
-// Connects the caller with the other end of the command or console, which is stream->fd.
+// Connects the caller with the other end of the process or console, which is stream->fd.
 static void connect_source(struct stream *stream)
 {
     struct connection *connection = stream->connection;
@@ -222,14 +223,14 @@ static void connect_source(struct stream *stream)
                       stream_bridge_ended, stream)) {
         close(fd);
         connection_close(connection);
-        stream_command_stop(stream->command);
+        stream_process_stop(stream->process);
         stream_release(stream);
     }
 }
 
-static const char not_started[] = "ferry can't be started on this host";
+static const char not_started[] = "this host can't start a process for the stream";
 
-static void command_started(void *context, bool runs)
+static void stream_process_started(void *context, bool runs)
 {
     struct stream *stream = context;
     struct control_request *request = stream->request;
@@ -240,26 +241,27 @@ static void command_started(void *context, bool runs)
     else if (request)
         control_request_fail(request, "failed", "%s", not_started);
     else if (!stream->connection) // the caller left meanwhile
-        stream_command_stop(stream->command);
+        stream_process_stop(stream->process);
     else if (runs)
         connect_source(stream);
     else
         api_stream_refuse(stream, "failed", not_started);
 }
 
-static void stream_command_ended(void *context)
+static void stream_process_ended(void *context)
 {
     struct stream *stream = context;
-    stream->command = NULL;
+    stream->process = NULL;
     stream_release(stream);
 }
 
-// Starts the command that answers the question. Closes `fd`, which becomes its standard input and
+// Starts the process that answers the question. Closes `fd`, which becomes its standard input and
 // output.
-static int stream_start_command(struct stream *stream, const char *machine, const json_t *question,
+static int stream_start_process(struct stream *stream, const char *machine, const json_t *question,
                                 int fd)
 {
-    static const struct stream_command_callbacks events = {command_started, stream_command_ended};
+    static const struct stream_process_callbacks events = {stream_process_started,
+                                                           stream_process_ended};
     const struct tls_subject *subject = &stream->subject;
     struct stream_caller caller = {
         // A tenant could add devices with files of this host. ferryd's methods have what it may do.
@@ -273,16 +275,16 @@ static int stream_start_command(struct stream *stream, const char *machine, cons
         snprintf(caller.origin, sizeof(caller.origin), "%s",
                  connection_peer_address(stream->connection));
     }
-    stream->command =
-        stream_command_start(stream->streams, machine, question, &caller, fd, &events, stream);
-    if (!stream->command)
+    stream->process =
+        stream_process_start(stream->streams, machine, question, &caller, fd, &events, stream);
+    if (!stream->process)
         return -EAGAIN;
     stream->preparing = true;
     stream->users++;
     return 0;
 }
 
-// Opens what the question asks for: the machine's console, or a command, which takes a moment.
+// Opens what the question asks for: the machine's console, or a process, which takes a moment.
 static int stream_open_source(struct stream *stream, const char *machine, const json_t *question)
 {
     char path[PATH_MAX];
@@ -299,7 +301,7 @@ static int stream_open_source(struct stream *stream, const char *machine, const 
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0)
         return -errno;
     stream->fd = pair[0];
-    return stream_start_command(stream, machine, question, pair[1]);
+    return stream_start_process(stream, machine, question, pair[1]);
 }
 
 // Confirms another host, which can't renew its lease.
@@ -364,7 +366,7 @@ static void stream_serve(struct stream *stream)
         snprintf(stream->machine, sizeof(stream->machine), "%s", machine);
         log_info("%s '%s' at %s: %s of %s", stream->subject.client ? "client" : "host",
                  stream->subject.name, connection_peer_address(stream->connection), what, machine);
-        if (!stream->command)
+        if (!stream->process)
             connect_source(stream);
     }
 }
@@ -498,31 +500,25 @@ void streams_accept(struct streams *streams, struct connection *connection,
     connection_set_owner(connection, stream, &callbacks);
 }
 
-static const char *text_of(const json_t *params, const char *name)
-{
-    const char *text = json_string_value(json_object_get(params, name));
-    return text ? text : "";
-}
-
 static json_t *make_question(const json_t *params)
 {
     static const char *const numbers[] = {"tail", "interval_ns"};
-    json_t *question = json_pack("{s:s, s:s, s:b, s:b}", "machine", text_of(params, "machine"),
-                                 "what", text_of(params, "what"), "follow",
-                                 json_is_true(json_object_get(params, "follow")), "audited",
-                                 json_is_true(json_object_get(params, "audited")));
+    json_t *question = json_pack(
+        "{s:s, s:s, s:b, s:b}", "machine", json_field_text(params, "machine"), "what",
+        json_field_text(params, "what"), "follow", json_is_true(json_object_get(params, "follow")),
+        "audited", json_is_true(json_object_get(params, "audited")));
     for (int i = 0; i < 2; i++)
         if (json_object_get(params, numbers[i]))
             json_object_set(question, numbers[i], json_object_get(params, numbers[i]));
     return question;
 }
 
-// The machine is on this host. The caller's socket becomes the input and output of a command.
+// The machine is on this host. The caller's socket becomes the input and output of a process.
 static void serve_here(struct stream *stream, const json_t *question)
 {
-    const char *machine = text_of(question, "machine");
+    const char *machine = json_field_text(question, "machine");
     int fd = stream->fd;
-    if (!is_valid(question) || strcmp(text_of(question, "what"), "console") == 0) {
+    if (!is_valid(question) || strcmp(json_field_text(question, "what"), "console") == 0) {
         stream_end(stream, "invalid-params",
                    "this host's machines have a console.sock, and \"control\"");
         return;
@@ -532,10 +528,10 @@ static void serve_here(struct stream *stream, const json_t *question)
         return;
     }
     stream->fd = -1;
-    if (stream_start_command(stream, machine, question, fd))
+    if (stream_start_process(stream, machine, question, fd))
         stream_end(stream, "failed", not_started);
     else
-        stream_release(stream); // the command still uses it
+        stream_release(stream); // the process still uses it
 }
 
 void streams_call(void *opaque, struct control_request *request, json_t *params)
@@ -549,7 +545,7 @@ void streams_call(void *opaque, struct control_request *request, json_t *params)
     }
     stream->dialled = true;
     stream->request = request;
-    snprintf(stream->host, sizeof(stream->host), "%s", text_of(params, "host"));
+    snprintf(stream->host, sizeof(stream->host), "%s", json_field_text(params, "host"));
     stream->fd = control_request_take_fd(request, json_object_get(params, "stream"), &err);
     if (stream->fd < 0) {
         stream_end(stream, "invalid-params", err.message);
@@ -564,9 +560,9 @@ void streams_call(void *opaque, struct control_request *request, json_t *params)
     stream->question = question ? json_dumps(question, JSON_COMPACT) : NULL;
     json_decref(question);
     stream->protocol =
-        strcmp(text_of(params, "what"), "ferryd") == 0 ? PROTOCOL_CONTROL : PROTOCOL_STREAM;
+        strcmp(json_field_text(params, "what"), "ferryd") == 0 ? PROTOCOL_CONTROL : PROTOCOL_STREAM;
     stream->connection = stream->question
-                             ? streams->dial(streams->context, text_of(params, "address"),
+                             ? streams->dial(streams->context, json_field_text(params, "address"),
                                              stream->protocol, &callbacks, stream)
                              : NULL;
     if (!stream->connection)
@@ -597,6 +593,6 @@ void streams_stop(struct streams *streams)
         if (stream->connection || stream->bridge)
             stream_end(stream, "failed", "ferryd stops");
         else
-            stream_command_stop(stream->command);
+            stream_process_stop(stream->process);
     }
 }

@@ -14,9 +14,8 @@
 // With "what": "ferryd" it connects the caller with another host's ferryd, which has the methods of
 // methods.h for it (remote.h).
 //
-// All functions run on the loop's thread. Separate processes read a log (`ferry logs`) and pass
-// requests on to the machine (`ferry relay`, which has the list of methods that callers may use):
-// stream_command.h.
+// All functions run on the loop's thread. Separate processes read a log, measure for `ferry why`,
+// and pass requests on to the machine: stream_program.h.
 #pragma once
 
 #include <bsd/sys/queue.h>
@@ -42,7 +41,6 @@ struct streams {
     uv_loop_t *loop;
     const char *host; // this one
     const struct runtime_dir *dir;
-    const char *program;          // ferry
     struct record_client records; // addresses and certificates
     // Connects to another host's address for clients, with this host's certificate, to speak
     // `protocol` there. Returns NULL if the cluster has no certificates.

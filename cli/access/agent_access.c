@@ -27,7 +27,7 @@ int agent_access_connect(const struct runtime_dir *dir, const char *name, bool t
                          struct agent_client **client, struct error *err)
 {
     struct control_client *control;
-    int r = machine_access_connect(dir, name, timeout_ms, &control, err);
+    int r = machine_client_connect(dir, name, timeout_ms, &control, err);
     if (r)
         return r;
     r = agent_access_connect_socket(control, thaw, timeout_ms, client, err);

@@ -6,13 +6,12 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "api/streams/daemon_client.h"
 #include "base/clock.h"
-#include "base/control/control_client.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/text/output.h"
-#include "vmm/runtime_dir.h"
 
-enum { CALL_TIMEOUT_MS = 30000, HINT_TIMEOUT_MS = 1000 };
+enum { HINT_TIMEOUT_MS = 1000 };
 // While daemon_await() waits, a host that doesn't answer is soon given up for the next one.
 enum { CALL_TIMEOUT_MAX_MS = 10000, CALL_TIMEOUT_MIN_MS = 1000, POLL_MS = 100 };
 
@@ -28,19 +27,14 @@ static int daemon_access_connect_here(const char *runtime_dir, int timeout_ms,
                                       struct control_client **client, struct error *err)
 {
     struct runtime_dir dir;
-    char path[PATH_MAX + 16];
     int r = runtime_dir_open(&dir, runtime_dir, err);
     if (r)
         return r;
-    snprintf(path, sizeof(path), "%s/.ferryd.sock", dir.path);
-    r = control_client_connect(client, path, timeout_ms, err);
+    r = daemon_client_connect(&dir, timeout_ms, client, err);
     if ((r == -ENOENT || r == -ECONNREFUSED) && is_roots(runtime_dir))
         error_set(err, EACCES,
                   "the ferryd of this host answers only root: use `sudo ferry ...`, or a client's "
                   "certificate (`ferry cluster client-certificate`)");
-    else if (r == -ENOENT || r == -ECONNREFUSED)
-        error_set(err, ENOENT,
-                  "no ferryd runs for '%s': start it on this host first (`man ferryd`)", dir.path);
     runtime_dir_close(&dir);
     return r;
 }
@@ -76,7 +70,7 @@ static int daemon_access_call(const struct common_options *common, unsigned firs
 int daemon_call(const struct common_options *common, const char *method, json_t *params,
                 json_t **result, struct error *err)
 {
-    return daemon_access_call(common, 0, CALL_TIMEOUT_MS, method, params, result, err);
+    return daemon_access_call(common, 0, DAEMON_CALL_MS, method, params, result, err);
 }
 
 json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
@@ -167,7 +161,7 @@ int daemon_has_machine(const struct common_options *common, const char *name, bo
 {
     // Answers of a cluster that doesn't have it, or isn't set up yet.
     static const char *const negative[] = {"not-found", "invalid-params", "wrong-state"};
-    int r = daemon_access_call(common, 0, is_hint ? HINT_TIMEOUT_MS : CALL_TIMEOUT_MS, "vm.show",
+    int r = daemon_access_call(common, 0, is_hint ? HINT_TIMEOUT_MS : DAEMON_CALL_MS, "vm.show",
                                json_pack("{s:s}", "name", name), NULL, err);
     for (size_t i = 0; i < sizeof(negative) / sizeof(negative[0]); i++)
         if (r && error_is(err, negative[i]))
@@ -187,11 +181,11 @@ int daemon_call_with(const struct common_options *common, const char *method, js
                      int fd, struct error *err)
 {
     struct control_client *client = NULL;
-    int r = daemon_access_connect_here(common->runtime_dir, CALL_TIMEOUT_MS, &client, err);
+    int r = daemon_access_connect_here(common->runtime_dir, DAEMON_CALL_MS, &client, err);
     if (r)
         json_decref(params);
     else
-        r = control_client_call(client, method, params, &fd, 1, CALL_TIMEOUT_MS, NULL, err);
+        r = control_client_call(client, method, params, &fd, 1, DAEMON_CALL_MS, NULL, err);
     control_client_close(client);
     return r;
 }

@@ -2,9 +2,7 @@
 
 #include <stdio.h>
 #include <string.h>
-#include <time.h>
 
-#include "base/clock.h"
 #include "base/ids.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_access.h"
@@ -25,7 +23,7 @@ static int machine_access_compare_name(const char *local, bool alive, void *opaq
     json_auto_t *machine = NULL;
     // On its host, a machine of a cluster has its UUID as name.
     if (alive && uuid_parse(local, &uuid) == 0 &&
-        machine_access_call(&search->dir, local, "query", &machine, &ignored) == 0 &&
+        machine_client_call(&search->dir, local, "query", &machine, &ignored) == 0 &&
         strcmp(output_text_of(json_object_get(machine, "lease"), "name"), search->name) == 0)
         snprintf(search->local, sizeof(search->local), "%s", local);
     return 0;
@@ -113,73 +111,6 @@ int machine_access_find(const struct subcommand *command, struct common_options 
     return r || !(here || common->in_cluster)
                ? r
                : machine_access_check_options(command, common, name, err);
-}
-
-// Explains why the machine isn't running.
-static int machine_access_describe_dead(const struct runtime_dir *dir, const char *name,
-                                        struct error *err)
-{
-    json_auto_t *status = runtime_dir_read_exit(dir, name);
-    const char *reason = json_string_value(json_object_get(status, "reason"));
-    char death[RUNTIME_DEATH_SIZE];
-    if (reason)
-        error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
-    else {
-        runtime_dir_read_death(dir, name, death);
-        error_set(err, ESRCH, "'%s' is not running (its process %s)", name, death);
-    }
-    return -ESRCH;
-}
-
-int machine_access_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
-                           struct control_client **client, struct error *err)
-{
-    char path[PATH_MAX];
-    int alive = name_is_valid(name) ? runtime_dir_is_alive(dir, name) : -ENOENT;
-    if (alive == -ENOENT)
-        return error_set(
-            err, ENOENT,
-            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
-            name);
-    if (alive < 0)
-        return error_set_errno(err, -alive, "checking '%s'", name);
-    if (!alive)
-        return machine_access_describe_dead(dir, name, err);
-    if (runtime_dir_path(dir, name, "control.sock", path) != 0)
-        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
-    int r = control_client_connect(client, path, timeout_ms, err);
-    if (r == -ENOENT || r == -ECONNREFUSED)
-        return error_set(err, EAGAIN, "'%s' is still starting, or about to end: try again", name);
-    return r ? error_prefix(err, "'%s'", name) : 0;
-}
-
-int machine_access_call(const struct runtime_dir *dir, const char *name, const char *method,
-                        json_t **result, struct error *err)
-{
-    struct control_client *client = NULL;
-    int r = machine_access_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
-    if (r)
-        return r;
-    r = control_client_call(client, method, NULL, NULL, 0, ACCESS_TIMEOUT_MS, result, err);
-    if (r)
-        error_prefix(err, "'%s'", name);
-    control_client_close(client);
-    return r;
-}
-
-bool machine_access_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms)
-{
-    uint64_t limit =
-        timeout_ms < 0 ? UINT64_MAX : clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
-    long pause_ns = NSEC_PER_MSEC;
-    while (runtime_dir_is_alive(dir, name) == 1) {
-        if (clock_monotonic_ns() >= limit)
-            return false;
-        nanosleep(&(struct timespec){.tv_nsec = pause_ns}, NULL);
-        if (pause_ns < (long)(50 * NSEC_PER_MSEC))
-            pause_ns += pause_ns / 4;
-    }
-    return true;
 }
 
 int machine_access_each(const struct subcommand *command, struct common_options *common,

@@ -8,27 +8,14 @@
 #include <jansson.h>
 #include <stdbool.h>
 
-#include "base/control/control_client.h"
 #include "cli/options.h"
-#include "vmm/runtime_dir.h"
-
-enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers at once
+#include "host/access/machine_client.h"
 
 // Finds out where the machine is, and sets common->in_cluster. Fails if this host and the cluster
 // both have one with that name, or if an option isn't for machines there (`common->given`). An
 // unknown machine counts as one of this host.
 int machine_access_find(const struct subcommand *command, struct common_options *common,
                         const char *name, struct error *err);
-// Connects to a running machine of this host. Returns 0 or an error with a message: -ENOENT if
-// there is no such machine, -ESRCH if it isn't running.
-int machine_access_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
-                           struct control_client **client, struct error *err);
-// Connects, calls one method and closes the connection.
-int machine_access_call(const struct runtime_dir *dir, const char *name, const char *method,
-                        json_t **result, struct error *err);
-// Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
-// (-1: without limit). Returns true if the process has ended.
-bool machine_access_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
 
 // What a subcommand does to a machine of this host, and to one of the cluster. Both return 0, or
 // -errno with a message. Without a message, they have printed the error.

@@ -19,13 +19,13 @@ static int machine_link_open_here(struct machine_link *link, const struct common
     int r = runtime_dir_open(&link->dir, common->runtime_dir, err);
     if (r)
         return r;
-    r = machine_access_connect(&link->dir, name, ACCESS_TIMEOUT_MS, &link->client, err);
+    r = machine_client_connect(&link->dir, name, ACCESS_TIMEOUT_MS, &link->client, err);
     if (r)
         runtime_dir_close(&link->dir);
     return r;
 }
 
-// Opens a machine of the cluster. `ferry relay` on its host also writes the audit, so that nothing
+// Opens a machine of the cluster. The relay on its host also writes the audit, so that nothing
 // passes it by.
 static int open_relay(struct machine_link *link, const struct common_options *common,
                       const json_t *machine, struct error *err)

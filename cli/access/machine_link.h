@@ -1,5 +1,5 @@
 // A connection to a machine: on this host to its control socket, and to one of a cluster through
-// ferryd and `ferry relay`, on any host. Commands use both in the same way.
+// ferryd and the relay, on any host. Commands use both in the same way.
 #pragma once
 
 #include "cli/access/machine_access.h"
@@ -8,7 +8,7 @@
 struct machine_link {
     const char *name; // as the user calls the machine
     struct control_client *client;
-    bool is_relayed; // it is one of a cluster, and `ferry relay` on its host passes the requests on
+    bool is_relayed; // it is one of a cluster, and the relay on its host passes the requests on
     bool is_here;    // the same, and this is its host
     struct runtime_dir dir;    // of this host, unless it is relayed
     struct vm_stream stream;   // if it is relayed

@@ -4,11 +4,6 @@
 #include "cli/access/machine_link.h"
 #include "vmm/machine_hotplug.h"
 
-// On the machine's host: adds a device to the running process that the description of its next
-// start has. `client` is its control socket.
-int vm_device_plug(struct control_client *client, const struct common_options *common,
-                   const char *uuid, const char *id, struct error *err);
-
 // `device` has one disk or network. Returns its ID, and whether the machine runs: else it has the
 // device from its next start on. A device that the running machine refuses isn't added at all.
 int vm_device_add(const struct common_options *common, const char *name,

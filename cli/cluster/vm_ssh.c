@@ -10,8 +10,8 @@
 #include "base/net/byte_relay.h"
 #include "cli/access/daemon_access.h"
 #include "cli/access/machine_link.h"
-#include "cli/access/ssh_server.h"
 #include "cli/text/output.h"
+#include "host/access/ssh_server.h"
 #include "host/make/seed.h"
 
 // ---- options of ssh ----

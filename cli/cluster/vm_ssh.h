@@ -1,4 +1,4 @@
-// How ssh and scp reach a machine of a cluster: through `ferry vm ssh --stdio`, and `ferry relay`
+// How ssh and scp reach a machine of a cluster: through `ferry vm ssh --stdio`, and the relay
 // on the machine's host.
 #pragma once
 

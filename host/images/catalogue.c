@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "base/text/word_distance.h"
 #include "host/images/checksum_file.h"
 #include "host/images/store_internal.h"
@@ -255,12 +256,6 @@ static int make_address(const struct catalogue *catalogue, const char *base, con
                                       : catalogue_find_mirror(catalogue, whole, out);
 }
 
-static const char *text_of(const json_t *entry, const char *key)
-{
-    const char *text = json_string_value(json_object_get(entry, key));
-    return text ? text : "";
-}
-
 static int catalogue_read_keys(const json_t *entry, struct published_image *image)
 {
     const json_t *keys = json_object_get(entry, "keys");
@@ -275,8 +270,9 @@ static int catalogue_read_keys(const json_t *entry, struct published_image *imag
 static int catalogue_read_addresses(const struct catalogue *catalogue, const json_t *entry,
                                     struct published_image *image)
 {
-    const char *url = text_of(entry, "url"), *checksums = text_of(entry, "checksums");
-    const char *signature = text_of(entry, "signature");
+    const char *url = json_field_text(entry, "url"),
+               *checksums = json_field_text(entry, "checksums");
+    const char *signature = json_field_text(entry, "signature");
     bool is_inline = strcmp(signature, "inline") == 0;
     if (!strstr(url, "://"))
         return -EINVAL;
@@ -303,11 +299,11 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
                          similar ? "'?" : "");
     const json_t *entry = json_object_get(catalogue->images, name);
     const json_t *firmware = json_object_get(entry, "firmware");
-    const char *fixed = text_of(entry, "checksum");
+    const char *fixed = json_field_text(entry, "checksum");
     *image = (struct published_image){
         .name = name,
-        .title = text_of(entry, "title"),
-        .user = text_of(entry, "user"),
+        .title = json_field_text(entry, "title"),
+        .user = json_field_text(entry, "user"),
         .key_help = json_string_value(json_object_get(entry, "key_help")),
         .http = json_is_true(json_object_get(entry, "http")),
         .firmware = firmware_find(json_string_value(json_array_get(firmware, 0))),

@@ -242,7 +242,7 @@ static int write_ssh_config(const struct machine_config *config, const char *dir
     int r = quote_directory(directory, quoted, sizeof(quoted), err);
     if (r)
         return r;
-    if (port) // or else its address isn't known yet (cli/access/ssh_server.h)
+    if (port) // or else its address isn't known yet (host/access/ssh_server.h)
         snprintf(place, sizeof(place), "    HostName 127.0.0.1\n    Port %u\n", port);
     if (asprintf(&text, format, config->name, place, user, quoted, config->name, quoted) < 0)
         return error_set(err, ENOMEM, "out of memory");

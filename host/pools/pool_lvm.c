@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "host/pools/pools.h"
 #include "host/pools/sanlock_lease.h"
 
@@ -77,20 +78,14 @@ static json_t *pool_lvm_report(const char *program, const char *fields, const ch
     return list;
 }
 
-static const char *text_of(const json_t *object, const char *key)
-{
-    const char *text = json_string_value(json_object_get(object, key));
-    return text ? text : "";
-}
-
 static uint64_t pool_lvm_number_of(const json_t *object, const char *key)
 {
-    return strtoull(text_of(object, key), NULL, 10);
+    return strtoull(json_field_text(object, key), NULL, 10);
 }
 
 static bool has_tag(const json_t *volume, const char *tag)
 {
-    const char *tags = text_of(volume, "lv_tags");
+    const char *tags = json_field_text(volume, "lv_tags");
     size_t length = strlen(tag);
     while (*tags) {
         size_t next = strcspn(tags, ",");
@@ -107,7 +102,7 @@ static const json_t *find_volume(const json_t *volumes, const char *name)
     size_t i;
     json_array_foreach(volumes, i, volume)
     {
-        if (strcmp(text_of(volume, "lv_name"), name) == 0)
+        if (strcmp(json_field_text(volume, "lv_name"), name) == 0)
             return volume;
     }
     return NULL;
@@ -233,7 +228,7 @@ static int pool_lvm_make(const struct pool *pool, const char *name, uint64_t siz
 static int pool_lvm_finish(const struct pool *pool, const json_t *volume, bool is_lease,
                            struct error *err)
 {
-    const char *name = text_of(volume, "lv_name");
+    const char *name = json_field_text(volume, "lv_name");
     char path[PATH_MAX + NAME_SIZE], id[2 * NAME_SIZE + 2];
     snprintf(path, sizeof(path), "%s/%s", pool->path, name);
     snprintf(id, sizeof(id), "%s/%s", group_of(pool), name);
@@ -344,8 +339,9 @@ static int remove_tagged(const struct pool *pool, const struct uuid *machine,
     json_array_foreach(volumes, i, volume)
     {
         struct error why = {0};
-        if (has_tag(volume, tag) && !is_epoch(text_of(volume, "lv_name")) &&
-            pool_lvm_remove_volume(pool, text_of(volume, "lv_name"), machine, may_remove, &why))
+        if (has_tag(volume, tag) && !is_epoch(json_field_text(volume, "lv_name")) &&
+            pool_lvm_remove_volume(pool, json_field_text(volume, "lv_name"), machine, may_remove,
+                                   &why))
             r = error_set(err, why.code, "%s", why.message);
     }
     json_decref(volumes);

@@ -65,7 +65,7 @@ on 1 vm delete web other --wait >/dev/null
 report "no machine ran twice" check_traces
 # What ferryd started to read logs has ended with them.
 no_readers() {
-    ! pgrep -f "ferry logs $uuid" >/dev/null
+    ! pgrep -f "__stream log $uuid" >/dev/null
 }
 check "nothing is left of the logs" no_readers
 [ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report"; show_logs; }

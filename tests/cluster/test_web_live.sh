@@ -124,7 +124,7 @@ for i in $(seq 12); do
 done | hub "$(dirname "$0")/tls_lines.py" "$(member_address 1)" ferry-control/1 "$work/carol" --lines 13 >"$work/lines" 2>&1 &
 followers="$followers $!"
 slow_lines_begin() {
-    [ "$(pgrep -P "$(ferryd_pid 1)" -fc " 9900000000ns")" -ge 2 ]
+    [ "$(pgrep -P "$(ferryd_pid 1)" -fc ":9900000000,")" -ge 2 ]
 }
 check "slow requests over the control protocol" slow_lines_begin
 report "leave threads for others" quiet hub "$ferry" vm ls --cluster "tls://$(member_address 1)" --certificates "$work/alice"
@@ -163,7 +163,7 @@ client=bob
 report "nor can a client that may only read" not_opened 403
 client=alice
 relays_of() { # MACHINE
-    pgrep -P "$(ferryd_pid 1)" -f "relay $(machine_field "$1" uuid)" >/dev/null
+    pgrep -P "$(ferryd_pid 1)" -f "__stream control $(machine_field "$1" uuid)" >/dev/null
 }
 report "a guest needn't take input" console 1 web "" --fill
 left() {

@@ -40,7 +40,7 @@ OWN_PROGRAM = re.compile(r"->program\b|\bWORKER_PATH,|/proc/self/exe")
 RUNS_PROGRAMS = {
     "cluster/agent/local_machines.c": "the machines of a cluster (ferry __machine), and workers (ferryd __worker)",
     "api/methods/api_images.c": "workers",
-    "api/streams/stream_command.c": "ferry relay, logs and why, whose output goes to clients on other hosts",
+    "api/streams/stream_process.c": "ferry relay, logs and why, whose output goes to clients on other hosts",
     "host/life/keeper.c": "ferry start, so that a machine that starts again has the present version",
     "host/make/worker_program.h": "the name of the program of workers",
     "api/web/files.c": "only finds the page beside the program",

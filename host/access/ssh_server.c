@@ -1,4 +1,4 @@
-#include "cli/access/ssh_server.h"
+#include "host/access/ssh_server.h"
 
 #include <arpa/inet.h>
 #include <errno.h>
@@ -9,10 +9,10 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "base/wait_ready.h"
-#include "cli/access/machine_access.h"
-#include "cli/text/output.h"
 #include "devices/net/net_mac.h"
+#include "host/access/machine_client.h"
 #include "host/make/login.h"
 #include "host/networks/network.h"
 
@@ -46,8 +46,8 @@ static bool find_address(const struct machine_config *config, unsigned index,
     machine_config_net_mac(config, index, mac);
     net_mac_format(mac, text);
     json_array_foreach(json_object_get(network, "machines"), i, machine) found =
-        found || (strcmp(output_text_of(machine, "mac"), text) == 0 &&
-                  inet_pton(AF_INET, output_text_of(machine, "address"), address) == 1);
+        found || (strcmp(json_field_text(machine, "mac"), text) == 0 &&
+                  inet_pton(AF_INET, json_field_text(machine, "address"), address) == 1);
     json_decref(network);
     return found;
 }

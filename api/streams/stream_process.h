@@ -1,5 +1,4 @@
-// Commands of ferry that serve streams (stream.h): `ferry logs` and `ferry why` print what was
-// asked for, and `ferry relay` passes requests on to a machine.
+// Starts and ends the processes that serve streams (stream_program.h).
 //
 // Each has a thread that starts it and waits for its end. The loop's thread keeps leases, so it
 // must neither copy ferryd's memory for a new process nor wait until the program is read from the
@@ -10,7 +9,7 @@
 
 #include "api/streams/stream.h"
 
-struct stream_command;
+struct stream_process;
 
 // Who asks for it.
 struct stream_caller {
@@ -20,19 +19,19 @@ struct stream_caller {
     char origin[CONNECTION_ADDRESS_TEXT];
 };
 
-struct stream_command_callbacks {
-    // The command runs, or couldn't be started.
+struct stream_process_callbacks {
+    // The process runs, or couldn't be started.
     void (*started)(void *context, bool runs);
-    // Follows always, also after a failure. The command is freed afterwards.
+    // Follows always, also after a failure. The process is freed afterwards.
     void (*ended)(void *context);
 };
 
-// Starts the command for a question (stream.h) about a machine, with `fd` as its standard input and
+// Starts the process for a question (stream.h) about a machine, with `fd` as its standard input and
 // output. Closes `fd`. Returns NULL without memory or threads; then there are no callbacks.
-struct stream_command *stream_command_start(const struct streams *streams, const char *machine,
+struct stream_process *stream_process_start(const struct streams *streams, const char *machine,
                                             const json_t *question,
                                             const struct stream_caller *caller, int fd,
-                                            const struct stream_command_callbacks *callbacks,
+                                            const struct stream_process_callbacks *callbacks,
                                             void *context);
-// Asks the command to end. NULL is allowed.
-void stream_command_stop(struct stream_command *command);
+// Asks the process to end. NULL is allowed.
+void stream_process_stop(struct stream_process *process);

@@ -1,10 +1,11 @@
-#include "base/why/why.h"
+#include "host/why/why.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "base/why/findings.h"
+#include "base/json_fields.h"
+#include "host/why/findings.h"
 
 void why_add(struct why *why, const char *kind, double weight, const char *action,
              const char *format, ...)
@@ -30,12 +31,6 @@ double why_number(const json_t *object, const char *key)
     return value > 0 ? value : 0;
 }
 
-const char *why_text(const json_t *object, const char *key)
-{
-    const char *text = json_string_value(json_object_get(object, key));
-    return text ? text : "";
-}
-
 double why_growth(const json_t *before, const json_t *after, const char *key)
 {
     double growth = why_number(after, key) - why_number(before, key);
@@ -46,15 +41,16 @@ const json_t *why_find(const json_t *list, const json_t *like)
 {
     const json_t *element;
     size_t i;
-    json_array_foreach(list, i, element) if (strcmp(why_text(element, "id"),
-                                                    why_text(like, "id")) == 0) return element;
+    json_array_foreach(list, i,
+                       element) if (strcmp(json_field_text(element, "id"),
+                                           json_field_text(like, "id")) == 0) return element;
     return NULL;
 }
 
 // A machine that doesn't run has no other problem. Returns whether that is so.
 static bool why_check_state(struct why *why)
 {
-    const char *state = why_text(why->stats, "state");
+    const char *state = json_field_text(why->stats, "state");
     char action[100] = "";
     if (strcmp(state, "running") == 0)
         return false;
@@ -62,8 +58,9 @@ static bool why_check_state(struct why *why)
         snprintf(action, sizeof(action), "ferry resume %s", why->name);
     else if (strcmp(state, "lease-lost") == 0)
         snprintf(action, sizeof(action), "ferry cluster status");
-    if (*why_text(why->stats, "waits_for"))
-        why_add(why, "space", 1, "df", "It is paused: %s.", why_text(why->stats, "waits_for"));
+    if (*json_field_text(why->stats, "waits_for"))
+        why_add(why, "space", 1, "df", "It is paused: %s.",
+                json_field_text(why->stats, "waits_for"));
     else if (strcmp(state, "lease-lost") == 0)
         why_add(why, "state", 1, action, "It is stopped, because its host has lost the cluster.");
     else

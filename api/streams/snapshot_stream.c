@@ -1,4 +1,4 @@
-#include "cli/access/snapshot_stream.h"
+#include "api/streams/snapshot_stream.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -61,8 +61,8 @@ static int snapshot_stream_write_all(int fd, const char *bytes, size_t length, u
     return 0;
 }
 
-static int cli_snapshot_stream_receive(struct control_client *client, int fd, char *buffer,
-                                       struct error *err)
+static int snapshot_stream_receive_parts(struct control_client *client, int fd, char *buffer,
+                                         struct error *err)
 {
     for (;;) {
         uint8_t header[HEADER];
@@ -92,7 +92,7 @@ static int cli_snapshot_stream_receive(struct control_client *client, int fd, ch
 int snapshot_stream_receive(struct control_client *client, int fd, struct error *err)
 {
     char *buffer = malloc(CHUNK);
-    int r = buffer ? cli_snapshot_stream_receive(client, fd, buffer, err)
+    int r = buffer ? snapshot_stream_receive_parts(client, fd, buffer, err)
                    : error_set(err, ENOMEM, "out of memory");
     free(buffer);
     return r;

@@ -2,7 +2,7 @@
 #include <stdio.h>
 
 #include "base/units.h"
-#include "base/why/findings.h"
+#include "host/why/findings.h"
 
 #define FULL_SWAP    (20.0 * 1024 * 1024) // bytes a second with which a guest does little else
 #define LEAST_SWAP   (64.0 * 1024)

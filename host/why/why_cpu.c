@@ -2,7 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/why/findings.h"
+#include "base/json_fields.h"
+#include "host/why/findings.h"
 
 // Below these, a wait isn't worth a sentence.
 #define LEAST_WAIT  0.02 // of one CPU
@@ -40,8 +41,8 @@ static struct use use_of(const struct why *why, const json_t *before, const json
         use.weight = weight > use.weight ? weight : use.weight;
         if (own_cap > 0 && used >= own_cap * NEARLY_ALL)
             use.cap = own_cap;
-        if (*why_text(vcpu, "affinity"))
-            use.affinity = why_text(vcpu, "affinity");
+        if (*json_field_text(vcpu, "affinity"))
+            use.affinity = json_field_text(vcpu, "affinity");
     }
     if (cap > 0 && use.used >= cap * NEARLY_ALL)
         use.cap = cap;
@@ -79,7 +80,7 @@ static struct others others_of(const struct why *why)
         if (use.used <= others.used)
             continue;
         others.used = use.used;
-        others.name = *why_text(stats, "title") ? why_text(stats, "title") : name;
+        others.name = *json_field_text(stats, "title") ? json_field_text(stats, "title") : name;
         others.weight = use.weight;
     }
     double busy = why_growth(old_host, host, "busy_ns") / 1e9 / why->seconds;

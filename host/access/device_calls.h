@@ -1,4 +1,4 @@
-// Adds and removes the devices of a running machine, for `ferry device` and `ferry set`.
+// Adds and removes the devices of a running machine of this host.
 #pragma once
 
 #include <jansson.h>

@@ -2,7 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/why/findings.h"
+#include "base/json_fields.h"
+#include "host/why/findings.h"
 
 #define SLOW_MS     5.0  // an answer that takes longer is slow on any disk of today
 #define COMPARED_MS 2.0  // one that takes longer is slow if others are much faster
@@ -62,7 +63,7 @@ static void check_limit(struct why *why, const char *what, const json_t *before,
                         const json_t *after)
 {
     double waits = why_growth(before, after, "throttled"), requests = requests_of(before, after);
-    const char *id = why_text(after, "id");
+    const char *id = json_field_text(after, "id");
     char action[160];
     if (waits / why->seconds < 1)
         return;
@@ -74,7 +75,7 @@ static void check_limit(struct why *why, const char *what, const json_t *before,
 static void why_devices_check_disk(struct why *why, const json_t *before, const json_t *after)
 {
     struct answers answers = {0};
-    const char *id = why_text(after, "id");
+    const char *id = json_field_text(after, "id");
     double errors = why_growth(before, after, "errors");
     char action[160], compared[80] = "";
     add_answers(&answers, before, after);
@@ -114,13 +115,13 @@ static void why_devices_check_net(struct why *why, const json_t *before, const j
         why_add(why, "drops", dropped / (dropped + requests),
                 "give its guest more CPU time, or send less at a time",
                 "Its network %s drops %.0f packets a second, because one side is too slow.",
-                why_text(after, "id"), dropped / why->seconds);
+                json_field_text(after, "id"), dropped / why->seconds);
 }
 
 // A disk's requests wait until its server is back. A folder comes back only with a new start.
 static void check_server(struct why *why, const json_t *device, bool is_disk)
 {
-    const char *id = why_text(device, "id"), *reason = why_text(device, "reason");
+    const char *id = json_field_text(device, "id"), *reason = json_field_text(device, "reason");
     char action[160];
     if (!json_is_false(json_object_get(device, "connected")))
         return;
@@ -137,7 +138,7 @@ void why_check_devices(struct why *why)
     json_array_foreach(json_object_get(why->stats, "devices"), i, device)
     {
         const json_t *before = why_find(old, device);
-        const char *kind = why_text(device, "kind");
+        const char *kind = json_field_text(device, "kind");
         bool is_disk = strcmp(kind, "virtio-blk") == 0;
         if (is_disk || strcmp(kind, "virtio-fs") == 0)
             check_server(why, device, is_disk);

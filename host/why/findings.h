@@ -15,9 +15,8 @@ struct why {
 void why_add(struct why *why, const char *kind, double weight, const char *action,
              const char *format, ...) __attribute__((format(printf, 5, 6)));
 
-// Return members of an object: 0 and "" if they are missing.
+// Returns a member of an object, or 0 if it is missing.
 double why_number(const json_t *object, const char *key);
-const char *why_text(const json_t *object, const char *key);
 // Returns by how much a counter has grown: 0 if it began again.
 double why_growth(const json_t *before, const json_t *after, const char *key);
 // Returns the element of a list whose "id" is that of `like`, or NULL.

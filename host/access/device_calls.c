@@ -1,16 +1,16 @@
-#include "cli/access/device_calls.h"
+#include "host/access/device_calls.h"
 
 #include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "cli/access/machine_access.h"
-#include "cli/text/output.h"
+#include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"
 #include "devices/net/net_tap.h"
+#include "host/access/machine_client.h"
 #include "host/life/disk_guard.h"
 #include "host/networks/network.h"
 #include "host/process/image_check.h"
@@ -98,7 +98,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
 static int name_machine(const struct machine_config *config, unsigned index, const char *tap,
                         const json_t *result, struct error *err)
 {
-    const char *id = output_text_of(result, "id");
+    const char *id = json_field_text(result, "id");
     struct machine_config present = *config;
     uint8_t mac[6];
     if (config->nets[index].kind != NET_NAMED)

@@ -1,0 +1,16 @@
+// The disks and network cards in the record of a cluster's machine, as `vm.show` returns it.
+#pragma once
+
+#include "base/control/control_client.h"
+#include "vmm/runtime_dir.h"
+
+// Returns the list of a description to which an ID belongs: "disks" or "nets".
+const char *record_device_kind(const char *id);
+// Returns the machine's description from its next start on.
+const json_t *record_next_description(const json_t *machine);
+// Returns the device of a description, or NULL.
+json_t *record_device_find(const json_t *description, const char *id);
+// On the machine's host: adds a device to the running process that the description of its next
+// start has. `client` is its control socket. Returns 0 or -errno with a message.
+int record_device_plug(const struct runtime_dir *dir, struct control_client *client,
+                       const char *uuid, const char *id, struct error *err);

@@ -1,0 +1,26 @@
+// The relay is the far end of `ferry vm stats` and similar commands. It runs on the machine's host,
+// in a process that has the caller's connection as standard input and output (stream_program.h). It
+// speaks the control protocol there, and passes the methods on to the machine that callers
+// elsewhere may use.
+//
+// Callers on other hosts can't send descriptors, so some methods differ here: "cpu" gets this
+// host's run queue, and "device.add" names a device of the machine's record. After the answer to
+// "agent.connect" or "console.connect", the connection is that of the guest agent or of the
+// console. After the answer to "snapshot", its file follows (snapshot_stream.h).
+// "ssh.connect" exists only here: after {"connected": true}, and a byte from the caller, the
+// connection is that of the guest's SSH server.
+#pragma once
+
+#include <stdbool.h>
+
+#include "vmm/runtime_dir.h"
+
+struct relay_caller {
+    bool read_only;
+    const char *name, *origin; // for the audit; NULL if it has an entry for all that follows
+};
+
+// Serves the caller until it leaves, or the machine ends. Returns 0, or -errno with a message,
+// which the caller has got, too.
+int relay_machine(const struct runtime_dir *dir, const char *name,
+                  const struct relay_caller *caller, struct error *err);

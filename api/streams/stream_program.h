@@ -1,0 +1,16 @@
+// `ferryd __stream WHAT MACHINE REQUEST`: serves one stream (stream.h) in a process of its own,
+// with the caller's connection as standard input and output. A log's disk or a machine may not
+// answer, and the caller may be hostile. It is an entry of ferryd itself, so both are always of the
+// same version. Users never call it.
+//
+// WHAT is "log", "vmm-log", "why" or "control". MACHINE is a UUID. REQUEST is a JSON object:
+//
+//   runtime_dir                where the machine's directory is
+//   follow, tail, interval_ns  as in the caller's question
+//   read_only, caller, origin  for "control", as in struct relay_caller
+#pragma once
+
+#define STREAM_PROGRAM "__stream"
+
+// Returns the exit status.
+int stream_program_run(const char *what, const char *machine, const char *request_text);

@@ -1,0 +1,25 @@
+// Reaches the running machines of this host by their control sockets. The calls block.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+
+#include "base/control/control_client.h"
+#include "vmm/runtime_dir.h"
+
+enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers at once
+
+// Connects to a running machine of this host. Returns 0 or an error with a message: -ENOENT if
+// there is no such machine, -ESRCH if it isn't running.
+int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
+                           struct control_client **client, struct error *err);
+// Connects, calls one method and closes the connection.
+int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
+                        json_t **result, struct error *err);
+// Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
+// (-1: without limit). Returns true if the process has ended.
+bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
+// Changes CPU time settings, which `changes` names as "cpu_time" of a description does. With NULL,
+// it only returns them.
+int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
+                       json_t *changes, json_t **result, struct error *err);

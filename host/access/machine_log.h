@@ -1,0 +1,20 @@
+// Reads the logs of a machine of this host, also after its end.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "vmm/runtime_dir.h"
+
+struct machine_log_request {
+    bool vmm;      // ferry's own log about the machine, and not its console
+    bool follow;   // until the machine ends
+    uint64_t tail; // the number of last lines; UINT64_MAX: all
+    // Gets the bytes as the guest has written them. Returns 0 or -errno.
+    int (*print)(void *opaque, const char *bytes, size_t length);
+    void *opaque;
+};
+
+// Returns 0 or -errno with a message.
+int machine_log_read(const struct runtime_dir *dir, const char *name,
+                     const struct machine_log_request *request, struct error *err);
