@@ -6,6 +6,9 @@
 
 #include "base/error.h"
 
+// This program itself, also if an update has replaced its file.
+#define PROGRAM_SELF "/proc/self/exe"
+
 // Whether PATH has the program. Returns 0, or -ENOENT with a message that names `package`, the
 // Debian package that has it.
 int program_check_installed(const char *name, const char *package, struct error *err);

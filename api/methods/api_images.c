@@ -21,7 +21,7 @@ static json_t *api_images_ask_worker(struct api_call *call, const char *task, js
                 : 0;
     json_decref(request);
     snprintf(file, sizeof(file), "/proc/%d/fd/%d", getpid(), fd);
-    const char *const words[] = {WORKER_PATH, WORKER_PROGRAM, task, file, NULL};
+    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, task, file, NULL};
     if (!r)
         r = run_program_within(words, "ferry", LIMIT_MS, &output, &call->err);
     if (r == -ETIMEDOUT)

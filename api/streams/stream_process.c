@@ -14,7 +14,6 @@
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/run_program.h"
-#include "host/make/worker_program.h"
 
 enum { WHAT_SIZE = 16, STACK_BYTES = 256 * 1024 };
 enum stage { STARTING, RUNNING, ENDED };
@@ -58,7 +57,7 @@ static void set_stage(struct stream_process *process, enum stage stage)
 static void *stream_process_run(void *opaque)
 {
     struct stream_process *process = opaque;
-    const char *const words[] = {WORKER_PATH,      STREAM_PROGRAM,   process->what,
+    const char *const words[] = {PROGRAM_SELF,     STREAM_PROGRAM,   process->what,
                                  process->machine, process->request, NULL};
     pid_t child = 0;
     background_begin();

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/run_program.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/origins.h"
@@ -567,7 +568,7 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
 int local_start_helper(struct local_machines *machines, const struct local_start *start,
                        const char *task, pid_t *pid, int *output, int *errors, struct error *err)
 {
-    char *const argv[] = {(char *)WORKER_PATH, (char *)WORKER_PROGRAM, (char *)task, NULL};
+    char *const argv[] = {(char *)PROGRAM_SELF, (char *)WORKER_PROGRAM, (char *)task, NULL};
     json_t *description = own_description(machines, start, err);
     int input = description ? write_document(description, err) : -err->code;
     int r = input < 0 ? input : start_ferry(argv, input, -1, getpid(), pid, output, errors, err);

@@ -6,19 +6,24 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
+#include <sys/wait.h>
 #include <syslog.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/json_fields.h"
+#include "base/options.h"
 #include "base/run_program.h"
 #include "base/units.h"
 #include "devices/block/block_create.h"
 #include "host/life/arrival.h"
 #include "host/life/saved_machine.h"
+#include "host/process/machine_program.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/machine.h"
 #include "vmm/runtime_dir.h"
@@ -42,7 +47,7 @@ enum { KILL_MS = 1000 };
 static const char *find_ferry(char *path, size_t size)
 {
     static const char deleted[] = " (deleted)";
-    ssize_t n = readlink("/proc/self/exe", path, size - 1);
+    ssize_t n = readlink(PROGRAM_SELF, path, size - 1);
     path[n > 0 ? n : 0] = 0;
     size_t length = strlen(path), end = strlen(deleted);
     if (length > end && strcmp(path + length - end, deleted) == 0)
@@ -50,17 +55,48 @@ static const char *find_ferry(char *path, size_t size)
     return path;
 }
 
-// Runs `ferry start`, which also an older version has that has replaced this one. An error goes to
-// the system's log.
-static int start_again(const struct keeper_task *task)
+// Sends the start request to `program`. Returns 0 or -errno with a message: -ENOSYS if the program
+// doesn't know such requests.
+static int keeper_request_start(const char *program, const struct keeper_task *task,
+                                struct error *err)
+{
+    const char *const arguments[] = {program, MACHINE_PROGRAM, task->config->name, NULL};
+    json_auto_t *request =
+        json_pack("{s:s, s:b}", "saved", task->config->name, "sandbox_off", task->sandbox_off);
+    auto_close int input = memfd_create("request", MFD_CLOEXEC);
+    auto_close int output = memfd_create("answer", MFD_CLOEXEC);
+    int status = 0;
+    pid_t child;
+    if (input < 0 || output < 0 || json_dumpfd(request, input, JSON_COMPACT) != 0)
+        return error_set_errno(err, errno, "writing the start request");
+    lseek(input, 0, SEEK_SET);
+    int r = program_start(arguments, input, output, -1, &child);
+    if (r)
+        return error_set_errno(err, -r, "starting %s", program);
+    while (waitpid(child, &status, 0) < 0)
+        if (errno != EINTR)
+            return error_set_errno(err, errno, "waiting for %s", program);
+    if (status == 0)
+        return 0;
+    lseek(output, 0, SEEK_SET);
+    json_auto_t *answer = json_loadfd(output, 0, NULL);
+    if (answer)
+        return error_set(err, EIO, "%s", json_field_text(answer, "text"));
+    bool is_unknown = WIFEXITED(status) && WEXITSTATUS(status) == STATUS_USAGE;
+    return error_set(err, is_unknown ? ENOSYS : EIO, "%s has ended without an answer", program);
+}
+
+// Starts the machine with the version that is installed now. After a downgrade to 0.1, which has no
+// start requests, the machine keeps this version. An error goes to the system's log.
+static int keeper_start_again(const struct keeper_task *task)
 {
     char path[PATH_MAX];
     struct error err = {0};
-    const char *arguments[] = {find_ferry(path, sizeof(path)), "start", task->config->name,
-                               task->sandbox_off ? "--sandbox=off" : NULL, NULL};
-    int r = run_program(arguments, "ferry", &err);
+    int r = keeper_request_start(find_ferry(path, sizeof(path)), task, &err);
+    if (r == -ENOSYS)
+        r = keeper_request_start(PROGRAM_SELF, task, &err);
     if (r)
-        syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
+        syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
     return r;
 }
 
@@ -133,7 +169,7 @@ static void restart(const struct keeper_task *task, bool ran_long)
             return;
         snprintf(text, sizeof(text), "%u", (unsigned)restarts + 1);
         setenv(KEEPER_RESTARTS, text, 1);
-        if (start_again(task) == 0)
+        if (keeper_start_again(task) == 0)
             return;
     }
 }
@@ -151,7 +187,7 @@ static enum keeper_report keeper_receive(int socket)
     return n == 1 ? report : 0;
 }
 
-// The commands that this process runs must use the same directories from "/".
+// The machine's next process must use the same directories from "/".
 static void leave_directory(const struct keeper_task *task)
 {
     struct runtime_dir dir;

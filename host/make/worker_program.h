@@ -17,8 +17,6 @@
 #include "base/error.h"
 
 #define WORKER_PROGRAM "__worker"
-// This program itself, also if an update has replaced its file.
-#define WORKER_PATH "/proc/self/exe"
 
 // Does the task. `file` may be NULL. Returns the exit status.
 int worker_program_run(const char *task, const char *file);

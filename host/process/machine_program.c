@@ -3,6 +3,7 @@
 #include <jansson.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 #include "base/options.h"
@@ -92,6 +93,14 @@ static int start_receiver(const json_t *place, const struct start_request *reque
     return STATUS_OK;
 }
 
+static int machine_program_start_saved(const json_t *document, struct error *err)
+{
+    struct start_request request = {.sandbox_off =
+                                        json_is_true(json_object_get(document, "sandbox_off"))};
+    prctl(PR_SET_NAME, "ferry"); // as PROGRAM_SELF, it would be called "exe"
+    return machine_launch_saved(text_of(document, "saved"), &request, err);
+}
+
 static int machine_program_start(json_t *document, json_t *answer, struct error *err)
 {
     struct machine_lease_params lease;
@@ -125,7 +134,9 @@ int machine_program_run(void)
     json_error_t why;
     json_t *document = json_loadfd(STDIN_FILENO, 0, &why), *answer = json_object();
     int status = STATUS_FAILED;
-    if (document)
+    if (text_of(document, "saved"))
+        status = machine_program_start_saved(document, &err);
+    else if (document)
         status = machine_program_start(document, answer, &err);
     else
         error_set(&err, EINVAL, "the start request can't be read: %s", why.text);

@@ -1,21 +1,24 @@
-// `ferry __machine`: how ferryd starts the machines of a cluster. Users never call it.
+// `ferry __machine`: how ferryd and keepers start machines. Users never call it.
 //
-// It is an entry of the program ferry, and no program of its own. So `ferry run` becomes a machine
-// without another execve(), which would take 1 to 2 ms, and an update replaces both at once.
+// It is an entry of the program ferry, and no program of its own. docs/internals/architecture.md
+// says why.
 //
-// Standard input is the start request, a document:
+// Standard input is the start request, a document. That of ferryd has:
 //
 //   runtime_dir  where the machine's directory is
 //   description  complete, as `ferry inspect` prints it. A machine from a snapshot or another host
-//   may
-//                use the files and networks that it names, and no others.
+//                may use the files and networks that it names, and no others.
 //   lease        {uuid, name, host, boot_id, epoch, deadline_ns, unbounded, new_disks, trace}, as
-//   in
-//                struct machine_lease_params. `unbounded`: the machine has no deadline, and the one
-//                here is for its start.
-//   snapshot     a file: the machine continues from there. `force`: even if a disk has changed
-//   since receive      {listen, certificate, key, ca, peer}: waits for the machine from another
-//   host
+//                in struct machine_lease_params. `unbounded`: the machine has no deadline, and the
+//                one here is for its start.
+//   snapshot     a file: the machine continues from there
+//   force        with a snapshot: even if a disk has changed since
+//   receive      {listen, certificate, key, ca, peer}: waits for the machine from another host
+//
+// That of a keeper has these instead, and its environment names the directories:
+//
+//   saved        the name of a saved machine (host/life/saved_machine.h)
+//   sandbox_off  as with --sandbox off
 //
 // A member that is missing has the meaning of an option that wasn't given. An unknown one is
 // ignored.

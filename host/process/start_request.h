@@ -1,5 +1,5 @@
 // What a machine's process has to know besides the machine's description. Commands fill this in.
-// ferryd and keepers send it as a document (start_document.h).
+// ferryd and keepers send it as a document (machine_program.h).
 #pragma once
 
 #include <stdbool.h>
