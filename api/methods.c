@@ -49,7 +49,7 @@ static int check_caller(const struct api_caller *caller, const struct api_method
     return refuse_on_client_host(caller->api, method, params, err);
 }
 
-static const char *list_names(const json_t *names, char *out, size_t size)
+static const char *methods_list_names(const json_t *names, char *out, size_t size)
 {
     size_t i, used = 0;
     const json_t *name;
@@ -77,7 +77,7 @@ static void explain_silence(struct api_call *call)
     if (silent && fault)
         error_set(&call->err, why.code, "etcd, which has this cluster's data: %s", fault);
     char names[200];
-    list_names(json_object_get(status, "silent_voters"), names, sizeof(names));
+    methods_list_names(json_object_get(status, "silent_voters"), names, sizeof(names));
     silent = silent && !fault;
     if (!silent)
         return;

@@ -118,7 +118,7 @@ bool api_takes_request(const struct api_method_entry *method)
     return method->role == API_OPERATOR;
 }
 
-static const struct api_field *find_field(const struct api_field *field, const char *name)
+static const struct api_field *params_find_field(const struct api_field *field, const char *name)
 {
     while (field && field->name && strcmp(field->name, name) != 0)
         field++;
@@ -131,7 +131,7 @@ static const struct api_field *find_param(const struct api_method_entry *method,
                                              true,      .min = 1,   .max = REQUEST_ID_LIMIT};
     if (api_takes_request(method) && strcmp(name, request.name) == 0)
         return &request;
-    return find_field(method->params, name);
+    return params_find_field(method->params, name);
 }
 
 static int unknown_param(const struct api_method_entry *method, const char *name, struct error *err)

@@ -53,7 +53,8 @@ static int report_unknown(const struct options_file *file, const char *name, uns
                                file->command->name);
 }
 
-static const struct option_spec *find_option(const struct options_file *file, const char *name)
+static const struct option_spec *options_file_find_option(const struct options_file *file,
+                                                          const char *name)
 {
     const struct option_spec *o = file->command->options;
     while (o->name && strcmp(o->name, name) != 0)
@@ -97,7 +98,7 @@ static int options_file_read_line(struct options_file *file, char *line, unsigne
     *equals = 0;
     char *value = trim(equals + 1);
     name = trim(name);
-    const struct option_spec *option = find_option(file, name);
+    const struct option_spec *option = options_file_find_option(file, name);
     if (!option)
         return report_unknown(file, name, number, faults);
     if (option->command_line_only)

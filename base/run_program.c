@@ -144,12 +144,6 @@ int run_program(const char *const *arguments, const char *package, struct error 
     return program_run(arguments, package, -1, -1, err);
 }
 
-int run_program_read(const char *const *arguments, const char *package, char **output,
-                     struct error *err)
-{
-    return run_program_within(arguments, package, -1, output, err);
-}
-
 int run_program_within(const char *const *arguments, const char *package, int limit_ms,
                        char **output, struct error *err)
 {

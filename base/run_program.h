@@ -17,12 +17,9 @@ int program_check_installed(const char *name, const char *package, struct error 
 // with a message: -ENOENT if the program is not installed, or -EIO with the reason from its
 // standard error if it failed.
 int run_program(const char *const *arguments, const char *package, struct error *err);
-// The same. Returns what the program has printed, which the caller frees, in *output.
-int run_program_read(const char *const *arguments, const char *package, char **output,
-                     struct error *err);
-// The same with a time limit, for programs that may hang, for example because storage doesn't
-// answer. A program that exceeds it is killed: -ETIMEDOUT. If even that doesn't end it, since it
-// hangs in the kernel, it stays behind. *output is NULL after an error.
+// The same for programs whose output counts. Returns it in *output, which the caller frees; NULL
+// after an error. A program that exceeds the time limit (-1: none) is killed: -ETIMEDOUT. If even
+// that doesn't end it, since it hangs in the kernel, it stays behind.
 int run_program_within(const char *const *arguments, const char *package, int limit_ms,
                        char **output, struct error *err);
 // Only starts it, with these descriptors as its standard input, output and errors; -1 is /dev/null.

@@ -144,7 +144,7 @@ static const struct table_column columns[] = {
 };
 
 // A machine of a cluster has its UUID as name on its host. People know its name in the cluster.
-static const char *name_of(const json_t *machine)
+static const char *ps_name_of(const json_t *machine)
 {
     const char *name = output_text_of(json_object_get(machine, "lease"), "name");
     return name[0] ? name : output_text_of(machine, "name");
@@ -176,7 +176,7 @@ static void ps_add_row(struct table *table, const json_t *machine)
         units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory));
         format_uptime((json_int_t)output_number_of(machine, "uptime_ms"), uptime, sizeof(uptime));
     }
-    table_add(table, "%s", name_of(machine));
+    table_add(table, "%s", ps_name_of(machine));
     table_add(table, reason[0] ? "%s (%s)" : "%s%s", output_text_of(machine, "state"), reason);
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "cpus"));
     table_add(table, "%s", memory);

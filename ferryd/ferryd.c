@@ -200,7 +200,7 @@ static void member_copied(void *context, const char *name, const char *address)
         host_daemon_report_copy(daemon->host, name, address);
 }
 
-static const char *certificate_fault(void *context, const struct tls_subject *subject)
+static const char *ferryd_certificate_fault(void *context, const struct tls_subject *subject)
 {
     struct daemon *daemon = context;
     if (daemon->client_host)
@@ -252,7 +252,7 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
     o->key = options->tls_key;
     o->ca = options->tls_ca;
     o->own_tls = options->own_tls;
-    o->fault = certificate_fault;
+    o->fault = ferryd_certificate_fault;
     o->new_fault = new_certificate_fault;
     o->dial = dial_host;
     o->context = daemon;
@@ -535,8 +535,8 @@ static enum host_kind kind_of(const struct daemon *daemon, const struct member_o
     return is_witness(options) ? HOST_WITNESS : HOST_MEMBER;
 }
 
-static int run(struct daemon *daemon, struct member_options *options,
-               const struct ferryd_test *test)
+static int ferryd_serve(struct daemon *daemon, struct member_options *options,
+                        const struct ferryd_test *test)
 {
     struct error err = {0};
     int r;
@@ -641,7 +641,8 @@ int ferryd_run(int argc, char **argv, const struct ferryd_test *test)
         daemon.insecure = line.insecure;
         code = check_security(&daemon, &line.member);
         if (!code)
-            code = line.check ? ferryd_check(&daemon, &line) : run(&daemon, &line.member, test);
+            code = line.check ? ferryd_check(&daemon, &line)
+                              : ferryd_serve(&daemon, &line.member, test);
     }
     reload_free(&daemon.reload);
     command_line_free(&line);

@@ -161,7 +161,7 @@ static int find_below(const char *directory, const char *name, char out[PATH_MAX
 }
 
 // Returns the part of `path` after `directory`, or NULL if `path` is not below it.
-static const char *strip_directory(const char *path, const char *directory)
+static const char *grants_strip_directory(const char *path, const char *directory)
 {
     size_t length = strlen(directory);
     while (length > 0 && directory[length - 1] == '/')
@@ -180,9 +180,9 @@ static bool is_allowed(const struct grants *grants, const char *path, bool socke
     char name[PATH_MAX], whole[PATH_MAX];
     struct stat st;
     for (unsigned i = 0; i < grants->directory_count; i++) {
-        const char *rest = strip_directory(path, grants->directories[i]);
+        const char *rest = grants_strip_directory(path, grants->directories[i]);
         if (!rest && realpath(grants->directories[i], whole))
-            rest = strip_directory(path, whole);
+            rest = grants_strip_directory(path, whole);
         if (!rest || snprintf(name, sizeof(name), "%s", rest) >= (int)sizeof(name))
             continue;
         if (!socket) {

@@ -72,7 +72,7 @@ static bool net_reach_is_in(const uint8_t *address, const struct net_range *rang
            (!rest || !((address[bytes] ^ range->address[bytes]) >> (8 - rest)));
 }
 
-static enum kind find_kind(const uint8_t *address)
+static enum kind net_reach_find_kind(const uint8_t *address)
 {
     unsigned i = 0;
     while (!net_reach_is_in(address, &kinds[i].range))
@@ -83,7 +83,7 @@ static enum kind find_kind(const uint8_t *address)
 bool net_address_translate(const uint8_t address[NET_ADDRESS_SIZE],
                            uint8_t translated[NET_ADDRESS_SIZE])
 {
-    if (find_kind(address) != TRANSLATED)
+    if (net_reach_find_kind(address) != TRANSLATED)
         return false;
     net_address_map(address + 12, translated);
     return true;
@@ -92,7 +92,7 @@ bool net_address_translate(const uint8_t address[NET_ADDRESS_SIZE],
 bool net_reach_allows(const struct net_reach *reach, const uint8_t address[NET_ADDRESS_SIZE])
 {
     uint8_t inner[NET_ADDRESS_SIZE];
-    enum kind kind = find_kind(address);
+    enum kind kind = net_reach_find_kind(address);
     if (net_address_translate(address, inner))
         return net_reach_allows(reach, inner);
     if (kind == NEVER)

@@ -162,7 +162,7 @@ static int refuse_removal(struct api_call *call, const char *kind, const char *e
                      api_text(call, "tenant"), kind, example);
 }
 
-static int find_token(void *opaque, struct record *record, uint64_t written_ms)
+static int api_tenants_find_token(void *opaque, struct record *record, uint64_t written_ms)
 {
     struct api_call *call = opaque;
     return strcmp(record->value.token.tenant, api_text(call, "tenant")) == 0
@@ -185,7 +185,7 @@ static int check_access(struct api_call *call)
             r = refuse_removal(call, "certificates of clients",
                                json_string_value(json_object_get(client, "name")));
     }
-    return r ? r : api_each_token(&call->records, find_token, call, &call->err);
+    return r ? r : api_each_token(&call->records, api_tenants_find_token, call, &call->err);
 }
 
 // Each new machine and token compares the tenant's record. So none can appear after these checks.

@@ -170,7 +170,7 @@ static struct timespec in_ms(uint64_t ms)
                              .tv_nsec = (long)(at % NSEC_PER_SEC)};
 }
 
-static bool is_wanted(const struct sampler *sampler)
+static bool sampler_is_wanted(const struct sampler *sampler)
 {
     return sampler->wanted_ns &&
            clock_monotonic_ns() - sampler->wanted_ns < LINGER_SECONDS * NSEC_PER_SEC;
@@ -186,7 +186,7 @@ static void rest(struct sampler *sampler)
     pthread_mutex_lock(&sampler->lock);
     sampler->host = (struct series){.columns = measure_host_columns};
     sampler->rounds = 0;
-    while (!sampler->stop && !is_wanted(sampler))
+    while (!sampler->stop && !sampler_is_wanted(sampler))
         pthread_cond_wait(&sampler->changed, &sampler->lock);
     pthread_mutex_unlock(&sampler->lock);
 }
@@ -207,7 +207,7 @@ static void *sampler_run(void *opaque)
                pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
             ;
         stop = sampler->stop;
-        wanted = is_wanted(sampler);
+        wanted = sampler_is_wanted(sampler);
         pthread_mutex_unlock(&sampler->lock);
     }
     return NULL;

@@ -73,18 +73,6 @@ static void *stream_process_run(void *opaque)
     return NULL;
 }
 
-static int stream_process_start_thread(struct stream_process *process)
-{
-    pthread_attr_t attributes;
-    pthread_t thread;
-    pthread_attr_init(&attributes);
-    pthread_attr_setstacksize(&attributes, STACK_BYTES);
-    pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-    int r = pthread_create(&thread, &attributes, stream_process_run, process);
-    pthread_attr_destroy(&attributes);
-    return r;
-}
-
 // ---- the loop's thread ----
 
 static void stream_process_closed(uv_handle_t *handle)
@@ -131,7 +119,7 @@ struct stream_process *stream_process_start(const struct streams *streams, const
     snprintf(process->machine, sizeof(process->machine), "%s", machine);
     snprintf(process->what, sizeof(process->what), "%s", json_field_text(question, "what"));
     process->request = stream_process_write_request(streams, question, caller);
-    if (process->request && stream_process_start_thread(process) == 0)
+    if (process->request && background_start_thread(stream_process_run, process, STACK_BYTES) == 0)
         return process;
     close(fd);
     uv_close((uv_handle_t *)&process->changed, stream_process_closed);

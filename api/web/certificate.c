@@ -18,7 +18,7 @@ struct web_certificate {
     gnutls_privkey_t key;
 };
 
-static const char *path_of(const struct web_options *options, int which)
+static const char *certificate_path_of(const struct web_options *options, int which)
 {
     return which == 0 ? options->certificate : options->key;
 }
@@ -90,10 +90,10 @@ static int certificate_load(const struct web_options *options, struct web_certif
     struct web_certificate *certificate = calloc(1, sizeof(*certificate));
     if (!certificate)
         return error_set(err, ENOMEM, "out of memory");
-    int which = 0, code = read_chain(certificate, path_of(options, 0));
+    int which = 0, code = read_chain(certificate, certificate_path_of(options, 0));
     if (code >= 0) {
         which = 1;
-        code = certificate_read_key(certificate, path_of(options, 1));
+        code = certificate_read_key(certificate, certificate_path_of(options, 1));
     }
     if (code >= 0 && certificate_belong_together(certificate)) {
         *out = certificate;
@@ -102,9 +102,9 @@ static int certificate_load(const struct web_options *options, struct web_certif
     web_certificate_free(certificate);
     if (code >= 0)
         return error_set(err, EINVAL, "the key '%s' doesn't belong to the certificate '%s'",
-                         path_of(options, 1), path_of(options, 0));
+                         certificate_path_of(options, 1), certificate_path_of(options, 0));
     return error_set(err, EINVAL, "the web server's %s '%s': %s", which ? "key" : "certificate",
-                     path_of(options, which), gnutls_strerror(code));
+                     certificate_path_of(options, which), gnutls_strerror(code));
 }
 
 int web_certificate_check(const struct web_options *options, struct error *err)
@@ -130,8 +130,8 @@ static int load_trust(struct web *web, struct error *err)
 int web_certificate_load(struct web *web, struct error *err)
 {
     struct web_certificate *first = NULL;
-    web->files =
-        (struct file_watch){.paths = {path_of(&web->options, 0), path_of(&web->options, 1)}};
+    web->files = (struct file_watch){
+        .paths = {certificate_path_of(&web->options, 0), certificate_path_of(&web->options, 1)}};
     file_watch_changed(&web->files);
     int r = certificate_load(&web->options, &first, err);
     web->certificate = first;
@@ -152,7 +152,8 @@ void web_certificate_refresh(struct web *web)
     }
     fresh->previous = web->certificate;
     web->certificate = fresh;
-    log_info("the web server shows the new certificate in '%s'", path_of(&web->options, 0));
+    log_info("the web server shows the new certificate in '%s'",
+             certificate_path_of(&web->options, 0));
 }
 
 int web_certificate_choose(gnutls_session_t session, const gnutls_datum_t *names, int name_count,

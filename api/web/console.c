@@ -16,6 +16,7 @@
 
 #include "api/methods.h"
 #include "api/reach.h"
+#include "base/background.h"
 #include "base/clock.h"
 
 enum {
@@ -178,13 +179,7 @@ static void *console_run(void *opaque)
 
 static int console_start_thread(struct console *console, struct error *err)
 {
-    pthread_attr_t attributes;
-    pthread_t thread;
-    pthread_attr_init(&attributes);
-    pthread_attr_setstacksize(&attributes, STACK_BYTES);
-    pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-    int r = pthread_create(&thread, &attributes, console_run, console);
-    pthread_attr_destroy(&attributes);
+    int r = background_start_thread(console_run, console, STACK_BYTES);
     return r ? error_set_errno(err, r, "a thread for the console") : 0;
 }
 

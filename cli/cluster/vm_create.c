@@ -138,7 +138,7 @@ static int request_description(struct create_options *o, json_t *params, struct 
 
 // ---- create ----
 
-static int create(const struct subcommand *command, int argc, char **argv);
+static int vm_create_main(const struct subcommand *command, int argc, char **argv);
 static const struct option_spec create_options[] = {
     {.name = "file",
      .letter = 'f',
@@ -218,7 +218,7 @@ const struct subcommand vm_create = {
     .options = create_options,
     .hints = hints,
     .more_hints = other_machine_options,
-    .run = create,
+    .run = vm_create_main,
 };
 
 // Describes the machine. One from an image also needs to know the cluster's pools.
@@ -243,7 +243,7 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
     return description;
 }
 
-static int create_machine(struct create_options *o, const char *name, struct error *err)
+static int vm_create_machine(struct create_options *o, const char *name, struct error *err)
 {
     json_t *result = NULL, *params = json_pack("{s:s}", "name", name);
     int r = vm_create_check_name(name, err);
@@ -318,7 +318,7 @@ static int parse_over_file(struct create_options *o, int argc, char **argv, char
     return r ? command_fail(&vm_create, &err) : options_parse(&vm_create, argc, argv, o, arguments);
 }
 
-static int create(const struct subcommand *command, int argc, char **argv)
+static int vm_create_main(const struct subcommand *command, int argc, char **argv)
 {
     struct create_options o;
     struct error err = {0};
@@ -332,7 +332,8 @@ static int create(const struct subcommand *command, int argc, char **argv)
         status = parse_over_file(&o, argc, argv, &arguments);
     // `err` can also have a message after success, of an attempt that was repeated.
     if (status == OPTIONS_GO)
-        status = create_machine(&o, arguments[0], &err) ? command_fail(command, &err) : STATUS_OK;
+        status =
+            vm_create_machine(&o, arguments[0], &err) ? command_fail(command, &err) : STATUS_OK;
     vm_create_free_options(&o);
     return status;
 }

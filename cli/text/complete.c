@@ -79,7 +79,8 @@ static void offer_option_values(const char *word, const struct option_spec *opti
 
 // ---- options ----
 
-static const struct option_spec *find_option(const struct subcommand *command, const char *word)
+static const struct option_spec *complete_find_option(const struct subcommand *command,
+                                                      const char *word)
 {
     size_t length = strcspn(word, "=");
     for (const struct option_spec *o = command->options; o && o->name; o++) {
@@ -106,7 +107,7 @@ static void offer_options(const char *word, const struct subcommand *command)
 // The last word is "--option=VALUE".
 static void offer_joined(const char *word, const struct subcommand *command)
 {
-    const struct option_spec *option = find_option(command, word);
+    const struct option_spec *option = complete_find_option(command, word);
     const char *value = strchr(word, '=') + 1;
     if (!option || !option->argument)
         return;
@@ -166,7 +167,7 @@ static void complete_command(const struct subcommand *command, int count, char *
         if (!ended && strcmp(words[i], "--") == 0)
             ended = true;
         else if (!ended && words[i][0] == '-' && words[i][1])
-            option = strchr(words[i], '=') ? NULL : find_option(command, words[i]);
+            option = strchr(words[i], '=') ? NULL : complete_find_option(command, words[i]);
         else
             given[arguments++] = words[i];
         if (option && !option->argument)

@@ -62,7 +62,8 @@ static const char *client_fault(struct member *member, const struct tls_subject 
 }
 
 // A certificate from another CA is identified by its digest (RECORD_REFUSED).
-static const char *foreign_fault(struct member *member, const struct tls_subject *subject)
+static const char *member_access_foreign_fault(struct member *member,
+                                               const struct tls_subject *subject)
 {
     const struct record_key key = record_key_of(RECORD_REFUSED, subject->digest);
     char text[RECORD_KEY_SIZE];
@@ -78,7 +79,7 @@ const char *member_certificate_fault(struct member *member, const struct tls_sub
     if (subject->ends >= 0 && now > (uint64_t)subject->ends)
         return "it has expired";
     if (!member->options.own_tls)
-        return foreign_fault(member, subject);
+        return member_access_foreign_fault(member, subject);
     return subject->client ? client_fault(member, subject) : host_fault(member, subject);
 }
 
@@ -87,7 +88,7 @@ const char *member_certificate_fault_later(struct member *member, const struct t
     // An open connection may outlive the host's certificate: the host renews it and uses the new
     // one for its next connection.
     if (!subject->client && !member->options.own_tls)
-        return foreign_fault(member, subject);
+        return member_access_foreign_fault(member, subject);
     if (!subject->client)
         return host_fault(member, subject);
     return member_certificate_fault(member, subject);

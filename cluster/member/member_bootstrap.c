@@ -32,7 +32,7 @@ enum { JOIN_TIMEOUT_SECONDS = 5, ETCD_PLACE_MAX = 1 << 20 };
 
 // ---- the first log ----
 
-static int new_id(uint64_t *id, struct error *err)
+static int bootstrap_new_id(uint64_t *id, struct error *err)
 {
     *id = 0;
     while (*id == 0) {
@@ -113,7 +113,7 @@ int member_bootstrap(struct member *member, struct error *err)
     struct wal_identity identity;
     struct certificate_pair ca = {0};
     struct uuid cluster;
-    int r = new_id(&identity.member, err);
+    int r = bootstrap_new_id(&identity.member, err);
     if (!r && uuid_generate_random(&cluster))
         r = error_set(err, EIO, "no random numbers");
     if (r)
@@ -159,7 +159,7 @@ static int obtain_id(struct member *member, const char *secret, struct error *er
     member->self.id = id;
     if (id)
         return 0;
-    int r = new_id(&member->self.id, err);
+    int r = bootstrap_new_id(&member->self.id, err);
     if (r)
         return r;
     snprintf(text, sizeof(text), "%016" PRIx64 " %s\n", member->self.id, digest);

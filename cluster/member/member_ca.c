@@ -85,7 +85,7 @@ static void forget_text(char **text)
 
 // ---- the file ----
 
-static void work(uv_work_t *request)
+static void member_ca_work(uv_work_t *request)
 {
     struct member *member = request->data;
     struct error err = {0};
@@ -125,7 +125,7 @@ static void start_work(struct member *member)
 {
     member->ca->work.data = member;
     member->ca->working =
-        uv_queue_work(member->loop, &member->ca->work, work, member_ca_worked) == 0;
+        uv_queue_work(member->loop, &member->ca->work, member_ca_work, member_ca_worked) == 0;
     if (!member->ca->working)
         forget_text(&member->ca->writing);
 }

@@ -61,7 +61,7 @@ static bool member_renew_is_due(struct member *member)
 
 // ---- installing the new certificate ----
 
-static void work(uv_work_t *request)
+static void member_renew_work(uv_work_t *request)
 {
     struct member *member = request->data;
     struct error err = {0};
@@ -99,8 +99,8 @@ static void member_renew_take(struct member *member, const char *certificate)
     member->renewal->writing = strdup(certificate);
     member->renewal->work.data = member;
     member->renewal->working =
-        member->renewal->writing &&
-        uv_queue_work(member->loop, &member->renewal->work, work, member_renew_worked) == 0;
+        member->renewal->writing && uv_queue_work(member->loop, &member->renewal->work,
+                                                  member_renew_work, member_renew_worked) == 0;
     if (!member->renewal->working) {
         free(member->renewal->writing);
         member->renewal->writing = NULL;

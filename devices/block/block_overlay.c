@@ -33,8 +33,8 @@ struct overlay_split {
 };
 
 // Requests of the overlay itself, one after the other. The next one is made when the last one has
-// completed, which can happen within its submission: then the loop in run_job() goes on, instead of
-// a recursion.
+// completed, which can happen within its submission: then the loop in overlay_run_job() goes on,
+// instead of a recursion.
 struct job {
     struct block_request request;
     struct iovec iov;
@@ -89,14 +89,15 @@ static void overlay_complete(struct block_overlay *o, struct block_request *requ
     o->backend.completed(o->backend.opaque, request);
 }
 
-static void pass(struct block_overlay *o, struct block_request *request, enum block_place place)
+static void overlay_pass(struct block_overlay *o, struct block_request *request,
+                         enum block_place place)
 {
     request->place = place;
     o->files->ops->submit(o->files, request);
 }
 
-static void run_job(struct block_overlay *o, struct job *job,
-                    void (*next)(struct block_overlay *o, struct job *job))
+static void overlay_run_job(struct block_overlay *o, struct job *job,
+                            void (*next)(struct block_overlay *o, struct job *job))
 {
     if (job->running)
         return;
@@ -106,8 +107,9 @@ static void run_job(struct block_overlay *o, struct job *job,
     job->running = false;
 }
 
-static void submit_job(struct block_overlay *o, struct job *job, enum block_operation operation,
-                       enum block_place place, uint64_t offset)
+static void overlay_submit_job(struct block_overlay *o, struct job *job,
+                               enum block_operation operation, enum block_place place,
+                               uint64_t offset)
 {
     job->request = (struct block_request){.operation = operation,
                                           .offset = offset,
@@ -115,7 +117,7 @@ static void submit_job(struct block_overlay *o, struct job *job, enum block_oper
                                           .iov = &job->iov,
                                           .iov_count = operation == BLOCK_FLUSH ? 0 : 1};
     job->in_flight = true;
-    pass(o, &job->request, place);
+    overlay_pass(o, &job->request, place);
 }
 
 // ---- requests for several files ----
@@ -204,7 +206,7 @@ static bool submit_piece(struct block_overlay *o, struct overlay_split *split, u
     }
     piece->length = length;
     split->pending++;
-    pass(o, piece, place);
+    overlay_pass(o, piece, place);
     return true;
 }
 
@@ -223,7 +225,7 @@ static void run_split(struct block_overlay *o, struct overlay_split *split)
     overlay_complete(o, parent, result);
 }
 
-static void begin_split(struct block_overlay *o, struct block_request *request)
+static void overlay_begin_split(struct block_overlay *o, struct block_request *request)
 {
     struct overlay_split *split = take_split(o);
     if (!split) {
@@ -270,9 +272,9 @@ static unsigned find_partial(const struct block_overlay *o, const struct block_r
     return count;
 }
 
-static void end_fresh(struct block_overlay *o, struct block_request *request, int result);
+static void overlay_end_fresh(struct block_overlay *o, struct block_request *request, int result);
 
-static void next_fill(struct block_overlay *o, struct job *job)
+static void overlay_next_fill(struct block_overlay *o, struct job *job)
 {
     uint64_t offset = o->fill_offsets[o->fill_at];
     uint64_t left = o->backend.size - offset;
@@ -283,7 +285,7 @@ static void next_fill(struct block_overlay *o, struct job *job)
     struct block_request *request = o->filled;
     if (job->result < 0) {
         job->step = FILL_IDLE;
-        end_fresh(o, request, job->result);
+        overlay_end_fresh(o, request, job->result);
         return;
     }
     switch ((enum fill_step)job->step) {
@@ -292,12 +294,12 @@ static void next_fill(struct block_overlay *o, struct job *job)
         memset(o->fill_buffer + in_base, 0, length - in_base);
         job->iov = (struct iovec){o->fill_buffer, in_base};
         if (in_base)
-            submit_job(o, job, BLOCK_READ, BLOCK_IN_BASE, offset);
+            overlay_submit_job(o, job, BLOCK_READ, BLOCK_IN_BASE, offset);
         break;
     case FILL_WRITE:
         job->step = FILL_NEXT;
         job->iov = (struct iovec){o->fill_buffer, length};
-        submit_job(o, job, BLOCK_WRITE, BLOCK_IN_IMAGE, offset);
+        overlay_submit_job(o, job, BLOCK_WRITE, BLOCK_IN_IMAGE, offset);
         break;
     case FILL_NEXT:
         if (++o->fill_at < o->fill_count) {
@@ -305,7 +307,7 @@ static void next_fill(struct block_overlay *o, struct job *job)
             break;
         }
         job->step = FILL_IDLE;
-        pass(o, request, BLOCK_IN_IMAGE);
+        overlay_pass(o, request, BLOCK_IN_IMAGE);
         break;
     case FILL_IDLE:
         break;
@@ -313,7 +315,7 @@ static void next_fill(struct block_overlay *o, struct job *job)
 }
 
 // False if the request must wait for others.
-static bool start_fresh(struct block_overlay *o, struct block_request *request)
+static bool overlay_start_fresh(struct block_overlay *o, struct block_request *request)
 {
     uint64_t offsets[2];
     unsigned partial = find_partial(o, request, offsets);
@@ -322,7 +324,7 @@ static bool start_fresh(struct block_overlay *o, struct block_request *request)
     o->fresh++;
     request->fresh = true;
     if (!partial) {
-        pass(o, request, BLOCK_IN_IMAGE);
+        overlay_pass(o, request, BLOCK_IN_IMAGE);
         return true;
     }
     o->filled = request;
@@ -331,15 +333,15 @@ static bool start_fresh(struct block_overlay *o, struct block_request *request)
     o->fill_at = 0;
     o->fill.result = 0;
     o->fill.step = FILL_READ;
-    run_job(o, &o->fill, next_fill);
+    overlay_run_job(o, &o->fill, overlay_next_fill);
     return true;
 }
 
 // Once one request waits, all later ones wait too. Otherwise one that must run alone could wait for
 // ever.
-static void begin_fresh(struct block_overlay *o, struct block_request *request)
+static void overlay_begin_fresh(struct block_overlay *o, struct block_request *request)
 {
-    if (!o->waiting && start_fresh(o, request))
+    if (!o->waiting && overlay_start_fresh(o, request))
         return;
     request->next = NULL;
     *o->waiting_end = request;
@@ -357,7 +359,7 @@ static void overlay_start_waiting(struct block_overlay *o)
         o->waiting = rest;
         if (!rest)
             o->waiting_end = &o->waiting;
-        if (start_fresh(o, first))
+        if (overlay_start_fresh(o, first))
             continue;
         first->next = o->waiting;
         o->waiting = first;
@@ -368,7 +370,7 @@ static void overlay_start_waiting(struct block_overlay *o)
     o->starting = false;
 }
 
-static void end_fresh(struct block_overlay *o, struct block_request *request, int result)
+static void overlay_end_fresh(struct block_overlay *o, struct block_request *request, int result)
 {
     request->fresh = false;
     o->fresh--;
@@ -382,7 +384,7 @@ static void end_fresh(struct block_overlay *o, struct block_request *request, in
 
 // ---- saving the map ----
 
-static void start_round(struct block_overlay *o)
+static void overlay_start_round(struct block_overlay *o)
 {
     o->served = o->flushes;
     o->flushes = NULL;
@@ -401,7 +403,7 @@ static void complete_all(struct block_overlay *o, struct block_request *list, in
     }
 }
 
-static void end_round(struct block_overlay *o)
+static void overlay_end_round(struct block_overlay *o)
 {
     struct block_request *served = o->served, *rest = NULL;
     int result = o->save_error = o->save.result;
@@ -414,34 +416,34 @@ static void end_round(struct block_overlay *o)
     }
     o->save.step = SAVE_IDLE;
     if (o->flushes)
-        start_round(o); // the loop of run_job() goes on with it
+        overlay_start_round(o); // the loop of overlay_run_job() goes on with it
     complete_all(o, served, result);
     complete_all(o, rest, -EIO);
 }
 
-static void next_save(struct block_overlay *o, struct job *job)
+static void overlay_next_save(struct block_overlay *o, struct job *job)
 {
     uint64_t offset;
     if (job->result < 0) {
-        end_round(o);
+        overlay_end_round(o);
         return;
     }
     switch ((enum save_step)job->step) {
     case SAVE_DATA:
         o->wrote_pages = false;
         job->step = SAVE_PAGE;
-        submit_job(o, job, BLOCK_FLUSH, BLOCK_IN_IMAGE, 0);
+        overlay_submit_job(o, job, BLOCK_FLUSH, BLOCK_IN_IMAGE, 0);
         break;
     case SAVE_PAGE:
         if (block_map_next(&o->map, &job->iov, &offset)) {
             job->step = SAVE_PAGE_DONE;
             o->saved_piece = job->iov; // the backend changes the other one
-            submit_job(o, job, BLOCK_WRITE, BLOCK_IN_MAP, offset);
+            overlay_submit_job(o, job, BLOCK_WRITE, BLOCK_IN_MAP, offset);
             break;
         }
         job->step = SAVE_DONE;
         if (o->wrote_pages)
-            submit_job(o, job, BLOCK_FLUSH, BLOCK_IN_MAP, 0);
+            overlay_submit_job(o, job, BLOCK_FLUSH, BLOCK_IN_MAP, 0);
         break;
     case SAVE_PAGE_DONE:
         o->wrote_pages = true;
@@ -449,7 +451,7 @@ static void next_save(struct block_overlay *o, struct job *job)
         job->step = SAVE_PAGE;
         break;
     case SAVE_DONE:
-        end_round(o);
+        overlay_end_round(o);
         break;
     case SAVE_IDLE:
         break;
@@ -463,27 +465,27 @@ static void overlay_begin_flush(struct block_overlay *o, struct block_request *r
         return;
     }
     if (!o->save.step && !block_map_is_unsaved(&o->map)) {
-        pass(o, request, BLOCK_IN_IMAGE);
+        overlay_pass(o, request, BLOCK_IN_IMAGE);
         return;
     }
     request->next = o->flushes;
     o->flushes = request;
     if (o->save.step)
         return;
-    start_round(o);
-    run_job(o, &o->save, next_save);
+    overlay_start_round(o);
+    overlay_run_job(o, &o->save, overlay_next_save);
 }
 
 // ---- the backend ----
 
-static void begin_read(struct block_overlay *o, struct block_request *request)
+static void overlay_begin_read(struct block_overlay *o, struct block_request *request)
 {
     uint64_t length = request->length;
     enum block_place place = overlay_find_place(o, request->offset, &length);
     if (length == request->length && place != BLOCK_PLACES)
-        pass(o, request, place);
+        overlay_pass(o, request, place);
     else
-        begin_split(o, request);
+        overlay_begin_split(o, request);
 }
 
 static int overlay_check(const struct block_overlay *o, const struct block_request *request)
@@ -511,16 +513,16 @@ static void overlay_submit(struct block_backend *backend, struct block_request *
         return;
     }
     if (request->operation == BLOCK_READ) {
-        begin_read(o, request);
+        overlay_begin_read(o, request);
         return;
     }
     if (block_map_run(&o->map, request->offset, request->length, &marked) == request->length &&
         marked)
-        pass(o, request, BLOCK_IN_IMAGE);
+        overlay_pass(o, request, BLOCK_IN_IMAGE);
     else if (request->operation == BLOCK_DISCARD)
-        begin_split(o, request);
+        overlay_begin_split(o, request);
     else
-        begin_fresh(o, request);
+        overlay_begin_fresh(o, request);
 }
 
 static void overlay_on_completed(void *opaque, struct block_request *request)
@@ -530,11 +532,11 @@ static void overlay_on_completed(void *opaque, struct block_request *request)
         struct job *job = request == &o->save.request ? &o->save : &o->fill;
         job->in_flight = false;
         job->result = request->result;
-        run_job(o, job, job == &o->save ? next_save : next_fill);
+        overlay_run_job(o, job, job == &o->save ? overlay_next_save : overlay_next_fill);
     } else if (request->split) {
         end_piece(o, request);
     } else if (request->fresh) {
-        end_fresh(o, request, request->result);
+        overlay_end_fresh(o, request, request->result);
     } else {
         o->backend.completed(o->backend.opaque, request);
     }
@@ -569,8 +571,8 @@ static void overlay_drain(struct block_backend *backend)
     o->files->ops->drain(o->files);
     if (block_map_is_unsaved(&o->map) && !o->files->holding && !o->failed &&
         (!backend->lease || lease_holds(backend->lease))) {
-        start_round(o);
-        run_job(o, &o->save, next_save);
+        overlay_start_round(o);
+        overlay_run_job(o, &o->save, overlay_next_save);
         o->files->ops->drain(o->files);
     }
     backend->holding = o->files->holding;
@@ -695,7 +697,7 @@ static struct block_overlay *overlay_load(int map_fd, const char *name, uint64_t
     return o;
 }
 
-static struct block_backend *connect(struct block_overlay *o, struct block_backend *files)
+static struct block_backend *overlay_connect(struct block_overlay *o, struct block_backend *files)
 {
     o->files = files;
     o->backend.ops = &overlay_ops;
@@ -728,7 +730,7 @@ int block_overlay_create(struct block_backend **backend, const struct block_file
         free_overlay(o);
         return r;
     }
-    *backend = connect(o, below);
+    *backend = overlay_connect(o, below);
     return 0;
 }
 
@@ -738,6 +740,6 @@ int block_overlay_create_above(struct block_backend **backend, struct block_back
     struct block_overlay *o = overlay_load(map_fd, name, files->size, err);
     if (!o)
         return -err->code;
-    *backend = connect(o, files);
+    *backend = overlay_connect(o, files);
     return 0;
 }

@@ -30,7 +30,7 @@ static struct block_file *uring_from_backend(struct block_backend *backend)
 
 // Returns an entry of the submission queue. Submits the queue first if it is full. NULL if it is
 // full and the lease is lost, so that nothing may be submitted.
-static struct io_uring_sqe *next_entry(struct block_file *f)
+static struct io_uring_sqe *uring_next_entry(struct block_file *f)
 {
     struct io_uring *ring = &f->uring->ring.uring;
     struct io_uring_sqe *sqe = io_uring_get_sqe(ring);
@@ -45,7 +45,8 @@ static struct io_uring_sqe *next_entry(struct block_file *f)
 static bool uring_prepare(struct block_file *f, struct block_request *request)
 {
     struct block_uring *u = f->uring;
-    struct io_uring_sqe *sqe = u->in_flight < u->ring.params.cq_entries ? next_entry(f) : NULL;
+    struct io_uring_sqe *sqe =
+        u->in_flight < u->ring.params.cq_entries ? uring_next_entry(f) : NULL;
     if (!sqe)
         return false;
     const int file_index = (int)request->place; // of the registered files
@@ -160,7 +161,7 @@ static void uring_start_waiting(struct block_file *f)
     }
 }
 
-static void reap(struct block_file *f)
+static void uring_reap(struct block_file *f)
 {
     struct block_uring *u = f->uring;
     struct io_uring_cqe *cqe;
@@ -194,7 +195,7 @@ static void submit_queued(struct block_file *f)
 static void ring_readable(void *opaque)
 {
     struct block_file *f = opaque;
-    reap(f);
+    uring_reap(f);
     submit_queued(f);
 }
 
@@ -214,7 +215,7 @@ static void uring_kick(struct block_backend *backend)
     uring_start_waiting(f);
     submit_queued(f);
     // Reads from the page cache have completed already: no need to wait for the loop.
-    reap(f);
+    uring_reap(f);
     submit_queued(f);
 }
 
@@ -235,7 +236,7 @@ static void uring_drain(struct block_backend *backend)
             io_uring_wait_cqe(&u->ring.uring, &cqe); // submits nothing
         else
             break; // entries that were not submitted stay in the ring
-        reap(f);
+        uring_reap(f);
     }
     backend->holding = u->in_flight > 0 || u->waiting || f->held;
     backend->lacking = f->lacking;

@@ -127,7 +127,7 @@ static bool answer_option(int fd, uint32_t option, uint32_t type, const void *da
     return transmit(fd, &reply, sizeof(reply), data, length);
 }
 
-static bool describe_image(const struct rbd_server *s, int fd)
+static bool rbd_server_describe_image(const struct rbd_server *s, int fd)
 {
     const struct rbd_image *image = s->image;
     uint64_t size;
@@ -158,7 +158,7 @@ static bool shake_hands(const struct rbd_server *s, int fd)
            rbd_server_receive(fd, ignored, be32toh(option.length))) {
         uint32_t number = be32toh(option.number);
         if (number == NBD_OPTION_GO)
-            return describe_image(s, fd);
+            return rbd_server_describe_image(s, fd);
         if (number == NBD_OPTION_ABORT ||
             !answer_option(fd, number, NBD_REPLY_UNSUPPORTED, NULL, 0))
             return false;

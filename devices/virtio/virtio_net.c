@@ -488,7 +488,7 @@ bool virtio_net_link_is_up(struct device *device)
     return bytes_get_u16(status) & VIRTIO_NET_S_LINK_UP;
 }
 
-static void announce(void *opaque)
+static void net_announce(void *opaque)
 {
     change_status(opaque, VIRTIO_NET_S_ANNOUNCE, 0);
 }
@@ -503,7 +503,7 @@ bool virtio_net_announce(struct device *device)
     struct virtio_net *net = virtio_net_from_device(device);
     if (!virtio_device_has(&net->virtio, NET_F_GUEST_ANNOUNCE))
         return false;
-    virtio_device_call(&net->virtio, announce, net);
+    virtio_device_call(&net->virtio, net_announce, net);
     return true;
 }
 

@@ -8,7 +8,7 @@
 enum { LINE_SIZE = 1024 };
 
 // Reads exactly `length` characters as digits. Their number says which checksum it is.
-static bool read_digits(const char *text, size_t length, struct checksum *checksum)
+static bool checksum_read_digits(const char *text, size_t length, struct checksum *checksum)
 {
     if (length != 64 && length != 128)
         return false;
@@ -29,7 +29,7 @@ int checksum_parse(const char *text, struct checksum *checksum)
     for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
         size_t length = strlen(kinds[i].prefix);
         if (strncmp(text, kinds[i].prefix, length) == 0 &&
-            read_digits(text + length, strlen(text + length), checksum) &&
+            checksum_read_digits(text + length, strlen(text + length), checksum) &&
             checksum->kind == kinds[i].kind)
             return 0;
     }
@@ -52,7 +52,8 @@ static bool read_bsd(char *line, const char *file, struct checksum *checksum)
     if (!end)
         return false;
     *end = 0;
-    return checksums_is_file(line + 8, file) && read_digits(end + 4, strlen(end + 4), checksum);
+    return checksums_is_file(line + 8, file) &&
+           checksum_read_digits(end + 4, strlen(end + 4), checksum);
 }
 
 // "DIGITS  NAME" or "DIGITS *NAME"
@@ -64,7 +65,7 @@ static bool read_gnu(const char *line, const char *file, struct checksum *checks
         name++;
     if (*name == ' ' || *name == '*')
         name++;
-    return checksums_is_file(name, file) && read_digits(line, digits, checksum);
+    return checksums_is_file(name, file) && checksum_read_digits(line, digits, checksum);
 }
 
 int checksum_file_find(const char *text, size_t length, const char *file, struct checksum *checksum)
@@ -88,7 +89,7 @@ int checksum_file_find(const char *text, size_t length, const char *file, struct
         if (!fits || !size)
             continue;
         lines++;
-        bare = read_digits(line, size, &alone);
+        bare = checksum_read_digits(line, size, &alone);
         if ((read_gnu(line, file, &found) || read_bsd(line, file, &found)) &&
             (!any || found.kind > checksum->kind)) {
             *checksum = found;

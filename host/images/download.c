@@ -125,7 +125,7 @@ static bool download_is_temporary(CURLcode code, long status)
     }
 }
 
-static const char *advise(CURLcode code, long status)
+static const char *download_advise(CURLcode code, long status)
 {
     switch (code) {
     case CURLE_COULDNT_RESOLVE_HOST:
@@ -161,11 +161,11 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
     if (code == CURLE_HTTP_RETURNED_ERROR)
         return error_set(err, status == 404 || status == 410 ? ENOENT : EIO,
                          "downloading '%s': the server answers with status %ld%s", url, status,
-                         advise(code, status));
+                         download_advise(code, status));
     if (code == CURLE_UNSUPPORTED_PROTOCOL)
         return error_set(err, EPROTONOSUPPORT, "downloading '%s': only https is allowed", url);
     return error_set(err, EIO, "downloading '%s': %s%s", url, curl_library.curl_easy_strerror(code),
-                     advise(code, status));
+                     download_advise(code, status));
 }
 
 // Returns 0, -EAGAIN if a further try makes sense, or another -errno.

@@ -372,8 +372,8 @@ static int arrival_create_pool_disk(const struct machine_lease_params *lease,
 }
 
 // Checks the space before the copy begins. What an image has is shared with it, or a hole.
-static int check_space(const struct arrival *arrival, struct migration_target *target,
-                       struct error *err)
+static int arrival_check_space(const struct arrival *arrival, struct migration_target *target,
+                               struct error *err)
 {
     const struct machine_config *config = migration_target_config(target);
     uint64_t needed = 0;
@@ -414,7 +414,7 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
     struct machine_config old;
     bool uses_old = arrival->may_use_images && saved_machine_read_same(runtime_dir, config, &old);
     unsigned created = 0;
-    int r = arrival->lease ? 0 : check_space(arrival, target, err);
+    int r = arrival->lease ? 0 : arrival_check_space(arrival, target, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         const struct disk_config *disk = &config->disks[i];
         if (!(arrival->new_disks & 1u << i))

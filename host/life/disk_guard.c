@@ -21,7 +21,7 @@ static const struct disk_guard_kind *const kinds[] = {&disk_guard_test, &disk_gu
                                                       &disk_guard_sanlock};
 enum { KINDS = sizeof(kinds) / sizeof(kinds[0]), IO_CHECK_MS = 20 };
 
-static const struct disk_guard_kind *find_kind(const struct disk_config *disk)
+static const struct disk_guard_kind *disk_guard_find_kind(const struct disk_config *disk)
 {
     for (unsigned i = 0; i < KINDS; i++)
         if (kinds[i]->serves(disk))
@@ -132,7 +132,7 @@ static int open_local_epoch(const struct disk_config *disk, bool create, struct 
 
 int disk_guard_check_added(const struct disk_config *disk, struct error *err)
 {
-    const struct disk_guard_kind *kind = disk->read_only ? NULL : find_kind(disk);
+    const struct disk_guard_kind *kind = disk->read_only ? NULL : disk_guard_find_kind(disk);
     return kind && kind->needs_start
                ? error_set(err, ENOTSUP,
                            "disk '%s' has its lease from sanlock, which must know the machine's "
@@ -145,7 +145,7 @@ int disk_guard_check_added(const struct disk_config *disk, struct error *err)
 int disk_guard_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
                     struct error *err)
 {
-    const struct disk_guard_kind *kind = find_kind(disk);
+    const struct disk_guard_kind *kind = disk_guard_find_kind(disk);
     int r = is_added ? disk_guard_check_added(disk, err) : 0;
     if (r)
         return r;

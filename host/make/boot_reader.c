@@ -72,7 +72,7 @@ static off_t measure_output(const char *path)
     return valid ? (off_t)(files.initrd_at + files.initrd_size) : 0;
 }
 
-static void read_files(const struct image *image, uint64_t start_ns)
+static void boot_reader_read_files(const struct image *image, uint64_t start_ns)
 {
     struct image_boot_reader reader;
     struct error err = {0};
@@ -103,6 +103,6 @@ void boot_reader_start(const struct image *image, uint64_t start_ns)
     close_range(STDERR_FILENO + 1, ~0U, 0);
     if (nice(NICE) == -1 || chdir("/") != 0)
         _exit(1);
-    read_files(image, start_ns);
+    boot_reader_read_files(image, start_ns);
     _exit(0);
 }

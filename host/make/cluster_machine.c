@@ -180,7 +180,7 @@ static int add_user_data(json_t *seed, const char *path, struct error *err)
     return r;
 }
 
-static json_t *list_keys(const struct login_keys *login)
+static json_t *cluster_machine_list_keys(const struct login_keys *login)
 {
     json_t *keys = json_array();
     for (unsigned i = 0; i < login->count; i++)
@@ -193,7 +193,7 @@ static json_t *list_keys(const struct login_keys *login)
 static int describe_seed(struct machine_config *config, struct login_options *login, json_t **out,
                          struct error *err)
 {
-    json_t *keys = list_keys(&login->keys);
+    json_t *keys = cluster_machine_list_keys(&login->keys);
     const struct seed seed = {
         .name = config->name, .user = login_find_user(login), .keys = login->keys.lines};
     *out = json_pack("{s:s, s:s, s:o}", "name", seed.name, "user", seed.user, "keys", keys);

@@ -103,8 +103,8 @@ static int check_before_download(const struct new_machine *machine, struct machi
 }
 
 // Finds the image in the store, or brings it there.
-static int get_image(struct new_machine *machine, struct machine_config *config, const char *what,
-                     bool is_file, struct error *err)
+static int new_machine_get_image(struct new_machine *machine, struct machine_config *config,
+                                 const char *what, bool is_file, struct error *err)
 {
     int r = image_store_open(&machine->store, NULL, err);
     if (r)
@@ -158,13 +158,13 @@ static int take_hardware(struct new_machine *machine, struct machine_config *con
     return r;
 }
 
-static int prepare_image(struct new_machine *machine, struct machine_config *config,
-                         const char *what, bool is_file, struct error *err)
+static int new_machine_prepare_image(struct new_machine *machine, struct machine_config *config,
+                                     const char *what, bool is_file, struct error *err)
 {
     bool chose_nets = config->net_count;
     int r = chose_nets ? 0 : machine_option_add_net(config, "user", err);
     if (!r)
-        r = get_image(machine, config, what, is_file, err);
+        r = new_machine_get_image(machine, config, what, is_file, err);
     if (r)
         return r;
     machine->from_image = true;
@@ -207,9 +207,9 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
         // installed system afterwards.
         return machine_option_add_disk_path(config, what, ",ro", false, err);
     case BOOT_SOURCE_FORMAT:
-        return prepare_image(machine, config, what, true, err);
+        return new_machine_prepare_image(machine, config, what, true, err);
     case BOOT_SOURCE_IMAGE:
-        return prepare_image(machine, config, what, false, err);
+        return new_machine_prepare_image(machine, config, what, false, err);
     }
     return 0;
 }

@@ -67,8 +67,8 @@ static int apply_overlay(const char *image, const char *map_path, int whole, str
 }
 
 // Finds the snapshot's copy of `path`.
-static int find_copy(const struct export *e, const char *path, char out[PATH_MAX],
-                     struct error *err)
+static int snapshot_export_find_copy(const struct export *e, const char *path, char out[PATH_MAX],
+                                     struct error *err)
 {
     char number[24];
     int i = snapshot_find_file(e->record, path, err);
@@ -82,7 +82,7 @@ static int merge_disk(const struct export *e, const struct disk_config *disk, co
 {
     char map[PATH_MAX + 4], map_copy[PATH_MAX];
     snprintf(map, sizeof(map), "%s.map", disk->path);
-    int r = find_copy(e, map, map_copy, err);
+    int r = snapshot_export_find_copy(e, map, map_copy, err);
     if (!r)
         r = snapshot_copy_file(disk->base, whole, NULL, err);
     int fd = r ? -1 : open(whole, O_RDWR | O_CLOEXEC);
@@ -105,7 +105,7 @@ static int export_disk(struct export *e, const struct disk_config *disk, struct 
         return error_set(err, E2BIG, "an archive has at most %d disks", APPLIANCE_DISKS_LIMIT);
     snprintf(whole, sizeof(whole), "%s/whole", e->folder);
     snprintf(packed, sizeof(packed), "%s/disk%u.vmdk", e->folder, e->disk_count);
-    int r = find_copy(e, disk->path, image, err);
+    int r = snapshot_export_find_copy(e, disk->path, image, err);
     if (!r && disk->base)
         r = merge_disk(e, disk, whole, image, err);
     if (!r && stat(from, &st) != 0)

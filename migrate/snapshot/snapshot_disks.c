@@ -185,8 +185,8 @@ int snapshot_disks_sync(struct snapshot_disks *d, struct error *err)
     return 0;
 }
 
-static int finish_file(struct snapshot_disks *d, struct snapshot_output *output,
-                       struct snapshot_file_copy *file)
+static int snapshot_disks_finish_file(struct snapshot_disks *d, struct snapshot_output *output,
+                                      struct snapshot_file_copy *file)
 {
     uint64_t size = file->size;
     int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
@@ -205,7 +205,7 @@ int snapshot_disks_finish(struct snapshot_disks *d, struct snapshot_output *outp
                           struct error *err)
 {
     for (unsigned i = 0; i < d->count; i++) {
-        int r = finish_file(d, output, &d->files[i]);
+        int r = snapshot_disks_finish_file(d, output, &d->files[i]);
         if (r < 0)
             return snapshot_disks_fail(&d->files[i], r, err);
     }

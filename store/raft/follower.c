@@ -40,8 +40,8 @@ static void reply_refusal(struct raft *raft, uint64_t leader, struct raft_positi
 }
 
 // Copies the data of all entries for the log, or fails without a copy.
-static int copy_data(struct raft *raft, const struct raft_entry *entries, size_t count,
-                     uint8_t **copies)
+static int follower_copy_data(struct raft *raft, const struct raft_entry *entries, size_t count,
+                              uint8_t **copies)
 {
     for (size_t i = 0; i < count; i++) {
         copies[i] = NULL;
@@ -84,7 +84,7 @@ static int append_entries(struct raft *raft, const struct raft_entry *entries, s
         configurations += entries[i].type == RAFT_ENTRY_CONFIGURATION;
     r = raft_log_reserve(log, count, configurations);
     if (!r)
-        r = copy_data(raft, entries, count, copies);
+        r = follower_copy_data(raft, entries, count, copies);
     if (r)
         return r;
     if (entries[0].index <= log->last)

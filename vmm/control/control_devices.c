@@ -262,7 +262,7 @@ static void device_add(void *opaque, struct control_request *request, json_t *pa
         control_request_reply(request, json_pack("{s:s}", "id", id));
 }
 
-static const char *read_id(struct control_request *request, const json_t *params)
+static const char *control_devices_read_id(struct control_request *request, const json_t *params)
 {
     const char *id = json_string_value(json_object_get(params, "id"));
     if (!id)
@@ -274,7 +274,7 @@ static void device_remove(void *opaque, struct control_request *request, json_t 
 {
     struct error err = {0};
     bool gone, force = json_is_true(json_object_get(params, "force"));
-    const char *id = read_id(request, params);
+    const char *id = control_devices_read_id(request, params);
     if (!id)
         return;
     if (machine_remove_device(machine_of(opaque), id, force, &gone, &err) != 0)
@@ -287,7 +287,7 @@ static void device_resize(void *opaque, struct control_request *request, json_t 
 {
     struct error err = {0};
     const json_t *wanted = json_object_get(params, "size");
-    const char *id = read_id(request, params);
+    const char *id = control_devices_read_id(request, params);
     if (!id)
         return;
     if (wanted && (!json_is_integer(wanted) || json_integer_value(wanted) <= 0)) {
@@ -306,7 +306,7 @@ static void device_set(void *opaque, struct control_request *request, json_t *pa
     struct error err = {0};
     json_t *now = NULL, *link = json_object_get(params, "link");
     const json_t *limits = json_object_get(params, "limits");
-    const char *id = read_id(request, params), *text = json_string_value(link);
+    const char *id = control_devices_read_id(request, params), *text = json_string_value(link);
     bool up = text && strcmp(text, "up") == 0;
     if (!id)
         return;

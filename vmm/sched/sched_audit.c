@@ -73,7 +73,8 @@ static bool state_is_right(const struct sched_policy *p, uint32_t id, const stru
     }
 }
 
-static void count(struct sums *s, const struct sched_queue *q, const struct sched_entity *e)
+static void sched_audit_count(struct sums *s, const struct sched_queue *q,
+                              const struct sched_entity *e)
 {
     s->count++;
     s->waiting += sched_is_in_tree(e);
@@ -101,7 +102,7 @@ static bool entities_are_right(struct audit *a)
         if (e->queued && !e->effective)
             return false;
         if (e->queued)
-            count(&a->queues[e->queue], q, e);
+            sched_audit_count(&a->queues[e->queue], q, e);
         a->throttled += is_in_throttled_tree(e);
     }
     return true;
