@@ -2,8 +2,8 @@
 """check.py: the documents say what is so. Prints TAP.
 
 Links lead to files and headings that exist, each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
-in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so is the code in CONTRIBUTING.md, and the reference of
-methods is up to date.
+in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
+the functions that architecture.md follows, and the reference of methods is up to date.
 """
 
 import functools
@@ -134,6 +134,20 @@ def check_examples():
     return report("examples for developers are code of the sources")
 
 
+def check_walks():
+    """The functions in the table "Follow a request" are in the files that it names."""
+    table = (ROOT / "docs/internals/architecture.md").read_text().split("## Follow a request")[1].split("\n## ")[0]
+    places = re.findall(r"((?:`\w+\(\)`(?:, | and )?)+) in `([\w/]+\.c)`", table)
+    for functions, file in places:
+        source = (ROOT / file).read_text() if (ROOT / file).exists() else ""
+        for function in re.findall(r"\w+(?=\()", functions):
+            if not re.search(rf"^\w.*\b{function}\(", source, re.M):
+                faults.append(f"docs/internals/architecture.md: {file} has no function {function}()")
+    if not places:
+        faults.append("there are none")
+    return report("the ways through the code lead to its functions")
+
+
 def check_methods():
     program = ROOT / "build/tests/docs/methods_page"
     printed = subprocess.run([program], capture_output=True, text=True, check=True).stdout
@@ -143,4 +157,5 @@ def check_methods():
 
 
 os.chdir(ROOT)
-sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_methods()]))
+sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_walks(),
+              check_methods()]))
