@@ -373,6 +373,13 @@ const struct api_method_entry api_methods[] = {
             {"current_bytes", API_INTEGER, "what it uses at the moment"},
             {"driver", API_BOOLEAN, "the guest has a driver for it"},
             {"statistics", API_OBJECT, "of the guest", OPTIONAL})},
+    {"vm.type", METHOD(api_vm_forward), API_OPERATOR, .slow = true, .several_steps = true,
+     .for_tenants = true, .verb = "POST", .path = "/v1/machines/{name}/type", .machine = "type",
+     .summary = "Types on the keyboard of a machine with a screen, for two seconds at most.",
+     PARAMS(MACHINE,
+            {"text", API_STRING, "as for [`ferry type`](../guide/screen.md#type)", .max = 65536}),
+     RESULT({"rest", API_STRING, "what is not typed yet: call it again with this"},
+            {"taken", API_BOOLEAN, "the guest has taken all keys before the rest"})},
 
     // Only the machine's process has these. The relay passes them on, if the caller has the
     // role.
@@ -389,6 +396,8 @@ const struct api_method_entry api_methods[] = {
     RELAYED("kill", API_OPERATOR, "Ends the process at once."),
     RELAYED("agent.connect", API_OPERATOR, "Connects the guest agent.", .is_frequent = true),
     RELAYED("console.connect", API_OPERATOR, "Connects the console."),
+    RELAYED("screen.connect", API_OPERATOR, "Connects a VNC viewer with the screen."),
+    RELAYED("screenshot", API_OPERATOR, "Returns what the screen shows."),
     RELAYED("ssh.connect", API_OPERATOR, "Connects the guest's SSH server."),
     RELAYED("snapshot", API_OPERATOR, "Returns the machine's memory and state."),
 

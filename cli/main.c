@@ -18,6 +18,8 @@ static const struct subcommand *const commands[] = {
     &command_restart,  &command_kill,        &command_pause,   &command_resume,
     &command_reset,    &command_exec,        &command_wait,
 
+    &command_screen,   &command_screenshot,  &command_type,
+
     &command_set,      &command_device,      &command_cpu,     &command_balloon,
     &command_inspect,
 

@@ -71,6 +71,10 @@ static const struct option_spec run_options[] = {
      .kind = OPTION_FLAG,
      .offset = IN_CONFIG(balloon),
      .help = "add a balloon: `ferry balloon` can take memory back, and the host gets free pages"},
+    {.name = "no-screen",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct run_options, new_machine.options.no_screen),
+     .help = "leave out the screen that a machine gets for an ISO image"},
     {.name = "vsock",
      .kind = OPTION_CALL,
      .argument = "cid=N,socket=PATH",
@@ -338,6 +342,9 @@ static int run_machine(struct run_options *o)
     }
     // A machine with a disk of its own outlives the command: it may have more to do than one login.
     bool detach = o->detach || o->new_machine.from_image;
+    if (o->new_machine.from_iso && o->config.screen)
+        fprintf(stderr, "ferry: run: the machine has a screen: `ferry screen %s` shows it\n",
+                *o->config.name ? o->config.name : "NAME");
     int status = run_start(o, detach);
     if (status == STATUS_OK && detach)
         start_note_boot(o->config.restart, &command_run);

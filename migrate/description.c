@@ -6,6 +6,7 @@
 
 #include "base/units.h"
 #include "migrate/protocol.h"
+#include "vmm/boot/firmware_files.h"
 
 // One entry: [leaf, subleaf, flags, eax, ebx, ecx, edx].
 enum { CPUID_NUMBERS = 7 };
@@ -160,7 +161,8 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
                              (long long)size);
         d->image_size[i] = (uint64_t)size;
     }
-    if (d->image_size[0] == 0 || (d->image_size[1] == 0) != (d->config.initrd == NULL))
+    bool has_second = d->config.initrd || firmware_needs_vga(&d->config);
+    if (d->image_size[0] == 0 || (d->image_size[1] != 0) != has_second)
         return error_set(err, EPROTO,
                          "the sizes of the machine's images don't fit its description");
     return 0;

@@ -19,7 +19,7 @@ struct migrate_disk {
 struct migrate_description {
     struct machine_config config;
     struct cpuid_table cpuid;
-    uint64_t image_size[2];                         // kernel, initrd; 0 for none
+    uint64_t image_size[2];                         // kernel, initrd or VGA BIOS; 0 for none
     struct migrate_disk disks[MACHINE_DISKS_LIMIT]; // as in `config`; zero from older sources
     unsigned streams;
     char version[32]; // of the source's ferry

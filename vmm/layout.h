@@ -64,6 +64,7 @@ extern const struct machine_layout layout_firmware; // UEFI or BIOS
 // Interrupt lines (GSI). IRQ0 reaches the IOAPIC at pin 2, as KVM's default routing and the MADT
 // say.
 enum {
+    LAYOUT_GSI_KEYBOARD = 1,
     LAYOUT_GSI_SERIAL = 4,
     LAYOUT_GSI_RTC = 8,
     LAYOUT_GSI_SCI = 9,
@@ -72,7 +73,8 @@ enum {
 
 // Ports.
 enum {
-    LAYOUT_PORT_KEYBOARD = 0x64, // command and status port of the controller; only resets work
+    LAYOUT_PORT_KEYBOARD_DATA = 0x60, // with a screen
+    LAYOUT_PORT_KEYBOARD = 0x64,      // commands and status; without a screen, only resets work
     LAYOUT_PORT_CMOS = 0x70,
     LAYOUT_PORT_CONTROL_A = 0x92, // system control port A: fast reset
     LAYOUT_PORT_SERIAL = 0x3f8,

@@ -258,6 +258,8 @@ static void machine_on_wake_up(uv_async_t *wake_up)
     machine_hotplug_serve(m);
     if (atomic_exchange(&m->balloon_changed, false))
         machine_emit(m, MACHINE_EVENT_BALLOON);
+    if (atomic_exchange(&m->screen.changed, false))
+        machine_emit(m, MACHINE_EVENT_SCREEN);
     if (atomic_exchange(&m->agent_changed, false)) {
         machine_agent_serve(m);
         machine_emit(m, MACHINE_EVENT_AGENT);

@@ -53,6 +53,7 @@ enum machine_event {
     MACHINE_EVENT_CRASHED,       // the event STOPPED follows
     MACHINE_EVENT_BALLOON,       // the balloon's size or its statistics have changed
     MACHINE_EVENT_AGENT,         // the port of the guest agent was opened, closed, or is free again
+    MACHINE_EVENT_SCREEN,        // it may show something else (machine_screen_watch())
     MACHINE_EVENT_STOPPED,
     MACHINE_EVENT_LEASE_LOST,
     MACHINE_EVENT_REINSTATED, // paused or running again, as before
@@ -70,7 +71,7 @@ struct machine_listener {
 // Once machine_create() succeeded, the descriptors belong to the machine.
 struct machine_files {
     int kvm_fd;
-    int kernel_fd, initrd_fd; // the kernel or the firmware's code; initrd -1 for none
+    int kernel_fd, initrd_fd; // or the firmware's code and a VGA BIOS; the second may be -1
     int vars_fd;              // UEFI variables; -1 for none
     int boot_files_fd;        // what a machine from an image starts directly, once; -1 for none
     struct block_files disks[MACHINE_DISKS_LIMIT];

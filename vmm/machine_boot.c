@@ -113,8 +113,10 @@ static int machine_boot_load(struct machine *m, const struct boot_images *images
     uint32_t apic_ids[MACHINE_CPUS_LIMIT];
     for (unsigned i = 0; i < m->config.cpus; i++)
         apic_ids[i] = i;
-    struct acpi_tables_config tables = {
-        .cpus = m->config.cpus, .apic_ids = apic_ids, .firmware = m->config.firmware};
+    struct acpi_tables_config tables = {.cpus = m->config.cpus,
+                                        .apic_ids = apic_ids,
+                                        .firmware = m->config.firmware,
+                                        .keyboard = m->config.screen};
     uint64_t rsdp;
     int r = acpi_tables_write(&tables, &m->ram.memory, &rsdp, err);
     if (r == 0)

@@ -165,7 +165,8 @@ static int create_platform(struct machine *m, struct error *err)
     machine_devices_append(m, device);
 
     const struct reset_ports_config reset = {.id = "reset0",
-                                             .keyboard_port = LAYOUT_PORT_KEYBOARD,
+                                             .keyboard_port =
+                                                 m->config.screen ? 0 : LAYOUT_PORT_KEYBOARD,
                                              .control_port = LAYOUT_PORT_CONTROL_A,
                                              .no_status = m->config.firmware != FIRMWARE_NONE};
     rc = reset_ports_create(&device, &m->bus, &m->ports, &reset, err);
@@ -396,6 +397,17 @@ static int create_small_devices(struct machine *m, struct error *err)
     return rc;
 }
 
+static int create_screen(struct machine *m, struct error *err)
+{
+    struct virtio_environment env = environment(m, m->io_threads[0], NULL);
+    int rc = machine_screen_create(m, &env, err);
+    // Also after a failure, so that they are destroyed.
+    struct device *devices[] = {m->screen.ps2, m->screen.gpu, m->screen.keyboard, m->screen.tablet};
+    for (size_t i = 0; i < sizeof(devices) / sizeof(devices[0]) && devices[i]; i++)
+        machine_devices_append(m, devices[i]);
+    return rc;
+}
+
 static int create_vsock(struct machine *m, struct error *err)
 {
     struct io_thread *thread;
@@ -447,6 +459,8 @@ static int create_all(struct machine *m, struct error *err)
         rc = machine_firmware_create(m, err);
     if (rc == 0)
         rc = create_small_devices(m, err);
+    if (rc == 0 && m->config.screen)
+        rc = create_screen(m, err);
     if (rc == 0 && m->config.vsock.socket)
         rc = create_vsock(m, err);
     for (unsigned i = 0; i < m->config.disk_count && rc == 0; i++)

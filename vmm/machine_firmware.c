@@ -9,9 +9,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "devices/firmware/chipset.h"
 #include "devices/firmware/flash.h"
 #include "devices/generation_id.h"
+#include "devices/screen/ramfb.h"
 #include "vmm/boot/boot_disk.h"
 #include "vmm/boot/smbios_tables.h"
 #include "vmm/boot/table_loader.h"
@@ -87,7 +89,10 @@ int machine_firmware_create(struct machine *m, struct error *err)
     if (r < 0)
         return r;
     machine_devices_append(m, fw_cfg_device(m->firmware.settings));
-    r = map_code(m, err);
+    if (m->config.screen)
+        r = fw_cfg_enable_dma(m->firmware.settings, &m->ram.memory, RAMFB_FILE, err);
+    if (r == 0)
+        r = map_code(m, err);
     if (r == 0 && m->config.firmware == FIRMWARE_UEFI)
         r = create_flash(m, err);
     return r;
@@ -169,6 +174,20 @@ static int add_boot_order(struct machine *m)
     return r;
 }
 
+// UEFI has its own driver for the plain framebuffer. A BIOS runs the VGA BIOS that it finds here.
+static int add_screen(struct machine *m)
+{
+    enum { VGA_BIOS_LIMIT = 128 << 10 };
+    static const uint8_t no_picture[RAMFB_FILE_SIZE];
+    int r = fw_cfg_add_file(m->firmware.settings, RAMFB_FILE, no_picture, sizeof(no_picture));
+    if (r < 0 || m->files.initrd_fd < 0)
+        return r;
+    auto_free uint8_t *code = malloc(VGA_BIOS_LIMIT);
+    ssize_t n = code ? pread(m->files.initrd_fd, code, VGA_BIOS_LIMIT, 0) : -1;
+    return n < 0 ? -errno
+                 : fw_cfg_add_file(m->firmware.settings, "vgaroms/ramfb.bin", code, (size_t)n);
+}
+
 static int add_settings(struct machine *m, struct error *err)
 {
     struct fw_cfg *settings = m->firmware.settings;
@@ -183,14 +202,18 @@ static int add_settings(struct machine *m, struct error *err)
         r = fw_cfg_add_file(settings, "etc/sercon-port", serial, sizeof(serial));
     if (r == 0)
         r = add_boot_order(m);
+    if (r == 0 && m->config.screen)
+        r = add_screen(m);
     if (r < 0)
         return error_set_errno(err, -r, "passing settings to the firmware");
 
     uint32_t apic_ids[MACHINE_CPUS_LIMIT];
     for (unsigned i = 0; i < m->config.cpus; i++)
         apic_ids[i] = i;
-    const struct acpi_tables_config acpi = {
-        .cpus = m->config.cpus, .apic_ids = apic_ids, .firmware = true};
+    const struct acpi_tables_config acpi = {.cpus = m->config.cpus,
+                                            .apic_ids = apic_ids,
+                                            .firmware = true,
+                                            .keyboard = m->config.screen};
     const struct smbios_config smbios = {.uuid = &m->config.uuid,
                                          .oem_strings = m->config.oem_strings,
                                          .oem_string_count = m->config.oem_string_count};

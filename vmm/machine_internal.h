@@ -48,6 +48,13 @@ struct machine_firmware {
     struct device *flash; // only with UEFI
 };
 
+// All zero for a machine without a screen.
+struct machine_screen {
+    struct device *gpu, *ps2, *keyboard, *tablet;
+    atomic_bool is_watched; // a viewer waits for the next change
+    atomic_bool changed;    // set by the graphics card's thread, taken by the main thread
+};
+
 struct machine {
     struct machine_config config;
     struct machine_files files;
@@ -77,6 +84,7 @@ struct machine {
 
     struct device *devices; // in order of creation
     struct machine_firmware firmware;
+    struct machine_screen screen;
     struct acpi_pm *acpi_pm;
     struct pci_hotplug *hotplug;
     struct serial *serial;
@@ -194,6 +202,10 @@ void machine_report_connections(struct machine *machine);
 // machine_balloon.c: creates m->balloon.
 int machine_balloon_create(struct machine *machine, const struct virtio_environment *env,
                            struct error *err);
+
+// machine_screen.c: creates the devices of m->screen.
+int machine_screen_create(struct machine *machine, struct virtio_environment *env,
+                          struct error *err);
 
 // machine_agent.c: creates m->agent.
 int machine_agent_create(struct machine *machine, const struct virtio_environment *env,

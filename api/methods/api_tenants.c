@@ -50,7 +50,7 @@ int api_check_description(struct api_call *call, const json_t *description)
     static const char *const allowed[] = {
         "cpus",    "memory",         "cpu",       "firmware",        "boot",     "oem_strings",
         "balloon", "virtio_console", "on_reboot", "on_triple_fault", "on_panic", "guest_agent",
-        "rng"};
+        "rng",     "screen"};
     const char *key;
     json_t *value;
     if (!call->caller->tenant[0])

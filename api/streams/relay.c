@@ -16,6 +16,7 @@
 #include "base/json_fields.h"
 #include "base/net/byte_relay.h"
 #include "host/access/machine_client.h"
+#include "host/access/screen_client.h"
 #include "host/access/ssh_server.h"
 
 enum { CALL_MS = 60000, ENTRY_ID_SIZE = 32 };
@@ -73,7 +74,8 @@ static bool await_caller(void)
     return read(STDIN_FILENO, &go, 1) == 1;
 }
 
-// "agent.connect" and "console.connect". An agent only answers, but a console begins by itself.
+// "agent.connect", "console.connect" and "screenshot". An agent only answers, but the others begin
+// by themselves.
 static int relay_connect_socket(struct relay *relay, json_t *request, struct error *err)
 {
     int ends[2];
@@ -113,6 +115,20 @@ static int relay_connect_ssh(struct relay *relay, json_t *request, struct error 
     return 0;
 }
 
+static int relay_connect_screen(struct relay *relay, json_t *request, struct error *err)
+{
+    int fd = screen_client_vnc(relay->machine, relay->name, err);
+    if (fd < 0)
+        return fd;
+    json_auto_t *result = json_object();
+    relay_answer(request, result, NULL, NULL);
+    if (await_caller())
+        byte_relay_stdio(fd);
+    relay->over = true;
+    close(fd);
+    return 0;
+}
+
 static int send_snapshot(struct relay *relay, json_t *request, struct error *err)
 {
     const char *directory = getenv("TMPDIR");
@@ -149,6 +165,8 @@ static const struct relayed_method {
     {.name = "device.add", .call = add_device},
     {.name = "agent.connect", .take_over = relay_connect_socket},
     {.name = "console.connect", .take_over = relay_connect_socket},
+    {.name = "screen.connect", .take_over = relay_connect_screen},
+    {.name = "screenshot", .take_over = relay_connect_socket},
     {.name = "ssh.connect", .take_over = relay_connect_ssh},
     {.name = "snapshot", .take_over = send_snapshot},
     {.name = NULL}, // all others

@@ -1,6 +1,8 @@
 // GET /v1/machines/{name}/console: a machine's console as a WebSocket. Binary messages carry its
 // bytes in both directions. A client first gets the last output, and then what follows.
 //
+// GET /v1/machines/{name}/screen is the same for a VNC server with the machine's screen.
+//
 // Each console has a thread, which transfers bytes between the client's frames (libwslay) and the
 // machine's control socket, wherever the machine is.
 #include "api/web/console.h"
@@ -185,17 +187,17 @@ static int console_start_thread(struct console *console, struct error *err)
 
 // ---- opening ----
 
-// Connects to the machine's console. Returns a socket, or -errno.
-static int console_connect_machine(struct api_call *call)
+// Connects to the machine's console or screen. Returns a socket, or -errno.
+static int console_connect_machine(struct api_call *call, bool is_screen)
 {
     struct control_client *client = NULL;
     const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
     int r = entry ? reach_control(call, entry, &client) : -call->err.code;
     if (r)
         return r;
-    r = control_client_call(client, "console.connect",
-                            json_pack("{s:i}", "scrollback", SCROLLBACK_BYTES), NULL, 0, CALL_MS,
-                            NULL, &call->err);
+    r = control_client_call(client, is_screen ? "screen.connect" : "console.connect",
+                            is_screen ? NULL : json_pack("{s:i}", "scrollback", SCROLLBACK_BYTES),
+                            NULL, 0, CALL_MS, NULL, &call->err);
     if (r) {
         control_client_close(client);
         return r;
@@ -209,20 +211,22 @@ static int console_connect_machine(struct api_call *call)
     return -call->err.code;
 }
 
-static int find_console(const struct api_caller *caller, const char *name, struct error *err)
+static int find_console(const struct api_caller *caller, const char *name, bool is_screen,
+                        struct error *err)
 {
     struct api_call call;
     json_auto_t *params = json_pack("{s:s}", "name", name);
     api_call_open(&call, caller->api, CALL_MS * NSEC_PER_MSEC);
     call.caller = caller;
     call.params = params;
-    int fd = console_connect_machine(&call);
+    int fd = console_connect_machine(&call, is_screen);
     *err = call.err;
     api_call_close(&call);
     return fd;
 }
 
-int console_open(struct web_stream *stream, const struct web_request *request, struct error *err)
+static int console_begin(struct web_stream *stream, const struct web_request *request,
+                         bool is_screen, struct error *err)
 {
     static const struct wslay_event_callbacks callbacks = {
         .recv_callback = web_console_receive,
@@ -232,9 +236,9 @@ int console_open(struct web_stream *stream, const struct web_request *request, s
     };
     const struct api_caller *caller = web_stream_caller(stream);
     if (caller->role < API_OPERATOR)
-        return error_set(err, EPERM, "%s may only read, and a console is for changes",
-                         caller->name);
-    int fd = find_console(caller, web_request_part(request), err);
+        return error_set(err, EPERM, "%s may only read, and a %s is for changes", caller->name,
+                         is_screen ? "screen" : "console");
+    int fd = find_console(caller, web_request_part(request), is_screen, err);
     if (fd < 0)
         return fd;
     struct console *console = calloc(1, sizeof(*console));
@@ -256,4 +260,15 @@ int console_open(struct web_stream *stream, const struct web_request *request, s
         close(fd);
     }
     return r;
+}
+
+int console_open(struct web_stream *stream, const struct web_request *request, struct error *err)
+{
+    return console_begin(stream, request, false, err);
+}
+
+int console_open_screen(struct web_stream *stream, const struct web_request *request,
+                        struct error *err)
+{
+    return console_begin(stream, request, true, err);
 }

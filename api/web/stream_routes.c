@@ -10,5 +10,9 @@ const struct web_stream_route web_stream_routes[] = {
      .summary = "The serial console, as a WebSocket with binary frames.",
      .open = console_open,
      .is_socket = true},
+    {.path = "/v1/machines/{name}/screen",
+     .summary = "The screen, as a WebSocket with the VNC protocol in binary frames.",
+     .open = console_open_screen,
+     .is_socket = true},
     {0},
 };

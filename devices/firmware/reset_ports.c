@@ -59,7 +59,8 @@ static void reset_ports_destroy(struct device *device)
 {
     struct reset_ports *r = (struct reset_ports *)device; // its first member
     bus_remove(r->ports, r->config.control_port);
-    bus_remove(r->ports, r->config.keyboard_port);
+    if (r->config.keyboard_port)
+        bus_remove(r->ports, r->config.keyboard_port);
     free(r);
 }
 
@@ -83,7 +84,7 @@ int reset_ports_create(struct device **device, struct machine_bus *machine, stru
     created->machine = machine;
     created->ports = ports;
     created->config = *config;
-    int r = add_port(created, config->keyboard_port, &keyboard_handler);
+    int r = config->keyboard_port ? add_port(created, config->keyboard_port, &keyboard_handler) : 0;
     if (r < 0)
         goto free_device;
     r = add_port(created, config->control_port, &control_handler);
@@ -93,7 +94,8 @@ int reset_ports_create(struct device **device, struct machine_bus *machine, stru
     return 0;
 
 remove_keyboard:
-    bus_remove(ports, config->keyboard_port);
+    if (config->keyboard_port)
+        bus_remove(ports, config->keyboard_port);
 free_device:
     free(created);
     return error_set_errno(err, -r, "reset ports: port 0x%x or 0x%x", config->keyboard_port,

@@ -11,5 +11,7 @@ extern const struct virtio_device_ops virtio_rng_ops;
 extern const struct virtio_device_ops virtio_balloon_ops;
 extern const struct virtio_device_ops virtio_vsock_ops;
 extern const struct virtio_device_ops virtio_fs_ops;
+extern const struct virtio_device_ops virtio_gpu_ops;
+extern const struct virtio_device_ops virtio_input_ops;
 
 extern const struct virtio_device_ops *const virtio_device_kinds[];

@@ -126,15 +126,16 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
                : image_store_pull(&machine->store, what, &machine->transfer, &machine->image, err);
 }
 
-// A user who chooses how the machine boots wants to see firmware. An empty file says that the image
-// has no boot files.
+// A user who chooses how the machine boots wants to see firmware. Only firmware sets up the plain
+// framebuffer of a screen. An empty file says that the image has no boot files.
 static int find_boot_files(struct new_machine *machine, const struct machine_config *config,
                            struct error *err)
 {
     struct stat st;
     char path[PATH_MAX];
     int r = image_boot_files_path(&machine->image, path, err);
-    if (!r && !config->boot_count && !config->firmware_vars && stat(path, &st) == 0 && st.st_size)
+    if (!r && !config->boot_count && !config->firmware_vars && !config->screen &&
+        stat(path, &st) == 0 && st.st_size)
         memcpy(machine->boot_files, path, sizeof(path));
     return r;
 }
@@ -203,6 +204,8 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
     case BOOT_SOURCE_DISK:
         return machine_option_add_disk_path(config, what, "", true, err);
     case BOOT_SOURCE_CDROM:
+        machine->from_iso = true;
+        config->screen |= !machine->options.no_screen; // most installers need one
         // It comes after the other disks. So an installer starts while they are empty, and the
         // installed system afterwards.
         return machine_option_add_disk_path(config, what, ",ro", false, err);

@@ -29,6 +29,7 @@ struct new_machine_options {
     unsigned port_count;
     uint64_t disk_size; // of a machine from an image; 0: 10 GiB, or more if the image needs it
     int agent;          // enum agent_choice
+    bool no_screen;     // also not for an ISO image
     struct login_options login;
 };
 
@@ -48,6 +49,11 @@ struct new_machine_options {
          .offset = offsetof(type, options.disk_size),                                              \
          .argument = "SIZE",                                                                       \
          .help = "size of the disk of a machine from an image (10G)"},                             \
+        {.name = "screen",                                                                         \
+         .kind = OPTION_FLAG,                                                                      \
+         .offset = offsetof(type, config.screen),                                                  \
+         .help = "add a screen, a keyboard and a pointer, for `ferry screen`, `screenshot` and "   \
+                 "`type`"},                                                                        \
         OPTIONS_LOGIN(type, options.login),                                                        \
         {.name = "firmware",                                                                       \
          .kind = OPTION_CHOICE,                                                                    \
@@ -91,6 +97,7 @@ struct new_machine {
     struct new_machine_options options;
     struct image_pull_options transfer; // of the image: how its progress is shown
     // Set by new_machine_prepare().
+    bool from_iso;
     bool from_image;
     struct image_store store;
     struct image image;        // held until new_machine_end()

@@ -188,8 +188,10 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
 static int open_images(struct machine_files *files, const struct machine_config *config, bool lock,
                        struct error *err)
 {
-    if (config->firmware)
-        return firmware_files_open(config, lock, &files->kernel_fd, &files->vars_fd, err);
+    if (config->firmware) {
+        int r = firmware_files_open(config, lock, &files->kernel_fd, &files->vars_fd, err);
+        return r < 0 ? r : firmware_vga_open(config, &files->initrd_fd, err);
+    }
     if (!config->kernel)
         return error_set(err, EINVAL, "the machine has neither a kernel nor firmware");
     files->kernel_fd = machine_files_open_image("kernel", config->kernel, err);

@@ -4,4 +4,4 @@ cd "$(dirname "$0")/../.." || exit 1
 mkdir -p build/tests/boot
 tests/boot/installer_iso build/tests/boot/installer.iso || exit 1
 exec scripts/lab ${LAB_VERBOSE:+--verbose} --timeout 5000 --memory 4G --file /usr/share/OVMF \
-    --file /usr/share/seabios/bios-256k.bin -- tests/boot/debian_installer.sh
+    --file /usr/share/seabios/bios-256k.bin --file /usr/share/seabios/vgabios-ramfb.bin -- tests/boot/debian_installer.sh

@@ -32,9 +32,9 @@ $(BOOT_DIR)/multiboot.bin: $(BOOT_DIR)/addresses.elf
 	$(Q)objcopy -O binary $< $@
 
 # Sectors for a BIOS.
-$(BOOT_DIR)/bios_installer.img: tests/boot/bios_installer.S
+$(BOOT_DIR)/bios_%.img: tests/boot/bios_%.S
 	@mkdir -p $(@D)
 	$(Q)gcc -m32 -c -o $(@:.img=.o) $<
 	$(Q)objcopy -O binary $(@:.img=.o) $@
 
-lab-tests: $(BOOT_IMAGES) $(BOOT_DIR)/bios_installer.img
+lab-tests: $(BOOT_IMAGES) $(BOOT_DIR)/bios_installer.img $(BOOT_DIR)/bios_echo.img

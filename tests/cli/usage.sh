@@ -8,7 +8,7 @@ says "unknown command" 2 "ferry: 'frobnicate' is not a command*" ferry frobnicat
 says "the command of a similar tool" 2 "ferry: 'launch' is not a command: use \`ferry run\`*" ferry launch
 says "is run if it means the same" 0 "NAME *STATE*" ferry list
 says "also if ours has two words" 0 "Usage: ferry image ls*" ferry images --help
-says "advice where ferry has no such command" 2 "ferry: 'vncdisplay' is not a command: machines have no screen*" ferry vncdisplay web
+says "advice where ferry has no such command" 2 "ferry: 'build' is not a command: ferry builds no images*" ferry build .
 says "a disk as virt-install writes it" 1 "*disk image '*nowhere' can't be opened*" ferry run --kernel x --disk path=nowhere
 says "without a path" 2 "*disk 'size=20G': no path given*--disk-size*" ferry run debian --disk size=20G
 says "an option of a similar tool" 2 "*unknown option --vcpus: use --cpus N*" ferry run --vcpus 2

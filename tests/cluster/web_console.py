@@ -41,7 +41,7 @@ class Connection:
     def handshake(self, options):
         key = base64.b64encode(os.urandom(16)).decode()
         lines = [
-            f"GET /v1/machines/{options.machine}/console HTTP/1.1",
+            f"GET /v1/machines/{options.machine}/{options.what} HTTP/1.1",
             f"Host: {options.name}:{options.address.rsplit(':', 1)[1]}",
             "Upgrade: websocket",
             "Connection: Upgrade",
@@ -83,6 +83,7 @@ def main():
     parser = argparse.ArgumentParser()
     for name in ("name", "address", "machine", "client", "until"):
         parser.add_argument(name)
+    parser.add_argument("--what", default="console")
     parser.add_argument("--send")
     parser.add_argument("--origin")
     parser.add_argument("--token")

@@ -42,6 +42,7 @@ STARTS_PROGRAMS = {
     "api/streams/stream_process.c": "STREAM_PROGRAM",
     "cli/access/ssh_target.c": "ssh",
     "cli/host/disk_server.c": "nbdkit",
+    "cli/screen.c": "xtigervncviewer",
     "cli/ssh.c": "ssh scp",
     "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
     "host/images/convert.c": "qemu-img, and programs that unpack",

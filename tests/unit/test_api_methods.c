@@ -202,6 +202,7 @@ START_TEST(test_methods_for_tenants)
         "vm.resume",
         "vm.reset",
         "vm.balloon",
+        "vm.type",
         "cluster.audit",
     };
     for (const struct api_method_entry *method = api_methods; method->name; method++) {

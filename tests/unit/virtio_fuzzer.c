@@ -13,6 +13,8 @@
 #include "devices/virtio/virtio_balloon.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_console.h"
+#include "devices/virtio/virtio_gpu.h"
+#include "devices/virtio/virtio_input.h"
 #include "devices/virtio/virtio_net.h"
 #include "devices/virtio/virtio_rng.h"
 #include "devices/virtio/virtio_serial.h"
@@ -158,6 +160,13 @@ static void make_device(void)
     case FUZZ_RNG:
         rc = virtio_rng_create(&device, &env, NULL);
         break;
+    case FUZZ_GPU:
+        rc =
+            virtio_gpu_create(&device, &env, &(struct virtio_gpu_options){.changed = ignore}, NULL);
+        break;
+    case FUZZ_INPUT:
+        rc = virtio_input_create(&device, &env, byte_reader_u8(&input) & 1, NULL);
+        break;
     case FUZZ_VSOCK:
         rc = make_vsock(&env);
         break;
@@ -275,6 +284,27 @@ static void put_packet(uint8_t *p)
     bytes_put_u32(p + 40, how & 16 ? byte_reader_u32(&input) : 0);
 }
 
+// A command of the graphics card, mostly with small numbers, and with pieces in RAM.
+static void put_gpu_command(uint8_t *p)
+{
+    static const uint32_t numbers[] = {0, 1, 2, 3, 64, 67, 4096, DATA, UINT32_MAX};
+    uint8_t type = byte_reader_u8(&input) % 10;
+    bytes_put_u32(p, type < 8 ? 0x100u + type : 0x300u + type - 8);
+    for (size_t at = 24; at < 64; at += 4)
+        bytes_put_u32(p + at,
+                      numbers[byte_reader_u8(&input) % (sizeof(numbers) / sizeof(*numbers))]);
+}
+
+static void use_gpu(uint8_t what, uint16_t amount)
+{
+    uint32_t row[PICTURE_SIDE_LIMIT];
+    struct picture_size size;
+    if (virtio_gpu_size(device, &size))
+        virtio_gpu_read_row(device, amount % (size.height + 1), what & 1 ? size.width : what, row);
+    if (what & 2)
+        virtio_gpu_prefer_size(device, (struct picture_size){amount, what});
+}
+
 // A request that a driver could make: segments of the sizes that devices expect.
 static void add_request(unsigned queue)
 {
@@ -292,6 +322,8 @@ static void add_request(unsigned queue)
         uint8_t *header = driver_hva(&driver, segments[0].gpa);
         bytes_put_u32(header, byte_reader_u8(&input) % 16);
         bytes_put_u64(header + 8, counts & 0x40 ? byte_reader_u64(&input) : byte_reader_u8(&input));
+    } else if (out > 0 && kind == FUZZ_GPU) {
+        put_gpu_command(driver_hva(&driver, segments[0].gpa));
     } else if (out > 0 && kind == FUZZ_VSOCK) {
         put_packet(driver_hva(&driver, segments[0].gpa));
     } else if (out > 0 && kind == FUZZ_SERIAL) { // a control message, mostly for the port
@@ -351,6 +383,14 @@ static void use_other_side(void)
             virtio_console_resize(device, amount, what);
         break;
     case FUZZ_RNG:
+        break;
+    case FUZZ_GPU:
+        use_gpu(what, amount);
+        break;
+    case FUZZ_INPUT:
+        virtio_input_send_pointer(device, amount, amount, what);
+        if (virtio_input_check_taken(device) == 0)
+            virtio_input_send_keys(device, &(struct key_event){what, KEY_PRESSED}, 1);
         break;
     case FUZZ_VSOCK:
         use_vsock(what, amount);

@@ -12,7 +12,9 @@ enum virtio_fuzz_kind {
     FUZZ_RNG,
     FUZZ_BALLOON,
     FUZZ_VSOCK,
-    FUZZ_SERIAL
+    FUZZ_SERIAL,
+    FUZZ_GPU,
+    FUZZ_INPUT
 };
 
 int virtio_fuzz_run(enum virtio_fuzz_kind kind, const uint8_t *data, size_t size);

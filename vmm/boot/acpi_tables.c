@@ -7,6 +7,8 @@
 #include "devices/acpi_pm.h"
 #include "vmm/boot/dsdt.h"
 #include "vmm/boot/dsdt_firmware.h"
+#include "vmm/boot/dsdt_firmware_keyboard.h"
+#include "vmm/boot/dsdt_keyboard.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/layout.h"
 
@@ -31,8 +33,9 @@ enum {
     FADT_NO_FIXED_RTC = 1 << 6,
     FADT_TIMER_32_BIT = 1 << 8,
     FADT_RESET_REGISTER = 1 << 10,
-    // IA-PC boot architecture flags: no 8042 (its bit stays 0), no VGA, no ASPM.
+    // IA-PC boot architecture flags: an 8042 only with a keyboard, no VGA, no ASPM.
     BOOT_LEGACY_DEVICES = 1 << 0,
+    BOOT_8042 = 1 << 1,
     BOOT_NO_VGA = 1 << 2,
     BOOT_NO_ASPM = 1 << 4,
     PROFILE_ENTERPRISE_SERVER = 4,
@@ -122,16 +125,17 @@ static void write_address(struct byte_writer *w, uint8_t bits, uint8_t access, u
     byte_writer_u64(w, port);
 }
 
-static uint64_t write_dsdt(struct area *area, bool firmware)
+static uint64_t write_dsdt(struct area *area, const struct acpi_tables_config *config)
 {
+    static const uint8_t *const variants[2][2] = {
+        {dsdt_aml_code, dsdt_keyboard_aml_code},
+        {dsdt_firmware_aml_code, dsdt_firmware_keyboard_aml_code}};
+    const uint8_t *table = variants[config->firmware][config->keyboard];
     // The DSDT is copied as iasl generated it, with its own header and checksum.
     while (area->writer.length % ALIGNMENT && !area->writer.failed)
         byte_writer_u8(&area->writer, 0);
     uint64_t at = area->at + area->writer.length;
-    if (firmware)
-        byte_writer_bytes(&area->writer, dsdt_firmware_aml_code, sizeof(dsdt_firmware_aml_code));
-    else
-        byte_writer_bytes(&area->writer, dsdt_aml_code, sizeof(dsdt_aml_code));
+    byte_writer_bytes(&area->writer, table, bytes_get_u32(table + HEADER_LENGTH));
     return at;
 }
 
@@ -150,7 +154,7 @@ static void write_fadt_extended(struct byte_writer *w, uint64_t dsdt)
     byte_writer_bytes(w, "ferry\0\0", 8); // hypervisor vendor
 }
 
-static uint64_t write_fadt(struct area *area, uint64_t dsdt)
+static uint64_t write_fadt(struct area *area, uint64_t dsdt, bool keyboard)
 {
     struct byte_writer *w = &area->writer;
     size_t start = table_begin(area, "FACP", 6);
@@ -180,7 +184,8 @@ static uint64_t write_fadt(struct area *area, uint64_t dsdt)
     write_zeros(w, 2 + 2 + 1 + 1); // flush size and stride, duty cycle
     write_zeros(w, 2);             // alarm day and month: not supported
     byte_writer_u8(w, CMOS_CENTURY);
-    byte_writer_u16(w, BOOT_LEGACY_DEVICES | BOOT_NO_VGA | BOOT_NO_ASPM);
+    byte_writer_u16(w,
+                    BOOT_LEGACY_DEVICES | BOOT_NO_VGA | BOOT_NO_ASPM | (keyboard ? BOOT_8042 : 0));
     byte_writer_u8(w, 0);
     byte_writer_u32(w, FADT_WBINVD | FADT_PROCESSOR_C1 | FADT_NO_SLEEP_BUTTON | FADT_NO_FIXED_RTC |
                            FADT_TIMER_32_BIT | FADT_RESET_REGISTER);
@@ -304,8 +309,9 @@ static int write_tables(struct area *area, const struct acpi_tables_config *conf
     if (config->cpus == 0 || config->cpus > MACHINE_CPUS_LIMIT)
         return error_set(err, EINVAL, "ACPI tables for %u CPUs: 1 to %d are possible", config->cpus,
                          MACHINE_CPUS_LIMIT);
-    uint64_t dsdt = write_dsdt(area, config->firmware);
-    const uint64_t tables[] = {write_fadt(area, dsdt), write_madt(area, config), write_mcfg(area)};
+    uint64_t dsdt = write_dsdt(area, config);
+    const uint64_t tables[] = {write_fadt(area, dsdt, config->keyboard), write_madt(area, config),
+                               write_mcfg(area)};
     *xsdt = write_xsdt(area, tables, sizeof(tables) / sizeof(tables[0]));
     return 0;
 }

@@ -13,6 +13,7 @@ struct acpi_tables_config {
     unsigned cpus;            // 1 to MACHINE_CPUS_LIMIT
     const uint32_t *apic_ids; // one for each CPU, the boot CPU first
     bool firmware;            // for a machine with firmware
+    bool keyboard;            // it has a PS/2 keyboard
 };
 
 // Writes the tables to guest RAM at LAYOUT_ACPI_TABLES. *rsdp returns the gpa of the RSDP, which

@@ -1,6 +1,6 @@
 // The DSDT (ACPI 6.4, 5.2.11.1) describes what the fixed tables do not contain. The addresses are
 // those of vmm/layout.h and devices/acpi_pm.h. A unit test compares them. Machines with firmware get
-// the variant with FIRMWARE defined.
+// the variant with FIRMWARE defined, and those with a screen that with KEYBOARD.
 DefinitionBlock ("dsdt.aml", "DSDT", 2, "FERRY ", "FERRYVM ", 1)
 {
     Scope (\_SB)
@@ -408,6 +408,20 @@ DefinitionBlock ("dsdt.aml", "DSDT", 2, "FERRY ", "FERRYVM ", 1)
                 IRQNoFlags () {4}
             })
         }
+
+#ifdef KEYBOARD
+        // SeaBIOS only uses a keyboard that it finds in this table.
+        Device (KBD0)
+        {
+            Name (_HID, EisaId ("PNP0303"))
+            Name (_CRS, ResourceTemplate ()
+            {
+                IO (Decode16, 0x0060, 0x0060, 0x01, 0x01)
+                IO (Decode16, 0x0064, 0x0064, 0x01, 0x01)
+                IRQNoFlags () {1}
+            })
+        }
+#endif
 
         Device (RTC0)
         {

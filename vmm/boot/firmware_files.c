@@ -74,6 +74,7 @@ static const struct uefi_files {
 enum { UEFI_FILES = sizeof(uefi_files) / sizeof(uefi_files[0]) };
 
 static const char bios_file[] = "/usr/share/seabios/bios-256k.bin";
+static const char vga_bios_file[] = "/usr/share/seabios/vgabios-ramfb.bin";
 
 // Returns the first files that are installed, or the first of all.
 static const struct uefi_files *choose_uefi(void)
@@ -108,6 +109,13 @@ int firmware_check_installed(enum firmware firmware, struct error *err)
     if (fd >= 0)
         close(fd);
     return fd < 0 ? fd : 0;
+}
+
+int firmware_vga_open(const struct machine_config *config, int *fd, struct error *err)
+{
+    bool needed = firmware_needs_vga(config);
+    *fd = needed ? open_firmware(vga_bios_file, "seabios", err) : -1;
+    return needed && *fd < 0 ? *fd : 0;
 }
 
 static int firmware_files_copy_file(int from, int to)

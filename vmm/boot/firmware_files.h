@@ -17,6 +17,13 @@ int firmware_check_installed(enum firmware firmware, struct error *err);
 // the package's, for reading. Both belong to the caller. Nothing stays open on failure.
 int firmware_files_open(const struct machine_config *config, bool lock, int *code_fd, int *vars_fd,
                         struct error *err);
+// A BIOS needs a VGA BIOS for a screen. That migrates in the place of an initrd.
+static inline bool firmware_needs_vga(const struct machine_config *config)
+{
+    return config->screen && config->firmware == FIRMWARE_BIOS;
+}
+// Opens it. *fd returns -1 for machines that need none.
+int firmware_vga_open(const struct machine_config *config, int *fd, struct error *err);
 // Opens the machine's own file with variables without a lock, for a machine whose variables come
 // with its state. *vars_fd returns -1 if the machine has none.
 int firmware_vars_open(const struct machine_config *config, int *vars_fd, struct error *err);

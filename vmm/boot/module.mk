@@ -1,7 +1,9 @@
 # The DSDT: compiled by iasl to C arrays, one for each kind of machine.
 
-DSDT_HEADERS := $(B)/gen/vmm/boot/dsdt.h $(B)/gen/vmm/boot/dsdt_firmware.h
+DSDT_HEADERS := $(patsubst %,$(B)/gen/vmm/boot/%.h,dsdt dsdt_firmware dsdt_keyboard dsdt_firmware_keyboard)
 $(B)/gen/vmm/boot/dsdt_firmware.h: IASL_FLAGS := -D FIRMWARE
+$(B)/gen/vmm/boot/dsdt_keyboard.h: IASL_FLAGS := -D KEYBOARD
+$(B)/gen/vmm/boot/dsdt_firmware_keyboard.h: IASL_FLAGS := -D FIRMWARE -D KEYBOARD
 
 $(DSDT_HEADERS): vmm/boot/dsdt.asl
 	@mkdir -p $(@D)

@@ -123,6 +123,7 @@ struct machine_config {
     bool guest_agent;    // a port for the QEMU guest agent (vmm/machine_agent.h)
     bool rng;
     bool balloon;
+    bool screen; // with a keyboard and a pointer (vmm/screen/machine_screen.h)
     struct vsock_config vsock;
     struct share_config shares[MACHINE_SHARES_LIMIT];
     unsigned share_count;

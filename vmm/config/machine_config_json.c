@@ -670,6 +670,7 @@ static const struct config_field config_fields[] = {
     {"guest_agent", FIELD_BOOL, MEMBER(guest_agent), NULL, NULL, NULL, true},
     {"rng", FIELD_BOOL, MEMBER(rng), NULL, NULL, NULL, false},
     {"balloon", FIELD_BOOL, MEMBER(balloon), NULL, NULL, NULL, false},
+    {"screen", FIELD_BOOL, MEMBER(screen), NULL, NULL, NULL, true},
     {"vsock", FIELD_OWN, 0, NULL, read_vsock, write_vsock, false},
     {"shares", FIELD_OWN, 0, NULL, config_read_shares, config_write_shares, true},
     {"on_reboot", FIELD_CHOICE, MEMBER(on_reboot), machine_on_reboot_names, NULL, NULL, false},

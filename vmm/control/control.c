@@ -13,6 +13,7 @@
 #include "vmm/control/control_balloon.h"
 #include "vmm/control/control_cpu.h"
 #include "vmm/control/control_devices.h"
+#include "vmm/control/control_screen.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
@@ -26,6 +27,7 @@ struct control {
     struct machine *machine;
     struct control_balloon *balloon;
     struct control_agent *agent;
+    struct control_screen *screen;
     struct control_devices *devices;
     bool asked_to_end;
     uint64_t running_since; // monotonic time; 0 before the first run
@@ -386,6 +388,10 @@ void control_machine_event(struct control *control, enum machine_event event)
         control_agent_changed(control->agent);
         return;
     }
+    if (event == MACHINE_EVENT_SCREEN) {
+        control_screen_changed(control->screen);
+        return;
+    }
     if (event == MACHINE_EVENT_RUNNING)
         control->running_since = clock_monotonic_ns();
     json_t *data = NULL;
@@ -419,8 +425,11 @@ int control_create(struct control **out, uv_loop_t *loop, int listen_fd, struct 
     if (r == 0)
         r = control_agent_create(&control->agent, control, machine, err);
     if (r == 0)
+        r = control_screen_create(&control->screen, loop, control, machine, err);
+    if (r == 0)
         r = control_server_create(&control->server, loop, listen_fd, &control->service, err);
     if (r) {
+        control_screen_destroy(control->screen);
         control_agent_destroy(control->agent);
         control_balloon_destroy(control->balloon);
         control_devices_destroy(control->devices);
@@ -459,6 +468,7 @@ void control_destroy(struct control *control)
     if (!control)
         return;
     control_server_destroy(control->server);
+    control_screen_destroy(control->screen);
     control_agent_destroy(control->agent);
     control_balloon_destroy(control->balloon);
     control_devices_destroy(control->devices);

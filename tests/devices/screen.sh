@@ -1,0 +1,93 @@
+#!/bin/sh
+# The screen and the keyboard with an unmodified BIOS: screenshots, typing, VNC, snapshots and migrations. The guest shows
+# each key on the screen, and the BIOS repeats that on the serial port. SeaBIOS is small enough for hosts whose KVM emulates
+# ring 0.
+# needs: kvm
+. "$(dirname "$0")/../migrate/lib.sh"
+. tests/boot/phases_lib.sh
+if [ ! -e /usr/share/seabios/vgabios-ramfb.bin ] || [ ! -w /dev/kvm ] || ! command -v python3 >/dev/null; then
+    skip "a screen" "needs KVM, SeaBIOS and Python"
+    exit
+fi
+FERRY_RUNTIME_DIR=$work/a
+viewer() { tests/devices/vnc_viewer.py "$work/vnc" "$@"; }
+# pixel FILE X Y: of a PPM with 1024 x 768 pixels, whose header has 16 bytes.
+pixel() { od -An -tx1 -j $((16 + 3 * ($3 * 1024 + $2))) -N 3 "$1" | tr -d ' '; }
+differs() { ferry screenshot pc "$work/now.ppm" && ! cmp -s "$1" "$work/now.ppm"; }
+is_same() { ferry screenshot "$1" "$work/now.ppm" && cmp "$2" "$work/now.ppm"; }
+
+# ---- without a screen ----
+run plain idle >/dev/null
+says "no screenshot without a screen" 1 "*has no screen*--screen*" ferry screenshot plain "$work/none.png"
+check "and no file" [ ! -e "$work/none.png" ]
+says "no keys" 1 "*has no screen*" ferry type plain a
+says "no viewer" 1 "*has no screen*" ferry screen plain
+check "its description doesn't mention a screen, which older versions would refuse" \
+    [ "$(ferry inspect plain | jq 'has("screen")')" = false ]
+says "a wrong key is found before anything is typed" 2 "*character 3 of the text: no key has the name*" ferry type plain 'ab{Entre}'
+
+# ---- the picture ----
+cp build/tests/boot/bios_echo.img "$work/disk"
+truncate -s 1M "$work/disk" # a BIOS reads no disk that is smaller than a cylinder
+check "a machine with a screen" ferry run --name pc --detach --force --firmware bios --memory 32M --screen --disk "$work/disk,ro"
+check "its boot sector starts" patiently shows a pc '^>'
+check "a screenshot" ferry screenshot pc "$work/empty.ppm"
+check "it has the blue text area, and black beside it" \
+    [ "$(pixel "$work/empty.ppm" 639 399) $(pixel "$work/empty.ppm" 640 399)" = "0000aa 000000" ]
+check "a PNG of 1024 x 768 pixels" \
+    [ "$(ferry screenshot pc - | od -An -tx1 -N 24 | tr -d ' \n')" = 89504e470d0a1a0a0000000d494844520000040000000300 ]
+says "a full disk is reported" 1 "*writing '/dev/full': No space*" ferry screenshot pc /dev/full
+
+# ---- keys ----
+text='The BIOS keeps 15 keys: "none" of these (~50) is lost!'
+check "ferry type" ferry type --timeout 5m pc "$text"
+check "the guest has got each key" await shows a pc "^>$text"
+check "the screen has changed" differs "$work/empty.ppm"
+printf '{{{Shift+x}' >"$work/text"
+check "a text from standard input" ferry type pc <"$work/text"
+check "with a brace and two keys together" await shows a pc 'lost!{X'
+ferry pause pc >/dev/null
+says "a paused guest takes no keys" 1 "*takes no keys, after 0 characters*" ferry type --timeout 1 pc a
+ferry screenshot pc "$work/paused.ppm"
+
+# ---- VNC ----
+ferry screen pc --socket "$work/vnc" >"$work/screen.log" 2>&1 &
+screen=$!
+echo $screen >>"$work/receivers"
+check "ferry screen says where it is" await grep -q "is at $work/vnc" "$work/screen.log"
+says "a viewer learns the name and the size" 0 "pc 1024 768" viewer picture="$work/vnc.ppm"
+check "it gets the same picture" cmp "$work/vnc.ppm" "$work/paused.ppm"
+ferry resume pc >/dev/null
+changed=$(viewer picture="$work/vnc.ppm" type=vnc scancode=0x10 change | sed -n 's/^changed //p')
+check "its characters and scancodes arrive" await shows a pc '{Xvncq'
+check "it gets only the part that has changed ($changed pixels)" [ "${changed:-0}" -gt 0 -a "${changed:-0}" -le $((640 * 48)) ]
+viewer picture="$work/vnc.ppm" wait >"$work/viewer.log" &
+waiting=$!
+await grep -q connected "$work/viewer.log"
+for pid in $(pgrep -x ferry-vnc); do
+    grep -qs "$work/vnc" "/proc/$pid/cmdline" && server=$pid
+done
+check "the VNC server has a system call filter and no capabilities" \
+    [ "$(grep -cE '^(Seccomp:.2|CapEff:.0+)$' "/proc/$server/status")" = 2 ]
+
+# ---- snapshots and migrations ----
+ferry pause pc >/dev/null
+ferry screenshot pc "$work/before.ppm"
+check "a snapshot" ferry snapshot pc "$work/pc.snapshot"
+check "the machine migrates" move pc a b
+wait $waiting
+check "the viewer's connection ends" [ $? = 0 ]
+check "the screen is the same there" at b is_same pc "$work/before.ppm"
+at b ferry resume pc >/dev/null
+check "the keyboard works there" at b ferry type pc ' migrated'
+check "and the guest gets the keys" await shows b pc 'migrated'
+at b ferry kill pc >/dev/null
+at a ferry rm pc >/dev/null 2>&1
+check "the snapshot is restored" ferry restore --detach --allow-dir "$work" "$work/pc.snapshot" pc
+check "a viewer can connect again" viewer picture="$work/restored.ppm"
+check "the restored machine has its picture" [ "$(pixel "$work/restored.ppm" 639 399)" = 0000aa ]
+kill $screen
+wait $screen
+check "ferry screen removes its socket" [ ! -e "$work/vnc" ]
+explain a pc
+finish

@@ -1,0 +1,114 @@
+#include "vmm/screen/machine_screen.h"
+
+#include "devices/firmware/fw_cfg.h"
+#include "devices/screen/ps2_keyboard.h"
+#include "devices/virtio/virtio_gpu.h"
+#include "devices/virtio/virtio_input.h"
+#include "vmm/layout.h"
+#include "vmm/machine_internal.h"
+
+enum { BIOS_KEYS_GPA = 0x41a }; // u16 head and u16 tail of the keyboard buffer
+
+static const struct picture_size empty_size = {640, 480};
+
+static void machine_screen_on_changed(void *opaque)
+{
+    struct machine *m = opaque;
+    if (!atomic_exchange(&m->screen.is_watched, false))
+        return;
+    atomic_store(&m->screen.changed, true);
+    uv_async_send(m->wake_up);
+}
+
+int machine_screen_create(struct machine *m, struct virtio_environment *env, struct error *err)
+{
+    struct machine_screen *s = &m->screen;
+    const struct ps2_keyboard_config ps2 = {.id = "ps2",
+                                            .data_port = LAYOUT_PORT_KEYBOARD_DATA,
+                                            .command_port = LAYOUT_PORT_KEYBOARD,
+                                            .gsi = LAYOUT_GSI_KEYBOARD};
+    const struct virtio_gpu_options gpu = {.changed = machine_screen_on_changed, .opaque = m};
+    int r = ps2_keyboard_create(&s->ps2, &m->bus, &m->ports, &ps2, err);
+    env->id = "gpu0";
+    if (r == 0)
+        r = virtio_gpu_create(&s->gpu, env, &gpu, err);
+    env->id = "keyboard0";
+    if (r == 0)
+        r = virtio_input_create(&s->keyboard, env, VIRTIO_INPUT_KEYBOARD, err);
+    env->id = "tablet0";
+    return r < 0 ? r : virtio_input_create(&s->tablet, env, VIRTIO_INPUT_TABLET, err);
+}
+
+// ---- the picture ----
+
+void machine_screen_picture(struct machine *m, struct machine_picture *picture)
+{
+    uint8_t file[RAMFB_FILE_SIZE];
+    struct ramfb ramfb;
+    *picture = (struct machine_picture){0};
+    picture->from_card = virtio_gpu_size(m->screen.gpu, &picture->size);
+    if (picture->from_card)
+        return;
+    if (m->firmware.settings &&
+        fw_cfg_read_file(m->firmware.settings, RAMFB_FILE, file, sizeof(file)) &&
+        ramfb_parse(&ramfb, file, &m->ram.memory))
+        picture->ramfb = ramfb;
+    picture->size = picture->ramfb.pixels ? picture->ramfb.size : empty_size;
+}
+
+void machine_screen_read_row(struct machine *m, const struct machine_picture *picture, uint32_t y,
+                             uint32_t *row)
+{
+    if (picture->from_card)
+        virtio_gpu_read_row(m->screen.gpu, y, picture->size.width, row);
+    else
+        ramfb_read_row(&picture->ramfb, y, picture->size.width, row);
+}
+
+void machine_screen_watch(struct machine *m)
+{
+    atomic_store(&m->screen.is_watched, true);
+}
+
+// ---- input ----
+
+// A frozen machine's state may be saved already, and its RAM copied.
+static bool machine_screen_takes_input(const struct machine *m)
+{
+    return m->state == MACHINE_RUNNING && !m->frozen;
+}
+
+void machine_screen_resize(struct machine *m, struct picture_size size)
+{
+    if (machine_screen_takes_input(m))
+        virtio_gpu_prefer_size(m->screen.gpu, size);
+}
+
+int machine_screen_send_keys(struct machine *m, const struct key_event *events, unsigned count)
+{
+    if (!machine_screen_takes_input(m))
+        return -ENODEV;
+    int r = virtio_input_send_keys(m->screen.keyboard, events, count);
+    return r == -ENODEV ? ps2_keyboard_send(m->screen.ps2, events, count) : r;
+}
+
+int machine_screen_send_pointer(struct machine *m, uint16_t x, uint16_t y, unsigned buttons)
+{
+    return machine_screen_takes_input(m)
+               ? virtio_input_send_pointer(m->screen.tablet, x, y, buttons)
+               : -ENODEV;
+}
+
+bool machine_screen_keys_are_taken(struct machine *m)
+{
+    int r = virtio_input_check_taken(m->screen.keyboard);
+    return r == -ENODEV ? ps2_keyboard_is_idle(m->screen.ps2) : r == 0;
+}
+
+unsigned machine_screen_bios_keys(struct machine *m)
+{
+    uint16_t ends[2] = {0, 0};
+    if (m->config.firmware == FIRMWARE_BIOS)
+        guest_memory_read(&m->ram.memory, BIOS_KEYS_GPA, ends, sizeof(ends));
+    return ends[0] == ends[1] ? 0 : ends[1];
+}

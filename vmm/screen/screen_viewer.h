@@ -1,0 +1,22 @@
+// The machine's end of a connection to a viewer (screen_stream.h). Main thread only.
+//
+// It compares each row with a checksum of what the viewer has, and sends it if they differ. It
+// reads further rows only when the viewer has taken the last ones. So it needs 100 KiB for a screen
+// of any size, and a slow viewer gets fewer pictures.
+#pragma once
+
+#include <uv.h>
+
+#include "vmm/machine.h"
+
+struct screen_viewer;
+
+// Takes ownership of the socket, also on failure. With `once`, the viewer gets one picture, and its
+// input is ignored. When the connection has ended, the viewer frees itself and sets *viewer to
+// NULL. Returns 0, or -errno with a message.
+int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop, struct machine *machine,
+                         int fd, bool once, struct error *err);
+// Call it on MACHINE_EVENT_SCREEN.
+void screen_viewer_changed(struct screen_viewer *viewer);
+// Ends the connection without using the machine. The loop must run once more.
+void screen_viewer_destroy(struct screen_viewer *viewer);

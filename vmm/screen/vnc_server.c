@@ -1,0 +1,285 @@
+#include "vmm/screen/vnc_server.h"
+
+#include <dlfcn.h>
+#include <poll.h>
+#include <rfb/keysym.h>
+#include <rfb/rfb.h>
+#include <sys/resource.h>
+
+#include "base/cleanup.h"
+#include "base/control/descriptor_message.h"
+#include "base/sandbox/refused_calls.h"
+#include "base/sandbox/sandbox_user.h"
+#include "devices/screen/keys.h"
+#include "vmm/helpers/helper.h"
+#include "vmm/screen/screen_stream.h"
+
+enum {
+    START_MS = 30000,
+    MEMORY_LIMIT = 1 << 30,
+    BAND_ROWS = 16, // changes of so many rows are one rectangle
+    // The extension by which viewers send keys instead of characters ("QEMU Extended Key Event").
+    ENCODING_KEYS = -258,
+    MESSAGE_KEY = 255,
+    RESIZE_FORWARDED = 4, // the answer to a viewer that asks for another size
+};
+
+#define VNC_FUNCTIONS(F)                                                                           \
+    F(rfbGetScreen)                                                                                \
+    F(rfbLogEnable)                                                                                \
+    F(rfbMarkRectAsModified)                                                                       \
+    F(rfbNewClient)                                                                                \
+    F(rfbNewFramebuffer)                                                                           \
+    F(rfbProcessClientMessage)                                                                     \
+    F(rfbReadExact)                                                                                \
+    F(rfbRegisterProtocolExtension)                                                                \
+    F(rfbUpdateClient)                                                                             \
+    F(rfbWriteExact)
+
+struct vnc_server {
+#define MEMBER(name) __typeof__(name) *name;
+    VNC_FUNCTIONS(MEMBER)
+#undef MEMBER
+    rfbScreenInfoPtr screen;
+    rfbClientPtr viewer;
+    struct screen_copy copy;
+};
+
+// ---- input ----
+
+static void vnc_send(uint16_t kind, int first, int second, int third)
+{
+    const struct screen_message message = {kind,
+                                           {(uint16_t)first, (uint16_t)second, (uint16_t)third}};
+    // If it fails, the machine has gone, which the next read notices.
+    send(HELPER_EXTRA_FD, &message, sizeof(message), MSG_NOSIGNAL);
+}
+
+// Viewers without the extension send characters. They send Shift themselves.
+static unsigned vnc_find_key(rfbKeySym symbol)
+{
+    static const struct {
+        uint16_t symbol, key;
+    } keys[] = {
+        {XK_BackSpace, KEY_BACKSPACE},
+        {XK_Tab, KEY_TAB},
+        {XK_ISO_Left_Tab, KEY_TAB},
+        {XK_Return, KEY_ENTER},
+        {XK_KP_Enter, KEY_KPENTER},
+        {XK_Escape, KEY_ESC},
+        {XK_Delete, KEY_DELETE},
+        {XK_Insert, KEY_INSERT},
+        {XK_Home, KEY_HOME},
+        {XK_End, KEY_END},
+        {XK_Page_Up, KEY_PAGEUP},
+        {XK_Page_Down, KEY_PAGEDOWN},
+        {XK_Left, KEY_LEFT},
+        {XK_Right, KEY_RIGHT},
+        {XK_Up, KEY_UP},
+        {XK_Down, KEY_DOWN},
+        {XK_F11, KEY_F11},
+        {XK_F12, KEY_F12},
+        {XK_Shift_L, KEY_LEFTSHIFT},
+        {XK_Shift_R, KEY_RIGHTSHIFT},
+        {XK_Control_L, KEY_LEFTCTRL},
+        {XK_Control_R, KEY_RIGHTCTRL},
+        {XK_Alt_L, KEY_LEFTALT},
+        {XK_Alt_R, KEY_RIGHTALT},
+        {XK_ISO_Level3_Shift, KEY_RIGHTALT},
+        {XK_Super_L, KEY_LEFTMETA},
+        {XK_Super_R, KEY_RIGHTMETA},
+        {XK_Menu, KEY_COMPOSE},
+        {XK_Caps_Lock, KEY_CAPSLOCK},
+        {XK_Print, KEY_SYSRQ},
+    };
+    bool shift;
+    if (symbol >= XK_F1 && symbol <= XK_F10)
+        return KEY_F1 + (symbol - XK_F1);
+    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++)
+        if (keys[i].symbol == symbol)
+            return keys[i].key;
+    return keys_from_character(symbol, &shift);
+}
+
+static void vnc_on_key(rfbBool down, rfbKeySym symbol, rfbClientPtr viewer)
+{
+    unsigned key = vnc_find_key(symbol);
+    if (key)
+        vnc_send(SCREEN_KEY, (int)key, down != 0, 0);
+}
+
+static void vnc_on_pointer(int buttons, int x, int y, rfbClientPtr viewer)
+{
+    vnc_send(SCREEN_POINTER, x, y, buttons);
+}
+
+static int vnc_on_resize(int width, int height, int count, struct rfbExtDesktopScreen *screens,
+                         rfbClientPtr viewer)
+{
+    vnc_send(SCREEN_SIZE, width, height, 0);
+    return RESIZE_FORWARDED;
+}
+
+// The server agrees to the extension by an update with an empty rectangle of its encoding.
+static rfbBool vnc_on_encoding(rfbClientPtr viewer, void **data, int encoding)
+{
+    static const uint8_t update[16] = {[3] = 1, [12] = 0xff, 0xff, 0xfe, 0xfe};
+    const struct vnc_server *server = viewer->screen->screenData;
+    return encoding == ENCODING_KEYS &&
+           server->rfbWriteExact(viewer, (const char *)update, sizeof(update)) > 0;
+}
+
+// After the type, big-endian: u8 0, u16 pressed, u32 character, u32 scancode.
+static rfbBool vnc_on_message(rfbClientPtr viewer, void *data, const rfbClientToServerMsg *message)
+{
+    const struct vnc_server *server = viewer->screen->screenData;
+    uint8_t body[11];
+    uint32_t numbers[2];
+    if (message->type != MESSAGE_KEY ||
+        server->rfbReadExact(viewer, (char *)body, sizeof(body)) <= 0 || body[0] != 0)
+        return FALSE;
+    memcpy(numbers, body + 3, sizeof(numbers));
+    unsigned key = keys_from_scancode(ntohl(numbers[1]));
+    if (key)
+        vnc_send(SCREEN_KEY, (int)key, body[1] || body[2], 0);
+    else
+        vnc_on_key(body[1] || body[2], ntohl(numbers[0]), viewer);
+    return TRUE;
+}
+
+// ---- pictures ----
+
+static void vnc_show_copy(struct vnc_server *server)
+{
+    const struct screen_copy *copy = &server->copy;
+    rfbPixelFormat *format = &server->screen->serverFormat;
+    server->rfbNewFramebuffer(server->screen, (char *)copy->pixels, (int)copy->size.width,
+                              (int)copy->size.height, 8, 3, PICTURE_PIXEL_SIZE);
+    // That has reset the format to one with red in the lowest byte.
+    format->redShift = 16;
+    format->blueShift = 0;
+    format->depth = 24;
+    if (server->viewer)
+        server->screen->setTranslateFunction(server->viewer);
+}
+
+// Receives a whole picture, and marks what has changed.
+static int vnc_receive_picture(struct vnc_server *server, struct error *err)
+{
+    const struct screen_copy *copy = &server->copy;
+    struct screen_message message = {0};
+    while (message.kind != SCREEN_END) {
+        int r = screen_stream_receive(HELPER_EXTRA_FD, &server->copy, &message, err);
+        if (r < 0)
+            return r;
+        int top = message.values[0] / BAND_ROWS * BAND_ROWS;
+        if (message.kind == SCREEN_SIZE)
+            vnc_show_copy(server);
+        else if (message.kind == SCREEN_ROW && copy->left < copy->right)
+            server->rfbMarkRectAsModified(server->screen, (int)copy->left, top, (int)copy->right,
+                                          top + BAND_ROWS);
+    }
+    return 0;
+}
+
+// ---- the process ----
+
+static int vnc_load_library(struct vnc_server *server, struct error *err)
+{
+    void *library = dlopen("libvncserver.so.1", RTLD_NOW | RTLD_LOCAL);
+#define FIND(name)                                                                                 \
+    if (!library || !(server->name = (__typeof__(name) *)dlsym(library, #name)))                   \
+        return error_set(err, ENOSYS,                                                              \
+                         "the machine's host has no VNC server: install libvncserver1");
+    VNC_FUNCTIONS(FIND)
+#undef FIND
+    return 0;
+}
+
+static int vnc_confine(struct error *err)
+{
+    static const struct sandbox_readable nothing[] = {{0}};
+    // It has no directory, which namespaces would need. The filter refuses new sockets instead.
+    struct sandbox_places places = {.readable = nothing, .keeps_network = true};
+    struct error ignored = {0};
+    int lock; // held until the process ends
+    if (geteuid() == 0 && sandbox_user_take("vnc", &places.user, &lock, &ignored) < 0)
+        places.user = 0;
+#ifndef __SANITIZE_ADDRESS__ // which reserves terabytes
+    setrlimit(RLIMIT_DATA, &(struct rlimit){MEMORY_LIMIT, MEMORY_LIMIT});
+#endif
+    int r = helper_drop_rights(&places, err);
+    if (r == 0 && (r = refused_calls_enter(false)) < 0)
+        error_set_errno(err, -r, "filtering the system calls of the VNC server");
+    return r;
+}
+
+static int vnc_prepare(struct vnc_server *server, const char *name, struct error *err)
+{
+    int r = vnc_load_library(server, err);
+    if (r == 0)
+        r = vnc_confine(err);
+    if (r < 0)
+        return r;
+    server->rfbLogEnable(0);
+    rfbScreenInfoPtr screen = server->rfbGetScreen(NULL, NULL, 4, 4, 8, 3, PICTURE_PIXEL_SIZE);
+    if (!screen)
+        return error_set(err, ENOMEM, "no memory for the VNC server");
+    screen->screenData = server;
+    screen->desktopName = name;
+    screen->cursor = NULL; // the guest's is in the picture
+    screen->deferUpdateTime = 0;
+    screen->kbdAddEvent = vnc_on_key;
+    screen->ptrAddEvent = vnc_on_pointer;
+    screen->setDesktopSizeHook = vnc_on_resize;
+    server->screen = screen;
+    return vnc_receive_picture(server, err);
+}
+
+static void vnc_serve(struct vnc_server *server, int fd)
+{
+    struct error ignored = {0};
+    struct pollfd states[] = {{.fd = fd, .events = POLLIN},
+                              {.fd = HELPER_EXTRA_FD, .events = POLLIN}};
+    rfbClientPtr viewer = server->viewer = server->rfbNewClient(server->screen, fd);
+    while (viewer && viewer->sock >= 0 && poll(states, 2, -1) > 0) {
+        if (states[1].revents && vnc_receive_picture(server, &ignored) < 0)
+            return;
+        if (states[0].revents)
+            server->rfbProcessClientMessage(viewer);
+        server->rfbUpdateClient(viewer);
+    }
+}
+
+// Answers its parent with the viewer's socket, or with a message.
+static void vnc_run(int parent, const void *name)
+{
+    int encodings[] = {ENCODING_KEYS, 0}, ends[2];
+    rfbProtocolExtension keys = {.pseudoEncodings = encodings,
+                                 .enablePseudoEncoding = vnc_on_encoding,
+                                 .handleMessage = vnc_on_message};
+    struct vnc_server server = {0};
+    struct error err = {0};
+    int r = socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0
+                ? error_set_errno(&err, errno, "making a socket")
+                : vnc_prepare(&server, name, &err);
+    helper_send(parent, err.message, strlen(err.message) + 1, r < 0 ? -1 : ends[1]);
+    if (r < 0)
+        return;
+    close(parent);
+    close(ends[1]);
+    server.rfbRegisterProtocolExtension(&keys);
+    vnc_serve(&server, ends[0]);
+}
+
+int vnc_server_start(int stream, const char *name, struct error *err)
+{
+    char text[sizeof(err->message)] = "";
+    auto_close int helper = -1;
+    int fd = -1, r = helper_start("ferry-vnc", vnc_run, name, stream, &helper, err);
+    if (r < 0)
+        return r;
+    if (poll(&(struct pollfd){.fd = helper, .events = POLLIN}, 1, START_MS) > 0)
+        descriptor_message_receive(helper, text, sizeof(text) - 1, &fd, 0);
+    return fd >= 0 ? fd : error_set(err, EIO, "%s", *text ? text : "the VNC server doesn't start");
+}
