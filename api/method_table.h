@@ -81,6 +81,8 @@ const struct api_method_entry api_methods[] = {
             {"state", API_STRING, "only machines in this state", OPTIONAL, .values = STATES},
             {"prefix", API_STRING, "only machines whose names begin with this", OPTIONAL,
              .max = NAME_LIMIT},
+            {"brief", API_BOOLEAN, "only what `ferry vm ls` shows, without empty texts (false)",
+             OPTIONAL},
             {"limit", API_INTEGER, "up to 1,000 (all that fit into a line)", OPTIONAL, .min = 1},
             {"after", API_STRING, "only machines with larger UUIDs", OPTIONAL,
              .max = UUID_TEXT_SIZE - 1}),
@@ -93,7 +95,7 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/machines/{name}",
      .summary = "Describes a machine. A deleted one is found by its UUID only.", PARAMS(MACHINE),
      RESULT(
-         MACHINE_BASICS, MACHINE_DETAILS,
+         MACHINE_BASICS(false), MACHINE_DETAILS,
          {"description", API_OBJECT, "as in [control.md](control.md#the-description)", OPTIONAL},
          {"next", API_OBJECT, "the description from its next start on, if that differs", OPTIONAL},
          {"placement", API_OBJECT, "what it requires of its host", OPTIONAL},

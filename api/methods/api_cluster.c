@@ -113,14 +113,24 @@ static json_t *copies_json(const struct record_view *view)
     return list;
 }
 
-// Returns the role of a host's member of the store: "leader", "voter", "learner", "leaving" or
-// "joining". It is "client" for a client host, and "" if the store doesn't know the host.
-static const char *role_of(const json_t *members, const char *name)
+// Returns the roles by the hosts' names. That of a member of the store is "leader", "voter",
+// "learner", "leaving" or "joining", and that of a client host is "client".
+static json_t *roles_json(const json_t *members)
 {
-    const json_t *member = api_find_name(json_object_get(members, "members"), name);
-    if (member)
-        return json_string_value(json_object_get(member, "role"));
-    return api_find_name(json_object_get(members, "client_hosts"), name) ? "client" : "";
+    json_t *roles = json_object();
+    const char *const lists[] = {"members", "client_hosts"};
+    const json_t *one;
+    size_t i;
+    for (int k = 0; k < 2; k++)
+        json_array_foreach(json_object_get(members, lists[k]), i, one)
+        {
+            const char *name = json_string_value(json_object_get(one, "name"));
+            if (!json_object_get(roles, name))
+                json_object_set_new(roles, name,
+                                    k ? json_string("client")
+                                      : json_incref(json_object_get(one, "role")));
+        }
+    return roles;
 }
 
 // Adds the host's facts, without the long list of CPU features.
@@ -157,13 +167,14 @@ struct host_sums *api_host_sums(const struct record_view *view)
 }
 
 static json_t *host_json(const struct host_entry *host, const struct host_sums *sums,
-                         const json_t *members)
+                         const json_t *roles)
 {
     const struct host_record *about = &host->host;
+    const char *role = json_string_value(json_object_get(roles, host->name));
     json_t *object = json_from_fields((struct json_field[]){
         {"name", json_string(host->name)},
         {"state", json_string(host_state(host))},
-        {"role", json_string(role_of(members, host->name))},
+        {"role", json_string(role ? role : "")},
         {"incarnation", json_integer(host->status.incarnation)},
         {"cpus", json_integer(about->cpus)},
         {"cpus_used", json_integer(sums->cpus)},
@@ -192,7 +203,7 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
         if (!name || !desired || strcmp(desired, "voter") != 0 || record_view_host(view, name))
             continue;
         struct host_entry witness = {.name = ""};
-        json_t *object = host_json(&witness, &(struct host_sums){0}, members);
+        json_t *object = host_json(&witness, &(struct host_sums){0}, NULL);
         json_object_set_new(object, "name", json_string(name));
         json_object_set_new(object, "state",
                             json_string(api_member_is_alive(member) ? "alive" : "dead"));
@@ -223,11 +234,12 @@ int api_cluster_hosts(struct api_call *call)
     struct host_sums *sums = r ? NULL : api_host_sums(&call->view);
     if (!r && !sums)
         r = error_set(&call->err, ENOMEM, "out of memory");
+    json_auto_t *roles = roles_json(members);
     list = json_array();
     for (size_t i = 0; !r && i < call->view.host_count; i++)
         json_array_append_new(list, call->caller->tenant[0]
                                         ? host_for_tenants(&call->view.hosts[i])
-                                        : host_json(&call->view.hosts[i], &sums[i], members));
+                                        : host_json(&call->view.hosts[i], &sums[i], roles));
     if (!r && !call->caller->tenant[0])
         add_witnesses(list, &call->view, members);
     free(sums);

@@ -77,6 +77,39 @@ const char *api_machine_state(const struct record_view *view, const struct machi
     return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
 }
 
+static const char *machine_reason(const struct machine_entry *entry, const char *state)
+{
+    // The reason why it was pending is outdated once it is stopped.
+    bool stale = strcmp(state, "stopped") == 0 && strcmp(entry->state.state, "pending") == 0;
+    return stale ? "" : entry->state.reason;
+}
+
+// What a table shows. Each field of thousands of machines takes time, so empty ones are left out.
+static json_t *machine_brief_json(struct waits *waits, const struct machine_entry *entry)
+{
+    char text[RECORD_TEXT_SIZE];
+    const struct machine_record *machine = &entry->machine;
+    const char *now = api_machine_state(waits->view, entry);
+    waits_text(waits, entry, text);
+    const char *const texts[][2] = {{"tenant", machine->tenant},
+                                    {"host", entry->owner.host},
+                                    {"reason", machine_reason(entry, now)},
+                                    {"waits", text}};
+    json_t *object = json_from_fields((struct json_field[]){
+        {"name", json_string(machine->name)},
+        {"uuid", json_string(entry->uuid)},
+        {"desired", json_string(desired_state_name(machine->desired))},
+        {"state", json_string(now)},
+        {"cpus", json_integer(machine->cpus)},
+        {"memory", json_integer(machine->memory)},
+        {NULL, NULL},
+    });
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
+        if (texts[i][1][0])
+            json_object_set_new(object, texts[i][0], json_string(texts[i][1]));
+    return object;
+}
+
 static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
 {
     char text[RECORD_TEXT_SIZE];
@@ -85,8 +118,6 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct owner_record *owner = &entry->owner;
     const struct state_record *state = &entry->state;
     const char *now = api_machine_state(waits->view, entry);
-    // The reason why it was pending is outdated once it is stopped.
-    bool stale = strcmp(now, "stopped") == 0 && strcmp(state->state, "pending") == 0;
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
         {"tenant", json_string(machine->tenant)},
@@ -100,7 +131,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"memory", json_integer(machine->memory)},
         {"restart", json_string(cluster_restart_name(machine->restart))},
         {"ha", json_boolean(!machine->no_ha)},
-        {"reason", json_string(stale ? "" : state->reason)},
+        {"reason", json_string(machine_reason(entry, now))},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},
         {"waits", json_string(text)},
@@ -151,7 +182,7 @@ static json_t *deleted_json(const struct machine_entry *entry)
 
 // One page of a list of machines.
 struct page {
-    bool all, more;
+    bool all, brief, more;
     const char *host, *state, *prefix; // of machines to list; NULL: all
     const char *after;
     char last[UUID_TEXT_SIZE]; // the last machine, if there are `more`
@@ -169,6 +200,7 @@ static struct page api_vm_take_page(const struct api_call *call)
         .prefix = prefix,
         .after = after ? after : "",
         .all = json_is_true(json_object_get(call->params, "all")),
+        .brief = json_is_true(json_object_get(call->params, "brief")),
         .limit = limit < LIST_LIMIT ? (unsigned)limit : LIST_LIMIT,
     };
 }
@@ -203,8 +235,9 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
             page->more = true;
             break;
         }
-        json_array_append_new(list, entry->machine.mod ? machine_json(waits, entry)
-                                                       : deleted_json(entry));
+        json_array_append_new(list, !entry->machine.mod ? deleted_json(entry)
+                                    : page->brief       ? machine_brief_json(waits, entry)
+                                                        : machine_json(waits, entry));
         snprintf(page->last, sizeof(page->last), "%s", entry->uuid);
     }
     return list;

@@ -140,14 +140,23 @@ static void vm_print_table(const json_t *answer, bool wide)
     table_print(table);
 }
 
+static json_t *vm_read_list(const struct vm_options *o, bool brief, struct error *err)
+{
+    json_t *params = json_pack("{s:b, s:i}", "all", o->all, "limit", PAGE);
+    if (brief)
+        json_object_set_new(params, "brief", json_true());
+    *err = (struct error){0};
+    return daemon_read_pages(&o->common, "vm.list", params, "machines", err);
+}
+
 static int vm_list(const struct subcommand *command, void *values, struct error *err)
 {
     const struct vm_options *o = values;
     // The revision is that of the first page, so that the events since then include all later
     // changes.
-    json_auto_t *result =
-        daemon_read_pages(&o->common, "vm.list",
-                          json_pack("{s:b, s:i}", "all", o->all, "limit", PAGE), "machines", err);
+    json_auto_t *result = vm_read_list(o, o->common.format != OUTPUT_JSON, err);
+    if (!result && error_is(err, "invalid-params")) // ferryd 0.1.0 has no brief lists
+        result = vm_read_list(o, false, err);
     if (!result)
         return -err->code;
     if (o->common.format == OUTPUT_JSON)
