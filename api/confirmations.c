@@ -124,6 +124,10 @@ static void confirmations_tick(uv_timer_t *timer)
     auto_free struct failsafe_peer *peers = host_lease_peers(confirmations->lease, &count);
     for (size_t i = 0; i < count; i++)
         confirmations_ask(confirmations, &peers[i]);
+    // While the lease is renewed, there is nothing to ask.
+    uint64_t from = host_lease_asks_from(confirmations->lease);
+    if (from > now + FAILSAFE_ASK_MS * NSEC_PER_MSEC)
+        uv_timer_start(timer, confirmations_tick, (from - now) / NSEC_PER_MSEC, FAILSAFE_ASK_MS);
 }
 
 void confirmations_start(struct confirmations *confirmations, uv_loop_t *loop)

@@ -25,7 +25,8 @@ enum {
     HINT_BYTES = 512,
 };
 
-#define POLL_INTERVAL_NS NSEC_PER_SEC
+#define POLL_INTERVAL_NS NSEC_PER_SEC // at least
+#define POLL_IDLE_NS     (CLIENT_HOST_IDLE_SECONDS * NSEC_PER_SEC)
 #define DIAL_NS          NSEC_PER_SEC       // then the relay tries another member
 #define AVOID_NS         (2 * NSEC_PER_SEC) // time for which an unreachable member is tried last
 #define RELAY_NS         (5 * NSEC_PER_SEC) // then the local connection is closed
@@ -73,6 +74,7 @@ struct client_host {
     uv_work_t work;
     bool polling, heard, in_contact;
     uint64_t polled_at;
+    uv_poll_t *news; // waits until the leader reports something new; NULL: the next poll is due
     unsigned denials;
     struct client_host_lists lists;
 };
@@ -122,6 +124,62 @@ const char *client_host_certificate_fault(struct client_host *host,
     if (!host->heard)
         return "this host hasn't heard yet which ones are good: try again";
     return client_host_certificate_fault_later(host, subject);
+}
+
+// ---- ticks ----
+
+static void client_host_tick(uv_timer_t *timer);
+
+// The timer rests while it has nothing to do.
+static void client_host_resume_ticks(struct client_host *host)
+{
+    if (!host->stopping && uv_timer_get_due_in(&host->timer) > TICK_MS)
+        uv_timer_start(&host->timer, client_host_tick, TICK_MS, TICK_MS);
+}
+
+static void client_host_free_news(uv_handle_t *handle)
+{
+    free(handle);
+}
+
+static void client_host_poll_soon(struct client_host *host)
+{
+    if (host->news)
+        uv_close((uv_handle_t *)host->news, client_host_free_news);
+    host->news = NULL;
+    client_host_resume_ticks(host);
+}
+
+static void client_host_news_came(uv_poll_t *news, int status, int events)
+{
+    client_host_poll_soon(news->data);
+}
+
+static void client_host_await_news(struct client_host *host)
+{
+    int fd = store_client_descriptor(host->poll.client);
+    uv_poll_t *news = fd < 0 ? NULL : malloc(sizeof(*news));
+    if (!news || uv_poll_init(host->loop, news, fd)) {
+        free(news);
+        return;
+    }
+    news->data = host;
+    host->news = news;
+    if (uv_poll_start(news, UV_READABLE, client_host_news_came))
+        client_host_poll_soon(host);
+}
+
+// Lets the timer rest until the next poll, unless connections are being made.
+static void client_host_rest(struct client_host *host, uint64_t now)
+{
+    const struct relayed *one;
+    if (!host->news || !LIST_EMPTY(&host->callers) || now >= host->polled_at + POLL_IDLE_NS)
+        return;
+    LIST_FOREACH (one, &host->relayed, link)
+        if (!one->bridge)
+            return;
+    uv_timer_start(&host->timer, client_host_tick,
+                   (host->polled_at + POLL_IDLE_NS - now) / NSEC_PER_MSEC + 1, TICK_MS);
 }
 
 // ---- the relay ----
@@ -230,6 +288,7 @@ static void relay_accept(uv_poll_t *poll, int status, int events)
     one->begun = clock_monotonic_ns();
     LIST_INSERT_HEAD(&host->relayed, one, link);
     dial(one);
+    client_host_poll_soon(host); // the last connection may have ended with the leader
 }
 
 static void relay_tick(struct client_host *host, uint64_t now)
@@ -346,6 +405,7 @@ static void caller_accept(uv_stream_t *listener, int status)
     connection_limit_silence(caller->connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC,
                              true);
     LIST_INSERT_HEAD(&host->callers, caller, link);
+    client_host_resume_ticks(host);
 }
 
 static void callers_tick(struct client_host *host, uint64_t now)
@@ -433,6 +493,9 @@ static void poll_done(uv_work_t *work, int status)
     } else if (host->denials >= DENIALS) {
         log_info("this host was removed from the cluster");
         client_host_end(host, 0);
+    } else if (poll->awaits) {
+        client_host_await_news(host);
+        client_host_rest(host, clock_monotonic_ns());
     }
 }
 
@@ -444,8 +507,12 @@ static void client_host_tick(uv_timer_t *timer)
         return;
     relay_tick(host, now);
     callers_tick(host, now);
-    if (host->polling || (host->polled_at && now - host->polled_at < POLL_INTERVAL_NS))
+    uint64_t interval = host->news ? POLL_IDLE_NS : POLL_INTERVAL_NS;
+    if (host->polling || (host->polled_at && now - host->polled_at < interval)) {
+        client_host_rest(host, now);
         return;
+    }
+    client_host_poll_soon(host); // the poll has the connection for itself
     host->polled_at = now;
     host->poll.file = host->file;
     host->poll.known = host->heard ? host->lists.sum : 0;
@@ -531,6 +598,7 @@ void client_host_stop(struct client_host *host)
     if (host->stopping)
         return;
     host->stopping = true;
+    client_host_poll_soon(host);
     for (unsigned i = 0; i < host->options->listen_client_count; i++)
         connection_unlisten(host->listeners[i]);
     while (!LIST_EMPTY(&host->callers))

@@ -7,8 +7,9 @@
 //   handles that like any other lost connection.
 // - A port for clients: consoles, logs and the client protocol of this host. Clients that ask for
 //   the store there get the members' addresses.
-// - A poll of the leader, once a second. It fetches the members' addresses and the revoked
-//   certificates, detects that this host has been removed, and renews the host's certificate.
+// - A poll of the leader. It fetches the members' addresses and the revoked certificates, detects
+//   that this host has been removed, and renews the host's certificate. The leader reports when
+//   there is something new. Without that, there is a poll every ten seconds.
 //
 // Everything runs on the loop's thread, except the polls, which run on the loop's thread pool.
 #pragma once

@@ -139,12 +139,14 @@ static void host_poll_ask(struct client_host_poll *poll)
 
 // ---- the certificate ----
 
-static bool host_poll_is_due(const struct member_options *o)
+// Whether the certificate has to be renewed in so many seconds.
+static bool host_poll_is_due(const struct member_options *o, int64_t seconds)
 {
     struct tls_subject own;
     struct error err;
     return o->own_tls && !tls_file_subject(tls_source(o->tls_certificate), &own, &err) &&
-           certificate_is_due(own.begins, own.ends);
+           (certificate_is_due(own.begins, own.ends) ||
+            certificate_is_due(own.begins - seconds, own.ends - seconds));
 }
 
 static int request_certificate(struct client_host_poll *poll, char **certificate, struct error *err)
@@ -180,7 +182,7 @@ static void host_poll_renew(struct client_host_poll *poll)
     uint64_t now = clock_monotonic_ns();
     struct error err = {0};
     char *certificate = NULL;
-    if (now < poll->renew_again || !host_poll_is_due(poll->options))
+    if (now < poll->renew_again)
         return;
     poll->renew_again = now + RENEW_AGAIN_NS;
     int r = request_certificate(poll, &certificate, &err);
@@ -200,11 +202,16 @@ void client_host_poll(struct client_host_poll *poll)
 {
     poll->err = (struct error){0};
     poll->status = STORE_UNKNOWN;
-    poll->other_cluster = poll->has_lists = poll->renewed = false;
+    poll->other_cluster = poll->has_lists = poll->renewed = poll->awaits = false;
     client_host_lists_free(&poll->lists);
     if (host_poll_open_client(poll))
         return;
     host_poll_ask(poll);
-    if (poll->status == STORE_OK && !poll->other_cluster)
+    if (poll->status != STORE_OK || poll->other_cluster)
+        return;
+    poll->awaits = !host_poll_is_due(poll->options, 2 * CLIENT_HOST_IDLE_SECONDS);
+    if (poll->awaits)
+        store_client_await_access(poll->client, poll->has_lists ? poll->lists.sum : poll->known);
+    else if (host_poll_is_due(poll->options, 0))
         host_poll_renew(poll);
 }

@@ -9,6 +9,8 @@
 #include "cluster/member/member.h"
 #include "store/client/client.h"
 
+enum { CLIENT_HOST_IDLE_SECONDS = 10 }; // between polls while the leader reports nothing new
+
 struct id_list {
     uint64_t *ids;
     size_t count;
@@ -30,6 +32,7 @@ struct client_host_poll {
     enum store_status status;
     struct error err;
     bool other_cluster, has_lists, renewed;
+    bool awaits; // the socket of `client` becomes readable when there is something new
     struct client_host_lists lists;
     // Kept for the next poll.
     struct store_client *client;

@@ -125,8 +125,8 @@ static int api_events_take_frame(struct history *history, struct byte_reader *r)
 static int api_events_watch(struct history *history)
 {
     struct api_call *call = history->call;
-    return store_client_watch(call->records.client, store_string(RECORD_PREFIX),
-                              (struct store_bytes){0}, history->through + 1, 0, &call->err);
+    const struct store_watch watch = {.prefix = RECORD_PREFIX, .from = history->through + 1};
+    return store_client_watch(call->records.client, &watch, &call->err);
 }
 
 // Reads all events up to the revision of the view. A pause also ends it, because the request

@@ -668,10 +668,14 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
         if (slot)
             slot->seen = slot->known = true;
     }
+    bool migrates = false;
     for (struct agent_slot *slot = driver->slots; slot && !r; slot = slot->next) {
         const struct machine_entry *entry = record_view_machine(&all, slot->uuid);
         r = entry ? record_view_copy_machine(&driver->view, entry) : 0;
+        migrates |= entry && (migration_is_under_way(&entry->owner) ||
+                              entry->owner.migration.stage == MIGRATION_DONE);
     }
+    atomic_store(&driver->shared->migrates, migrates);
     driver->networks_named = host_networks_name_machines(&all, driver->networks_named);
     shared_view_end(driver->shared);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;

@@ -126,8 +126,10 @@ static void host_lease_publish(struct host_lease *lease, const char *trouble)
     const struct renewal *renewal = &lease->renewal;
     uint64_t now = clock_boottime_ns();
     pthread_mutex_lock(&lease->lock);
+    // When trouble begins, the agent reads the store. That shows whether the watch still works.
+    bool begins = trouble && trouble[0] && !lease->trouble[0];
     if (lease->agent &&
-        (lease->self.incarnation != renewal->incarnation ||
+        (begins || lease->self.incarnation != renewal->incarnation ||
          lease->self.status_mod != renewal->status_mod || lease->self.over != renewal->over))
         sleeper_wake(lease->agent);
     lease->published = *renewal;
@@ -438,6 +440,14 @@ void host_lease_learn(struct host_lease *lease, const struct record_view *view)
     if (failsafe_learn(&lease->failsafe, view, lease->host, lease->self.incarnation))
         log_warning("out of memory: this host's machines stop if the store doesn't answer");
     pthread_mutex_unlock(&lease->lock);
+}
+
+uint64_t host_lease_asks_from(struct host_lease *lease)
+{
+    pthread_mutex_lock(&lease->lock);
+    uint64_t from = renewal_overdue_at(&lease->published, lease->settings.renew_ns);
+    pthread_mutex_unlock(&lease->lock);
+    return from;
 }
 
 struct failsafe_peer *host_lease_peers(struct host_lease *lease, size_t *count)

@@ -83,6 +83,8 @@ int host_lease_set_targets(struct host_lease *lease, const struct lease_target *
 
 // Takes the other hosts from a view that has just been read.
 void host_lease_learn(struct host_lease *lease, const struct record_view *view);
+// No host has to be asked before this time (CLOCK_BOOTTIME).
+uint64_t host_lease_asks_from(struct host_lease *lease);
 // Returns a copy of the hosts to ask, which the caller frees, or NULL if none must be asked now.
 struct failsafe_peer *host_lease_peers(struct host_lease *lease, size_t *count);
 // Copies failsafe.store. It is "" until this host has read the store.

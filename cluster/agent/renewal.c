@@ -51,9 +51,14 @@ void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint6
         renewal->deadline = renewal->began + renewal->deadline_ns;
 }
 
+uint64_t renewal_overdue_at(const struct renewal *renewal, uint64_t renew_ns)
+{
+    return renewal->renewed + 2 * renew_ns;
+}
+
 bool renewal_needs_confirmation(const struct renewal *renewal, uint64_t now, uint64_t renew_ns)
 {
-    return !renewal->over && now < renewal->deadline && now - renewal->renewed > 2 * renew_ns;
+    return !renewal->over && now < renewal->deadline && now > renewal_overdue_at(renewal, renew_ns);
 }
 
 bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now)

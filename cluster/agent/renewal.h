@@ -37,6 +37,8 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
 // `revision` is that of a committed renewal.
 void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision);
 
+// After this time without another renewal, renewals count as failing.
+uint64_t renewal_overdue_at(const struct renewal *renewal, uint64_t renew_ns);
 // Whether to ask the other hosts: renewals fail, and the deadline hasn't passed. A passed deadline
 // is final until the next renewal, because another host may have sent a fence by now. Further
 // questions would also delay that.

@@ -25,11 +25,14 @@ void manager_free(struct manager *manager)
 
 // ---- fences ----
 
+// The watches are sorted by their hosts' names.
 static struct manager_watch *find_watch(struct manager *manager, const char *host)
 {
-    for (size_t i = 0; i < manager->count; i++)
-        if (strcmp(manager->watches[i].host, host) == 0)
-            return &manager->watches[i];
+    bool found;
+    size_t at = record_view_search(manager->watches, manager->count, sizeof(*manager->watches),
+                                   host, &found);
+    if (found)
+        return &manager->watches[at];
     if (manager->count == manager->capacity) {
         size_t capacity = manager->capacity ? 2 * manager->capacity : 16;
         struct manager_watch *grown = realloc(manager->watches, capacity * sizeof(*grown));
@@ -38,7 +41,8 @@ static struct manager_watch *find_watch(struct manager *manager, const char *hos
         manager->watches = grown;
         manager->capacity = capacity;
     }
-    struct manager_watch *watch = &manager->watches[manager->count++];
+    struct manager_watch *watch = &manager->watches[at];
+    memmove(watch + 1, watch, (manager->count++ - at) * sizeof(*watch));
     *watch = (struct manager_watch){0};
     snprintf(watch->host, sizeof(watch->host), "%s", host);
     return watch;

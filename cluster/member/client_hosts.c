@@ -158,6 +158,7 @@ bool client_host_may_ask(enum protocol_request kind)
     case REQUEST_STATUS:
     case REQUEST_MEMBERS:
     case REQUEST_ACCESS:
+    case REQUEST_ACCESS_WAIT:
     case REQUEST_HOST_RENEW:
         return true;
     default:
@@ -229,6 +230,38 @@ static void put_refused(struct member *member, struct byte_writer *w)
     byte_writer_patch_u32(w, at, count);
 }
 
+// Returns the checksum. The caller frees `lists`.
+static uint32_t put_lists(struct member *member, struct byte_writer *lists)
+{
+    byte_writer_init(lists);
+    put_members(member, lists);
+    put_removed(member, lists);
+    put_revoked(member, lists);
+    put_refused(member, lists);
+    return crc32c(0, lists->data, lists->length);
+}
+
+uint32_t member_access_sum(struct member *member)
+{
+    struct byte_writer lists;
+    uint32_t sum = put_lists(member, &lists);
+    byte_writer_free(&lists);
+    return sum;
+}
+
+bool member_access_has_changed(const struct member *member, uint64_t since)
+{
+    const struct mvcc *mvcc = &member->state_machine->mvcc;
+    if (!since || since < mvcc->compacted)
+        return true;
+    for (size_t at = mvcc_event_find(mvcc, since + 1); at < mvcc->event_count; at++) {
+        struct store_bytes key = mvcc_event_at(mvcc, at)->key->key;
+        if (key.data[0] == 0 || client_hosts_begins_with(key, record_kind_prefix(RECORD_REFUSED)))
+            return true;
+    }
+    return false;
+}
+
 enum store_status member_request_access(struct member *member, const struct request *request,
                                         struct byte_reader *body)
 {
@@ -241,12 +274,7 @@ enum store_status member_request_access(struct member *member, const struct requ
     if (member_was_removed(member, id) || !member_find_client_host(member, id, &record))
         return STORE_MEMBER_NOT_FOUND;
     member_end_token(member, id);
-    byte_writer_init(&lists);
-    put_members(member, &lists);
-    put_removed(member, &lists);
-    put_revoked(member, &lists);
-    put_refused(member, &lists);
-    uint32_t sum = crc32c(0, lists.data, lists.length);
+    uint32_t sum = put_lists(member, &lists);
     struct byte_writer *w = member_begin_answer(member);
     byte_writer_bytes(w, member->identity.cluster, sizeof(member->identity.cluster));
     byte_writer_u32(w, sum);

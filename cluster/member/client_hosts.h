@@ -42,3 +42,8 @@ enum store_status member_request_access(struct member *member, const struct requ
                                         struct byte_reader *body);
 enum store_status member_request_host_renew(struct member *member, const struct request *request,
                                             struct byte_reader *body);
+// The checksum of what REQUEST_ACCESS would answer now.
+uint32_t member_access_sum(struct member *member);
+// Whether hosts or certificates may have been added, removed or revoked after this revision. They
+// have after revision 0.
+bool member_access_has_changed(const struct member *member, uint64_t since);

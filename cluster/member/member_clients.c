@@ -3,14 +3,15 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/share.h"
-#include "base/tls/tls.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
+#include "cluster/member/member_clients_internal.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/member_snapshot.h"
 #include "cluster/member/membership.h"
@@ -19,62 +20,14 @@
 enum {
     STALLED_TICKS = 1000, // until a client that doesn't read its answers is cut off
     REQUESTS_MAX = 1024,  // requests of one client in progress
-    WATCHES_MAX = 4096,   // watches of one client
-    CLIENTS_MAX = 1024,
+    CLIENTS_MAX = 1024,   // connections, besides those of client hosts
+    HOST_CLIENTS = 8,     // further ones for each client host. An idle one has four.
     // Limits for all clients together: unread answers, watches.
     QUEUED_MAX = 128 << 20,
     WAITING_BYTES_MAX = 64 << 20, // watches and waiting reads
     READING_BYTES = 4 << 20,      // waiting reads of one client
     JOIN_SECONDS = 60,            // time for a joining host to finish
-    // Election timeouts without a leader until watches are ended. Their clients then try another
-    // member.
-    LEADERLESS_ELECTIONS = 2,
-    EVENTS_BYTES = 256 << 10,
-    EVENTS_HEAD_MAX = 64,
     ANSWER_ID = 8,
-};
-
-struct watch {
-    LIST_ENTRY(watch) link;
-    struct request request;
-    uint64_t next;     // the first revision that was not delivered
-    bool progress;     // also report progress when there were no changes
-    uint64_t asked;    // the client waits until the watch has reported this revision
-    uint64_t reported; // the last revision reported as progress
-    enum store_span span;
-    struct store_bytes key, end, except; // point to memory behind this struct
-};
-
-struct client {
-    LIST_ENTRY(client) link;
-    struct member *member;
-    struct connection *connection;
-    bool asked;       // has sent at least one request
-    bool denied;      // its certificate isn't valid here
-    uint64_t since;   // the tick in which it connected
-    uint64_t active;  // the tick of its last request, or in which it connected
-    bool has_subject; // it has a certificate, described by `subject`
-    struct tls_subject subject;
-    unsigned requests; // in progress
-    size_t reading_bytes, watch_bytes;
-    unsigned watch_count;
-    LIST_HEAD(, watch) watches;
-    uint64_t renewal_again; // no new certificate for a client host before this tick
-    size_t queued_before;   // unread bytes at the last check, which shows whether it reads
-    uint32_t stalled_ticks;
-    struct store_snapshot *streaming; // a snapshot being sent
-    struct request stream_request;
-};
-
-struct clients {
-    LIST_HEAD(, client) list;
-    // Bytes that clients had not read at the last tick, and those added since.
-    size_t queued_bytes;
-    size_t waiting_bytes;
-    uint64_t turn_ns;          // time spent on requests since the last tick
-    uint64_t watched_revision; // watches are served up to this revision
-    uint64_t access_revision;  // certificates in use were checked up to this revision
-    uint64_t leaderless_ticks;
 };
 
 bool member_clients_create(struct member *member)
@@ -99,8 +52,14 @@ static bool has_same_certificate(const struct client *one, const struct client *
            subject_is_same_party(&one->subject, &other->subject);
 }
 
-// Whether a request of the client may wait, with these bytes. Each certificate has its part.
-static bool client_may_wait(const struct client *client, size_t bytes)
+void member_client_attend(struct client *client)
+{
+    if (!client->attended)
+        LIST_INSERT_HEAD(&client->member->clients->attended, client, attended_link);
+    client->attended = true;
+}
+
+bool member_client_may_wait(const struct client *client, size_t bytes)
 {
     const struct clients *clients = client->member->clients;
     const struct client *other;
@@ -117,7 +76,7 @@ bool member_client_begin(struct client *client, size_t bytes)
 {
     if (bytes && client->reading_bytes && client->reading_bytes + bytes > READING_BYTES)
         return false;
-    if (bytes && !client_may_wait(client, bytes))
+    if (bytes && !member_client_may_wait(client, bytes))
         return false;
     client->requests++;
     client->reading_bytes += bytes;
@@ -163,6 +122,7 @@ enum store_status member_answer(const struct request *request, const struct byte
         return STORE_OK;
     }
     client->member->clients->queued_bytes += answer->length;
+    member_client_attend(client);
     bytes_put_u64(id, request->id);
     connection_send2(client->connection, PROTOCOL_ANSWER, id, sizeof(id), answer->data,
                      answer->length);
@@ -244,235 +204,19 @@ void member_clients_stop_snapshots(struct member *member)
             stream_fail(client);
 }
 
-// ---- Watches ----
-
-static size_t watch_size(const struct watch *watch)
-{
-    return sizeof(*watch) + watch->key.length + watch->end.length + watch->except.length;
-}
-
-static void watch_free(struct watch *watch)
-{
-    struct client *client = watch->request.client;
-    client->watch_count--;
-    client->watch_bytes -= watch_size(watch);
-    client->member->clients->waiting_bytes -= watch_size(watch);
-    LIST_REMOVE(watch, link);
-    free(watch);
-}
-
-static bool watch_sees(const struct watch *watch, struct store_bytes key)
-{
-    if (key.data[0] == 0)
-        return false; // keys that are reserved for the cluster
-    if (watch->except.length && key.length >= watch->except.length &&
-        memcmp(key.data, watch->except.data, watch->except.length) == 0)
-        return false;
-    if (watch->span == STORE_ONE)
-        return store_bytes_equal(key, watch->key);
-    if (store_bytes_compare(key, watch->key) < 0)
-        return false;
-    return watch->span == STORE_REST || store_bytes_compare(key, watch->end) < 0;
-}
-
-static void encode_event(struct byte_writer *w, const struct mvcc_event *event)
-{
-    const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
-    struct store_key_value kv = {
-        .key = event->key->key,
-        .value = {version->value, version->length},
-        .create_revision = version->create,
-        .mod_revision = version->mod,
-        .version = version->version,
-        .lease = version->lease,
-    };
-    byte_writer_u8(w, version->value ? STORE_PUT : STORE_DELETE);
-    store_key_value_encode(w, &kv);
-}
-
-static void send_events(struct watch *watch, enum store_status status, uint64_t through,
-                        uint32_t count, const void *events, size_t length)
-{
-    struct byte_writer head;
-    uint8_t buffer[EVENTS_HEAD_MAX];
-    struct client *client = watch->request.client;
-    struct mvcc *mvcc = &client->member->state_machine->mvcc;
-    byte_writer_init_fixed(&head, buffer, sizeof(buffer));
-    byte_writer_u64(&head, watch->request.id);
-    // The state at a compacted revision can still be read, but its changes are gone.
-    uint64_t oldest = watch->next > mvcc->compacted ? watch->next : mvcc->compacted + 1;
-    store_answer_status(&head, status, through, oldest);
-    byte_writer_u32(&head, count);
-    client->member->clients->queued_bytes += length;
-    connection_send2(client->connection, PROTOCOL_EVENTS, head.data, head.length, events, length);
-}
-
-// Sends events while the client has capacity for them, always whole revisions. Returns false if the
-// watch has ended.
-static bool serve_watch(struct watch *watch)
-{
-    struct client *client = watch->request.client;
-    struct member *member = client->member;
-    struct mvcc *mvcc = &member->state_machine->mvcc;
-    struct byte_writer *w = &member->frame;
-
-    if (watch->next <= mvcc->compacted) {
-        send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
-        return false;
-    }
-    size_t at = mvcc_event_find(mvcc, watch->next);
-    while (at < mvcc->event_count && member_client_has_capacity(client)) {
-        uint32_t count = 0;
-        uint64_t revision = watch->next - 1;
-        byte_writer_reset(w);
-        while (at < mvcc->event_count) {
-            const struct mvcc_event *event = mvcc_event_at(mvcc, at);
-            if (event->revision != revision && w->length > EVENTS_BYTES)
-                break;
-            revision = event->revision;
-            if (watch_sees(watch, event->key->key)) {
-                encode_event(w, event);
-                count++;
-            }
-            at++;
-        }
-        if (w->failed)
-            return true; // tried again with the next change
-        watch->next = revision + 1;
-        // All events of a revision are sent together, but a revision that deletes a range can be of
-        // any size. If it is too large, the client gets the same answer as after a compaction: it
-        // reads the state and watches from there.
-        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX) {
-            send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
-            return false;
-        }
-        if (count) {
-            send_events(watch, STORE_OK, revision, count, w->data, w->length);
-            watch->reported = revision;
-        }
-    }
-    bool asked = watch->reported < watch->asked && watch->asked <= mvcc->revision;
-    if ((asked || watch->progress) && at == mvcc->event_count && watch->reported < mvcc->revision) {
-        send_events(watch, STORE_OK, mvcc->revision, 0, NULL, 0);
-        watch->reported = mvcc->revision;
-    }
-    return true;
-}
-
-// Copies a key to `*at`, the memory behind a watch.
-static void watch_keep(struct store_bytes *key, uint8_t **at)
-{
-    if (key->length)
-        memcpy(*at, key->data, key->length);
-    key->data = *at;
-    *at += key->length;
-}
-
-static enum store_status request_watch(struct member *member, const struct request *request,
-                                       struct byte_reader *body)
-{
-    struct client *client = request->client;
-    struct watch wanted = {.request = *request};
-    wanted.key.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.key.length);
-    wanted.span = (enum store_span)byte_reader_u8(body);
-    wanted.end.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.end.length);
-    uint64_t from = byte_reader_u64(body);
-    uint8_t flags = byte_reader_left(body) ? byte_reader_u8(body) : 0;
-    if (flags & PROTOCOL_WATCH_EXCEPT)
-        wanted.except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.except.length);
-    if (body->failed || byte_reader_left(body) || wanted.span > STORE_REST ||
-        (flags & ~(PROTOCOL_WATCH_PROGRESS | PROTOCOL_WATCH_EXCEPT)))
-        return STORE_INVALID;
-    const struct tls_subject *subject = member_client_subject(client);
-    if (subject && subject_is_client_host(subject) &&
-        !client_host_may_watch(wanted.key, wanted.span, wanted.end))
-        return STORE_DENIED;
-    if (client->watch_count >= WATCHES_MAX)
-        return STORE_TOO_LARGE;
-    struct watch *watch =
-        client_may_wait(client, watch_size(&wanted)) ? malloc(watch_size(&wanted)) : NULL;
-    if (!watch)
-        return STORE_BUSY;
-    wanted.next = from ? from : member->state_machine->mvcc.revision + 1;
-    wanted.reported = wanted.next - 1;
-    wanted.progress = flags & PROTOCOL_WATCH_PROGRESS;
-    uint8_t *keys = (uint8_t *)(watch + 1);
-    watch_keep(&wanted.key, &keys);
-    watch_keep(&wanted.end, &keys);
-    watch_keep(&wanted.except, &keys);
-    *watch = wanted;
-    LIST_INSERT_HEAD(&client->watches, watch, link);
-    client->watch_count++;
-    client->watch_bytes += watch_size(watch);
-    member->clients->waiting_bytes += watch_size(watch);
-    member_answer_status(request, STORE_OK);
-    if (!serve_watch(watch))
-        watch_free(watch);
-    return STORE_OK;
-}
-
-static enum store_status request_watch_cancel(struct member *member, const struct request *request,
-                                              struct byte_reader *body)
-{
-    struct watch *watch;
-    uint64_t which = byte_reader_u64(body);
-    LIST_FOREACH (watch, &request->client->watches, link)
-        if (watch->request.id == which)
-            break;
-    if (!watch)
-        return STORE_INVALID;
-    watch_free(watch);
-    member_answer_status(request, STORE_OK);
-    return STORE_OK;
-}
-
-// The answer is a frame of the watch.
-static enum store_status request_progress(struct member *member, const struct request *request,
-                                          struct byte_reader *body)
-{
-    struct watch *watch;
-    uint64_t revision = byte_reader_u64(body);
-    LIST_FOREACH (watch, &request->client->watches, link)
-        if (watch->request.id == request->id)
-            break;
-    if (!watch || body->failed || byte_reader_left(body))
-        return STORE_INVALID;
-    watch->asked = revision;
-    if (!serve_watch(watch))
-        watch_free(watch);
-    return STORE_OK;
-}
-
-static void serve_client(struct client *client)
-{
-    struct watch *watch, *next;
-    LIST_FOREACH_SAFE (watch, &client->watches, link, next)
-        if (!serve_watch(watch))
-            watch_free(watch);
-}
-
-void member_serve_watches(struct member *member)
-{
-    struct client *client;
-    if (member->clients->watched_revision == member->state_machine->mvcc.revision)
-        return;
-    member->clients->watched_revision = member->state_machine->mvcc.revision;
-    LIST_FOREACH (client, &member->clients->list, link)
-        serve_client(client);
-}
-
 // ---- Connections ----
 
 static void member_clients_client_free(struct client *client)
 {
-    struct watch *watch, *next;
     member_reads_forget_client(client->member, client);
     client->member->backend->forget_client(client->member, client);
     client->member->clients->waiting_bytes -= client->reading_bytes;
-    LIST_FOREACH_SAFE (watch, &client->watches, link, next)
-        watch_free(watch);
+    member_watches_free(client);
     store_snapshot_end(client->streaming);
+    if (client->attended)
+        LIST_REMOVE(client, attended_link);
     LIST_REMOVE(client, link);
+    client->member->clients->count--;
     free(client);
 }
 
@@ -490,6 +234,29 @@ static void client_end(struct client *client, const char *reason)
 {
     connection_close(client->connection);
     client_closed(client, client->connection, reason);
+}
+
+// How many connections there may be. A quarter of the descriptors is left for other parts.
+static size_t member_clients_limit(const struct member *member)
+{
+    size_t wanted = CLIENTS_MAX + (size_t)member->clients->client_hosts * HOST_CLIENTS;
+    struct rlimit files;
+    if (getrlimit(RLIMIT_NOFILE, &files) != 0 || wanted <= files.rlim_cur / 4 * 3)
+        return wanted;
+    return files.rlim_cur / 4 * 3 > CLIENTS_MAX ? files.rlim_cur / 4 * 3 : CLIENTS_MAX;
+}
+
+// A client host always gets the connections that were added for it, and half of the rest.
+static bool client_host_may_connect(const struct client *client)
+{
+    const struct clients *clients = client->member->clients;
+    const struct client *other;
+    size_t limit = member_clients_limit(client->member), own = 0;
+    if (clients->count <= limit / 4)
+        return true; // also if all are its own
+    LIST_FOREACH (other, &clients->list, link)
+        own += other != client && has_same_certificate(other, client);
+    return own < HOST_CLIENTS || share_allows(limit, clients->count - 1, own, 1);
 }
 
 // The peer's identity and protocol are only known after the TLS handshake.
@@ -521,6 +288,10 @@ static void client_ready(void *owner, struct connection *connection)
         return; // a host that is joining
     if (!fault && client->subject.client && member->options.hosts_only)
         fault = "it is a client's, which is good for `ferry vm` and `ferry cluster` alone";
+    if (!fault && subject_is_client_host(&client->subject) && !client_host_may_connect(client)) {
+        client_end(client, "its host has too many connections");
+        return;
+    }
     client->denied = fault != NULL;
     if (!fault)
         connection_limit_frames(connection, CONNECTION_FRAME_MAX);
@@ -528,20 +299,37 @@ static void client_ready(void *owner, struct connection *connection)
         member_log_refusal(member, connection, "a client's certificate", fault);
 }
 
+// The answer comes when the client host has something new to poll. It has no content.
+static enum store_status request_access_wait(struct member *member, const struct request *request,
+                                             struct byte_reader *body)
+{
+    struct client *client = request->client;
+    client->access_sum = byte_reader_u32(body);
+    client->access_request.client = NULL;
+    if (body->failed || byte_reader_left(body))
+        return STORE_INVALID;
+    if (client->access_sum == member_access_sum(member))
+        client->access_request = *request;
+    else
+        member_answer_status(request, STORE_OK);
+    return STORE_OK;
+}
+
 static const struct {
     request_handler *handle;
     bool needs_leader; // other members may be behind
 } handlers[REQUEST_KINDS] = {
     [REQUEST_TXN] = {member_request_txn, false},
-    [REQUEST_WATCH] = {request_watch, false},
-    [REQUEST_WATCH_CANCEL] = {request_watch_cancel, false},
-    [REQUEST_PROGRESS] = {request_progress, false},
+    [REQUEST_WATCH] = {member_request_watch, false},
+    [REQUEST_WATCH_CANCEL] = {member_request_watch_cancel, false},
+    [REQUEST_PROGRESS] = {member_request_progress, false},
     [REQUEST_SNAPSHOT] = {request_snapshot, false},
     [REQUEST_STATUS] = {member_request_status, false},
     [REQUEST_MEMBERS] = {member_request_members, true},
     [REQUEST_LEASES] = {member_request_leases, true},
     [REQUEST_CLIENTS] = {member_request_clients, true},
     [REQUEST_ACCESS] = {member_request_access, true},
+    [REQUEST_ACCESS_WAIT] = {request_access_wait, true},
     [REQUEST_HOST_RENEW] = {member_request_host_renew, true},
     [REQUEST_CLIENT_SIGN] = {member_request_client_sign, true},
     [REQUEST_CLIENT_REVOKE] = {member_request_client_revoke, true},
@@ -598,8 +386,11 @@ static bool client_frame(void *owner, struct connection *connection, uint16_t ty
     // loop busy for long, the next ones wait for the next tick, so that they don't delay
     // heartbeats.
     member->clients->turn_ns += clock_monotonic_ns() - began;
-    if (!member_client_has_capacity(client) || member->clients->turn_ns > MEMBER_TURN_NS)
+    if (!member_client_has_capacity(client) || member->clients->turn_ns > MEMBER_TURN_NS) {
+        client->paused = true;
+        member_client_attend(client);
         connection_pause(connection, true);
+    }
     return true;
 }
 
@@ -629,14 +420,11 @@ static bool is_idler(const struct client *one, const struct client *other)
 static bool limit_clients(struct member *member, const struct client *new)
 {
     struct client *client, *idlest = NULL;
-    unsigned all = 0;
-    LIST_FOREACH (client, &member->clients->list, link) {
-        all++;
+    if (member->clients->count <= member_clients_limit(member))
+        return true;
+    LIST_FOREACH (client, &member->clients->list, link)
         if (client != new &&member_clients_is_idle(client) && (!idlest || is_idler(client, idlest)))
             idlest = client;
-    }
-    if (all <= CLIENTS_MAX)
-        return true;
     if (idlest)
         client_end(idlest, "there are too many clients, and it has asked for nothing for longest");
     return idlest != NULL;
@@ -671,6 +459,8 @@ void member_client_accept(uv_stream_t *listener, int status)
     if (member->options.remote)
         connection_offer(client->connection, protocols, 2);
     LIST_INSERT_HEAD(&member->clients->list, client, link);
+    member->clients->count++;
+    member_client_attend(client);
     // Clients on this host are never refused.
     if (connection_is_remote(client->connection) && !limit_clients(member, client))
         client_end(client, "there are too many clients");
@@ -679,7 +469,7 @@ void member_client_accept(uv_stream_t *listener, int status)
 static void member_clients_end_unauthenticated(struct member *member)
 {
     struct client *client, *next;
-    LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
+    LIST_FOREACH_SAFE (client, &member->clients->attended, attended_link, next) {
         unsigned seconds =
             connection_is_ready(client->connection) ? JOIN_SECONDS : MEMBER_AUTHENTICATION_SECONDS;
         if (is_unauthenticated(client) &&
@@ -688,16 +478,22 @@ static void member_clients_end_unauthenticated(struct member *member)
     }
 }
 
-// Ends connections whose certificates aren't valid any more. Revocations are in the store, so they
-// are checked when it changes. Expiry is checked once a second.
-static void end_refused(struct member *member)
+static void member_clients_count_host(void *context, const struct member_record *record)
+{
+    ++*(unsigned *)context;
+}
+
+// Ends connections whose certificates aren't valid any more, and answers the client hosts that have
+// something new to poll.
+static void member_clients_check_access(struct member *member, bool leads)
 {
     struct client *client, *next;
-    uint64_t revision = member->state_machine->mvcc.revision;
-    if (member->clients->access_revision == revision && member->ticks % member_ticks_of(member, 1))
-        return;
-    member->clients->access_revision = revision;
+    uint32_t sum = leads ? member_access_sum(member) : 0;
     LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
+        if (client->access_request.client && (!leads || client->access_sum != sum)) {
+            member_answer_status(&client->access_request, STORE_OK);
+            client->access_request.client = NULL;
+        }
         const char *fault = client->has_subject && !client->denied
                                 ? member_certificate_fault_later(member, &client->subject)
                                 : NULL;
@@ -707,6 +503,25 @@ static void end_refused(struct member *member)
         client_end(client, fault);
     }
     member_peers_check_access(member);
+}
+
+// Revocations are in the store, so they are checked when they change. Expiry is checked once a
+// second.
+static void member_clients_follow_access(struct member *member)
+{
+    struct clients *clients = member->clients;
+    struct raft_status status;
+    member->backend->inspect(member, &status);
+    bool leads = status.role == RAFT_LEADER;
+    bool changed = member_access_has_changed(member, clients->access_revision);
+    clients->access_revision = member->state_machine->mvcc.revision;
+    if (changed) {
+        clients->client_hosts = 0;
+        member_each_client_host(member, member_clients_count_host, &clients->client_hosts);
+    }
+    if (changed || leads != clients->led || member->ticks % member_ticks_of(member, 1) == 0)
+        member_clients_check_access(member, leads);
+    clients->led = leads;
 }
 
 struct connection *member_dial_host(struct member *member, const char *address,
@@ -733,35 +548,15 @@ static bool client_is_stalled(struct client *client)
     return client->stalled_ticks > STALLED_TICKS;
 }
 
-bool member_lacks_leader(const struct member *member)
-{
-    return member->clients->leaderless_ticks >=
-           LEADERLESS_ELECTIONS * (member->options.election_max_ns / member->tick_ns);
-}
-
-// Ends watches when there has been no leader for some time. Otherwise, a member that has lost
-// contact would let its clients wait for ever while the cluster continues.
-static void end_watches_without_leader(struct member *member)
-{
-    struct raft_status status;
-    struct client *client;
-    member->backend->inspect(member, &status);
-    member->clients->leaderless_ticks =
-        status.leader == RAFT_NONE ? member->clients->leaderless_ticks + 1 : 0;
-    if (!member_lacks_leader(member))
-        return;
-    LIST_FOREACH (client, &member->clients->list, link) {
-        struct watch *watch, *next;
-        LIST_FOREACH_SAFE (watch, &client->watches, link, next) {
-            send_events(watch, STORE_NO_LEADER, watch->next - 1, 0, NULL, 0);
-            watch_free(watch);
-        }
-    }
-}
-
 bool member_clients_are_idle(const struct member *member)
 {
     return member->clients->turn_ns == 0;
+}
+
+static bool client_needs_ticks(const struct client *client)
+{
+    return connection_queued(client->connection) || client->paused || client->lags ||
+           client->streaming || is_unauthenticated(client);
 }
 
 void member_clients_tick(struct member *member)
@@ -769,21 +564,27 @@ void member_clients_tick(struct member *member)
     struct client *client, *next;
     member->clients->turn_ns = 0;
     member->clients->queued_bytes = 0;
-    LIST_FOREACH (client, &member->clients->list, link)
+    LIST_FOREACH (client, &member->clients->attended, attended_link)
         member->clients->queued_bytes += connection_queued(client->connection);
-    end_watches_without_leader(member);
+    member_watches_tick(member);
     member_clients_end_unauthenticated(member);
-    end_refused(member);
-    LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
+    member_clients_follow_access(member);
+    LIST_FOREACH_SAFE (client, &member->clients->attended, attended_link, next) {
         if (client_is_stalled(client)) {
             connection_close(client->connection);
             member_clients_client_free(client);
             continue;
         }
+        if (!client_needs_ticks(client)) {
+            LIST_REMOVE(client, attended_link);
+            client->attended = false;
+            continue;
+        }
         if (!member_client_has_capacity(client))
             continue;
-        serve_client(client); // clients that had to wait for capacity
+        member_watches_continue(client);
         stream_snapshot(client);
+        client->paused = false;
         connection_pause(client->connection, false);
     }
 }

@@ -5,6 +5,7 @@
 #include "base/clock.h"
 
 enum { TOLERANCE_MS = 60000, RECENT_RENEWALS = 3 };
+#define RECENT_MANAGER_NS (TOLERANCE_MS / 2 * NSEC_PER_MSEC)
 
 static bool counts(const struct common_clock *clock, const struct host_entry *host)
 {
@@ -12,23 +13,37 @@ static bool counts(const struct common_clock *clock, const struct host_entry *ho
            host->renewal.mod > clock->since;
 }
 
-// The median of the hosts' times. Of two hosts the earlier one counts. 0: there is none.
-static uint64_t median_time(const struct common_clock *clock, const struct record_view *view)
+static size_t count_before(const struct common_clock *clock, const struct record_view *view,
+                           uint64_t time_ms)
 {
-    uint64_t median = 0;
+    size_t count = 0;
+    for (size_t i = 0; i < view->host_count; i++)
+        count += counts(clock, &view->hosts[i]) && view->hosts[i].renewal.time_ms < time_ms;
+    return count;
+}
+
+// The median of the hosts' times. Of two hosts the earlier one counts. `own` is one of the times.
+static uint64_t median_time(const struct common_clock *clock, const struct record_view *view,
+                            uint64_t own)
+{
+    uint64_t low = own, high = own;
+    size_t all = 0;
     for (size_t i = 0; i < view->host_count; i++) {
         uint64_t time_ms = view->hosts[i].renewal.time_ms;
-        size_t all = 0, before = 0;
         if (!counts(clock, &view->hosts[i]))
             continue;
-        for (size_t k = 0; k < view->host_count; k++) {
-            all += counts(clock, &view->hosts[k]);
-            before += counts(clock, &view->hosts[k]) && view->hosts[k].renewal.time_ms < time_ms;
-        }
-        if (before <= (all - 1) / 2 && time_ms > median)
-            median = time_ms;
+        all++;
+        low = time_ms < low ? time_ms : low;
+        high = time_ms > high ? time_ms : high;
     }
-    return median;
+    while (low < high) {
+        uint64_t middle = high - (high - low) / 2;
+        if (count_before(clock, view, middle) <= (all - 1) / 2)
+            low = middle;
+        else
+            high = middle - 1;
+    }
+    return low;
 }
 
 // Lets only hosts count that renew their leases now. After a pause all have to do so anew.
@@ -56,18 +71,26 @@ static void clock_correct(struct common_clock *clock, long error, uint64_t boott
         (long)(realtime_ms - (uint64_t)clock->error_ms - boottime_ns / NSEC_PER_MSEC);
 }
 
+// A record that has changed since the last call is at most as old as that call.
+static void clock_follow_manager(struct common_clock *clock, const struct manager_record *manager,
+                                 uint64_t boottime_ns, uint64_t realtime_ms)
+{
+    if (clock->learned && manager->mod != clock->learned &&
+        boottime_ns - clock->changed_at <= RECENT_MANAGER_NS)
+        clock_correct(clock, (long)(realtime_ms - manager->time_ms), boottime_ns, realtime_ms);
+    clock->learned = manager->mod;
+    clock->changed_at = boottime_ns;
+}
+
 void common_clock_learn(struct common_clock *clock, const struct record_view *view,
                         const char *host, uint64_t boottime_ns, uint64_t realtime_ms)
 {
     const struct host_entry *own = record_view_host(view, host);
-    const struct manager_record *manager = &view->manager;
-    forget_old(clock, view, boottime_ns);
-    if (own && own->host.client && manager->time_ms) {
-        if (manager->mod > clock->since && manager->mod != clock->learned)
-            clock_correct(clock, (long)(realtime_ms - manager->time_ms), boottime_ns, realtime_ms);
-        clock->learned = manager->mod;
+    if (own && own->host.client && view->manager.time_ms) {
+        clock_follow_manager(clock, &view->manager, boottime_ns, realtime_ms);
         return;
     }
+    forget_old(clock, view, boottime_ns);
     if (!own || !counts(clock, own) || own->renewal.mod == clock->learned)
         return;
     bool complete = clock->learned; // else perhaps not all others have renewed their leases yet
@@ -76,6 +99,7 @@ void common_clock_learn(struct common_clock *clock, const struct record_view *vi
         return;
     if (labs((long)(realtime_ms - own->renewal.time_ms)) > TOLERANCE_MS)
         return; // this clock was set since
-    clock_correct(clock, (long)(own->renewal.time_ms - median_time(clock, view)), boottime_ns,
-                  realtime_ms);
+    clock_correct(clock,
+                  (long)(own->renewal.time_ms - median_time(clock, view, own->renewal.time_ms)),
+                  boottime_ns, realtime_ms);
 }

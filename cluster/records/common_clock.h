@@ -5,6 +5,7 @@
 // the records of the others have the time before it.
 //
 // Client hosts don't follow the renewals. The manager's record has the common time for them.
+// They get it every few seconds.
 //
 // This code has no clock. The caller passes times.
 #pragma once

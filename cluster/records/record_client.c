@@ -77,13 +77,14 @@ int record_client_watch(const struct record_client *records, uint64_t from,
     if (r)
         return r;
     store_client_set_sticky(*client, true);
-    const struct store_bytes all = store_string(RECORD_PREFIX), none = {0};
-    if (records->without_renewals)
-        r = store_client_watch(*client, all, store_string(record_kind_prefix(RECORD_RENEWAL)), from,
-                               0, err);
-    // Members of version 0.1.0 can't leave out any.
-    if (!records->without_renewals || r)
-        r = store_client_watch(*client, all, none, from, PROTOCOL_WATCH_PROGRESS, err);
+    const struct store_watch all = {.prefix = RECORD_PREFIX, .from = from, .progress = true};
+    const struct store_watch few = {.prefix = RECORD_PREFIX,
+                                    .except = record_kind_prefix(RECORD_RENEWAL),
+                                    .lazy = record_kind_prefix(RECORD_MANAGER),
+                                    .from = from};
+    r = store_client_watch(*client, records->without_renewals ? &few : &all, err);
+    if (r == -EINVAL) // members of version 0.1.0 can't leave out any
+        r = store_client_watch(*client, &all, err);
     if (r) {
         store_client_destroy(*client);
         *client = NULL;

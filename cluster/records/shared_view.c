@@ -6,11 +6,17 @@
 #include <time.h>
 
 #include "base/clock.h"
+#include "base/ids.h"
 #include "base/log.h"
 
-enum { CATCH_UP_MS = 500 };
-#define RETRY_NS (200 * NSEC_PER_MSEC)
-#define CHECK_NS (60 * NSEC_PER_SEC) // a watch without any change
+enum {
+    CATCH_UP_MS = 500,
+    DOUBLINGS_MAX = 5, // of the pause after a failed read of everything
+    RESUMES_MAX = 3,   // watches in a row that bring nothing, until everything is read again
+};
+#define ANSWER_NS (3 * NSEC_PER_SEC) // a watch that was asked and is silent for so long has ended
+#define RETRY_NS  (200 * NSEC_PER_MSEC)
+#define CHECK_NS  (60 * NSEC_PER_SEC) // a watch without any change
 
 // ---- the watch ----
 
@@ -27,6 +33,12 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
     const char *host = atomic_load(&shared->host);
     const struct machine_entry *entry =
         key->kind == RECORD_OWNER ? record_view_machine(&shared->view, key->name) : NULL;
+    if (key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS) {
+        // Otherwise each of many hosts would wake all others. Client hosts fence no host.
+        const struct host_entry *other = record_view_host(&shared->view, key->name);
+        return !host || !other || !other->host.client || strcmp(key->name, host) == 0 ||
+               atomic_load(&shared->migrates);
+    }
     if (key->kind != RECORD_OWNER)
         return concerns_machines(key->kind);
     return host && entry &&
@@ -74,6 +86,8 @@ static int shared_view_take_frame(struct shared_view *shared, struct byte_reader
 {
     enum store_status status = (enum store_status)byte_reader_u8(r);
     uint64_t revision = byte_reader_u64(r);
+    if (status == STORE_COMPACTED)
+        shared->resumes = 0;
     if (status != STORE_OK)
         return error_set(err, EAGAIN, "store: %s", store_status_text(status));
     uint32_t count = byte_reader_u32(r);
@@ -84,6 +98,8 @@ static int shared_view_take_frame(struct shared_view *shared, struct byte_reader
         if (store_key_value_decode(r, &kv))
             error = shared_view_take_event(shared, kind != STORE_PUT, &kv, err);
     }
+    shared->resumes = r->failed || error ? 0 : RESUMES_MAX;
+    shared->silent_since = clock_boottime_ns();
     if (r->failed)
         return error_set(err, EBADMSG, "the store has sent an event that can't be decoded");
     if (!error)
@@ -102,7 +118,13 @@ static int take_changes(struct shared_view *shared, struct error *err)
         if (!r && type == PROTOCOL_EVENTS)
             r = shared_view_take_frame(shared, &payload, err);
     }
-    return r == -ETIMEDOUT ? 0 : r;
+    if (r != -ETIMEDOUT)
+        return r;
+    // A member that has lost its power doesn't close the connection.
+    if (shared->view.revision < shared->asked &&
+        clock_boottime_ns() >= shared->silent_since + ANSWER_NS)
+        return error_set(err, ETIMEDOUT, "store: the watch doesn't answer");
+    return 0;
 }
 
 // ---- the thread ----
@@ -129,9 +151,46 @@ static int shared_view_read_all(struct shared_view *shared, struct error *err)
     shared->rereads++;
     pthread_rwlock_unlock(&shared->lock);
     record_client_learn(&shared->records, view, err);
-    // Without a watch, everything is read again soon.
-    if (record_client_watch(&shared->records, view->revision + 1, &shared->watch, err) == 0)
+    shared->resumes = RESUMES_MAX;
+    return 0;
+}
+
+// Returns 1 if a new watch can go on where the last one has ended, 0 if not, or an error. Client
+// hosts do so, because thousands of them lose their watches together with the leader.
+static int shared_view_may_resume(struct shared_view *shared, struct error *err)
+{
+    const struct settings_record *known = &shared->view.settings;
+    struct record now;
+    uint64_t revision = 0;
+    if (!shared->records.without_renewals || !shared->resumes)
+        return 0;
+    int r = record_client_get(&shared->records, RECORD_SETTINGS, "", &now, err);
+    if (!r)
+        r = record_client_revision(&shared->records, &revision, err);
+    if (r)
+        return r;
+    shared->resumes--;
+    return revision >= shared->view.revision &&
+           now.value.settings.generation == known->generation &&
+           strcmp(now.value.settings.cluster, known->cluster) == 0;
+}
+
+static int shared_view_connect(struct shared_view *shared, struct error *err)
+{
+    int r = shared_view_may_resume(shared, err);
+    if (r == 0) {
+        r = shared_view_read_all(shared, err);
+        shared->failures = r ? shared->failures + 1 : 0;
+    }
+    if (r < 0)
+        return r;
+    shared->asked = 0;
+    // Without a watch, this is tried again soon.
+    if (record_client_watch(&shared->records, shared->view.revision + 1, &shared->watch, err) ==
+        0) {
         sleeper_add(&shared->sleeper, store_client_descriptor(shared->watch));
+        record_client_close(&shared->records);
+    }
     return 0;
 }
 
@@ -172,15 +231,19 @@ static void ask_for_wanted(struct shared_view *shared)
     uint64_t wanted = shared->wanted;
     shared->wanted = 0;
     pthread_mutex_unlock(&shared->progress);
-    if (wanted && shared->watch)
-        store_client_ask_progress(shared->watch, wanted);
+    if (!wanted || !shared->watch)
+        return;
+    if (shared->asked <= shared->view.revision)
+        shared->silent_since = clock_boottime_ns();
+    shared->asked = wanted;
+    store_client_ask_progress(shared->watch, wanted);
 }
 
 static void shared_view_update(struct shared_view *shared)
 {
     struct error err = {0};
     uint64_t before = shared->changes, before_here = shared->changes_here;
-    int r = shared->watch ? 0 : shared_view_read_all(shared, &err);
+    int r = shared->watch ? 0 : shared_view_connect(shared, &err);
     ask_for_wanted(shared);
     pthread_rwlock_wrlock(&shared->lock);
     if (!r && shared->watch)
@@ -196,6 +259,18 @@ static void shared_view_update(struct shared_view *shared)
     }
 }
 
+// After a power failure, thousands of client hosts may want all records at once. Those that don't
+// get them in time wait longer and longer, and not all for the same time.
+static uint64_t shared_view_retry_ns(const struct shared_view *shared)
+{
+    uint64_t random = 0;
+    if (!shared->records.without_renewals || !shared->failures ||
+        random_bytes(&random, sizeof(random)))
+        return RETRY_NS;
+    return RETRY_NS + random % (RETRY_NS << (shared->failures < DOUBLINGS_MAX ? shared->failures
+                                                                              : DOUBLINGS_MAX));
+}
+
 static void *follow_store(void *opaque)
 {
     struct shared_view *shared = opaque;
@@ -203,9 +278,12 @@ static void *follow_store(void *opaque)
         bool followed = shared->watch;
         shared_view_update(shared);
         if (followed && !shared->watch)
-            continue; // the watch has ended, so read everything now
+            continue; // the watch has ended, so begin another one now
+        bool asks = shared->watch && shared->view.revision < shared->asked;
         sleeper_sleep(&shared->sleeper,
-                      clock_boottime_ns() + (shared->watch ? CHECK_NS : RETRY_NS));
+                      asks ? shared->silent_since + ANSWER_NS
+                           : clock_boottime_ns() +
+                                 (shared->watch ? CHECK_NS : shared_view_retry_ns(shared)));
     }
     return NULL;
 }

@@ -2,7 +2,7 @@
 //
 // One thread keeps one view up to date by a watch at this host's own member. It reads everything
 // again only if the watch fails. That happens if its member has lost the leader, or if a compaction
-// overtook the watch.
+// overtook the watch. A client host first tries to go on where the watch has ended.
 //
 // shared_view_begin() returns what a linearizable read would have returned. For this it reads the
 // store's present revision, linearizably, and waits until the view has reached it. Reads of etcd
@@ -34,6 +34,9 @@ struct shared_view {
     atomic_bool stop;
     struct sleeper sleeper;
     atomic_long clock_error, clock_offset; // of the common clock
+    // A machine migrates from or to this host, so changes of client hosts concern its agent, too.
+    // The agent sets this while it reads the view.
+    atomic_bool migrates;
 
     pthread_rwlock_t lock; // guards these; readers hold it while they use the view
     struct record_view view;
@@ -52,7 +55,11 @@ struct shared_view {
     const struct sleeper *followers[SHARED_VIEW_FOLLOWERS];
 
     // Only for the thread.
-    struct store_client *watch; // NULL: everything must be read
+    struct store_client *watch; // NULL: it has ended
+    unsigned resumes;           // how many more watches may go on with this view
+    unsigned failures;          // in a row, to read everything
+    uint64_t asked;             // the watch has to report this revision
+    uint64_t silent_since;      // when it was asked, or has last brought something (CLOCK_BOOTTIME)
     struct common_clock clock;
     uint64_t changes_here; // that this host's agent has to know
 };

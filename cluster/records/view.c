@@ -29,10 +29,8 @@ void record_view_free(struct record_view *view)
     record_view_init(view);
 }
 
-// Finds the index of `name`, or where to insert it. The entries have `size` bytes each, begin with
-// their names, and are sorted by them.
-static size_t find_index(const void *entries, size_t count, size_t size, const char *name,
-                         bool *found)
+size_t record_view_search(const void *entries, size_t count, size_t size, const char *name,
+                          bool *found)
 {
     size_t low = 0, high = count;
     *found = false;
@@ -56,7 +54,7 @@ static void *view_obtain(void **entries, size_t *count, size_t *capacity, size_t
                          const char *name)
 {
     bool found;
-    size_t index = find_index(*entries, *count, size, name, &found);
+    size_t index = record_view_search(*entries, *count, size, name, &found);
     if (found)
         return (char *)*entries + index * size;
     if (*count == *capacity) {
@@ -177,18 +175,19 @@ void record_view_remove(struct record_view *view, const struct record_key *key)
         return;
     record_free(key->kind, slot.record);
     memset(slot.record, 0, slot.size);
-    size_t index =
-        find_index(view->machines, view->machine_count, sizeof(*view->machines), key->name, &found);
+    size_t index = record_view_search(view->machines, view->machine_count, sizeof(*view->machines),
+                                      key->name, &found);
     const struct machine_entry *machine = found ? &view->machines[index] : NULL;
     if (machine && !machine->machine.mod && !machine->owner.mod && !machine->state.mod &&
         !machine->tombstone.mod)
         drop_entry(view->machines, &view->machine_count, sizeof(*view->machines), index);
-    index = find_index(view->hosts, view->host_count, sizeof(*view->hosts), key->name, &found);
+    index =
+        record_view_search(view->hosts, view->host_count, sizeof(*view->hosts), key->name, &found);
     const struct host_entry *host = found ? &view->hosts[index] : NULL;
     if (host && !host->host.mod && !host->status.mod && !host->renewal.mod && !host->copy.mod)
         drop_entry(view->hosts, &view->host_count, sizeof(*view->hosts), index);
-    index =
-        find_index(view->tenants, view->tenant_count, sizeof(*view->tenants), key->name, &found);
+    index = record_view_search(view->tenants, view->tenant_count, sizeof(*view->tenants), key->name,
+                               &found);
     if (found && !view->tenants[index].tenant.mod)
         drop_entry(view->tenants, &view->tenant_count, sizeof(*view->tenants), index);
 }
@@ -250,15 +249,16 @@ int record_view_copy_machine(struct record_view *to, const struct machine_entry 
 const struct host_entry *record_view_host(const struct record_view *view, const char *name)
 {
     bool found;
-    size_t index = find_index(view->hosts, view->host_count, sizeof(*view->hosts), name, &found);
+    size_t index =
+        record_view_search(view->hosts, view->host_count, sizeof(*view->hosts), name, &found);
     return found ? &view->hosts[index] : NULL;
 }
 
 const struct machine_entry *record_view_machine(const struct record_view *view, const char *uuid)
 {
     bool found;
-    size_t index =
-        find_index(view->machines, view->machine_count, sizeof(*view->machines), uuid, &found);
+    size_t index = record_view_search(view->machines, view->machine_count, sizeof(*view->machines),
+                                      uuid, &found);
     return found ? &view->machines[index] : NULL;
 }
 
@@ -266,15 +266,15 @@ const struct tenant_entry *record_view_tenant(const struct record_view *view, co
 {
     bool found;
     size_t index =
-        find_index(view->tenants, view->tenant_count, sizeof(*view->tenants), name, &found);
+        record_view_search(view->tenants, view->tenant_count, sizeof(*view->tenants), name, &found);
     return found ? &view->tenants[index] : NULL;
 }
 
 size_t record_view_machines_after(const struct record_view *view, const char *uuid)
 {
     bool found;
-    size_t index =
-        find_index(view->machines, view->machine_count, sizeof(*view->machines), uuid, &found);
+    size_t index = record_view_search(view->machines, view->machine_count, sizeof(*view->machines),
+                                      uuid, &found);
     return index + found;
 }
 

@@ -82,3 +82,8 @@ bool record_view_owner_is_gone(const struct record_view *view, const struct owne
 // settings, the renewal and both status records of the view.
 bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,
                            const struct host_entry *host);
+
+// Finds the index of `name`, or where to insert it. The entries have `size` bytes each, begin with
+// their names, and are sorted by them.
+size_t record_view_search(const void *entries, size_t count, size_t size, const char *name,
+                          bool *found);

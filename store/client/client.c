@@ -388,31 +388,52 @@ enum store_status store_client_send(struct store_client *client, enum protocol_r
     return status;
 }
 
-int store_client_watch(struct store_client *client, struct store_bytes prefix,
-                       struct store_bytes except, uint64_t from, uint8_t flags, struct error *err)
+int store_client_watch(struct store_client *client, const struct store_watch *watch,
+                       struct error *err)
 {
     uint8_t end[STORE_KEY_MAX];
     struct byte_writer body;
     struct byte_reader answer;
     byte_writer_init(&body);
-    byte_writer_blob(&body, prefix.data, prefix.length);
+    byte_writer_string(&body, watch->prefix);
     byte_writer_u8(&body, STORE_UNTIL);
-    byte_writer_blob(&body, end, store_prefix_end(prefix, end));
-    byte_writer_u64(&body, from);
-    byte_writer_u8(&body, flags | (except.length ? PROTOCOL_WATCH_EXCEPT : 0));
-    if (except.length)
-        byte_writer_blob(&body, except.data, except.length);
+    byte_writer_blob(&body, end, store_prefix_end(store_string(watch->prefix), end));
+    byte_writer_u64(&body, watch->from);
+    byte_writer_u8(&body, (watch->progress ? PROTOCOL_WATCH_PROGRESS : 0) |
+                              (watch->except ? PROTOCOL_WATCH_EXCEPT : 0) |
+                              (watch->lazy ? PROTOCOL_WATCH_LAZY : 0));
+    if (watch->except)
+        byte_writer_string(&body, watch->except);
+    if (watch->lazy)
+        byte_writer_string(&body, watch->lazy);
     enum store_status status = store_client_send(client, REQUEST_WATCH, &body, &answer, err);
-    return status == STORE_OK ? 0 : error_set(err, EAGAIN, "store: %s", store_status_text(status));
+    if (status == STORE_OK)
+        return 0;
+    return error_set(err, status == STORE_INVALID ? EINVAL : EAGAIN, "store: %s",
+                     store_status_text(status));
+}
+
+// Sends a request with the id of the last one, and doesn't wait for its answer.
+static void client_post(struct store_client *client, enum protocol_request kind, const void *body,
+                        size_t length)
+{
+    if (client->stream.fd >= 0 &&
+        client_send_request(client, kind, body, length, clock_monotonic_ns() + client->timeout))
+        client_disconnect(client); // store_client_next() reports it
 }
 
 void store_client_ask_progress(struct store_client *client, uint64_t revision)
 {
     uint8_t body[sizeof(revision)];
     bytes_put_u64(body, revision);
-    if (client->stream.fd >= 0 && client_send_request(client, REQUEST_PROGRESS, body, sizeof(body),
-                                                      clock_monotonic_ns() + client->timeout))
-        client_disconnect(client); // store_client_next() reports it
+    client_post(client, REQUEST_PROGRESS, body, sizeof(body));
+}
+
+void store_client_await_access(struct store_client *client, uint32_t sum)
+{
+    uint8_t body[sizeof(sum)];
+    bytes_put_u32(body, sum);
+    client_post(client, REQUEST_ACCESS_WAIT, body, sizeof(body));
 }
 
 int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,

@@ -43,12 +43,25 @@ enum store_status store_client_request(struct store_client *client, enum protoco
 enum store_status store_client_send(struct store_client *client, enum protocol_request kind,
                                     struct byte_writer *body, struct byte_reader *answer,
                                     struct error *err);
-// Asks for all changes of keys with this prefix since revision `from`, for store_client_next().
-// Leaves out those that begin with `except`, unless that is empty.
-int store_client_watch(struct store_client *client, struct store_bytes prefix,
-                       struct store_bytes except, uint64_t from, uint8_t flags, struct error *err);
+
+struct store_watch {
+    const char *prefix; // of the keys
+    const char *except; // a prefix of keys to leave out, or NULL
+    const char *lazy;   // a key for PROTOCOL_WATCH_LAZY, or NULL
+    uint64_t from;      // the first revision
+    bool progress;      // PROTOCOL_WATCH_PROGRESS
+};
+
+// Asks for changes, which store_client_next() returns. Returns 0, -EINVAL if the member doesn't
+// know such watches, or -EAGAIN.
+int store_client_watch(struct store_client *client, const struct store_watch *watch,
+                       struct error *err);
 // Asks the watch that was the last request to report when it is complete up to `revision`.
 void store_client_ask_progress(struct store_client *client, uint64_t revision);
+// Lets the socket become readable when REQUEST_ACCESS would have another answer than the one with
+// this checksum. With members of version 0.1.0, that happens at once. The next request skips what
+// has arrived.
+void store_client_await_access(struct store_client *client, uint32_t sum);
 
 // Executes a transaction. result->status has its status. The caller must free the result.
 int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,

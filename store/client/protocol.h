@@ -53,6 +53,7 @@ enum protocol_request {
     REQUEST_ACCESS = 22,
     REQUEST_HOST_RENEW = 23,
     REQUEST_PROGRESS = 24,
+    REQUEST_ACCESS_WAIT = 25,
     REQUEST_KINDS, // the number after the last one
 };
 
@@ -70,6 +71,9 @@ enum {
     // Without this flag, REQUEST_PROGRESS asks for one.
     PROTOCOL_WATCH_PROGRESS = 1,
     PROTOCOL_WATCH_EXCEPT = 2, // leave out keys with a prefix, which follows
+    // A key follows whose changes cause no frame. Each frame ends with its value if that has
+    // changed. Its deletion isn't reported.
+    PROTOCOL_WATCH_LAZY = 4,
 };
 
 enum { MEMBER_NAME_SIZE = 41, MEMBER_ADDRESS_SIZE = 280 };

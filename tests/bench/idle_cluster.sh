@@ -2,8 +2,10 @@
 # What an idle cluster costs: CPU time, disk writes and traffic of its ferryds, each in a network of its own, with
 # default settings:
 #   tests/bench/idle_cluster.sh HOSTS [SIMULATED [MACHINES [SECONDS]]]
-# HOSTS are real ferryds, SIMULATED are further hosts in one process (simulated_hosts.c), and MACHINES are stopped
-# ones. Needs root and network namespaces, no KVM, and `make build/tests/bench/simulated_hosts`.
+# HOSTS are real ferryds, SIMULATED are further client hosts (simulated_hosts.c), and MACHINES are stopped ones.
+# At the end, all simulated hosts lose their power, and come back: 32 at a time, or AT_ONCE=N.
+# MEMBERS=N makes client hosts of the real ones after the first N.
+# Needs root and network namespaces, no KVM, and `make build/tests/bench/simulated_hosts`.
 hosts=$1
 simulated=${2:-0}
 machines=${3:-0}
@@ -14,27 +16,40 @@ security=
 . "$(dirname "$0")/../cluster/hosts.sh"
 lease_times=
 election_times=
-hosts_start "$hosts" $((hosts < 7 ? (hosts - 1) / 2 * 2 + 1 : 7)) || exit 1
-
-if [ "$simulated" -gt 0 ]; then # they poll in the name of a client host
-    members=$((hosts + 1))
+first=${MEMBERS:-$hosts}
+hosts_start "$first" $((first < 7 ? (first - 1) / 2 * 2 + 1 : 7)) || exit 1
+store_addresses=$(addresses | command cut -d , -f 1-7)
+while [ "$members" -lt "$hosts" ]; do
+    members=$((members + 1))
     network_add "$members"
     host_boot "$members" --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
-    wait_until hosts_alive "$members"
-    addresses=$(on 1 cluster hosts --format json | jq -r '[.[] | select(.role != "client").address] | join(",")')
-    id=$(awk '$1 == "id" {print $2}' "$work/data$members/client-host")
-    hub "$build/tests/bench/simulated_hosts" "$simulated" "$addresses" "$id" "$work/data1/tls/host.pem" \
-        "$work/data1/tls/host.key" "$work/data1/tls/ca.pem" >"$work/simulated" &
-    simulator=$!
-    trap 'kill $simulator; hosts_cleanup' EXIT
-    until grep . "$work/simulated"; do
-        kill -0 "$simulator" || exit 1
+    wait_until hosts_alive "$members" || exit 1
+done
+
+# Powers the simulated hosts on, 1,000 in a process, and waits until all are at work.
+simulators=
+simulated_boot() { # BOOT-ID
+    : >"$work/simulated"
+    for first in $(seq 0 1000 $((simulated - 1))); do
+        ip netns exec "$net-hub" setsid "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
+            $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
+            >>"$work/simulated" 2>>"$work/simulated-log" &
+        simulators="$simulators $!"
+    done
+    until [ "$(wc -l <"$work/simulated")" = $(((simulated + 999) / 1000)) ]; do
+        kill -0 $simulators || { tail "$work/simulated-log" && exit 1; }
         sleep 1
     done
-fi
+}
+simulated_off() {
+    [ -z "$simulators" ] || kill -KILL $simulators
+    [ -z "$simulators" ] || wait $simulators 2>/dev/null
+    simulators=
+}
+trap 'simulated_off; hosts_cleanup' EXIT
 
-python3 - "$machines" >"$work/txns" <<'P'
-import json, sys, uuid
+python3 - "$machines" "$ferry" store txn --store "unix:$work/run1/.store.sock" --timeout 20s <<'P' || exit 1
+import json, subprocess, sys, uuid
 ops = []
 def put(key, value):
     ops.append({"put": key, "value": json.dumps(value)})
@@ -44,11 +59,10 @@ for i in range(int(sys.argv[1])):
     put("ferry/owners/" + u, {"v": 1, "stage": "none", "host": "", "incarnation": 0, "epoch": 1})
     put("ferry/states/" + u, {"v": 1, "state": "stopped", "host": "", "reason": "", "since_ms": 1, "restarts": 0})
 for i in range(0, len(ops), 100):
-    print(json.dumps({"then": ops[i:i + 100]}))
+    subprocess.run(sys.argv[2:], input=json.dumps({"then": ops[i:i + 100]}).encode(), stdout=subprocess.DEVNULL, check=True)
 P
-while read -r txn; do
-    printf '%s' "$txn" | "$ferry" store txn --store "unix:$work/data1/store.sock" --timeout 20s >/dev/null || exit 1
-done <"$work/txns"
+
+simulated_boot first
 
 # For each host: its role, and sums of CPU time (ns), bytes written to disk, received and sent.
 sample() {
@@ -62,15 +76,31 @@ sample() {
         i=$((i + 1))
     done
 }
+# What each host has used between two samples, divided by a number.
+report_use() { # DIVISOR UNIT
+    paste "$work/before" "$work/after" | awk -v s="$1" -v unit="$2" '
+        {n[$1]++; cpu[$1] += ($7 - $2) / 1e6 / s; disk[$1] += ($8 - $3) / s; rx[$1] += ($9 - $4) / s; tx[$1] += ($10 - $5) / s}
+        END {
+            for (role in n)
+                printf "%d %s: each %.2f ms of CPU time, %.0f bytes to disk, %.0f received, %.0f sent, %s\n", n[role],
+                    role, cpu[role] / n[role], disk[role] / n[role], rx[role] / n[role], tx[role] / n[role], unit
+        }'
+    echo "$(cat "$work"/log* | grep -c "is fenced") fences so far, load $(cat /proc/loadavg)"
+}
 sleep 10 # until the last host has joined for some time
 on 1 cluster hosts --format json >"$work/roles"
 sample >"$work/before"
 sleep "$seconds"
 sample >"$work/after"
-paste "$work/before" "$work/after" | awk -v s="$seconds" '
-    {n[$1]++; cpu[$1] += ($7 - $2) / 1e6 / s; disk[$1] += ($8 - $3) / s; rx[$1] += ($9 - $4) / s; tx[$1] += ($10 - $5) / s}
-    END {
-        for (role in n)
-            printf "%d %s: each %.1f ms of CPU time, %.0f bytes to disk, %.0f received, %.0f sent, a second\n", n[role],
-                role, cpu[role] / n[role], disk[role] / n[role], rx[role] / n[role], tx[role] / n[role]
-    }'
+report_use "$seconds" "a second"
+[ "$simulated" -gt 0 ] || exit 0
+
+simulated_off
+until hosts_alive "$hosts"; do
+    sleep 2
+done
+sample >"$work/before"
+simulated_boot second
+sample >"$work/after"
+cat "$work/simulated"
+report_use 1 "until they were back"

@@ -1,149 +1,292 @@
-// Many hosts without machines, in one process. Each renews its lease, follows the records and polls
-// the leader as ferryd does on a client host, with the same code and connections of its own.
+// Many client hosts without machines, in one process. Each joins the cluster, renews its lease,
+// follows the records and polls the leader. It does so with ferryd's code, and with a certificate
+// and connections of its own.
 //
-//   simulated_hosts HOSTS ADDRESSES ID [CERTIFICATE KEY CA]
+//   simulated_hosts DIRECTORY FIRST COUNT BOOT-ID ADDRESSES TLS-DIRECTORY
 //
-// ID is that of a client host that has joined. All of them poll in its name. Prints when all have
-// their leases, and then runs until it is killed.
+// The hosts have the numbers from FIRST on, and keep their data in DIRECTORY. TLS-DIRECTORY is that
+// of a member, and is needed for tokens. Prints a line when all have their leases and the records,
+// and then runs until it is killed.
+//
+// Only 32 hosts are starting at a time, or AT_ONCE of the environment. They share this computer's
+// CPUs, so with too many of them no TLS handshake would end in time.
+#include <poll.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "cluster/agent/host_lease.h"
+#include "cluster/records/shared_view.h"
+#include "ferryd/client_host_poll.h"
+#include "store/client/store_admin.h"
 
-struct simulated_host {
-    char name[32], data[64], identity[UUID_TEXT_SIZE];
-    struct host_lease lease;
-    pthread_t follower;
+enum { BUSY_MS = 200, POLL_MS = 1000 }; // as in ferryd
+enum { FILE_SIZE = 512, JOINS_AT_ONCE = 15, STARTS_AT_ONCE = 32 };
+
+struct simulated_tls {
+    char certificate[FILE_SIZE], key[FILE_SIZE], ca[FILE_SIZE];
 };
 
-static struct record_client records = {.timeout_ns = 5 * NSEC_PER_SEC, .without_renewals = true};
-static uint64_t client_host;
+struct simulated_host {
+    char name[32], data[FILE_SIZE / 2], identity[UUID_TEXT_SIZE];
+    struct simulated_tls tls;
+    struct member_options options;
+    struct record_client records;
+    struct client_host_poll poll;
+    struct shared_view shared;
+    struct host_lease lease;
+    pthread_t thread;
+    atomic_bool has_view;
+};
 
-static void simulated_poll(struct store_client *client)
+// ---- in place of the decoding ----
+
+// One process can't hold a thousand views. So the hosts receive all records, but drop those of
+// hosts and machines. The linker leads the calls here.
+// NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp)
+__typeof__(record_decode) __real_record_decode, __wrap_record_decode;
+__typeof__(record_view_add) __real_record_view_add, __wrap_record_view_add;
+
+static _Thread_local bool skips; // this thread keeps a view
+
+int __wrap_record_decode(enum record_kind kind, struct store_bytes bytes, union record_value *value,
+                         struct error *err)
 {
-    struct byte_writer body;
-    struct byte_reader answer;
-    struct error err;
-    byte_writer_init(&body);
-    byte_writer_u64(&body, client_host);
-    byte_writer_u32(&body, 0);
-    store_client_send(client, REQUEST_ACCESS, &body, &answer, &err);
+    return skips && kind != RECORD_SETTINGS ? 0 : __real_record_decode(kind, bytes, value, err);
 }
 
-// Reads everything once, and then only changes.
-static void *simulated_follow(void *opaque)
+int __wrap_record_view_add(struct record_view *view, struct record *record)
 {
-    struct record_client own = records;
-    struct record_view view;
-    struct store_client *watch = NULL;
-    struct byte_reader payload;
-    struct error err;
-    uint16_t type;
+    skips = true; // the settings come first
+    return record->key.kind == RECORD_SETTINGS ? __real_record_view_add(view, record) : 0;
+}
+// NOLINTEND(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp)
+
+// ---- a host ----
+
+static struct record_client simulated_records(struct simulated_tls *tls, const char *directory,
+                                              const char *addresses)
+{
+    snprintf(tls->certificate, FILE_SIZE, "%s/host.pem", directory);
+    snprintf(tls->key, FILE_SIZE, "%s/host.key", directory);
+    snprintf(tls->ca, FILE_SIZE, "%s/ca.pem", directory);
+    return (struct record_client){.local = addresses,
+                                  .certificate = tls->certificate,
+                                  .key = tls->key,
+                                  .ca = tls->ca,
+                                  .timeout_ns = 2 * NSEC_PER_SEC};
+}
+
+static int simulated_join(struct simulated_host *host, struct record_client *member,
+                          struct error *err)
+{
+    char token[STORE_TOKEN_SIZE], join[FILE_SIZE];
+    struct member_options options = host->options;
+    struct change change;
+    uint64_t revision;
+    change_clear(&change);
+    change_put(&change, RECORD_HOST, host->name)->host =
+        (struct host_record){.client = true, .cpus = 4, .memory = 1 << 30};
+    enum store_status status =
+        record_client_revision(member, &revision, err)
+            ? STORE_UNKNOWN
+            : store_admin_token(member->client, 3600, member->ca, token, err);
+    if (status != STORE_OK)
+        return error_set(err, EAGAIN, "no token: %s", store_status_text(status));
+    snprintf(join, sizeof(join), "%s@%.*s", token, (int)strcspn(member->local, ","), member->local);
+    options.join = join;
+    int r = member_prepare(&options, err);
+    if (!r && record_client_commit(member, &change, &revision, err) != CHANGE_COMMITTED)
+        r = error_prefix(err, "its record");
+    return r;
+}
+
+static int simulated_prepare(struct simulated_host *host, const char *directory, unsigned number,
+                             struct record_client *member, struct error *err)
+{
+    char tls[FILE_SIZE - 16];
+    struct member_options *o = &host->options;
+    snprintf(host->name, sizeof(host->name), "simulated%u", number);
+    snprintf(host->data, sizeof(host->data), "%s/%u", directory, number);
+    snprintf(host->identity, sizeof(host->identity), "00000000-0000-4000-8000-%012x", number);
+    snprintf(tls, sizeof(tls), "%s/tls", host->data);
+    host->records = simulated_records(&host->tls, tls, member->local);
+    member_options_default(o);
+    o->directory = host->data;
+    o->name = host->name;
+    o->listen_client[o->listen_client_count++] = "192.0.2.1:7001";
+    o->desired_role = DESIRED_ROLE_CLIENT;
+    o->own_tls = true;
+    int r = client_host_file_exists(host->data) ? 0 : simulated_join(host, member, err);
+    o->tls_certificate = host->tls.certificate;
+    o->tls_key = host->tls.key;
+    o->tls_ca = host->tls.ca;
+    host->poll.options = o;
+    return r ? r : client_host_file_load(&host->poll.file, host->data, err);
+}
+
+// Polls the leader, and waits until the next poll is due.
+static void simulated_poll(struct client_host_poll *asking)
+{
+    client_host_poll(asking);
+    if (asking->has_lists)
+        asking->known = asking->lists.sum;
+    usleep(POLL_MS * 1000);
+    if (asking->awaits)
+        poll(&(struct pollfd){.fd = store_client_descriptor(asking->client), .events = POLLIN}, 1,
+             CLIENT_HOST_IDLE_SECONDS * 1000 - POLL_MS);
+}
+
+// Does what the main thread and the agent of an idle ferryd do.
+static void *simulated_main(void *opaque)
+{
+    struct simulated_host *host = opaque;
+    struct record_client own = host->records;
     for (;;) {
-        record_view_init(&view);
-        int r = record_client_read(&own, &view, &err);
-        if (!r)
-            r = record_client_watch(&own, view.revision + 1, &watch, &err);
-        record_view_free(&view);
-        for (uint64_t polled = 0; !r;) {
-            uint64_t now = clock_monotonic_ns();
-            if (now - polled >= NSEC_PER_SEC) {
-                polled = now;
-                simulated_poll(own.client);
-            }
-            r = store_client_next(watch, NSEC_PER_SEC / 2, &type, &payload, &err);
-            r = r == -ETIMEDOUT ? 0 : r;
+        struct record_view view = {0};
+        struct error err;
+        host->has_view = shared_view_begin(&host->shared, &own, &view, &err) == 0;
+        if (host->has_view) {
+            shared_view_end(&host->shared);
+            simulated_poll(&host->poll);
+        } else {
+            usleep(BUSY_MS * 1000);
         }
-        store_client_destroy(watch);
-        watch = NULL;
-        usleep(200000);
     }
     return NULL;
 }
 
-static void simulated_start(struct simulated_host *host, unsigned number, const char *directory,
-                            const struct settings_record *settings)
+static int simulated_start(struct simulated_host *host, const char *boot_id,
+                           const struct settings_record *settings, struct error *err)
 {
-    struct error err;
-    struct uuid uuid;
-    struct change change;
-    uint64_t revision;
-    struct record_client own = records;
-    uuid_generate_random(&uuid);
-    uuid_format(&uuid, host->identity);
-    snprintf(host->name, sizeof(host->name), "simulated%u", number);
-    snprintf(host->data, sizeof(host->data), "%s/%u", directory, number);
-    mkdir(host->data, 0700);
+    struct record_client viewing = host->records;
+    viewing.without_renewals = true;
     host->lease = (struct host_lease){.host = host->name,
                                       .identity = host->identity,
-                                      .boot_id = host->identity,
+                                      .boot_id = boot_id,
                                       .data = host->data,
-                                      .address = "192.0.2.1:7001",
-                                      .records = records,
+                                      .address = host->options.listen_client[0],
+                                      .records = host->records,
                                       .settings = *settings};
-    change_clear(&change);
-    struct host_record *record = &change_put(&change, RECORD_HOST, host->name)->host;
-    *record = (struct host_record){.client = true, .cpus = 4, .memory = 1 << 30};
-    if (record_client_commit(&own, &change, &revision, &err) != CHANGE_COMMITTED ||
-        host_lease_start(&host->lease, &err) ||
-        pthread_create(&host->follower, NULL, simulated_follow, NULL))
-        fprintf(stderr, "%s: %s\n", host->name, err.message);
-    record_client_close(&own);
+    int r = shared_view_start(&host->shared, &viewing, err);
+    if (!r)
+        r = host_lease_start(&host->lease, err);
+    if (!r && pthread_create(&host->thread, NULL, simulated_main, host))
+        r = error_set(err, EAGAIN, "no thread");
+    return r;
 }
 
-static unsigned simulated_count_alive(struct simulated_host *hosts, unsigned count)
+// ---- all of them ----
+
+static void simulated_fail(const struct error *err)
 {
-    unsigned alive = 0;
-    for (unsigned i = 0; i < count; i++) {
-        char trouble[RECORD_TEXT_SIZE];
-        struct agent_self self;
-        host_lease_self(&hosts[i].lease, &self, trouble);
-        alive += self.incarnation && !self.over && clock_boottime_ns() < self.deadline;
+    fprintf(stderr, "simulated_hosts: %s\n", err->message);
+    _exit(1);
+}
+
+// A join mostly waits for disks, so several threads do that.
+struct simulated_joins {
+    struct simulated_host *hosts;
+    const char *directory;
+    const struct record_client *member;
+    unsigned first, count;
+    atomic_uint next;
+};
+
+static void *simulated_join_main(void *opaque)
+{
+    struct simulated_joins *joins = opaque;
+    struct record_client member = *joins->member;
+    struct error err = {0};
+    for (unsigned i; (i = joins->next++) < joins->count;)
+        if (simulated_prepare(&joins->hosts[i], joins->directory, joins->first + i, &member, &err))
+            simulated_fail(&err);
+    record_client_close(&member);
+    return NULL;
+}
+
+static void simulated_join_all(struct simulated_joins *joins)
+{
+    pthread_t threads[JOINS_AT_ONCE];
+    unsigned count = 0;
+    while (count < JOINS_AT_ONCE &&
+           !pthread_create(&threads[count], NULL, simulated_join_main, joins))
+        count++;
+    simulated_join_main(joins);
+    while (count)
+        pthread_join(threads[--count], NULL);
+}
+
+static bool simulated_has_lease(struct simulated_host *host)
+{
+    char trouble[RECORD_TEXT_SIZE];
+    struct agent_self self;
+    host_lease_self(&host->lease, &self, trouble);
+    return self.incarnation && !self.over && clock_boottime_ns() < self.deadline;
+}
+
+// Counts the hosts that have no lease or not the records.
+static unsigned simulated_count_starting(struct simulated_host *hosts, unsigned count)
+{
+    unsigned starting = 0;
+    for (unsigned i = 0; i < count; i++)
+        starting += !hosts[i].has_view || !simulated_has_lease(&hosts[i]);
+    return starting;
+}
+
+static void simulated_start_all(struct simulated_host *hosts, unsigned count, const char *boot_id,
+                                const struct settings_record *settings)
+{
+    const char *given = getenv("AT_ONCE");
+    unsigned at_once = given ? (unsigned)strtoul(given, NULL, 10) : STARTS_AT_ONCE;
+    uint64_t began = clock_monotonic_ns();
+    struct error err = {0};
+    for (unsigned started = 0, starting = 0; started < count || starting;) {
+        for (; started < count && starting < at_once; started++, starting++)
+            if (simulated_start(&hosts[started], boot_id, settings, &err))
+                simulated_fail(&err);
+        usleep(100000);
+        starting = simulated_count_starting(hosts, started);
+        fprintf(stderr, "after %lu s, %u hosts are at work\n",
+                (clock_monotonic_ns() - began) / NSEC_PER_SEC, started - starting);
     }
-    return alive;
+    printf("%u hosts have a lease and the records after %lu s\n", count,
+           (clock_monotonic_ns() - began) / NSEC_PER_SEC);
+    fflush(stdout);
 }
 
 int main(int argc, char **argv)
 {
-    char directory[] = "/tmp/ferry-simulated-XXXXXX";
+    struct simulated_tls tls;
     struct record settings;
-    struct error err;
-    if ((argc != 4 && argc != 7) || !mkdtemp(directory)) {
-        fprintf(stderr, "usage: simulated_hosts HOSTS ADDRESSES ID [CERTIFICATE KEY CA]\n");
+    struct rlimit files;
+    struct error err = {0};
+    if (argc != 7 || getrlimit(RLIMIT_NOFILE, &files)) {
+        fprintf(stderr,
+                "usage: simulated_hosts DIRECTORY FIRST COUNT BOOT-ID ADDRESSES TLS-DIRECTORY\n");
         return 2;
     }
-    unsigned count = (unsigned)strtoul(argv[1], NULL, 10);
-    records.local = argv[2];
-    client_host = strtoull(argv[3], NULL, 16);
-    records.certificate = argc > 4 ? argv[4] : NULL;
-    records.key = argc > 4 ? argv[5] : NULL;
-    records.ca = argc > 4 ? argv[6] : NULL;
-    struct record_client own = records;
+    signal(SIGPIPE, SIG_IGN);
+    files.rlim_cur = files.rlim_max;
+    setrlimit(RLIMIT_NOFILE, &files);
+    mkdir(argv[1], 0700);
+    unsigned first = (unsigned)strtoul(argv[2], NULL, 10);
+    unsigned count = (unsigned)strtoul(argv[3], NULL, 10);
+    struct record_client member = simulated_records(&tls, argv[6], argv[5]);
+    member.timeout_ns = 30 * NSEC_PER_SEC;
     struct simulated_host *hosts = calloc(count, sizeof(*hosts));
-    if (!hosts || record_client_get(&own, RECORD_SETTINGS, "", &settings, &err)) {
-        fprintf(stderr, "simulated_hosts: %s\n", hosts ? err.message : "out of memory");
-        return 1;
-    }
-    uint64_t began = clock_monotonic_ns();
-    for (unsigned i = 0; i < count; i++)
-        simulated_start(&hosts[i], i, directory, &settings.value.settings);
-    unsigned alive = 0;
-    while ((alive = simulated_count_alive(hosts, count)) < count) {
-        fprintf(stderr, "%u of %u hosts have a lease after %lu s\n", alive, count,
-                (clock_monotonic_ns() - began) / NSEC_PER_SEC);
-        sleep(2);
-    }
-    printf("%u hosts have a lease after %lu s\n", count,
-           (clock_monotonic_ns() - began) / NSEC_PER_SEC);
-    fflush(stdout);
-    for (;;) {
-        sleep(5);
-        alive = simulated_count_alive(hosts, count);
-        if (alive < count)
-            fprintf(stderr, "%u of %u hosts have a lease\n", alive, count);
-    }
+    int r = hosts ? record_client_get(&member, RECORD_SETTINGS, "", &settings, &err)
+                  : error_set(&err, ENOMEM, "out of memory");
+    if (r)
+        simulated_fail(&err);
+    record_client_close(&member);
+    simulated_join_all(&(struct simulated_joins){hosts, argv[1], &member, first, count, 0});
+    simulated_start_all(hosts, count, argv[4], &settings.value.settings);
+    for (;;)
+        pause();
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Many connections at once to a ferryd, without a certificate.
+"""Many connections at once to a ferryd, without a certificate or with that of a host.
 
-    crowd.py HOST:PORT COUNT [--tls] [--frame BYTES] [--head TEXT [--body BYTES]] [--from ADDRESS]... [--endless]
+    crowd.py HOST:PORT COUNT [--tls [--host DIRECTORY]] [--frame BYTES] [--head TEXT [--body BYTES]] [--from ADDRESS]... [--endless]
 
 Each sends the header of a frame of BYTES and all of it but the end; or the head of an HTTP request (lines of TEXT), and
 then BYTES of its body; or nothing. They come from the addresses in turn. Prints "ready", and keeps the connections until
@@ -20,6 +20,7 @@ parser = argparse.ArgumentParser()
 parser.add_argument("address")
 parser.add_argument("count", type=int)
 parser.add_argument("--tls", action="store_true")
+parser.add_argument("--host")
 parser.add_argument("--frame", type=int, default=0)
 parser.add_argument("--head")
 parser.add_argument("--body", type=int, default=0)
@@ -32,6 +33,8 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 context.check_hostname = False
 context.verify_mode = ssl.CERT_NONE
+if args.host:
+    context.load_cert_chain(f"{args.host}/host.pem", f"{args.host}/host.key")
 host, port = args.address.rsplit(":", 1)
 head = args.head.replace("\n", "\r\n").encode() + b"\r\n\r\n" if args.head else b""
 kept = []

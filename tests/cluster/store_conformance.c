@@ -464,8 +464,9 @@ static bool follow(const char *where, const char *prefix, uint64_t from, uint64_
     events->through = from - 1;
     events->status = STORE_OK;
     while (fine && events->status == STORE_OK && events->through < until) {
-        fine = store_client_watch(watching, store_string(prefix), (struct store_bytes){0},
-                                  events->through + 1, PROTOCOL_WATCH_PROGRESS, &err) == 0;
+        const struct store_watch watch = {
+            .prefix = prefix, .from = events->through + 1, .progress = true};
+        fine = store_client_watch(watching, &watch, &err) == 0;
         for (unsigned taken = 0; fine && events->status == STORE_OK && events->through < until &&
                                  (!frames || taken < frames);) {
             struct byte_reader payload;
@@ -524,8 +525,9 @@ static bool test_watch_with_exceptions(void)
         struct store_client *watching = open_client(members[m], true);
         struct byte_reader payload;
         uint16_t type;
-        int r = store_client_watch(watching, store_string("t/x/"), store_string("t/x/quiet/"),
-                                   first, 0, &err);
+        int r = store_client_watch(
+            watching,
+            &(struct store_watch){.prefix = "t/x/", .except = "t/x/quiet/", .from = first}, &err);
         events = (struct events){.through = first - 1};
         store_client_ask_progress(watching, last);
         while (!r && events.through < last) {
@@ -536,6 +538,34 @@ static bool test_watch_with_exceptions(void)
         store_client_destroy(watching);
         EXPECT(!r && events.count == 1 && strstr(events.list[0], "put t/x/a=1"));
     }
+    return true;
+}
+
+// Changes of the lazy key cause no frame. Its last value comes with the next one, and only once.
+static bool test_watch_with_a_lazy_key(void)
+{
+    static struct events events;
+    struct error err = {0};
+    struct store_client *watching = open_client(members[0], true);
+    struct byte_reader payload;
+    uint16_t type;
+    uint64_t first = put("t/l/lazy", "1");
+    const struct store_watch watch = {.prefix = "t/l/", .lazy = "t/l/lazy", .from = first};
+    int r = store_client_watch(watching, &watch, &err);
+    events = (struct events){.through = first - 1};
+    for (int i = 0; i < 3 && !r; i++) {
+        if (i != 1)
+            put("t/l/lazy", i ? "3" : "2");
+        uint64_t last = put(i < 2 ? "t/l/other" : "t/m", "x");
+        if (i == 2)
+            store_client_ask_progress(watching, last);
+        r = store_client_next(watching, 60 * NSEC_PER_SEC, &type, &payload, &err);
+        if (!r && (!take_events(&events, &payload) || events.through < last))
+            r = -EBADMSG;
+    }
+    store_client_destroy(watching);
+    EXPECT(!r && events.count == 4 && strstr(events.list[1], "put t/l/lazy=2") &&
+           strstr(events.list[2], "put t/l/other=x") && strstr(events.list[3], "put t/l/lazy=3"));
     return true;
 }
 
@@ -663,6 +693,7 @@ static const struct {
     {"reads are linearizable at each member", test_linearizable_reads},
     {"a watch delivers each change once and in order", test_watch},
     {"a watch leaves out what it was asked to", test_watch_with_exceptions},
+    {"a lazy key comes with other frames", test_watch_with_a_lazy_key},
     {"a watch is complete when its connection ends all the time", test_reconnects},
     {"after a compaction it names the oldest revision", test_compaction},
 };

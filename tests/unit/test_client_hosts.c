@@ -118,8 +118,8 @@ END_TEST
 START_TEST(it_asks_nothing_else)
 {
     static const enum protocol_request good[] = {
-        REQUEST_TXN,    REQUEST_WATCH,   REQUEST_WATCH_CANCEL, REQUEST_PROGRESS,
-        REQUEST_STATUS, REQUEST_MEMBERS, REQUEST_ACCESS,       REQUEST_HOST_RENEW};
+        REQUEST_TXN,     REQUEST_WATCH,  REQUEST_WATCH_CANCEL, REQUEST_PROGRESS,   REQUEST_STATUS,
+        REQUEST_MEMBERS, REQUEST_ACCESS, REQUEST_HOST_RENEW,   REQUEST_ACCESS_WAIT};
     for (int kind = 0; kind < 64; kind++) {
         bool expected = false;
         for (size_t i = 0; i < sizeof(good) / sizeof(good[0]); i++)

@@ -16,6 +16,8 @@ static struct {
     atomic_ulong newest, shown; // the present revision, and the one that reads show
     atomic_bool fails;          // reads end with an error, after a part
     atomic_bool watch_fails;
+    atomic_bool watch_hangs, watch_ends; // only the present one
+    atomic_uint reads, generation;
     int watch;          // readable after a change
     atomic_ulong asked; // the watch has to report this revision
     // For the thread of the view.
@@ -47,9 +49,18 @@ int record_client_read(struct record_client *records, struct record_view *view, 
     uint64_t shown = store.shown;
     struct store_key_value kv = owner_at(shown, key);
     record_view_clear(view);
+    store.reads++;
+    view->settings.generation = store.generation;
     view->revision = shown;
     ck_assert_int_eq(record_view_take(view, &kv, err), 0);
     return store.fails ? error_set(err, EAGAIN, "no answer") : 0;
+}
+
+int record_client_get(struct record_client *records, enum record_kind kind, const char *name,
+                      struct record *record, struct error *err)
+{
+    *record = (struct record){.value.settings.generation = store.generation};
+    return 0;
 }
 
 int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err)
@@ -63,6 +74,7 @@ int record_client_watch(const struct record_client *records, uint64_t from,
 {
     *client = (struct store_client *)&store;
     store.sent = from - 1;
+    store.watch_hangs = store.watch_ends = false;
     return 0;
 }
 
@@ -111,8 +123,10 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
                       struct byte_reader *payload, struct error *err)
 {
     char key[RECORD_KEY_SIZE];
-    if (store.watch_fails)
+    if (store.watch_fails || store.watch_ends)
         return -ECONNRESET;
+    if (store.watch_hangs)
+        return -ETIMEDOUT;
     if (store.sent >= store.newest && store.sent >= store.asked)
         return -ETIMEDOUT;
     if (store.sent >= store.newest) {
@@ -215,8 +229,7 @@ START_TEST(test_changes_wake_their_followers)
 }
 END_TEST
 
-// Other hosts renew their leases meanwhile, which the watch doesn't bring.
-START_TEST(test_a_view_without_renewals)
+static void become_client_host(void)
 {
     struct record_client records = {.without_renewals = true};
     struct error err;
@@ -225,6 +238,51 @@ START_TEST(test_a_view_without_renewals)
     memset(&last, 0, sizeof(last));
     ck_assert_int_eq(shared_view_start(&shared, &records, &err), 0);
     ck_assert_int_eq(read_machine(), 12);
+    store.reads = 0;
+}
+
+static void await_machine(long revision)
+{
+    long found;
+    while ((found = read_machine()) == -EBUSY)
+        ;
+    ck_assert_int_eq(found, revision);
+}
+
+START_TEST(test_a_client_host_goes_on_with_its_view)
+{
+    become_client_host();
+    store.watch_ends = true;
+    store.shown = 14;
+    change_until(14);
+    await_machine(14);
+    ck_assert_uint_eq(store.reads, 0);
+    // But not in a store that was restored.
+    store.generation++;
+    store.watch_ends = true;
+    store.shown = 16;
+    change_until(16);
+    await_machine(16);
+    ck_assert_uint_eq(store.reads, 1);
+}
+END_TEST
+
+START_TEST(test_a_silent_watch_is_replaced)
+{
+    become_client_host();
+    store.watch_hangs = true;
+    store.shown = 14;
+    change_until(14);
+    await_machine(14);
+}
+END_TEST
+
+// Other hosts renew their leases meanwhile, which the watch doesn't bring.
+START_TEST(test_a_view_without_renewals)
+{
+    struct record_client records = {0};
+    struct error err;
+    become_client_host();
     store.shown = 20;
     ck_assert_int_eq(shared_view_begin(&shared, &records, &last, &err), 0);
     ck_assert_uint_eq(last.revision, 20);
@@ -242,6 +300,9 @@ int main(void)
     tcase_add_test(tests, test_an_own_change);
     tcase_add_test(tests, test_changes_wake_their_followers);
     tcase_add_test(tests, test_a_view_without_renewals);
+    tcase_add_test(tests, test_a_client_host_goes_on_with_its_view);
+    tcase_add_test(tests, test_a_silent_watch_is_replaced);
+    tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -1,0 +1,343 @@
+// The watches of clients.
+#include <stdlib.h>
+#include <string.h>
+
+#include "cluster/member/backend.h"
+#include "cluster/member/client_hosts.h"
+#include "cluster/member/member_clients_internal.h"
+#include "cluster/member/subject.h"
+
+enum {
+    WATCHES_MAX = 4096, // of one client
+    // Election timeouts without a leader until watches are ended. Their clients then try another
+    // member.
+    LEADERLESS_ELECTIONS = 2,
+    EVENTS_BYTES = 256 << 10,
+    EVENTS_HEAD_MAX = 64,
+};
+
+struct watch {
+    LIST_ENTRY(watch) link, member_link; // in the lists of its client and of the member
+    struct request request;
+    uint64_t next;     // the first revision that was not delivered
+    bool progress;     // also report progress when there were no changes
+    uint64_t asked;    // the client waits until the watch has reported this revision
+    uint64_t reported; // the last revision reported as progress
+    enum store_span span;
+    struct store_bytes key, end, except, lazy; // point to memory behind this struct
+    uint64_t lazy_next; // the first revision of the lazy key that was not delivered
+};
+
+static size_t watch_size(const struct watch *watch)
+{
+    return sizeof(*watch) + watch->key.length + watch->end.length + watch->except.length +
+           watch->lazy.length;
+}
+
+static void watch_free(struct watch *watch)
+{
+    struct client *client = watch->request.client;
+    client->watch_count--;
+    client->watch_bytes -= watch_size(watch);
+    client->member->clients->waiting_bytes -= watch_size(watch);
+    LIST_REMOVE(watch, link);
+    LIST_REMOVE(watch, member_link);
+    free(watch);
+}
+
+static bool watch_sees(const struct watch *watch, struct store_bytes key)
+{
+    if (key.data[0] == 0)
+        return false; // keys that are reserved for the cluster
+    if (watch->except.length && key.length >= watch->except.length &&
+        memcmp(key.data, watch->except.data, watch->except.length) == 0)
+        return false;
+    if (watch->span == STORE_ONE)
+        return store_bytes_equal(key, watch->key);
+    if (store_bytes_compare(key, watch->key) < 0)
+        return false;
+    return watch->span == STORE_REST || store_bytes_compare(key, watch->end) < 0;
+}
+
+static void encode_event(struct byte_writer *w, const struct mvcc_key *key,
+                         const struct mvcc_version *version)
+{
+    struct store_key_value kv = {
+        .key = key->key,
+        .value = {version->value, version->length},
+        .create_revision = version->create,
+        .mod_revision = version->mod,
+        .version = version->version,
+        .lease = version->lease,
+    };
+    byte_writer_u8(w, version->value ? STORE_PUT : STORE_DELETE);
+    store_key_value_encode(w, &kv);
+}
+
+static void send_events(struct watch *watch, enum store_status status, uint64_t through,
+                        uint32_t count, const void *events, size_t length)
+{
+    struct byte_writer head;
+    uint8_t buffer[EVENTS_HEAD_MAX];
+    struct client *client = watch->request.client;
+    struct mvcc *mvcc = &client->member->state_machine->mvcc;
+    byte_writer_init_fixed(&head, buffer, sizeof(buffer));
+    byte_writer_u64(&head, watch->request.id);
+    // The state at a compacted revision can still be read, but its changes are gone.
+    uint64_t oldest = watch->next > mvcc->compacted ? watch->next : mvcc->compacted + 1;
+    store_answer_status(&head, status, through, oldest);
+    byte_writer_u32(&head, count);
+    client->member->clients->queued_bytes += length;
+    member_client_attend(client);
+    connection_send2(client->connection, PROTOCOL_EVENTS, head.data, head.length, events, length);
+}
+
+// Adds the lazy key as it is at `revision`, if the client doesn't have that. Returns the number of
+// added events.
+static uint32_t watch_add_lazy(const struct watch *watch, const struct mvcc *mvcc,
+                               uint64_t revision, struct byte_writer *w)
+{
+    const struct mvcc_key *key = watch->lazy.length ? mvcc_find(mvcc, watch->lazy) : NULL;
+    const struct mvcc_version *version = key ? mvcc_at(key, revision) : NULL;
+    if (!version || version->mod < watch->lazy_next)
+        return 0;
+    encode_event(w, key, version);
+    return 1;
+}
+
+// Writes the events of whole revisions from number `*at` on, as many as a frame should have.
+// Returns their number, and sets `*through` to the last revision.
+static uint32_t watch_collect(const struct watch *watch, const struct mvcc *mvcc, size_t *at,
+                              uint64_t *through, struct byte_writer *w)
+{
+    uint32_t count = 0;
+    for (; *at < mvcc->event_count; ++*at) {
+        const struct mvcc_event *event = mvcc_event_at(mvcc, *at);
+        if (event->revision != *through && w->length > EVENTS_BYTES)
+            break;
+        *through = event->revision;
+        if (watch_sees(watch, event->key->key) &&
+            !store_bytes_equal(event->key->key, watch->lazy)) {
+            encode_event(w, event->key, mvcc_version_of(event->key, event->revision));
+            count++;
+        }
+    }
+    return count;
+}
+
+static bool watch_has_to_report(const struct watch *watch, uint64_t revision)
+{
+    bool asked = watch->reported < watch->asked && watch->asked <= revision;
+    return (asked || watch->progress) && watch->reported < revision;
+}
+
+// Sends events while the client has capacity for them, always whole revisions. Returns false if the
+// watch has ended.
+static bool serve_watch(struct watch *watch)
+{
+    struct client *client = watch->request.client;
+    struct mvcc *mvcc = &client->member->state_machine->mvcc;
+    struct byte_writer *w = &client->member->frame;
+
+    if (watch->next <= mvcc->compacted) {
+        send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
+        return false;
+    }
+    size_t at = mvcc_event_find(mvcc, watch->next);
+    while (at < mvcc->event_count || watch_has_to_report(watch, mvcc->revision)) {
+        uint64_t through = watch->next - 1;
+        if (at < mvcc->event_count && !member_client_has_capacity(client))
+            break;
+        byte_writer_reset(w);
+        uint32_t count = watch_collect(watch, mvcc, &at, &through, w);
+        bool reports = !count && watch_has_to_report(watch, mvcc->revision);
+        if (reports)
+            through = mvcc->revision;
+        if (count || reports)
+            count += watch_add_lazy(watch, mvcc, through, w);
+        if (w->failed)
+            break;
+        watch->next = through + 1;
+        // All events of a revision are sent together, but a revision that deletes a range can be of
+        // any size. If it is too large, the client gets the same answer as after a compaction: it
+        // reads the state and watches from there.
+        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX) {
+            send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
+            return false;
+        }
+        if (count || reports) {
+            send_events(watch, STORE_OK, through, count, w->data, w->length);
+            watch->reported = through;
+            watch->lazy_next = through + 1;
+        }
+    }
+    if (mvcc_event_find(mvcc, watch->next) < mvcc->event_count ||
+        watch_has_to_report(watch, mvcc->revision)) {
+        client->lags = true;
+        member_client_attend(client);
+    }
+    return true;
+}
+
+// Copies a key to `*at`, the memory behind a watch.
+static void watch_keep(struct store_bytes *key, uint8_t **at)
+{
+    if (key->length)
+        memcpy(*at, key->data, key->length);
+    key->data = *at;
+    *at += key->length;
+}
+
+enum store_status member_request_watch(struct member *member, const struct request *request,
+                                       struct byte_reader *body)
+{
+    struct client *client = request->client;
+    struct watch wanted = {.request = *request};
+    wanted.key.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.key.length);
+    wanted.span = (enum store_span)byte_reader_u8(body);
+    wanted.end.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.end.length);
+    uint64_t from = byte_reader_u64(body);
+    uint8_t flags = byte_reader_left(body) ? byte_reader_u8(body) : 0;
+    if (flags & PROTOCOL_WATCH_EXCEPT)
+        wanted.except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.except.length);
+    if (flags & PROTOCOL_WATCH_LAZY)
+        wanted.lazy.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.lazy.length);
+    if (body->failed || byte_reader_left(body) || wanted.span > STORE_REST ||
+        (flags & ~(PROTOCOL_WATCH_PROGRESS | PROTOCOL_WATCH_EXCEPT | PROTOCOL_WATCH_LAZY)) ||
+        (wanted.lazy.length && !watch_sees(&wanted, wanted.lazy)))
+        return STORE_INVALID;
+    const struct tls_subject *subject = member_client_subject(client);
+    if (subject && subject_is_client_host(subject) &&
+        !client_host_may_watch(wanted.key, wanted.span, wanted.end))
+        return STORE_DENIED;
+    if (client->watch_count >= WATCHES_MAX)
+        return STORE_TOO_LARGE;
+    struct watch *watch =
+        member_client_may_wait(client, watch_size(&wanted)) ? malloc(watch_size(&wanted)) : NULL;
+    if (!watch)
+        return STORE_BUSY;
+    wanted.next = from ? from : member->state_machine->mvcc.revision + 1;
+    wanted.reported = wanted.next - 1;
+    wanted.lazy_next = wanted.next;
+    wanted.progress = flags & PROTOCOL_WATCH_PROGRESS;
+    uint8_t *keys = (uint8_t *)(watch + 1);
+    watch_keep(&wanted.key, &keys);
+    watch_keep(&wanted.end, &keys);
+    watch_keep(&wanted.except, &keys);
+    watch_keep(&wanted.lazy, &keys);
+    *watch = wanted;
+    LIST_INSERT_HEAD(&member->clients->watches, watch, member_link);
+    LIST_INSERT_HEAD(&client->watches, watch, link);
+    client->watch_count++;
+    client->watch_bytes += watch_size(watch);
+    member->clients->waiting_bytes += watch_size(watch);
+    member_answer_status(request, STORE_OK);
+    if (!serve_watch(watch))
+        watch_free(watch);
+    return STORE_OK;
+}
+
+enum store_status member_request_watch_cancel(struct member *member, const struct request *request,
+                                              struct byte_reader *body)
+{
+    struct watch *watch;
+    uint64_t which = byte_reader_u64(body);
+    LIST_FOREACH (watch, &request->client->watches, link)
+        if (watch->request.id == which)
+            break;
+    if (!watch)
+        return STORE_INVALID;
+    watch_free(watch);
+    member_answer_status(request, STORE_OK);
+    return STORE_OK;
+}
+
+// The answer is a frame of the watch.
+enum store_status member_request_progress(struct member *member, const struct request *request,
+                                          struct byte_reader *body)
+{
+    struct watch *watch;
+    uint64_t revision = byte_reader_u64(body);
+    LIST_FOREACH (watch, &request->client->watches, link)
+        if (watch->request.id == request->id)
+            break;
+    if (!watch || body->failed || byte_reader_left(body))
+        return STORE_INVALID;
+    watch->asked = revision;
+    if (!serve_watch(watch))
+        watch_free(watch);
+    return STORE_OK;
+}
+
+void member_watches_continue(struct client *client)
+{
+    struct watch *watch, *next;
+    if (!client->lags)
+        return;
+    client->lags = false;
+    LIST_FOREACH_SAFE (watch, &client->watches, link, next)
+        if (!serve_watch(watch))
+            watch_free(watch);
+}
+
+void member_watches_free(struct client *client)
+{
+    struct watch *watch, *next;
+    LIST_FOREACH_SAFE (watch, &client->watches, link, next)
+        watch_free(watch);
+}
+
+static bool watch_is_alike(const struct watch *one, const struct watch *other)
+{
+    return one->span == other->span && store_bytes_equal(one->key, other->key) &&
+           store_bytes_equal(one->end, other->end) &&
+           store_bytes_equal(one->except, other->except) &&
+           store_bytes_equal(one->lazy, other->lazy);
+}
+
+// All client hosts have the same watch, and most revisions have nothing for it. So if one watch got
+// nothing, those that are alike don't search the events again.
+void member_serve_watches(struct member *member)
+{
+    uint64_t revision = member->state_machine->mvcc.revision, quiet_from = 0;
+    struct watch *watch, *next, *quiet = NULL;
+    if (member->clients->watched_revision == revision)
+        return;
+    member->clients->watched_revision = revision;
+    LIST_FOREACH_SAFE (watch, &member->clients->watches, member_link, next) {
+        uint64_t from = watch->next, reported = watch->reported;
+        if (quiet && from == quiet_from && watch_is_alike(watch, quiet) &&
+            !watch_has_to_report(watch, revision)) {
+            watch->next = quiet->next;
+        } else if (!serve_watch(watch)) {
+            watch_free(watch);
+        } else if (watch->reported == reported && watch->next > revision) {
+            quiet = watch;
+            quiet_from = from;
+        }
+    }
+}
+
+bool member_lacks_leader(const struct member *member)
+{
+    return member->clients->leaderless_ticks >=
+           LEADERLESS_ELECTIONS * (member->options.election_max_ns / member->tick_ns);
+}
+
+// Ends watches when there has been no leader for some time. Otherwise, a member that has lost
+// contact would let its clients wait for ever while the cluster continues.
+void member_watches_tick(struct member *member)
+{
+    struct raft_status status;
+    struct watch *watch, *next;
+    member->backend->inspect(member, &status);
+    member->clients->leaderless_ticks =
+        status.leader == RAFT_NONE ? member->clients->leaderless_ticks + 1 : 0;
+    member_serve_watches(member);
+    if (!member_lacks_leader(member))
+        return;
+    LIST_FOREACH_SAFE (watch, &member->clients->watches, member_link, next) {
+        send_events(watch, STORE_NO_LEADER, watch->next - 1, 0, NULL, 0);
+        watch_free(watch);
+    }
+}

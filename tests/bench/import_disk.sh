@@ -1,0 +1,20 @@
+#!/bin/bash
+# The time and CPU time of importing a raw disk with holes, beside `qemu-img convert`:
+#   tests/bench/import_disk.sh SIZE-GIB DATA-MIB
+# The data is random. The files are in BENCH_DISK_DIR, or in /var/tmp.
+set -e
+work=$(mktemp -d "${BENCH_DISK_DIR:-/var/tmp}/ferry-import.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+ferry=${FERRY_BUILD:-$(dirname "$0")/../../build}/ferry
+dd if=/dev/urandom of="$work/disk" bs=1M count="$2" status=none
+truncate -s "$1G" "$work/disk"
+sync "$work/disk"
+TIMEFORMAT='%R s, CPU time %U s in the program and %S s in the kernel'
+for round in 1 2 3; do
+    printf 'qemu-img: '
+    time qemu-img convert -t writeback -f raw -O raw "$work/disk" "$work/copy"
+    printf 'ferry:    '
+    time "$ferry" image import "$work/disk" --quiet --image-dir "$work/images" >/dev/null
+    rm -rf "$work/copy" "$work/images"
+done 2>&1
+echo "load $(cat /proc/loadavg)"
