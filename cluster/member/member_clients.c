@@ -46,6 +46,11 @@ bool member_client_has_capacity(const struct client *client)
            client->member->clients->queued_bytes < (queued ? 1u : 2u) * QUEUED_MAX;
 }
 
+bool member_clients_keep_up(const struct member *member)
+{
+    return member->clients->queued_bytes < QUEUED_MAX;
+}
+
 static bool has_same_certificate(const struct client *one, const struct client *other)
 {
     return one->has_subject && other->has_subject &&

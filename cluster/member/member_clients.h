@@ -36,6 +36,8 @@ struct byte_writer *member_begin_answer(struct member *member);
 // Whether the client may get further answers. That depends on how much this client and all clients
 // together have left unread.
 bool member_client_has_capacity(const struct client *client);
+// Whether all clients together have left so little unread that each of them has capacity.
+bool member_clients_keep_up(const struct member *member);
 // Counts a request in progress, with the bytes that it occupies. Returns false if the client, or
 // all with its certificate, already occupy too many.
 bool member_client_begin(struct client *client, size_t bytes);

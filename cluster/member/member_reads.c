@@ -12,6 +12,7 @@ struct reading {
     uint64_t number;
     uint64_t position; // that the copy must have reached; 0: not known yet
     read_handler *answer;
+    bool bulk;
     struct request request;
     size_t length;
     uint8_t body[];
@@ -50,8 +51,9 @@ static void reading_finish(struct member *member, struct reading *reading, enum 
     reading_free(member, reading);
 }
 
-enum store_status member_read(struct member *member, const struct request *request,
-                              read_handler *answer, const void *body, size_t length)
+static enum store_status reading_add(struct member *member, const struct request *request,
+                                     read_handler *answer, bool bulk, const void *body,
+                                     size_t length)
 {
     struct reads *reads = member->reads;
     if (reads->bytes + length > READING_BYTES_MAX)
@@ -61,8 +63,11 @@ enum store_status member_read(struct member *member, const struct request *reque
         free(reading);
         return STORE_BUSY;
     }
-    *reading = (struct reading){
-        .number = ++reads->last_number, .answer = answer, .request = *request, .length = length};
+    *reading = (struct reading){.number = ++reads->last_number,
+                                .answer = answer,
+                                .bulk = bulk,
+                                .request = *request,
+                                .length = length};
     memcpy(reading->body, body, length);
     reads->bytes += length;
     TAILQ_INSERT_TAIL(&reads->list, reading, link);
@@ -70,6 +75,18 @@ enum store_status member_read(struct member *member, const struct request *reque
     if (status != STORE_OK)
         reading_free(member, reading);
     return status;
+}
+
+enum store_status member_read(struct member *member, const struct request *request,
+                              read_handler *answer, const void *body, size_t length)
+{
+    return reading_add(member, request, answer, false, body, length);
+}
+
+enum store_status member_read_bulk(struct member *member, const struct request *request,
+                                   const void *txn, size_t length)
+{
+    return reading_add(member, request, member_answer_read, true, txn, length);
 }
 
 void member_reads_confirm(struct member *member, uint64_t number, uint64_t position)
@@ -91,17 +108,21 @@ bool member_reads_answer(struct member *member, uint64_t reached)
 {
     struct reading *reading, *next;
     uint64_t began = clock_monotonic_ns();
+    unsigned bulks = 0; // that could be answered
     TAILQ_FOREACH_SAFE(reading, &member->reads->list, link, next)
     {
         if (!reading->position)
-            return true; // those behind it came later
-        if (reading->position <= reached &&
-            (!reading->request.client || member_client_has_capacity(reading->request.client)))
-            reading_finish(member, reading, STORE_OK);
+            break; // those behind it came later
+        const struct client *client = reading->request.client;
+        if (reading->position > reached || (client && !member_client_has_capacity(client)))
+            continue;
+        if (client && reading->bulk && (!member_clients_keep_up(member) || ++bulks > 1))
+            continue;
+        reading_finish(member, reading, STORE_OK);
         if (clock_monotonic_ns() - began > MEMBER_TURN_NS)
             return false;
     }
-    return true;
+    return bulks <= 1;
 }
 
 void member_reads_give_up(struct member *member, uint64_t reached)

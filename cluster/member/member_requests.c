@@ -32,6 +32,14 @@ static bool reads_past(const struct store_op *ops, size_t count)
     return false;
 }
 
+static bool reads_ranges(const struct store_txn *txn)
+{
+    for (size_t i = 0; i < txn->then_count; i++)
+        if (txn->then[i].span != STORE_ONE)
+            return true;
+    return false;
+}
+
 enum store_status member_request_txn(struct member *member, const struct request *request,
                                      struct byte_reader *body)
 {
@@ -47,13 +55,14 @@ enum store_status member_request_txn(struct member *member, const struct request
     status = store_txn_check(&member->txn->txn, false);
     if (status != STORE_OK)
         return status;
-    if (subject && subject_is_client_host(subject) &&
-        (!client_host_may_txn(subject, &member->txn->txn) ||
-         !client_host_may_put(member, subject, &member->txn->txn)))
+    bool of_client_host = subject && subject_is_client_host(subject);
+    if (of_client_host && (!client_host_may_txn(subject, &member->txn->txn) ||
+                           !client_host_may_put(member, subject, &member->txn->txn)))
         return STORE_DENIED;
     if (store_txn_is_read_only(&member->txn->txn))
-        return flags & PROTOCOL_STALE
-                   ? member_answer_read(member, request, bytes, length)
+        return flags & PROTOCOL_STALE ? member_answer_read(member, request, bytes, length)
+               : of_client_host && reads_ranges(&member->txn->txn)
+                   ? member_read_bulk(member, request, bytes, length)
                    : member_read(member, request, member_answer_read, bytes, length);
     // If etcd doesn't have the earlier state, only the member that was asked refuses the
     // transaction. The others carry it out, and etcd's data differs from then on.

@@ -13,6 +13,7 @@ static const enum record_kind view_kinds[] = {RECORD_SETTINGS,    RECORD_MANAGER
                                               RECORD_OWNER,       RECORD_STATE,    RECORD_TOMBSTONE,
                                               RECORD_TENANT,      RECORD_HOST_COPY};
 enum { VIEW_KINDS = sizeof(view_kinds) / sizeof(view_kinds[0]), READ_KEYS_LIMIT = 14 };
+#define TURN_NS (30 * NSEC_PER_SEC)
 
 void record_client_close(struct record_client *records)
 {
@@ -262,7 +263,17 @@ int record_client_read(struct record_client *records, struct record_view *view, 
         ops[count] = range_of(view_kinds[i], ends[count]);
         count++;
     }
-    return read_ranges(records, view, ops, count, err);
+    if (!records->without_renewals)
+        return read_ranges(records, view, ops, count, err);
+    // If many client hosts start at once, they get the records in turn. A host that gave up would
+    // lose its place. So it waits for long, once it knows that the store answers.
+    int r = record_client_revision(records, &view->revision, err);
+    if (r)
+        return r;
+    store_client_set_timeout(records->client, TURN_NS);
+    r = read_ranges(records, view, ops, count, err);
+    store_client_set_timeout(records->client, records->timeout_ns);
+    return r;
 }
 
 // ---- parts of it ----
