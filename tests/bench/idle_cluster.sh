@@ -31,7 +31,7 @@ simulators=
 simulated_boot() { # BOOT-ID
     : >"$work/simulated"
     for first in $(seq 0 1000 $((simulated - 1))); do
-        ip netns exec "$net-hub" setsid "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
+        ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
             $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
             >>"$work/simulated" 2>>"$work/simulated-log" &
         simulators="$simulators $!"
