@@ -237,14 +237,19 @@ enum store_status member_request_watch(struct member *member, const struct reque
     return STORE_OK;
 }
 
+static struct watch *watch_find(const struct client *client, uint64_t id)
+{
+    struct watch *watch;
+    LIST_FOREACH (watch, &client->watches, link)
+        if (watch->request.id == id)
+            break;
+    return watch;
+}
+
 enum store_status member_request_watch_cancel(struct member *member, const struct request *request,
                                               struct byte_reader *body)
 {
-    struct watch *watch;
-    uint64_t which = byte_reader_u64(body);
-    LIST_FOREACH (watch, &request->client->watches, link)
-        if (watch->request.id == which)
-            break;
+    struct watch *watch = watch_find(request->client, byte_reader_u64(body));
     if (!watch)
         return STORE_INVALID;
     watch_free(watch);
@@ -256,11 +261,8 @@ enum store_status member_request_watch_cancel(struct member *member, const struc
 enum store_status member_request_progress(struct member *member, const struct request *request,
                                           struct byte_reader *body)
 {
-    struct watch *watch;
+    struct watch *watch = watch_find(request->client, request->id);
     uint64_t revision = byte_reader_u64(body);
-    LIST_FOREACH (watch, &request->client->watches, link)
-        if (watch->request.id == request->id)
-            break;
     if (!watch || body->failed || byte_reader_left(body))
         return STORE_INVALID;
     watch->asked = revision;
