@@ -9,6 +9,13 @@ machines=$1
 . "$(dirname "$0")/../cluster/hosts.sh"
 lease_times=
 hosts_start 1 || exit 1
+commit_all() { # the transactions in $work/txns, one a line
+    split -l 1 -a 4 "$work/txns" "$work/txn-"
+    for txn in "$work"/txn-*; do
+        "$ferry" store txn --store "unix:$work/run1/.store.sock" --timeout 20s <"$txn" >/dev/null || echo "a record is missing"
+    done
+    rm "$work"/txn-*
+}
 python3 - "$machines" >"$work/txns" <<'P'
 import json, sys, uuid
 
@@ -31,9 +38,7 @@ for i in range(int(sys.argv[1])):
 for i in range(0, len(ops), 100):
     print(json.dumps({"then": ops[i:i + 100]}))
 P
-while read -r t; do
-    printf '%s' "$t" | hub "$ferry" store txn --store "$(addresses)" --timeout 20s >/dev/null || echo "a record is missing"
-done <"$work/txns"
+commit_all
 # What it takes to keep what machines have used: a sum for each month in which one was started or stopped.
 size() { # of the store without its history
     store compact "$(store status --format json | jq .revision)" >/dev/null 2>&1
@@ -50,9 +55,7 @@ ops = [{"put": f"ferry/months/2026-11.{uuid.UUID(int=i + 1)}", "value": json.dum
 for i in range(0, len(ops), 100):
     print(json.dumps({"then": ops[i:i + 100]}))
 P
-while read -r t; do
-    printf '%s' "$t" | hub "$ferry" store txn --store "$(addresses)" --timeout 20s >/dev/null || echo "a record is missing"
-done <"$work/txns"
+commit_all
 echo "store: $before bytes; with what machines have used in a month: $(($(size) - before)) more"
 pid=$(ferryd_pid 1)
 ticks() {
