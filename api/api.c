@@ -171,6 +171,11 @@ int api_read(struct api_call *call)
     return api_read_machines_of(call, NULL);
 }
 
+int api_read_hosts(struct api_call *call)
+{
+    return api_read_machines_of(call, "/"); // no tenant has this name
+}
+
 int api_read_machine(struct api_call *call)
 {
     release_view(call);

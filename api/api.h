@@ -64,6 +64,7 @@ struct api {
     uint64_t started_at;                // CLOCK_BOOTTIME
     uint64_t drain_at_shutdown_ns;      // see `ferry cluster shutdown`
     bool client_host;                   // this host has no member of the store
+    bool admins_add_hosts;              // an admin's token may make tokens with which hosts join
     bool unprotected;                   // it listens at loopback without certificates
     const struct control_service *more; // further methods for the Unix socket, or NULL
     struct sampler *sampler;            // live numbers of this host and its machines
@@ -200,6 +201,8 @@ int api_reserve(struct api_call *call, const char *uuid, const struct machine_re
 int api_read(struct api_call *call);
 // The same, but a method that changes something needs no machines of other tenants.
 int api_read_machines_of(struct api_call *call, const char *tenant);
+// The same for a method that needs no machines.
+int api_read_hosts(struct api_call *call);
 // Reads only the machine of the parameter `name`, and the hosts that its records name.
 int api_read_machine(struct api_call *call);
 // The same, and all machines of its tenant, because api_reserve() needs them.

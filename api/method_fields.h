@@ -67,6 +67,11 @@ enum { OPTIONAL = true };
         "incarnation", API_INTEGER, "of the host, as the operator was shown"                       \
     }
 
+#define DEVICE                                                                                     \
+    {                                                                                              \
+        "id", API_STRING, "of the device, such as `disk1`", .min = 1, .max = 10                    \
+    }
+
 #define STATES "pending|starting|running|paused|lease-lost|failed|stopped|lost|deleting|deleted"
 
 // Also of a deleted machine. Brief lists leave some of them out.
@@ -300,6 +305,12 @@ static const struct api_field operation_fields[] = {OPERATION_FIELDS, {0}};
 #define INTERVAL                                                                                   \
     {                                                                                              \
         "interval_ms", API_INTEGER, "between two samples"                                          \
+    }
+
+#define PERIOD                                                                                     \
+    {                                                                                              \
+        "period", API_STRING, "a sample for each 5 minutes of a day, or for each 30 of a week",    \
+            .values = "day|week"                                                                   \
     }
 
 // Each list has one value for each time.

@@ -149,6 +149,24 @@ static int call_method(const struct api_caller *caller, const struct api_method_
     return r;
 }
 
+int api_step(struct api_call *call, const char *method, json_t *params, json_t **result)
+{
+    struct api_call step;
+    api_call_open(&step, call->api, call->records.timeout_ns);
+    step.caller = call->caller;
+    step.method = api_find_method(method);
+    step.params = params;
+    int r = params ? step.method->call(&step) : error_set(&step.err, ENOMEM, "out of memory");
+    // The audit names the machine as the step has found it.
+    if (step.audit.target[0])
+        memcpy(call->audit.target, step.audit.target, sizeof(call->audit.target));
+    *result = step.result;
+    call->err = r ? step.err : (struct error){0};
+    api_call_close(&step);
+    json_decref(params);
+    return r;
+}
+
 int api_run(const struct api_caller *caller, const char *name, const json_t *params,
             json_t **result, struct error *err)
 {

@@ -120,6 +120,10 @@ int api_check_params(const struct api_method_entry *method, const json_t *params
 int api_run(const struct api_caller *caller, const char *method, const json_t *params,
             json_t **result, struct error *err);
 
+// Runs another method as a step of this call, without checks of the role and without an entry in
+// the audit. Takes ownership of `params`. The caller releases *result, also after an error.
+int api_step(struct api_call *call, const char *method, json_t *params, json_t **result);
+
 // Describes the methods that HTTP offers as an OpenAPI 3.1 document. NULL without memory.
 json_t *api_openapi(void);
 
@@ -135,7 +139,7 @@ api_method api_cluster_init, api_cluster_join, api_cluster_restore, api_cluster_
 api_method api_cluster_status, api_cluster_hosts;
 api_method api_cluster_remove, api_cluster_leave, api_cluster_voter, api_cluster_declare_dead;
 api_method api_cluster_token, api_cluster_clients, api_cluster_client_certificate;
-api_method api_cluster_client_revoke, api_cluster_tenants;
+api_method api_cluster_client_revoke, api_cluster_tenants, api_cluster_backup;
 api_method api_vm_list, api_vm_show, api_vm_explain, api_vm_events;
 api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
 api_method api_image_list;
@@ -143,7 +147,10 @@ api_method api_operation_list, api_operation_show, api_operation_cancel;
 api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;
 api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migration;
-api_method api_vm_cpu;
+api_method api_host_history, api_vm_history;
+enum { API_DEVICE_SECONDS = 60 }; // how long a method waits until a device has come or gone
+api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set;
+api_method api_vm_cpu, api_vm_addresses;
 // Calls the machine's own method with the same parameters.
 api_method api_vm_forward;
 api_method api_cluster_audit, api_audit_write;

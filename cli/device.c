@@ -3,16 +3,20 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "api/methods.h"
 #include "base/clock.h"
 #include "base/units.h"
-#include "cli/cluster/vm_device.h"
+#include "cli/access/daemon_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 #include "host/access/device_calls.h"
+#include "host/make/cluster_machine.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
+
+enum { CLUSTER_CALL_MS = (API_DEVICE_SECONDS + 30) * 1000 };
 
 struct device_options {
     struct common_options common;
@@ -65,11 +69,19 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
 static int device_add_in_cluster(const char *name, void *opaque, struct error *err)
 {
     struct device_options *o = opaque;
-    char id[MACHINE_ID_SIZE];
-    bool running = false;
-    int r = vm_device_add(&o->common, name, &o->config, id, &running, err);
+    json_auto_t *result = NULL;
+    const bool is_disk = o->config.disk_count;
+    int r = cluster_machine_check_files(&o->config, err);
+    if (!r)
+        r = daemon_call_for(&o->common, CLUSTER_CALL_MS, "vm.device.add",
+                            json_pack("{s:s, s:o}", "name", name, is_disk ? "disk" : "net",
+                                      is_disk ? machine_config_disk_json(&o->config, 0)
+                                              : machine_config_net_json(&o->config, 0)),
+                            &result, err);
     if (r)
         return r;
+    const char *id = output_text_of(result, "id");
+    const bool running = json_is_true(json_object_get(result, "running"));
     if (o->common.format == OUTPUT_JSON) {
         json_t *added = json_pack("{s:s, s:s}", "id", id, "when", running ? "now" : "next-start");
         output_json_line(added);
@@ -153,8 +165,13 @@ static int device_remove_here(const struct runtime_dir *dir, const char *name, v
 static int device_remove_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct device_options *o = opaque;
+    const uint64_t longest = API_DEVICE_SECONDS * NSEC_PER_SEC;
     int r =
-        vm_device_remove(&o->common, name, o->common.arguments[1], o->force, o->timeout_ns, err);
+        daemon_call_for(&o->common, CLUSTER_CALL_MS, "vm.device.remove",
+                        json_pack("{s:s, s:s, s:b, s:I}", "name", name, "id",
+                                  o->common.arguments[1], "force", o->force, "timeout_ns",
+                                  (json_int_t)(o->timeout_ns < longest ? o->timeout_ns : longest)),
+                        NULL, err);
     if (!r)
         report_removal(o);
     return r;
@@ -166,7 +183,7 @@ static const struct option_spec remove_options[] = {
      .kind = OPTION_TIMEOUT,
      .offset = offsetof(struct device_options, timeout_ns),
      .argument = "TIME",
-     .help = "how long to wait for the guest to release it (30s)"},
+     .help = "how long to wait for the guest to release it (30s; in a cluster at most 60s)"},
     {.name = "force",
      .letter = 'f',
      .kind = OPTION_FLAG,
@@ -339,12 +356,14 @@ static int set_device(struct machine_link *link, void *opaque, struct error *err
         r = read_setting(*word, params, limits, err);
     if (json_object_size(limits))
         json_object_set(params, "limits", limits);
-    if (r == 0)
+    // ferryd also keeps the limits in the machine's record.
+    if (r == 0 && link->is_relayed && json_object_size(limits)) {
+        json_object_set_new(params, "name", json_string(link->uuid));
+        r = daemon_call(&o->common, "vm.device.set", json_incref(params), &result, err);
+    } else if (r == 0) {
         r = control_client_call(link->client, "device.set", json_incref(params), NULL, 0,
                                 ACCESS_TIMEOUT_MS, &result, err);
-    if (r == 0 && link->is_relayed && json_object_size(limits))
-        r = vm_device_keep_limits(&o->common, link->uuid, o->common.arguments[1],
-                                  json_object_get(result, "limits"), err);
+    }
     if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (r == 0)

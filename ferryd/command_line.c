@@ -220,6 +220,11 @@ const struct option_spec command_line_options[] = {
      AT(host.web_key),
      .argument = "FILE",
      .help = "the certificate's key"},
+    {.name = "admins-add-hosts",
+     .kind = OPTION_FLAG,
+     AT(host.admins_add_hosts),
+     .help = "let admins make tokens for new hosts, on the web page and by the API. With such a "
+             "token they can take over all hosts"},
     {.name = "config",
      .command_line_only = true,
      .kind = OPTION_TEXT,

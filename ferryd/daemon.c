@@ -499,9 +499,10 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
         .drain_at_shutdown_ns = daemon->options.drain_at_shutdown_ns,
         .started_at = clock_boottime_ns(),
         .client_host = kind == HOST_CLIENT,
+        .admins_add_hosts = daemon->options.admins_add_hosts,
         .unprotected = daemon->options.unprotected,
     };
-    r = sampler_create(&daemon->api.sampler, &daemon->agent.local.dir, err);
+    r = sampler_create(&daemon->api.sampler, &daemon->agent.local.dir, daemon->options.data, err);
     if (r)
         return r;
     snprintf(path, sizeof(path), "%s/.ferryd.sock", daemon->agent.local.dir.path);

@@ -35,6 +35,7 @@ struct host_daemon_options {
     uint64_t usage_months; // for how many months usage is kept, with the present one
     uint64_t election_max_ns;
     const char *certificate, *key, *ca;
+    bool admins_add_hosts;
     bool own_tls;     // the cluster makes the certificates, which then identify a host by its id
     bool unprotected; // an old cluster without certificates, at loopback
     // Returns why a certificate isn't valid any more, or NULL if it is

@@ -433,6 +433,12 @@ int api_cluster_token(struct api_call *call)
     char token[STORE_TOKEN_SIZE];
     uint64_t ttl = api_number(call, "ttl_ns", 3600 * NSEC_PER_SEC);
     struct record none;
+    if (call->caller->role != API_LOCAL && !call->api->admins_add_hosts)
+        return error_set(&call->err, EPERM,
+                         "a new host can change everything in the cluster, so only users of a host "
+                         "make such tokens: run `ferry cluster token` on '%s'. To allow it here, "
+                         "write `admins-add-hosts = yes` into its ferryd.conf, and restart ferryd",
+                         call->api->host);
     int r = record_client_get(&call->records, RECORD_SETTINGS, "", &none, &call->err);
     if (r)
         return r;

@@ -7,11 +7,13 @@
 #include <unistd.h>
 
 #include "api/methods.h"
+#include "api/metrics/history.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
 #include "api/reach.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "vmm/control/agent_client.h"
 #include "vmm/runtime_dir.h"
 
 enum {
@@ -19,6 +21,9 @@ enum {
     OUTPUT_LIMIT = 512 * 1024, // bytes of a log; JSON may need six for each of them
     LOG_LINES = 100,
     WHY_MS = 3000,
+    AGENT_MS = 2000,    // a guest may be slow or hostile, or have no agent
+    HISTORY_HOSTS = 16, // that are asked for their parts of a machine's history
+    HISTORY_MS = 3000,  // after this time no more hosts are asked
 };
 
 static const struct machine_entry *find_running(struct api_call *call)
@@ -63,6 +68,31 @@ int api_vm_cpu(struct api_call *call)
     json_decref(call->result);
     call->result = json_pack("{s:b}", "running", runs);
     return r ? r : api_set_cpu_time(call);
+}
+
+int api_vm_addresses(struct api_call *call)
+{
+    const struct machine_entry *entry = find_running(call);
+    struct control_client *client = NULL;
+    struct agent_client *agent = NULL;
+    int r = entry ? reach_control(call, entry, &client) : -call->err.code;
+    if (!r)
+        r = control_client_call(client, "agent.connect", NULL, NULL, 0, AGENT_MS, NULL, &call->err);
+    if (r) {
+        control_client_close(client);
+        return r;
+    }
+    // The whole connection leads to the agent now.
+    r = agent_client_create(&agent, control_client_release(client), &call->err);
+    if (r)
+        return r;
+    json_t *addresses = agent_client_addresses(agent, AGENT_MS, &call->err);
+    agent_client_close(agent);
+    if (!addresses) // what the guest has answered isn't for messages
+        return error_set(&call->err, EBUSY, "the guest agent of '%s' doesn't report addresses",
+                         entry->machine.name);
+    call->result = json_pack("{s:o}", "addresses", addresses);
+    return 0;
 }
 
 // ---- what commands print ----
@@ -245,6 +275,64 @@ int api_vm_stats(struct api_call *call)
         return 0;
     return error_set(&call->err, EBUSY, "'%s' has no process on '%s' yet", entry->machine.name,
                      host);
+}
+
+// ---- the last week ----
+
+int api_host_history(struct api_call *call)
+{
+    const char *host = api_text(call, "host");
+    if (strcmp(host, call->api->host) != 0)
+        return ask_host(call, host, "host.history", json_deep_copy(call->params));
+    call->result = sampler_history(call->api->sampler, NULL, api_text(call, "period"));
+    return no_memory(call);
+}
+
+// A host that doesn't answer, or is too old, leaves a gap.
+static void add_history_of(struct api_call *call, const char *host, const char *uuid,
+                           json_t *history)
+{
+    if (strcmp(host, call->api->host) == 0)
+        return;
+    if (reach_host(call, host, "vm.history",
+                   json_pack("{s:s, s:s, s:b}", "name", uuid, "period", api_text(call, "period"),
+                             "here", true)) == 0)
+        history_merge(history, call->result);
+    json_decref(call->result);
+    call->result = NULL;
+    call->err = (struct error){0};
+}
+
+// Each host keeps what it has measured. No record says where a machine has been, so its last host
+// is asked first, and then some others.
+int api_vm_history(struct api_call *call)
+{
+    const uint64_t end = clock_monotonic_ns() + HISTORY_MS * NSEC_PER_MSEC;
+    const bool here = json_is_true(json_object_get(call->params, "here"));
+    const struct machine_entry *entry = find_running(call);
+    char uuid[UUID_TEXT_SIZE], last[NAME_LIMIT + 1];
+    if (!entry)
+        return -call->err.code;
+    snprintf(uuid, sizeof(uuid), "%s", entry->uuid);
+    snprintf(last, sizeof(last), "%s", owner_last_host(&entry->owner));
+    int r = here ? 0 : api_read_hosts(call);
+    if (r)
+        return r;
+    json_t *history = sampler_history(call->api->sampler, uuid, api_text(call, "period"));
+    const struct host_entry *host = here ? NULL : record_view_host(&call->view, last);
+    if (host && !host->status.fenced)
+        add_history_of(call, last, uuid, history);
+    for (size_t i = 0, asked = 0;
+         !here && i < call->view.host_count && asked < HISTORY_HOSTS && clock_monotonic_ns() < end;
+         i++) {
+        host = &call->view.hosts[i];
+        if (!host->host.mod || host->status.fenced || strcmp(host->name, last) == 0)
+            continue;
+        add_history_of(call, host->name, uuid, history);
+        asked++;
+    }
+    call->result = history;
+    return no_memory(call);
 }
 
 // ---- migrations ----

@@ -10,10 +10,12 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "api/metrics/history.h"
 #include "api/metrics/measure.h"
 #include "base/background.h"
 #include "base/clock.h"
 #include "base/control/control_client.h"
+#include "base/log.h"
 
 enum {
     INTERVAL_MS = 2000,
@@ -22,7 +24,11 @@ enum {
     WAIT_MS = 3000,       // for the first sample
     ANSWER_MS = 500,      // of a machine
     SILENT_ROUNDS = 10,   // without a machine that didn't answer
+    DAY_MS = 24 * 3600 * 1000,
+    RECORD_ROUNDS = 30, // between two entries of the history, while clients ask
 };
+
+#define HOST_FILE "host"
 
 struct machine {
     LIST_ENTRY(machine) link;
@@ -30,13 +36,19 @@ struct machine {
     struct control_client *client; // for the thread only, as the next ones
     unsigned silent;               // rounds until it is asked again
     bool seen;
+    struct measurement recorded; // the last one that the history has
     struct series series;
 };
 
 struct sampler {
     const struct runtime_dir *dir;
+    char history[PATH_MAX]; // its directory
     pthread_t thread;
-    pthread_mutex_t lock; // guards all below, except what is for the thread only
+    // For the thread only.
+    struct measurement recorded; // the host's last one that the history has
+    bool records;                // in this round
+    bool warned;                 // that the history can't be written
+    pthread_mutex_t lock;        // guards all below, except what is for the thread only
     pthread_cond_t changed;
     bool stop;
     uint64_t wanted_ns; // when the last question came; 0: never
@@ -44,6 +56,26 @@ struct sampler {
     struct series host;
     LIST_HEAD(, machine) machines; // only the thread changes the list
 };
+
+// ---- the history ----
+
+static void sampler_record(struct sampler *sampler, const char *name,
+                           const struct series_column *columns, struct measurement *recorded,
+                           const struct measurement *now)
+{
+    struct measurement rates;
+    if (recorded->time_ns && !sampler->records)
+        return;
+    int r = series_rates(columns, recorded, now, &rates)
+                ? history_add(sampler->history, name, columns, &rates,
+                              (now->time_ns - recorded->time_ns) / NSEC_PER_MSEC)
+                : 0;
+    *recorded = *now;
+    if (r && !sampler->warned)
+        log_warning("the graphs of the last week will have gaps: writing to '%s': %s",
+                    sampler->history, strerror(-r));
+    sampler->warned |= r != 0;
+}
 
 // ---- one machine ----
 
@@ -96,6 +128,8 @@ static void sample_machine(struct sampler *sampler, struct machine *machine)
     snprintf(machine->state, sizeof(machine->state), "%s", state ? state : "");
     series_add(&machine->series, &measurement);
     pthread_mutex_unlock(&sampler->lock);
+    sampler_record(sampler, machine->uuid, measure_machine_columns, &machine->recorded,
+                   &measurement);
     json_decref(stats);
 }
 
@@ -146,6 +180,13 @@ static void sample(struct sampler *sampler)
     struct machine *machine, *next;
     struct error err = {0};
     measure_host("/proc", "/sys", &measurement);
+    // Without clients there is one round for each step of the history.
+    bool new_step =
+        measurement.time_ms / HISTORY_STEP_MS != sampler->recorded.time_ms / HISTORY_STEP_MS;
+    sampler->records = new_step || sampler->rounds % RECORD_ROUNDS == 1;
+    if (measurement.time_ms / DAY_MS != sampler->recorded.time_ms / DAY_MS)
+        history_remove_old(sampler->history, measurement.time_ms);
+    sampler_record(sampler, HOST_FILE, measure_host_columns, &sampler->recorded, &measurement);
     runtime_dir_list(sampler->dir, sampler_visit, sampler, &err);
     LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
         if (!machine->seen) {
@@ -176,38 +217,47 @@ static bool sampler_is_wanted(const struct sampler *sampler)
            clock_monotonic_ns() - sampler->wanted_ns < LINGER_SECONDS * NSEC_PER_SEC;
 }
 
-// No client asks any more, so the history ends.
-static void rest(struct sampler *sampler)
+// No client asks, so the live numbers end. Waits for a client, or for the history's next step.
+// Call it with the lock.
+static void sampler_rest(struct sampler *sampler)
 {
-    struct machine *machine, *next;
-    LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
-        sampler_forget_machine(sampler, machine);
+    struct machine *machine;
+    LIST_FOREACH (machine, &sampler->machines, link) {
+        sampler_disconnect(machine);
+        series_clear(&machine->series);
+        machine->silent = 0;
     }
-    pthread_mutex_lock(&sampler->lock);
-    sampler->host = (struct series){.columns = measure_host_columns};
+    series_clear(&sampler->host);
     sampler->rounds = 0;
-    while (!sampler->stop && !sampler_is_wanted(sampler))
-        pthread_cond_wait(&sampler->changed, &sampler->lock);
-    pthread_mutex_unlock(&sampler->lock);
+    struct timespec next =
+        in_ms(HISTORY_STEP_MS - clock_realtime_ns() / NSEC_PER_MSEC % HISTORY_STEP_MS + FIRST_MS);
+    while (!sampler->stop && !sampler_is_wanted(sampler) &&
+           pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
+        ;
+}
+
+// Call it with the lock.
+static void sampler_pause(struct sampler *sampler)
+{
+    struct timespec next = in_ms(sampler->rounds == 1 ? FIRST_MS : INTERVAL_MS);
+    pthread_cond_broadcast(&sampler->changed);
+    while (!sampler->stop && pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
+        ;
 }
 
 static void *sampler_run(void *opaque)
 {
     struct sampler *sampler = opaque;
-    bool stop = false, wanted = false;
+    bool stop = false;
     background_begin();
     while (!stop) {
-        if (!wanted)
-            rest(sampler);
         sample(sampler);
         pthread_mutex_lock(&sampler->lock);
-        pthread_cond_broadcast(&sampler->changed);
-        struct timespec next = in_ms(sampler->rounds == 1 ? FIRST_MS : INTERVAL_MS);
-        while (!sampler->stop &&
-               pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
-            ;
+        if (sampler_is_wanted(sampler))
+            sampler_pause(sampler);
+        else
+            sampler_rest(sampler);
         stop = sampler->stop;
-        wanted = sampler_is_wanted(sampler);
         pthread_mutex_unlock(&sampler->lock);
     }
     return NULL;
@@ -215,13 +265,15 @@ static void *sampler_run(void *opaque)
 
 // ---- interface ----
 
-int sampler_create(struct sampler **out, const struct runtime_dir *dir, struct error *err)
+int sampler_create(struct sampler **out, const struct runtime_dir *dir, const char *data,
+                   struct error *err)
 {
     struct sampler *sampler = calloc(1, sizeof(*sampler));
     pthread_condattr_t attributes;
     if (!sampler)
         return error_set(err, ENOMEM, "out of memory");
     sampler->dir = dir;
+    snprintf(sampler->history, sizeof(sampler->history), "%s/history", data);
     sampler->host.columns = measure_host_columns;
     pthread_mutex_init(&sampler->lock, NULL);
     pthread_condattr_init(&attributes);
@@ -311,4 +363,11 @@ json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t sinc
                            series_json(&machine->series, since_ms));
     pthread_mutex_unlock(&sampler->lock);
     return result;
+}
+
+json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period)
+{
+    return history_read(sampler->history, uuid ? uuid : HOST_FILE,
+                        uuid ? measure_machine_columns : measure_host_columns, period,
+                        clock_realtime_ns() / NSEC_PER_MSEC);
 }

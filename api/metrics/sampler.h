@@ -1,5 +1,6 @@
 // Live numbers of this host and its machines of the cluster: sampled every two seconds, but only
-// while clients ask for them, with a history of five minutes.
+// while clients ask for them, and kept for five minutes. Otherwise there is one sample every five
+// minutes, for the history of the last week (history.h).
 //
 // Everything runs on a thread of its own, because a machine may be slow to answer. The functions
 // are safe to call from several threads, but not from the loop's: the first question has to wait
@@ -14,8 +15,9 @@
 
 struct sampler;
 
-// `dir` must outlive the sampler.
-int sampler_create(struct sampler **sampler, const struct runtime_dir *dir, struct error *err);
+// `dir` must outlive the sampler. `data` is ferryd's data directory.
+int sampler_create(struct sampler **sampler, const struct runtime_dir *dir, const char *data,
+                   struct error *err);
 // Ends the thread, and waits for it. Questions are still allowed, and get what there is.
 // NULL is allowed.
 void sampler_stop(struct sampler *sampler);
@@ -28,3 +30,6 @@ json_t *sampler_host(struct sampler *sampler, uint64_t since_ms);
 // Returns `interval_ms` and the `samples` of a machine after `since_ms`. NULL if it isn't on this
 // host.
 json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t since_ms);
+// Returns what history_read() has of a machine, also of one that has left. NULL as `uuid` is the
+// host.
+json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period);

@@ -12,21 +12,33 @@ static uint64_t rate(enum series_kind kind, uint64_t before, uint64_t now, uint6
     return (uint64_t)(growth * scale / (double)ns + 0.5);
 }
 
+bool series_rates(const struct series_column *columns, const struct measurement *before,
+                  const struct measurement *now, struct measurement *rates)
+{
+    if (!before->time_ns || now->time_ns <= before->time_ns)
+        return false;
+    *rates = *now;
+    for (unsigned i = 0; columns[i].name; i++)
+        rates->values[i] = rate(columns[i].kind, before->values[i], now->values[i],
+                                now->time_ns - before->time_ns);
+    return true;
+}
+
 void series_add(struct series *series, const struct measurement *measurement)
 {
-    const struct measurement before = series->last;
-    series->last = *measurement;
-    if (!before.time_ns || measurement->time_ns <= before.time_ns)
-        return;
     struct measurement *to = &series->list[(series->first + series->count) % SERIES_LENGTH];
-    if (series->count < SERIES_LENGTH)
+    bool added = series_rates(series->columns, &series->last, measurement, to);
+    series->last = *measurement;
+    if (added && series->count < SERIES_LENGTH)
         series->count++;
-    else
+    else if (added)
         series->first = (series->first + 1) % SERIES_LENGTH;
-    *to = *measurement;
-    for (unsigned i = 0; series->columns[i].name; i++)
-        to->values[i] = rate(series->columns[i].kind, before.values[i], measurement->values[i],
-                             measurement->time_ns - before.time_ns);
+}
+
+void series_clear(struct series *series)
+{
+    series->last = (struct measurement){0};
+    series->first = series->count = 0;
 }
 
 json_t *series_json(const struct series *series, uint64_t since_ms)

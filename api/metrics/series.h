@@ -5,6 +5,7 @@
 #pragma once
 
 #include <jansson.h>
+#include <stdbool.h>
 #include <stdint.h>
 
 enum { SERIES_LENGTH = 150, SERIES_COLUMNS = 10 };
@@ -34,6 +35,11 @@ struct series {
     unsigned first, count;
 };
 
+// Computes the rates between two measurements. Returns false if `before` is all zero, or not
+// earlier.
+bool series_rates(const struct series_column *columns, const struct measurement *before,
+                  const struct measurement *now, struct measurement *rates);
+void series_clear(struct series *series);
 // Adds a measurement. The first one only gives the counters for the next one.
 void series_add(struct series *series, const struct measurement *measurement);
 // Returns an object of columns of equal length, with all measurements after `since_ms`, the oldest

@@ -1,5 +1,4 @@
 // The addresses of many guests at once, for ferry ps.
-#include <arpa/inet.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -14,7 +13,6 @@ enum {
     // A list must not wait for guests that are slow or hostile.
     ANSWER_MS = 500,
     SEARCH_MS = 1000, // after this time no more guests are asked
-    ADDRESSES_LIMIT = 32,
 };
 
 struct answer {
@@ -29,45 +27,13 @@ struct search {
     uint64_t deadline_ns;
 };
 
-// Whether the text is an address that others can use. It comes from the guest, so it may be
-// anything.
-static bool is_useful(const char *text)
-{
-    struct in_addr four;
-    struct in6_addr six;
-    if (text && inet_pton(AF_INET, text, &four) == 1)
-        return ntohl(four.s_addr) >> 24 != 127 && ntohl(four.s_addr) >> 16 != 0xa9fe;
-    return text && inet_pton(AF_INET6, text, &six) == 1 && !IN6_IS_ADDR_LOOPBACK(&six) &&
-           !IN6_IS_ADDR_LINKLOCAL(&six);
-}
-
-static json_t *addresses_in(const json_t *interfaces)
-{
-    size_t i, j;
-    json_t *interface, *address, *list = json_array();
-    json_array_foreach(interfaces, i, interface)
-    {
-        json_array_foreach(json_object_get(interface, "ip-addresses"), j, address)
-        {
-            json_t *text = json_object_get(address, "ip-address");
-            if (is_useful(json_string_value(text)) && json_array_size(list) < ADDRESSES_LIMIT)
-                json_array_append(list, text);
-        }
-    }
-    return list;
-}
-
 static json_t *agent_addresses_ask(const struct runtime_dir *dir, const char *name)
 {
     struct error err = {0};
     struct agent_client *client = NULL;
-    json_t *interfaces = NULL, *list = NULL;
     if (agent_access_connect(dir, name, false, ANSWER_MS, &client, &err) != 0)
         return NULL;
-    if (agent_client_call(client, "guest-network-get-interfaces", NULL, ANSWER_MS, &interfaces,
-                          &err) == 0)
-        list = addresses_in(interfaces);
-    json_decref(interfaces);
+    json_t *list = agent_client_addresses(client, ANSWER_MS, &err);
     agent_client_close(client);
     return list;
 }

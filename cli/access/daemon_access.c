@@ -73,6 +73,12 @@ int daemon_call(const struct common_options *common, const char *method, json_t 
     return daemon_access_call(common, 0, DAEMON_CALL_MS, method, params, result, err);
 }
 
+int daemon_call_for(const struct common_options *common, int timeout_ms, const char *method,
+                    json_t *params, json_t **result, struct error *err)
+{
+    return daemon_access_call(common, 0, timeout_ms, method, params, result, err);
+}
+
 json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
                           const char *list, struct error *err)
 {

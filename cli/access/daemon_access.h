@@ -11,6 +11,9 @@
 // NULL. Returns 0, or -errno with a message.
 int daemon_call(const struct common_options *common, const char *method, json_t *params,
                 json_t **result, struct error *err);
+// The same for a method that may take longer than others.
+int daemon_call_for(const struct common_options *common, int timeout_ms, const char *method,
+                    json_t *params, json_t **result, struct error *err);
 
 // Calls a method that answers in pages, and reads all of them. Takes ownership of `params`. Returns
 // the first page, whose array `list` also has the members of the others, or NULL with a message.

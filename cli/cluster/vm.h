@@ -56,8 +56,6 @@ int vm_migrate(struct vm_options *o, const char *name, struct error *err);
 struct set_options;
 // Changes a machine of the cluster, and prints when that takes effect.
 int vm_set(struct set_options *o, const char *name, struct error *err);
-// Changes a machine's record as `ferry set` does. *running returns whether the machine runs.
-int vm_set_record(const struct set_options *o, const char *name, bool *running, struct error *err);
 // Changes the settings of `ferry cpu`, in a running machine and in the store. `changes` are those
 // of CPU_OPTIONS (cli/options/cpu_options.h). *running returns whether the machine runs.
 int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,

@@ -80,7 +80,8 @@ static int change_once(const struct set_options *o, const char *name, json_t **r
     return r;
 }
 
-int vm_set_record(const struct set_options *o, const char *name, bool *running, struct error *err)
+static int vm_set_record(const struct set_options *o, const char *name, bool *running,
+                         struct error *err)
 {
     json_auto_t *result = NULL;
     int r = -EAGAIN;

@@ -193,6 +193,8 @@ check "a command runs in a guest on another host" answers "^one two" guest_exec 
 report "and by a client" answers "^three" far alice vm exec agent echo three
 report "with its exit status" test "$(guest_exec "$here" sh -c 'exit 7'; echo $?)" = 7
 report "but not by one that may only read" says "read-only certificate" far bob vm exec agent true
+report "who may only read sees its addresses, and nothing else that the guest calls so" \
+    test "$(far bob api vm.addresses name=agent --format json | jq -c .addresses)" = '["10.9.8.7","2001:db8::7"]'
 report "a snapshot freezes its file systems" quiet on "$here" vm snapshot agent "$work/agent.snap" --freeze on
 report "and thaws them" grep -q '^guest-fsfreeze-thaw' "$work/agent.log"
 

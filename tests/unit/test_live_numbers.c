@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "api/metrics/history.h"
 #include "api/metrics/measure.h"
 #include "base/clock.h"
 #include "tests/unit/run_suite.h"
@@ -137,6 +138,103 @@ START_TEST(test_a_history)
 }
 END_TEST
 
+// ---- the last week ----
+
+static const struct series_column one_column[] = {{"n", SERIES_VALUE}, {NULL, SERIES_VALUE}};
+static const uint64_t MINUTE = 60000, DAY = 86400000, BEGIN = UINT64_C(20000) * 86400000;
+
+static void record(uint64_t end, uint64_t span, uint64_t value)
+{
+    const struct measurement rates = {.time_ms = BEGIN + end, .values = {value}};
+    ck_assert_int_eq(history_add(root, "m", one_column, &rates, span), 0);
+}
+
+static void expect_values(const json_t *history, const char *column, const char *expected)
+{
+    char *text =
+        json_dumps(json_object_get(json_object_get(history, "samples"), column), JSON_COMPACT);
+    ck_assert_str_eq(text, expected);
+    free(text);
+}
+
+static void expect_history(const char *period, uint64_t now, const char *expected)
+{
+    json_auto_t *history = history_read(root, "m", one_column, period, BEGIN + now);
+    expect_values(history, "n", expected);
+}
+
+static off_t size_of_history(void)
+{
+    char path[100];
+    struct stat st;
+    snprintf(path, sizeof(path), "%s/m", root);
+    return stat(path, &st) ? -1 : st.st_size;
+}
+
+START_TEST(test_averages_have_the_weight_of_their_time)
+{
+    record(1 * MINUTE, 1 * MINUTE, 500);
+    record(5 * MINUTE, 4 * MINUTE, 0);
+    record(20 * MINUTE, 5 * MINUTE, 300);
+    expect_history("day", 20 * MINUTE, "[100,300]");
+    expect_history("week", 20 * MINUTE, "[200]");
+    json_auto_t *day = history_read(root, "m", one_column, "day", BEGIN + 20 * MINUTE);
+    expect_values(day, "time_ms", "[1728000000000,1728000900000]");
+}
+END_TEST
+
+START_TEST(test_old_slots_are_replaced_and_the_file_keeps_its_size)
+{
+    record(5 * MINUTE, 5 * MINUTE, 1);
+    const off_t size = size_of_history();
+    expect_history("day", DAY, "[]");
+    record(DAY + 5 * MINUTE, 5 * MINUTE, 7);
+    expect_history("day", DAY, "[7]");
+    expect_history("week", 7 * DAY - 1, "[1,7]");
+    expect_history("week", 7 * DAY, "[7]");
+    for (uint64_t end = 2 * DAY; end <= 10 * DAY; end += 5 * MINUTE)
+        record(end, 5 * MINUTE, 9);
+    json_auto_t *week = history_read(root, "m", one_column, "week", BEGIN + 10 * DAY - 1);
+    ck_assert_uint_eq(json_array_size(json_object_get(json_object_get(week, "samples"), "n")),
+                      7 * 48);
+    ck_assert_int_eq(size_of_history(), size);
+}
+END_TEST
+
+START_TEST(test_a_damaged_file_begins_anew)
+{
+    write_file("m", "FERRYHIS, but not really");
+    expect_history("day", MINUTE, "[]");
+    record(MINUTE, MINUTE, 3);
+    expect_history("day", MINUTE, "[3]");
+}
+END_TEST
+
+START_TEST(test_a_file_goes_after_a_week)
+{
+    const uint64_t now = clock_realtime_ns() / NSEC_PER_MSEC;
+    record(MINUTE, MINUTE, 3);
+    history_remove_old(root, now + 6 * DAY);
+    ck_assert_int_gt(size_of_history(), 0);
+    history_remove_old(root, now + 8 * DAY);
+    ck_assert_int_eq(size_of_history(), -1);
+}
+END_TEST
+
+START_TEST(test_other_hosts_fill_gaps)
+{
+    json_auto_t *history =
+        json_pack("{s:{s:[i,i], s:[i,i]}}", "samples", "time_ms", 20, 40, "n", 2, 4);
+    // Out of order, twice, and with too few values.
+    json_auto_t *other = json_pack("{s:{s:[i,i,i,i,i,s,i], s:[i,i,i]}}", "samples", "time_ms", 10,
+                                   20, 30, 30, 5, "x", 50, "n", 1, 9, 3);
+    history_merge(history, other);
+    history_merge(history, json_null());
+    expect_values(history, "time_ms", "[10,20,30,40,50]");
+    expect_values(history, "n", "[1,2,3,4,0]");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("live numbers");
@@ -145,6 +243,11 @@ int main(void)
     tcase_add_test(tcase, test_a_host);
     tcase_add_test(tcase, test_a_machine);
     tcase_add_test(tcase, test_a_history);
+    tcase_add_test(tcase, test_averages_have_the_weight_of_their_time);
+    tcase_add_test(tcase, test_old_slots_are_replaced_and_the_file_keeps_its_size);
+    tcase_add_test(tcase, test_a_damaged_file_begins_anew);
+    tcase_add_test(tcase, test_a_file_goes_after_a_week);
+    tcase_add_test(tcase, test_other_hosts_fill_gaps);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

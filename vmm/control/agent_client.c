@@ -1,5 +1,6 @@
 #include "vmm/control/agent_client.h"
 
+#include <arpa/inet.h>
 #include <poll.h>
 #include <stdbool.h>
 #include <stdlib.h>
@@ -229,4 +230,40 @@ int agent_client_call(struct agent_client *c, const char *command, json_t *argum
                : error_set(err, EPROTO, "the guest agent's answer is not JSON");
     json_decref(answer);
     return r;
+}
+
+// ---- addresses ----
+
+// Whether the text is an address that others can use. It comes from the guest, so it may be
+// anything.
+static bool agent_address_is_useful(const char *text)
+{
+    struct in_addr four;
+    struct in6_addr six;
+    if (text && inet_pton(AF_INET, text, &four) == 1)
+        return ntohl(four.s_addr) >> 24 != 127 && ntohl(four.s_addr) >> 16 != 0xa9fe;
+    return text && inet_pton(AF_INET6, text, &six) == 1 && !IN6_IS_ADDR_LOOPBACK(&six) &&
+           !IN6_IS_ADDR_LINKLOCAL(&six);
+}
+
+json_t *agent_client_addresses(struct agent_client *client, int timeout_ms, struct error *err)
+{
+    enum { ADDRESSES_LIMIT = 32 };
+    json_auto_t *interfaces = NULL;
+    if (agent_client_call(client, "guest-network-get-interfaces", NULL, timeout_ms, &interfaces,
+                          err))
+        return NULL;
+    size_t i, j;
+    json_t *interface, *address, *list = json_array();
+    json_array_foreach(interfaces, i, interface)
+    {
+        json_array_foreach(json_object_get(interface, "ip-addresses"), j, address)
+        {
+            json_t *text = json_object_get(address, "ip-address");
+            if (agent_address_is_useful(json_string_value(text)) &&
+                json_array_size(list) < ADDRESSES_LIMIT)
+                json_array_append(list, text);
+        }
+    }
+    return list;
 }

@@ -26,3 +26,6 @@ void agent_client_close(struct agent_client *client);
 // After an error other than -EREMOTEIO, the connection can only be closed.
 int agent_client_call(struct agent_client *client, const char *command, json_t *arguments,
                       int timeout_ms, json_t **result, struct error *err);
+// Returns an array of the guest's IP addresses, without those that are only valid inside the guest
+// or on one link. NULL is an error of agent_client_call().
+json_t *agent_client_addresses(struct agent_client *client, int timeout_ms, struct error *err);

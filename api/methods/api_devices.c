@@ -1,0 +1,262 @@
+// vm.device.add, remove and set. A device comes or goes in three steps, so that no step can be
+// lost: first in the description of the next start, then in the running machine, then in its
+// present description, which the target of a migration uses.
+#include <stdio.h>
+#include <string.h>
+
+#include "api/methods.h"
+#include "api/reach.h"
+#include "api/streams/record_device.h"
+#include "base/clock.h"
+#include "host/access/device_calls.h"
+#include "host/make/machine_options.h"
+#include "host/pools/volumes.h"
+#include "vmm/machine_hotplug.h"
+
+enum { TRIES = 20 };
+
+struct device_change {
+    char id[MACHINE_ID_SIZE];
+    const json_t *limits; // that the running machine has adopted
+    bool running;         // as the last change of the record has found it
+};
+
+// Fills in `now` and `next` of vm.set. `machine` is the result of vm.show.
+typedef int device_edit(struct api_call *call, struct device_change *change, const json_t *machine,
+                        json_t *now, json_t *next);
+
+static const char *device_text(const json_t *object, const char *key)
+{
+    const char *text = json_string_value(json_object_get(object, key));
+    return text ? text : "";
+}
+
+// ---- the record ----
+
+static int device_edit_once(struct api_call *call, struct device_change *change, device_edit *edit)
+{
+    json_auto_t *machine = NULL, *result = NULL, *now = json_object(), *next = json_object();
+    int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
+    if (!r && !json_object_get(machine, "description"))
+        r = error_set(&call->err, EBUSY, "it is being deleted");
+    if (!r)
+        r = edit(call, change, machine, now, next);
+    if (!r)
+        r = api_step(call, "vm.set",
+                     json_pack("{s:s, s:O, s:O, s:O}", "name", device_text(machine, "uuid"),
+                               "revision", json_object_get(machine, "revision"), "now", now, "next",
+                               next),
+                     &result);
+    change->running = json_is_true(json_object_get(result, "running"));
+    return r;
+}
+
+// Tries again if the machine is starting, or was changed meanwhile.
+static int device_edit_record(struct api_call *call, struct device_change *change,
+                              device_edit *edit)
+{
+    int r = device_edit_once(call, change, edit);
+    for (int i = 1; r && i < TRIES && (r == -EAGAIN || error_is(&call->err, "changed")); i++)
+        r = device_edit_once(call, change, edit);
+    return r;
+}
+
+static int device_read_next(const json_t *machine, struct machine_config *config, struct error *err)
+{
+    json_auto_t *description = json_deep_copy(record_next_description(machine));
+    json_object_del(description, "image"); // only the hosts know it
+    int r = machine_config_from_json(config, description, err);
+    snprintf(config->name, sizeof(config->name), "machine"); // the description has none
+    return r;
+}
+
+// Adds the parameter `disk` or `net`, and notes the ID that it gets.
+static int device_add_to(struct api_call *call, struct device_change *change, const json_t *machine,
+                         struct machine_config *config)
+{
+    const json_t *disk = json_object_get(call->params, "disk");
+    json_auto_t *device = json_deep_copy(disk ? disk : json_object_get(call->params, "net"));
+    json_object_del(device, "id");
+    if (!disk && config->net_count == 1 && config->nets[0].kind == NET_NONE)
+        machine_config_remove_net(config, 0);
+    int r = disk ? machine_config_add_disk_json(config, device, &call->err)
+                 : machine_config_add_net_json(config, device, &call->err);
+    if (!r && strcmp(device_text(device, "kind"), "none") == 0)
+        r = error_set(&call->err, EINVAL, "'none' is no network that can be added");
+    if (r)
+        return r;
+    snprintf(change->id, sizeof(change->id), "%s%u", disk ? "disk" : "net",
+             disk ? config->disks[config->disk_count - 1].number
+                  : config->nets[config->net_count - 1].number);
+    return volumes_choose_names(config, device_text(machine, "name"), &call->err);
+}
+
+static int device_edit_next(struct api_call *call, struct device_change *change,
+                            const json_t *machine, json_t *next, bool adds)
+{
+    struct machine_config config;
+    if (machine_config_init(&config))
+        return error_set(&call->err, ENOMEM, "out of memory");
+    int r = device_read_next(machine, &config, &call->err);
+    if (!r)
+        r = adds ? device_add_to(call, change, machine, &config)
+                 : machine_options_remove_device(&config, change->id, &call->err);
+    if (!r)
+        r = machine_config_check(&config, &call->err);
+    json_auto_t *description = r ? NULL : machine_config_to_json(&config);
+    machine_config_free(&config);
+    if (r)
+        return error_prefix(&call->err, "'%s'", api_text(call, "name"));
+    const char *kind = record_device_kind(change->id);
+    json_t *devices = json_object_get(description, kind);
+    json_object_set(next, kind, devices ? devices : json_null());
+    return description ? 0 : error_set(&call->err, ENOMEM, "out of memory");
+}
+
+static int device_edit_add(struct api_call *call, struct device_change *change,
+                           const json_t *machine, json_t *now, json_t *next)
+{
+    return device_edit_next(call, change, machine, next, true);
+}
+
+// An earlier call may have made this step, and then the guest didn't release the device.
+static int device_edit_remove(struct api_call *call, struct device_change *change,
+                              const json_t *machine, json_t *now, json_t *next)
+{
+    if (record_device_find(json_object_get(machine, "description"), change->id) &&
+        !record_device_find(record_next_description(machine), change->id))
+        return 0;
+    return device_edit_next(call, change, machine, next, false);
+}
+
+// Makes the present description of a running machine follow the next one in this device.
+static int device_edit_follow(struct api_call *call, struct device_change *change,
+                              const json_t *machine, json_t *now, json_t *next)
+{
+    const char *kind = record_device_kind(change->id);
+    json_t *added = record_device_find(record_next_description(machine), change->id);
+    json_t *devices = json_array(), *device;
+    size_t i;
+    json_array_foreach(json_object_get(json_object_get(machine, "description"), kind), i, device)
+    {
+        if (strcmp(device_text(device, "id"), change->id) != 0 &&
+            strcmp(device_text(device, "kind"), "none") != 0)
+            json_array_append(devices, device);
+    }
+    if (added)
+        json_array_append(devices, added);
+    json_object_set_new(now, kind, devices);
+    return 0;
+}
+
+static void device_copy_limited(const struct device_change *change, const json_t *description,
+                                json_t *to)
+{
+    const char *kind = record_device_kind(change->id);
+    json_object_set_new(to, kind, json_deep_copy(json_object_get(description, kind)));
+    json_t *device = record_device_find(to, change->id);
+    json_object_del(device, "limits");
+    if (json_object_size(change->limits))
+        json_object_set_new(device, "limits", json_deep_copy(change->limits));
+}
+
+static int device_edit_limits(struct api_call *call, struct device_change *change,
+                              const json_t *machine, json_t *now, json_t *next)
+{
+    device_copy_limited(change, json_object_get(machine, "description"), now);
+    device_copy_limited(change, record_next_description(machine), next);
+    return 0;
+}
+
+static int device_follow(struct api_call *call, struct device_change *change)
+{
+    if (device_edit_record(call, change, device_edit_follow) == 0)
+        return 0;
+    return error_prefix(&call->err, "'%s' has changed, but its record hasn't yet",
+                        api_text(call, "name"));
+}
+
+// ---- the running machine ----
+
+static int device_connect(struct api_call *call, struct control_client **client)
+{
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    return entry ? reach_control(call, entry, client) : -call->err.code;
+}
+
+// The machine's host finds the device in the record, and opens its files.
+static int device_plug(struct api_call *call, const char *id)
+{
+    struct control_client *client = NULL;
+    int r = device_connect(call, &client);
+    if (!r)
+        r = control_client_call(client, "device.add", json_pack("{s:s}", "id", id), NULL, 0,
+                                API_DEVICE_SECONDS * 1000, NULL, &call->err);
+    control_client_close(client);
+    return r;
+}
+
+static int device_unplug(struct api_call *call, const char *id)
+{
+    struct control_client *client = NULL;
+    int r = device_connect(call, &client);
+    if (!r)
+        r = device_call_remove(client, id, json_is_true(json_object_get(call->params, "force")),
+                               api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &call->err);
+    control_client_close(client);
+    return r;
+}
+
+// ---- the methods ----
+
+int api_vm_device_add(struct api_call *call)
+{
+    struct device_change change = {0};
+    if (!json_object_get(call->params, "disk") == !json_object_get(call->params, "net"))
+        return error_set(&call->err, EINVAL, "give either \"disk\" or \"net\"");
+    int r = device_edit_record(call, &change, device_edit_add);
+    if (r)
+        return r;
+    call->result = json_pack("{s:s, s:b}", "id", change.id, "running", change.running);
+    if (!change.running)
+        return 0;
+    r = device_plug(call, change.id);
+    if (!r)
+        return device_follow(call, &change);
+    const struct error refusal = call->err;
+    device_edit_record(call, &change, device_edit_remove);
+    call->err = refusal;
+    return r;
+}
+
+int api_vm_device_remove(struct api_call *call)
+{
+    struct device_change change = {0};
+    json_auto_t *before = NULL;
+    const char *name = api_text(call, "name");
+    snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
+    int r = api_step(call, "vm.show", json_pack("{s:s}", "name", name), &before);
+    if (!r)
+        r = device_edit_record(call, &change, device_edit_remove);
+    // The running machine doesn't have a device that was waiting for the next start.
+    bool waited = json_object_get(before, "next") &&
+                  !record_device_find(json_object_get(before, "description"), change.id);
+    if (r || !change.running || waited)
+        return r;
+    if (device_unplug(call, change.id))
+        return error_prefix(&call->err, "'%s' loses %s at its next start, but not yet now", name,
+                            change.id);
+    return device_follow(call, &change);
+}
+
+int api_vm_device_set(struct api_call *call)
+{
+    int r = api_vm_forward(call);
+    if (r || !json_object_get(call->params, "limits"))
+        return r;
+    struct device_change change = {.limits = json_object_get(call->result, "limits")};
+    snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
+    if (device_edit_record(call, &change, device_edit_limits) == 0)
+        return 0;
+    return error_prefix(&call->err, "%s is limited, but only until the next start", change.id);
+}
