@@ -4,6 +4,7 @@ import { connection } from './live.js';
 import { to, useRoute } from './router.js';
 import { may, resume, session, signOut } from './session.js';
 import { useTopic } from './topic.js';
+import { Asked } from './parts/ask.js';
 import { Action, Icon, Loading, Notices, Page, Problem } from './parts/ui.js';
 import { Audit } from './views/audit.js';
 import { Cluster } from './views/cluster.js';
@@ -13,7 +14,9 @@ import { Login } from './views/login.js';
 import { Machine } from './views/machine.js';
 import { Machines } from './views/machines.js';
 import { NewMachine } from './views/new_machine.js';
+import { Operations } from './views/operations.js';
 import { Overview } from './views/overview.js';
+import { Networks, Pools } from './views/resources.js';
 import { Tenants } from './views/tenants.js';
 import { Tokens } from './views/tokens.js';
 import { Usage } from './views/usage.js';
@@ -23,6 +26,9 @@ import { time } from './format.js';
 const PLACES = [
     { name: 'Overview', parts: [], view: Overview },
     { name: 'Machines', parts: ['machines'], view: Machines },
+    { name: 'Pools', parts: ['pools'], view: Pools, whole: true },
+    { name: 'Networks', parts: ['networks'], view: Networks, whole: true },
+    { name: 'Operations', parts: ['operations'], view: Operations },
     { name: 'Events', parts: ['events'], view: Events },
     { name: 'Cluster', parts: ['cluster'], view: Cluster, whole: true },
     { name: 'Tenants', parts: ['tenants'], view: Tenants, whole: true, role: 'admin' },
@@ -104,7 +110,8 @@ function Frame() {
                 <${Connection} />
                 ${viewOf(parts)}
             </main>
-        </div>`;
+        </div>
+        <${Asked} />`;
 }
 
 // The address's "#" already names the view.

@@ -68,3 +68,10 @@ export function parseSize(text) {
     const power = ['', 'k', 'm', 'g', 't'].indexOf(match[2].toLowerCase());
     return Math.round(Number(match[1]) * 1024 ** power);
 }
+
+// The exact size as a command takes it: "1536M".
+export function sizeText(value) {
+    if (!Number.isFinite(value)) return 'SIZE';
+    const power = [4, 3, 2, 1].find((one) => value > 0 && value % 1024 ** one === 0);
+    return power ? value / 1024 ** power + 'KMGT'[power - 1] : String(value);
+}

@@ -63,3 +63,20 @@ export async function request(method, url, body, headers = {}) {
 }
 
 export const get = (url) => request('GET', url);
+
+const LANES = 4; // the server lets only some requests of one client wait
+
+// Calls `work` for each item, for a few at a time.
+export async function inLanes(items, work) {
+    const rest = items.values();
+    await Promise.all(Array.from({ length: LANES }, async () => {
+        for (const item of rest) await work(item);
+    }));
+}
+
+// Lets the browser save a file. `parts` is what a Blob takes.
+export function download(name, parts, type) {
+    const url = URL.createObjectURL(new Blob(parts, { type }));
+    Object.assign(document.createElement('a'), { href: url, download: name }).click();
+    setTimeout(() => URL.revokeObjectURL(url), 60_000);
+}

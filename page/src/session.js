@@ -11,6 +11,9 @@ export function may(role) {
     return RANKS.indexOf(session.value?.role) >= RANKS.indexOf(role);
 }
 
+// What concerns the hosts isn't for people of a tenant.
+export const mayHosts = () => may('operator') && !session.value.tenant;
+
 function begin(who) {
     session.set(who);
     start();

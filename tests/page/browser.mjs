@@ -1,7 +1,10 @@
 // Chromium for tests of the web page. Prints TAP, and collects what the page must never do: break the content security
 // policy, ask another server, or throw errors.
-import { accessSync, constants } from 'node:fs';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { accessSync, constants, readFileSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
 import { chromium } from '../../page/node_modules/playwright-core/index.mjs';
 
 const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
@@ -38,6 +41,30 @@ export async function check(what, work) {
     } catch (error) {
         report(what, false, error.message);
     }
+}
+
+export function expect(good, text) {
+    if (!good) throw new Error(text);
+}
+
+// Starts mock.mjs, and returns its address.
+export async function serve(environment, machines = 0) {
+    const mock = spawn(process.execPath, [fileURLToPath(new URL('mock.mjs', import.meta.url)), '0', String(machines)], {
+        env: { ...process.env, ...environment },
+        stdio: ['ignore', 'pipe', 'inherit'],
+    });
+    process.on('exit', () => mock.kill());
+    const [address] = await once(mock.stdout, 'data');
+    return String(address).trim();
+}
+
+const axe = readFileSync(new URL('../../page/node_modules/axe-core/axe.min.js', import.meta.url), 'utf8');
+
+// Returns a line for each thing that axe-core finds on the page, or in its element `within`.
+export async function axeFinds(page, name, within = 'html') {
+    if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(axe);
+    const { violations } = await page.evaluate((selector) => window.axe.run(selector === 'html' ? document : selector), within);
+    return violations.flatMap(({ id, nodes }) => nodes.map((node) => `${name}: ${id}: ${node.html}`));
 }
 
 export class Browser {

@@ -84,6 +84,39 @@ await check('its CPU time changes by a slider', async () => {
     await page.getByText('150, 1.5 times as much as usual').waitFor();
 });
 
+// ---- its size, its disks, its graphs ----
+
+const confirm = async (name) => {
+    await page.getByRole('dialog').getByRole('button', { name, exact: true }).click();
+    await page.getByRole('dialog').waitFor({ state: 'detached' });
+};
+const fact = (name) => page.locator('.facts > div').filter({ has: page.getByText(name, { exact: true }) });
+await check('it becomes larger, with a restart', async () => {
+    await button('Resize').click();
+    await page.getByRole('dialog').getByLabel('Memory').fill('96M');
+    await page.getByLabel('Restart it now').check();
+    await confirm('Resize');
+    await fact('Memory').getByText('96 MiB').waitFor();
+    await state('running');
+});
+await check('it gets a disk while it runs, which then grows', async () => {
+    await page.getByRole('link', { name: 'Disks and networks' }).click();
+    await button('Add disk').click();
+    await page.getByLabel('Size').fill('8M');
+    await confirm('Add');
+    await page.getByRole('row', { name: /^disk2 disks:web-.* 8 MiB/ }).waitFor();
+    await button('Enlarge disk2').click();
+    await page.getByLabel('Size').fill('12M');
+    await confirm('Enlarge');
+    await page.getByRole('row', { name: /^disk2 .* 12 MiB/ }).waitFor();
+});
+await picture('devices');
+await page.getByRole('link', { name: 'Summary' }).click();
+await check('the page says what slows it down', async () => {
+    await button('Measure').click();
+    await page.locator('.reasons li').first().waitFor();
+});
+
 // ---- a migration ----
 
 const before = await hostNow();
@@ -119,6 +152,13 @@ await check('the events say so', async () => {
     await page.getByText('is lost').first().waitFor();
 });
 await picture('events');
+await check('the graphs of the week have the other hosts', async () => {
+    await browser.go(page, '');
+    await button('Week').click();
+    await page.getByText('The numbers are averages.').waitFor();
+    await page.locator('.chart canvas').first().waitFor();
+});
+await picture('week');
 await check('the cluster page shows the voter that is missing', async () => {
     await browser.go(page, 'cluster');
     await page.locator('.majority').getByText('2 of 3').waitFor();
@@ -129,5 +169,9 @@ await check('the machine is deleted', async () => {
     await button('Delete').click();
     await page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
     await page.getByText('No machines yet').waitFor();
+});
+await check('the audit says who has deleted it', async () => {
+    await page.getByRole('link', { name: 'Audit' }).click();
+    await page.getByRole('row', { name: /tester.* vm\.delete web done/ }).waitFor();
 });
 await browser.end();

@@ -4,6 +4,7 @@
 //   node tests/page/mock.mjs [PORT] [MACHINES]     then open http://127.0.0.1:PORT; every token is valid
 //   LONG=1 node ...                                the same with the longest names and reasons
 //   LOST=gamma node ...                            the same without one of the hosts
+//   ENDLESS=1 node ...                             migrations go on until they are cancelled
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -33,8 +34,11 @@ const hosts = ['alpha', 'beta', 'gamma'].map((name, i) => ({
     version: '0.1.0',
     address: `10.0.0.${i + 1}:7002`,
     labels: [`rack=${i + 1}`],
-    nets: [],
-    pools: [{ name: 'images', shared: true }],
+    nets: i < 2 ? ['lan', long('storage')] : ['lan'],
+    pools: [
+        { name: 'images', path: `/srv/${long('images')}`, type: 'directory', shared: true, size: 2048 * GIB, free: 700 * GIB },
+        ...(i < 2 ? [{ name: long('fast'), path: 'vg0', type: 'lvm', shared: false, ...(i ? { error: why('the volume group is missing') } : { size: 900 * GIB, free: 40 * GIB }) }] : []),
+    ],
     cpu_level: 3,
     cpu_ratio: 4000,
 }));
@@ -77,7 +81,7 @@ function create(name, values = {}) {
         stuck: false,
         queue_position: 0,
         revision: ++revision,
-        description: { cpus: 2, memory: 2 * GIB, disks: [{ path: 'images:disk' }], nets: [{}], image: { name: 'debian:12' } },
+        description: { cpus: 2, memory: 2 * GIB, balloon: true, screen: true, guest_agent: true, disks: [{ id: 'disk0', path: `images:${name}/disk` }], nets: [{ id: 'net0', kind: 'named', network: 'lan', mac: '52:54:00:12:34:56' }], image: { name: 'debian:12' } },
         ...values,
     };
     machines.set(uuid, machine);
@@ -91,6 +95,7 @@ for (let i = names.length; i < Number(process.argv[3] || 0); i++) create(`node-$
 Object.assign(machineOf('wiki'), { state: 'stopped', desired: 'stopped', host: '' });
 Object.assign(machineOf('search'), { state: 'pending', host: '', reason: why('no host has 128 GiB of free memory'), memory: 128 * GIB });
 Object.assign(machineOf('build'), { state: 'failed', reason: why('the kernel image images:vmlinuz is missing') });
+if (process.env.LOST) Object.assign(machineOf('git'), { state: 'lost', ha: false, host: process.env.LOST, waits: 'for an operator', stuck: true });
 for (const machine of machines.values()) if (names.some((name) => machine.name === long(name))) tell({ uuid: machine.uuid, name: machine.name, tenant, ...stateOf(machine) });
 tell({ event: 'host-alive', host: hosts[2].name });
 
@@ -131,6 +136,35 @@ function series(since, columns) {
     return { interval_ms: 2000, samples: { time_ms, ...Object.fromEntries(Object.entries(columns).map(([name, most], i) => [name, time_ms.map((t) => Math.round(most * wave(t, i)))])) } };
 }
 
+const MACHINE_COLUMNS = (machine) => ({ cpu: 900 * machine.cpus, cpu_steal: 80, memory_used: machine.memory, disk: 4e7, net_received: 2e6, net_sent: 7e6 });
+const HOST_COLUMNS = { cpu_user: 6000, cpu_system: 2500, cpu_steal: 900, cpu_idle: 7000, memory_used: 40 * GIB, disk_read: 6e7, disk_written: 3e7, net_received: 5e7, net_sent: 8e7 };
+
+// With a gap.
+function history(search, columns) {
+    const [step, length] = search.get('period') === 'day' ? [300e3, 288] : [1800e3, 336];
+    const time_ms = Array.from({ length }, (_, i) => (Math.floor(Date.now() / step) - length + 1 + i) * step).filter((_, i) => i < 100 || i > 120);
+    return { interval_ms: step, samples: { time_ms, ...Object.fromEntries(Object.entries(columns).map(([name, most], i) => [name, time_ms.map((t) => Math.round(most * wave(t / 1500, i)))])) } };
+}
+
+// Each kind of use has its own busiest machine.
+function numbersOf({ uuid, name, memory }) {
+    const of = (busiest, most) => Math.round(most * (name === long(busiest) ? 1 : parseInt(uuid.slice(0, 2), 16) / 600));
+    return { uuid, name, cpu: of('database', 1900), cpu_steal: 0, memory_used: of('cache', memory), disk: of('backup', 9e7), net_received: of('proxy', 4e7), net_sent: of('proxy', 2e7) };
+}
+
+// ---- devices ----
+
+function ofDevices(method, machine, what, body) {
+    const { description } = machine;
+    const kind = body.disk || body.id?.startsWith('disk') ? 'disks' : 'nets';
+    const device = description[kind].find(({ id }) => id === body.id);
+    if (method === 'GET') return { devices: [...description.disks, ...description.nets].map(({ id, size = 10 * GIB, link }) => ({ id, size_bytes: size, link })) };
+    if (what === 'devices') description[kind].push({ ...(body.disk || body.net), id: kind.slice(0, -1) + description[kind].length });
+    else if (what === 'remove-device') description[kind] = description[kind].filter((one) => one !== device);
+    else Object.assign(device, body);
+    return {};
+}
+
 // ---- migrations ----
 
 function migrate(machine, to) {
@@ -145,7 +179,7 @@ function migrate(machine, to) {
             return setTimeout(next, 500);
         }
         const { status } = machine;
-        if (status.round >= 5) return end('done');
+        if (status.round >= 5 && !process.env.ENDLESS) return end('done');
         Object.assign(status, { phase: 'rounds', round: status.round + 1, remaining_bytes: Math.round(status.remaining_bytes / 5), bytes_per_second: 1.1e9, dirty_bytes_per_second: 9e7 });
         status.expected_downtime_us = status.remaining_bytes / 1100;
         setTimeout(next, 900);
@@ -173,7 +207,7 @@ class Refusal extends Error {
 function machineAction(machine, verb, body) {
     const now = (state, event) => change(machine, { state, ...event }, { ...stateOf({ ...machine, state }) });
     if (verb === 'start') {
-        change(machine, { desired: 'running', state: 'starting', host: hosts[1].name }, { event: 'desired', desired: 'running', migrate_to: '' });
+        change(machine, { desired: 'running', state: 'starting', host: hosts[1].name, ...machine.next, next: undefined }, { event: 'desired', desired: 'running', migrate_to: '' });
         setTimeout(() => now('running'), 1200);
     } else if (verb === 'stop') {
         change(machine, { desired: 'stopped' }, { event: 'desired', desired: 'stopped', migrate_to: '' });
@@ -181,7 +215,9 @@ function machineAction(machine, verb, body) {
     } else if (verb === 'pause' || verb === 'resume') now(verb === 'pause' ? 'paused' : 'running');
     else if (verb === 'migrate') return migrate(machine, body.to);
     else if (verb === 'cancel-migration') machine.cancelled = true;
-    return {};
+    else if (verb === 'declare-dead') now('running', { host: hosts[0].name, waits: '', stuck: false });
+    else if (body.next) machine.next = { ...machine.description, ...body.next };
+    return { operation: `${verb}-${machine.uuid}` };
 }
 
 function explain(machine) {
@@ -207,8 +243,12 @@ function ofMachine(method, name, what, body, search) {
     if (method === 'GET' && what === 'migration') return machine.status || {};
     if (method === 'GET' && what === 'log') return { text: OUTPUT };
     if (method === 'GET' && what === 'events') return { events: log.filter((event) => event.uuid === machine.uuid), revision };
-    if (method === 'GET' && what === 'stats')
-        return series(Number(search.get('since_ms')), { cpu: 900 * machine.cpus, cpu_steal: 80, memory_used: machine.memory, disk: 4e7, net_received: 2e6, net_sent: 7e6 });
+    if (method === 'GET' && what === 'stats') return series(Number(search.get('since_ms')), MACHINE_COLUMNS(machine));
+    if (what === 'history') return history(search, MACHINE_COLUMNS(machine));
+    if (what === 'addresses') return { addresses: ['10.0.3.17', '2001:db8:85a3:1234:5054:ff:fe12:3456'] };
+    if (what === 'type') return { rest: body.text.slice(4), taken: true };
+    if (what === 'why') return { findings: [{ text: why('its vCPUs waited for a CPU 40 % of the time'), action: 'raise its weight, or migrate it' }] };
+    if (/device|disk/.test(what)) return ofDevices(method, machine, what, body);
     if (what === 'cpu') {
         machine.description.cpu_time = { ...machine.description.cpu_time, ...body.cpu_time };
         change(machine, {}, { event: 'desired', desired: machine.desired, migrate_to: '' });
@@ -240,8 +280,12 @@ function ofHost(method, name, what, search) {
     const host = hostOf(name);
     if (what === 'stats') {
         if (host.state === 'dead') throw new Refusal(503, 'failed', `'${name}' doesn't answer`);
-        return { cpus: 16, memory: 64 * GIB, certificate_ends: Date.now() / 1000 + (name === 'gamma' ? 5.5 : 300) * 86400, ...series(Number(search.get('since_ms')), { cpu_user: 6000, cpu_system: 2500, cpu_steal: 900, cpu_idle: 7000, memory_used: 40 * GIB, disk_read: 6e7, disk_written: 3e7, net_received: 5e7, net_sent: 8e7 }) };
+        const running = [...machines.values()].filter((machine) => machine.host === name && machine.state === 'running');
+        return { cpus: 16, memory: 64 * GIB, certificate_ends: Date.now() / 1000 + (name === 'gamma' ? 5.5 : 300) * 86400, ...series(Number(search.get('since_ms')), HOST_COLUMNS), machines: running.map(numbersOf) };
     }
+    if (what === 'history') return history(search, HOST_COLUMNS);
+    if (what === 'declare-dead') return {};
+    if (method === 'DELETE') return void hosts.splice(hosts.indexOf(host), 1) || {};
     host.state = what === 'drain' ? 'drained' : 'alive';
     tell({ event: 'host-changed', host: name, draining: what === 'drain' });
     return {};
@@ -281,15 +325,25 @@ function audit(search) {
     return { entries: rest.slice(0, 1000), more: rest.length > 1000, last: rest[999]?.id || '' };
 }
 
+const operations = () => [
+    ...hosts.filter((host) => host.state === 'drained').map((host) => ({ id: host.name, method: 'cluster.drain', name: host.name, state: 'running', percent: 35, begun_ms: Date.now() })),
+    { id: 'old', method: 'vm.start', name: long('build'), state: 'failed', message: machineOf('build')?.reason, begun_ms: Date.now() - 3600e3 },
+];
+
+// The page only waits for stops.
+const operationOf = (id) => ({ state: id.startsWith('stop-') && machineOf(id.slice(5)).state !== 'stopped' ? 'running' : 'done' });
+
 function answer(method, [first, name, what], body, search) {
     if (first === 'session') return { name: long('alice'), role: process.env.ROLE || 'admin', tenant: process.env.TENANT || '' };
     if (process.env.TENANT && ['cluster', 'hosts'].includes(first)) throw new Refusal(403, 'not-allowed', 'this is not for tenants');
+    if (first === 'cluster' && name === 'join-tokens') return { token: '0123456789abcdef'.repeat(6), address: hosts[0].address };
+    if (first === 'cluster' && name === 'backup') return { backup: Buffer.from('FERRYBAK\x01\xff', 'latin1').toString('base64') };
     if (first === 'cluster') return clusterNow();
     if (first === 'hosts') return name ? ofHost(method, name, what, search) : { hosts: hosts.map(hostNow) };
     if (first === 'machines' && name) return ofMachine(method, name, what, body, search);
     if (first === 'machines') return method === 'POST' ? createMachine(body) : list(search);
     if (first === 'images') return { images: ['debian:12', 'debian:13', 'ubuntu:24.04', 'fedora:42', 'alpine:3.22'].map((image) => ({ name: image, title: image.replace(/^./, (first) => first.toUpperCase()).replace(':', ' '), published: true, stored: 0 })) };
-    if (first === 'operations') return { operations: hosts.filter((host) => host.state === 'drained').map((host) => ({ id: host.name, method: 'cluster.drain', name: host.name, state: 'running', percent: 35 })) };
+    if (first === 'operations') return name ? operationOf(name) : { operations: operations() };
     if (first === 'tokens') return ofTokens(method, name, body);
     if (first === 'audit') return audit(search);
     if (first === 'tenants') return { tenants };

@@ -1,22 +1,9 @@
 // The page with the invented cluster of mock.mjs: 10,000 machines, small screens, the keyboard, roles.
-import { once } from 'node:events';
-import { spawn } from 'node:child_process';
 import { readFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
-import { Browser, PHONE, check } from './browser.mjs';
+import { Browser, PHONE, axeFinds, check, expect, serve } from './browser.mjs';
 
 const MACHINES = 10000;
-const VIEWS = ['', 'machines', 'machines/web', 'machines/web/console', 'machines/build/console', 'machines/web/events', 'hosts/alpha', 'events', 'cluster', 'tenants', 'tokens', 'usage', 'audit', 'new'];
-
-async function serve(environment) {
-    const mock = spawn(process.execPath, [fileURLToPath(new URL('mock.mjs', import.meta.url)), '0', String(MACHINES)], {
-        env: { ...process.env, ...environment },
-        stdio: ['ignore', 'pipe', 'inherit'],
-    });
-    process.on('exit', () => mock.kill());
-    const [address] = await once(mock.stdout, 'data');
-    return String(address).trim();
-}
+const VIEWS = ['', 'machines', 'machines/web', 'machines/web/console', 'machines/build/console', 'machines/web/devices', 'machines/web/events', 'pools', 'networks', 'operations', 'hosts/alpha', 'events', 'cluster', 'tenants', 'tokens', 'usage', 'audit', 'new'];
 
 // The view has what it shows.
 async function ready(page) {
@@ -24,11 +11,7 @@ async function ready(page) {
     await page.locator('.loading').waitFor({ state: 'detached' });
 }
 
-function expect(good, text) {
-    if (!good) throw new Error(text);
-}
-
-const browser = await Browser.start(await serve({}));
+const browser = await Browser.start(await serve({}, MACHINES));
 
 // ---- the long list ----
 
@@ -124,6 +107,7 @@ await check('a certificate that expires soon is a problem', async () => {
     const overview = await browser.open();
     await browser.go(overview, '');
     await overview.locator('.problems').getByText('expires in 5 days').waitFor();
+    await overview.close();
 });
 await check('all machines that need attention can be listed', async () => {
     await browser.go(admin, 'machines');
@@ -132,6 +116,7 @@ await check('all machines that need attention can be listed', async () => {
     await admin.getByRole('link', { name: 'build' }).waitFor();
     await admin.getByRole('link', { name: 'search' }).waitFor();
 });
+await admin.close(); // an open page asks for live numbers, which slows the other checks down
 
 await check('when a lost connection is back, so is what a view has missed', async () => {
     const cut = await browser.open();
@@ -142,6 +127,7 @@ await check('when a lost connection is back, so is what a view has missed', asyn
     await cut.unrouteAll();
     await cut.getByRole('button', { name: 'Download CSV' }).waitFor();
     await cut.getByText('No connection.').waitFor({ state: 'detached' });
+    await cut.close();
 });
 
 await check('a connection that dies without a word is noticed', async () => {
@@ -163,6 +149,7 @@ await check('a long line on a console has no width of one pixel to be laid out i
     await open.locator('.xterm .live-region').waitFor({ state: 'attached' });
     const wrap = await open.locator('.xterm .live-region').evaluate((element) => getComputedStyle(element).overflowWrap);
     expect(wrap === 'normal', wrap);
+    await open.close();
 });
 
 // ---- the keyboard ----
@@ -182,9 +169,10 @@ await check('a dialog keeps the focus, and Escape returns it', async () => {
     expect((await page.evaluate(() => document.activeElement.textContent)).trim() === 'Migrate', 'the focus is elsewhere');
 });
 
+await page.close();
+
 // ---- people who see or hear the page in other ways ----
 
-const axe = readFileSync(new URL('../../page/node_modules/axe-core/axe.min.js', import.meta.url), 'utf8');
 for (const colorScheme of ['light', 'dark'])
     await check(`axe finds nothing to improve in any view (${colorScheme})`, async () => {
         const reader = await browser.open({ colorScheme, reducedMotion: 'reduce' });
@@ -192,17 +180,16 @@ for (const colorScheme of ['light', 'dark'])
         for (const view of VIEWS) {
             await browser.go(reader, view);
             await ready(reader);
-            await reader.evaluate(axe);
-            const { violations } = await reader.evaluate(() => window.axe.run());
-            found.push(...violations.flatMap(({ id, nodes }) => nodes.map((node) => `${view || 'overview'}: ${id}: ${node.html}`)));
+            found.push(...(await axeFinds(reader, view || 'overview')));
         }
+        await reader.close();
         expect(!found.length, found.join('\n'));
     });
 
 // ---- all views on a phone ----
 
 // With the longest names and reasons.
-const phones = await Browser.start(await serve({ LONG: '1' }));
+const phones = await Browser.start(await serve({ LONG: '1' }, MACHINES));
 const phone = await phones.open(PHONE);
 await check('no view is wider than a phone', async () => {
     const wide = [];
@@ -229,8 +216,8 @@ browser.faults.push(...phones.faults);
 
 // ---- roles ----
 
-const ACTIONS = ['Pause', 'Stop', 'Reset', 'Migrate', 'Delete', 'Apply'];
-const viewers = await Browser.start(await serve({ ROLE: 'viewer' }));
+const ACTIONS = ['Pause', 'Resize', 'Restart', 'Change rules', 'Stop', 'Reset', 'Migrate', 'Delete', 'Apply'];
+const viewers = await Browser.start(await serve({ ROLE: 'viewer' }, MACHINES));
 const viewer = await viewers.open();
 await check('a viewer sees no buttons that change a machine', async () => {
     await viewers.go(viewer, 'machines/web');
@@ -261,7 +248,7 @@ await check('a session that ends elsewhere also ends here', async () => {
 });
 await viewers.chromium.close();
 browser.faults.push(...viewers.faults);
-const tenants = await Browser.start(await serve({ ROLE: 'operator', TENANT: 'shop' }));
+const tenants = await Browser.start(await serve({ ROLE: 'operator', TENANT: 'shop' }, MACHINES));
 const tenant = await tenants.open();
 await check('people of a tenant see their machines, and no hosts', async () => {
     await tenants.go(tenant, '');

@@ -1,14 +1,16 @@
-// Small live graphs. The legend has the latest values as text, also for people who can't see the lines.
+// Small live graphs. The legend has values as text, also for people who can't see the lines.
 import uPlot from 'uplot';
 import { html, useEffect, useId, useRef } from '../html.js';
 
-const WINDOW = 298; // seconds; the server keeps five minutes
+const DAY = 86400; // seconds
 const dark = matchMedia('(prefers-color-scheme: dark)');
-const EDGE = 25; // seconds: a time beside the lowest number of the other axis would be hard to read
+const EDGE = 1 / 12; // of the width: a time beside the lowest number of the other axis would be hard to read
 const clock = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit' });
+const weekday = new Intl.DateTimeFormat('en-GB', { weekday: 'short' });
 
-// Steps between the lines: minutes, and powers of two, because all that has no maximum counts bytes.
-const MINUTES = [60, 120, 300, 600];
+// Steps between the lines: minutes, hours and days, and powers of two, because all that has no maximum counts bytes.
+const MINUTES = [60, 120, 300, 600, 2 * 3600, 3 * 3600, 6 * 3600, 12 * 3600];
+const DAYS = [DAY, 2 * DAY, 3 * DAY];
 const POWERS = Array.from({ length: 50 }, (_, i) => 2 ** i);
 
 function colorOf(element, name) {
@@ -18,7 +20,7 @@ function colorOf(element, name) {
 // Each series is drawn on the sum of those before it: the largest sum first, so that the others cover it.
 function stack(values) {
     const sums = [];
-    values.forEach((one, i) => sums.push(one.map((value, k) => (value ?? 0) + (i ? sums[i - 1][k] : 0))));
+    values.forEach((one, i) => sums.push(one.map((value, k) => (value === null ? null : value + (i ? sums[i - 1][k] : 0)))));
     return sums.reverse();
 }
 
@@ -27,7 +29,10 @@ function rangeTo(max, least) {
     return (plot, low, high) => [0, max || Math.max(high * 1.15 || 0, least)];
 }
 
-function options(element, { series, stacked, format, max, least }) {
+function options(element, { series, stacked, format, max, least, seconds }) {
+    const long = seconds >= DAY;
+    const [incrs, label] = seconds > DAY ? [DAYS, weekday] : [MINUTES, clock];
+    const until = (last) => (long ? Math.max(last, Date.now() / 1000) : last);
     const color = (name) => colorOf(element, name);
     const drawn = stacked ? [...series].reverse() : series;
     const axis = { stroke: color('text'), font: '11px system-ui, sans-serif', ticks: { show: false }, grid: { stroke: color('grid'), width: 1 } };
@@ -37,22 +42,23 @@ function options(element, { series, stacked, format, max, least }) {
         padding: [8, 18, 0, 0],
         cursor: { show: false },
         legend: { show: false },
-        scales: { x: { time: true, range: (plot, first, last) => [last - WINDOW, last] }, y: { range: rangeTo(max, least || 1) } },
+        scales: { x: { time: true, range: (plot, first, last) => [until(last) - seconds, until(last)] }, y: { range: rangeTo(max, least || 1) } },
         axes: [
-            { ...axis, grid: { show: false }, size: 22, space: 46, incrs: MINUTES, values: (plot, ticks) => ticks.map((tick) => (tick < plot.scales.x.min + EDGE ? '' : clock.format(tick * 1000))) },
+            { ...axis, grid: { show: false }, size: 22, space: 46, incrs, values: (plot, ticks) => ticks.map((tick) => (tick < plot.scales.x.min + EDGE * seconds ? '' : label.format(tick * 1000))) },
             { ...axis, size: 54, space: 30, incrs: POWERS, splits: max ? () => [0, max / 2, max] : undefined, values: (plot, ticks) => ticks.map((tick) => format(tick).replace('/s', '')) },
         ],
         series: [{}, ...drawn.map((one) => ({
             stroke: color(one.color),
             fill: stacked ? color(`${one.color}-fill`) : undefined,
             width: 1.5,
-            points: { show: false },
+            points: long ? { size: 3, space: 8, fill: color(one.color) } : { show: false },
         }))],
     };
 }
 
-// `times` in seconds since 1970; `series`: [{name, color, values}] with as many values each.
-export function Chart({ title, times, series, stacked, format, max, least, now }) {
+// `times` in seconds since 1970; `series`: [{name, color, values, value}] with as many values each, and one for the legend.
+// It shows the last `seconds`.
+export function Chart({ title, times, series, stacked, format, max, least, now, seconds }) {
     const box = useRef();
     const plot = useRef();
     const id = useId();
@@ -62,7 +68,7 @@ export function Chart({ title, times, series, stacked, format, max, least, now }
     useEffect(() => {
         const make = () => {
             plot.current?.destroy();
-            plot.current = new uPlot(options(box.current, { series, stacked, format, max, least }), latest.current, box.current);
+            plot.current = new uPlot(options(box.current, { series, stacked, format, max, least, seconds }), latest.current, box.current);
         };
         make();
         const size = new ResizeObserver(() => box.current && plot.current.setSize({ width: box.current.clientWidth, height: box.current.clientHeight }));
@@ -74,7 +80,7 @@ export function Chart({ title, times, series, stacked, format, max, least, now }
             plot.current.destroy();
             plot.current = null;
         };
-    }, [max, series.length]);
+    }, [max, series.length, seconds]);
     useEffect(() => plot.current?.setData(data), [times]);
     return html`<figure class="chart" aria-labelledby=${id}>
         <figcaption>
@@ -84,7 +90,7 @@ export function Chart({ title, times, series, stacked, format, max, least, now }
         <div class="plot" ref=${box} aria-hidden="true"></div>
         <ul class="legend">
             ${series.map(
-                (one) => html`<li key=${one.name}><i class=${`color-${one.color}`} aria-hidden="true"></i>${one.name} <span>${format(one.values.at(-1) ?? 0)}</span></li>`,
+                (one) => html`<li key=${one.name}><i class=${`color-${one.color}`} aria-hidden="true"></i>${one.name} <span>${format(Math.round(one.value ?? 0))}</span></li>`,
             )}
         </ul>
     </figure>`;

@@ -2,7 +2,9 @@
 import { html, useEffect, useState } from '../html.js';
 import { path, request } from '../http.js';
 import { refreshSoon } from '../live.js';
-import { may, session } from '../session.js';
+import { mayHosts } from '../session.js';
+import { Command, ferry } from './ask.js';
+import { fullName } from './names.js';
 import { Action, Card, Facts, Field } from './ui.js';
 
 const WEIGHTS = [10, 20, 50, 75, 100, 150, 200, 300, 400, 600, 800, 1000];
@@ -28,7 +30,7 @@ export function CpuTime({ machine }) {
     const stored = [settings.weight || 100, capOf(settings)];
     const [[weight, cap], set] = useState(stored);
     useEffect(() => set(stored), stored);
-    if (!may('operator') || session.value.tenant) // the hosts' CPUs are shared with others
+    if (!mayHosts()) // the hosts' CPUs are shared with others
         return html`<${Card} title="CPU time"><${Facts} of=${[['Weight', weightText(stored[0])], ['Limit', capText(stored[1])]]} /><//>`;
     const most = machine.cpus * 100;
     const changed = weight !== stored[0] || cap !== stored[1];
@@ -41,6 +43,7 @@ export function CpuTime({ machine }) {
             ${(field) => html`<input ...${field} type="range" min=${STEP} max=${most + STEP} step=${STEP} value=${cap || most + STEP} aria-valuetext=${capText(cap)}
                 onInput=${(event) => set([weight, event.target.value > most ? 0 : Number(event.target.value)])} />`}
         <//>
+        ${changed && html`<${Command} of=${ferry('vm', 'set', fullName(machine), '--cpu-weight', weight, '--cpu-cap', cap ? `${cap}%` : 'none')} />`}
         <div class="row-of-buttons">
             <${Action} class="main" disabled=${!changed} run=${() => save(machine, weight, cap)} done="The CPU time is changed.">Apply<//>
             <button type="button" disabled=${!changed} onClick=${() => set(stored)}>Undo</button>

@@ -1,70 +1,242 @@
-// What one can do with a machine. Viewers see nothing of it.
-import { html, useState } from '../html.js';
-import { path, request } from '../http.js';
-import { hosts } from '../live.js';
+// What one can do with machines: with one, or with several at once. Viewers see nothing of it.
+import { html } from '../html.js';
+import { get, inLanes, path, request } from '../http.js';
+import { hosts, refreshSoon } from '../live.js';
+import { bytes, many, parseSize, sentence, sizeText } from '../format.js';
 import { go } from '../router.js';
-import { may, session } from '../session.js';
-import { useTopic } from '../topic.js';
-import { Action, Confirm, Dialog, Field, Problem, notify } from './ui.js';
+import { may, mayHosts } from '../session.js';
+import { Ask, CPUS, SIZE, ferry, isFilled } from './ask.js';
+import { fullName } from './names.js';
+import { Action } from './ui.js';
 
-const run = (machine, verb, body) => request('POST', path('machines', machine.uuid, verb), body || {});
+const POLL_MS = 500;
+const TYPE_TRIES = 5;
+const FAILURES_SHOWN = 5;
 
-function Migrate({ machine, close, changed }) {
-    const [target, setTarget] = useState('');
-    const [error, setError] = useState(null);
-    const others = (useTopic(hosts) || []).filter((host) => host.name !== machine.host && host.state === 'alive');
-    const start = async () => {
-        await run(machine, 'migrate', target ? { to: target } : {});
-        changed();
-        close();
-    };
-    return html`<${Dialog} title=${`Migrate ${machine.name}`} close=${close}>
-        ${error && html`<${Problem} error=${error} />`}
-        <p>It continues on the other host, and is paused only for a moment.</p>
-        <${Field} label="To">
-            ${(field) => html`<select ...${field} value=${target} onChange=${(event) => setTarget(event.target.value)}>
-                <option value="">the best host</option>
-                ${others.map((host) => html`<option value=${host.name}>${host.name}</option>`)}
-            </select>`}
-        <//>
-        <footer>
-            <button type="button" onClick=${close}>Cancel</button>
-            <${Action} class="main" failed=${setError} run=${start}>Migrate<//>
-        </footer>
-    <//>`;
+// Makes a change, and lets the page read the machine again.
+export async function change(machine, verb, body = {}, method = 'POST') {
+    try {
+        return await request(method, path('machines', machine.uuid, ...(verb ? [verb] : [])), body);
+    } finally {
+        refreshSoon(machine.uuid);
+    }
 }
+
+async function awaitOperation({ operation }) {
+    for (;;) {
+        const { state, message } = await get(path('operations', operation));
+        if (state === 'done') return;
+        if (state !== 'running') throw new Error(sentence(message || state));
+        await new Promise((done) => setTimeout(done, POLL_MS));
+    }
+}
+
+// The same two steps as `ferry vm restart` makes.
+async function restartOne(machine) {
+    await awaitOperation(await change(machine, 'stop'));
+    await change(machine, 'start');
+}
+
+// ---- dialogs for a list of machines ----
+
+const namesOf = (list) => (list.length === 1 ? list[0].name : many(list.length, 'machine'));
+const wording = (list, one, several) => (list.length === 1 ? one : several);
+
+// A failure doesn't keep the other machines from their change.
+async function each(list, work) {
+    if (list.length === 1) return void (await work(list[0]));
+    const failures = [];
+    await inLanes(list, (machine) => work(machine).catch((error) => failures.push(`${fullName(machine)}: ${error.message}`)));
+    if (failures.length) throw new Error(`This has failed for ${failures.length} of ${namesOf(list)}. ${failures.slice(0, FAILURES_SHOWN).join(' ')}`);
+}
+
+const start = (list) => ({
+    title: `Start ${namesOf(list)}?`,
+    verb: 'Start',
+    command: () => ferry('vm', 'start', list.map(fullName)),
+    run: () => each(list, (machine) => change(machine, 'start')),
+});
+
+const stop = (list) => ({
+    title: `Stop ${namesOf(list)}?`,
+    text: `${wording(list, 'The', 'Each')} guest is asked to shut down, and is switched off if it doesn’t.`,
+    verb: 'Stop',
+    danger: true,
+    fields: [mayHosts() && { key: 'kill', label: 'Switch off at once. The guest can lose data', initial: false }],
+    command: ({ kill }) => ferry('vm', kill ? 'kill' : 'stop', list.map(fullName)),
+    run: ({ kill }) =>
+        each(list, async (machine) => {
+            await change(machine, 'stop');
+            if (kill) await change(machine, 'kill').catch(() => {}); // it may have ended already, or its host ends it soon
+        }),
+});
+
+const restart = (list) => ({
+    title: `Restart ${namesOf(list)}?`,
+    text: `${wording(list, 'The', 'Each')} guest shuts down and starts again, with all changes that wait for its next start. If you leave this site before it has shut down, it stays stopped.`,
+    verb: 'Restart',
+    command: () => ferry('vm', 'restart', list.map(fullName)),
+    run: () => each(list, restartOne),
+});
+
+const migrate = (list) => ({
+    title: `Migrate ${namesOf(list)}`,
+    text: `${wording(list, 'It', 'Each one')} continues on the other host, and is paused only for a moment.`,
+    verb: 'Migrate',
+    fields: [{ key: 'to', label: 'To', options: [['', 'the best host'], ...hostOptions((host) => host.state === 'alive' && list.some((machine) => machine.host !== host.name))] }],
+    command: ({ to }) => list.filter(({ host }) => host !== to).map((machine) => ferry('vm', 'migrate', fullName(machine), to)),
+    run: ({ to }) => each(list.filter(({ host }) => host !== to), (machine) => change(machine, 'migrate', to ? { to } : {})),
+});
+
+const remove = (list, then) => ({
+    title: `Delete ${namesOf(list)}?`,
+    text: `${wording(list, 'It', 'Each one')} stops, and the cluster forgets it. Disks that the cluster has made for it are deleted, other disks stay.`,
+    verb: 'Delete',
+    danger: true,
+    done: `${namesOf(list)} ${wording(list, 'is', 'are')} being deleted.`,
+    fields: [mayHosts() && { key: 'keep', label: 'Keep all disks', initial: false }],
+    command: ({ keep }) => ferry('vm', 'delete', list.map(fullName), keep && '--keep-disks'),
+    run: ({ keep }) => each(list, (machine) => change(machine, '', keep ? { keep_disks: true } : {}, 'DELETE')).then(then),
+});
+
+// ---- dialogs for one machine ----
+
+const hostOptions = (fits, before = '') => (hosts.value || []).filter(fits).map(({ name }) => [name, before + name]);
+
+function resize(machine) {
+    const next = machine.next || machine;
+    const runs = machine.desired === 'running';
+    return {
+        title: `Resize ${machine.name}`,
+        text: 'It gets the new size at its next start.',
+        verb: 'Resize',
+        done: `The size of ${machine.name} is changed.`,
+        fields: [
+            { key: 'cpus', label: 'vCPUs', initial: String(next.cpus), ...CPUS },
+            { key: 'memory', label: 'Memory', initial: sizeText(next.memory), ...SIZE },
+            runs && { key: 'now', label: 'Restart it now', initial: false },
+        ],
+        command: ({ cpus, memory, now }) => [ferry('vm', 'set', fullName(machine), '--cpus', cpus, '--memory', sizeText(parseSize(memory))), now && ferry('vm', 'restart', fullName(machine))],
+        run: async ({ cpus, memory, now }) => {
+            const { revision } = await get(path('machines', machine.uuid));
+            await change(machine, '', { revision, next: { cpus: Number(cpus), memory: parseSize(memory) } }, 'PATCH');
+            if (now) await restartOne(machine);
+        },
+    };
+}
+
+const reset = (machine) => ({
+    title: `Reset ${machine.name}?`,
+    text: 'It starts again at once, as after a power failure. The guest isn’t asked, and can lose data.',
+    verb: 'Reset',
+    danger: true,
+    command: () => ferry('vm', 'reset', fullName(machine)),
+    run: () => change(machine, 'reset'),
+});
+
+// The machine types for two seconds at most, and returns the rest.
+async function typeAll(machine, text) {
+    for (let idle = 0; text; ) {
+        const { rest } = await request('POST', path('machines', machine.uuid, 'type'), { text });
+        idle = rest === text ? idle + 1 : 0;
+        if (idle === TYPE_TRIES) throw new Error(`The guest takes no keys. This is not typed: ${rest}`);
+        text = rest;
+    }
+}
+
+const type = (machine) => ({
+    title: `Type on the keyboard of ${machine.name}`,
+    verb: 'Type',
+    done: 'The text is typed.',
+    fields: [{ key: 'text', label: 'Text', hint: 'As on a US keyboard. Braces name other keys: root{Enter}, {Ctrl+Alt+F2}', check: isFilled }],
+    command: ({ text }) => ferry('vm', 'type', fullName(machine), text.startsWith('-') && '--', text || 'TEXT'),
+    run: ({ text }) => typeAll(machine, text),
+});
+
+export const balloon = (machine) => ({
+    title: `Memory that ${machine.name} may use`,
+    text: `The guest gives the rest of its ${bytes(machine.memory)} back to its host, at once.`,
+    verb: 'Apply',
+    done: 'The guest is asked to use this much memory.',
+    fields: [{ key: 'size', label: 'Memory', initial: sizeText(machine.memory), ...SIZE }],
+    command: ({ size }) => ferry('vm', 'balloon', fullName(machine), sizeText(parseSize(size))),
+    run: ({ size }) => change(machine, 'balloon', { size: parseSize(size) }),
+});
+
+export const RESTARTS = { 'on-failure': 'starts again after a failure', always: 'always starts again', never: 'stays off' };
+
+export const rules = (machine) => ({
+    title: `Rules of ${machine.name}`,
+    text: 'They are valid at once. A machine that runs stays where it is.',
+    verb: 'Save',
+    done: 'The rules are saved.',
+    fields: [
+        { key: 'host', label: 'Runs on', initial: machine.only_host || '', options: [['', 'any host'], ...hostOptions(() => true, 'only ')] },
+        { key: 'restart', label: 'When it ends by itself', initial: machine.restart, options: Object.entries(RESTARTS) },
+    ],
+    command: ({ host, restart: when }) => ferry('vm', 'set', fullName(machine), host ? ['--host', host] : '--any-host', '--restart', when),
+    run: (values) => change(machine, 'rules', values, 'PATCH'),
+});
+
+export const restore = (machine) => ({
+    title: `Restore ${machine.name}`,
+    text: 'It continues with the memory of the snapshot. Its disks must be as they were then.',
+    verb: 'Restore',
+    fields: [
+        { key: 'file', label: 'Snapshot', hint: 'POOL:FILE, or a path that all hosts have', check: isFilled },
+        { key: 'force', label: 'Also if a disk has changed since. This can damage its file systems', initial: false },
+    ],
+    command: ({ file, force }) => ferry('vm', 'restore', fullName(machine), file || 'FILE', force && '--force'),
+    run: (values) => change(machine, 'restore', values),
+});
+
+// As on the command line, the operator types the name: a wrong click would let a machine run twice.
+export const typedName = (name) => ({ key: 'name', label: `Type ${name} to confirm`, check: (text) => text !== name && `This isn’t ${name}.` });
+
+// The cluster refuses it if anything has changed since the page has shown the machine.
+export const declareDead = (machine) => ({
+    title: `Declare ${machine.name} dead?`,
+    text: `Only you can know that it has ended. Check that ${machine.host} has no power, or that neither the machine nor ferryd runs there. If you are wrong, it runs twice, and can damage its disks.`,
+    verb: 'Declare dead',
+    danger: true,
+    done: `${machine.name} can start on another host now.`,
+    fields: [typedName(machine.name)],
+    command: () => ferry('vm', 'declare-dead', fullName(machine)),
+    run: () => change(machine, 'declare-dead', { host: machine.host, incarnation: machine.incarnation, epoch: machine.epoch }),
+});
+
+// ---- buttons ----
+
+const isGone = ({ state }) => ['deleting', 'deleted'].includes(state);
+const mayStart = ({ desired }) => desired === 'stopped';
+const mayStop = ({ desired }) => desired === 'running';
+const mayRestart = ({ desired, state }) => desired === 'running' && state !== 'lost';
+const mayMigrate = ({ state, migration }) => mayHosts() && state === 'running' && (!migration || ['aborted', 'done'].includes(migration.stage));
 
 // Buttons for what is possible in its present state.
-export function MachineActions({ machine, changed }) {
-    const [open, setOpen] = useState('');
-    if (!may('operator') || ['deleting', 'deleted'].includes(machine.state)) return null;
-    const close = () => setOpen('');
-    const act = (verb) => async () => {
-        await run(machine, verb);
-        changed();
-    };
-    const remove = async () => {
-        await request('DELETE', path('machines', machine.uuid));
-        notify(`${machine.name} is being deleted.`);
-        go('machines');
-        changed();
-    };
-    const { state, desired, name } = machine;
-    const busy = machine.migration && !['aborted', 'done'].includes(machine.migration.stage);
+export function MachineActions({ machine }) {
+    if (!may('operator') || isGone(machine)) return null;
+    const act = (verb) => () => change(machine, verb);
+    const { state } = machine;
     return html`
-        ${desired === 'stopped' && html`<${Action} class="main" run=${act('start')}>Start<//>`}
+        ${mayStart(machine) && html`<${Action} class="main" run=${act('start')}>Start<//>`}
         ${state === 'paused' && html`<${Action} class="main" run=${act('resume')}>Resume<//>`}
+        ${state === 'running' && machine.description?.screen && html`<${Ask} dialog=${() => type(machine)}>Type<//>`}
+        <${Ask} dialog=${() => resize(machine)}>Resize<//>
+        ${mayMigrate(machine) && html`<${Ask} dialog=${() => migrate([machine])}>Migrate<//>`}
         ${state === 'running' && html`<${Action} run=${act('pause')}>Pause<//>`}
-        ${['running', 'paused'].includes(state) && html`<button type="button" onClick=${() => setOpen('reset')}>Reset</button>`}
-        ${state === 'running' && !busy && !session.value.tenant && html`<button type="button" onClick=${() => setOpen('migrate')}>Migrate</button>`}
-        ${desired === 'running' && html`<button type="button" onClick=${() => setOpen('stop')}>Stop</button>`}
-        <button type="button" class="danger" onClick=${() => setOpen('delete')}>Delete</button>
-        ${open === 'migrate' && html`<${Migrate} machine=${machine} close=${close} changed=${changed} />`}
-        ${open === 'stop' &&
-        html`<${Confirm} title=${`Stop ${name}?`} text="The guest is asked to shut down, and is switched off if it doesn’t." verb="Stop" close=${close} run=${act('stop')} />`}
-        ${open === 'reset' &&
-        html`<${Confirm} title=${`Reset ${name}?`} text="It starts again at once, as after a power failure. The guest isn’t asked, and can lose data." verb="Reset" close=${close} run=${act('reset')} />`}
-        ${open === 'delete' &&
-        html`<${Confirm} title=${`Delete ${name}?`} text="It stops, and the cluster forgets it. The disk that was made for it from an image is deleted, other disks stay." verb="Delete" close=${close} run=${remove} />`}
+        ${mayRestart(machine) && html`<${Ask} dialog=${() => restart([machine])}>Restart<//>`}
+        ${['running', 'paused'].includes(state) && html`<${Ask} dialog=${() => reset(machine)}>Reset<//>`}
+        ${mayStop(machine) && html`<${Ask} dialog=${() => stop([machine])}>Stop<//>`}
+        <${Ask} class="danger" dialog=${() => remove([machine], () => go('machines'))}>Delete<//>
     `;
 }
+
+const FOR_SEVERAL = [['Start', start, mayStart], ['Migrate', migrate, mayMigrate], ['Restart', restart, mayRestart], ['Stop', stop, mayStop], ['Delete', remove, () => true]];
+
+// Each button concerns those of the machines for which it is possible.
+export const SelectionActions = ({ list }) =>
+    FOR_SEVERAL.map(([name, dialog, fits]) => {
+        const some = list.filter((machine) => !isGone(machine) && fits(machine));
+        return some.length > 0 && html`<${Ask} key=${name} class=${dialog === remove ? 'danger' : ''} dialog=${() => dialog(some)}>${name}<//>`;
+    });

@@ -3,7 +3,7 @@ import { html, useEffect, useRef, useState } from '../html.js';
 import { get, path, query, request } from '../http.js';
 import { refreshSoon } from '../live.js';
 import { bytes, duration, rate } from '../format.js';
-import { may, session } from '../session.js';
+import { mayHosts } from '../session.js';
 import { Action, Card, Facts, Icon } from './ui.js';
 import { useRepeated } from './use.js';
 
@@ -114,7 +114,7 @@ export function Migration({ machine }) {
     return html`<${Card}
         title=${`Migrating to ${machine.migration?.target || machine.migrate_to}`}
         class="migration"
-        actions=${may('operator') && !session.value.tenant && html`<${Action} run=${cancel} done="The migration is being cancelled.">Cancel migration<//>`}
+        actions=${mayHosts() && html`<${Action} run=${cancel} done="The migration is being cancelled.">Cancel migration<//>`}
     >
         <${Steps} now=${step} />
         <${Numbers} status=${status} />

@@ -1,10 +1,12 @@
 // Live numbers of hosts and machines, and their graphs. The server keeps the last minutes, so that graphs are full at
 // once, and the page then asks for what is new.
-import { html, useEffect, useMemo } from '../html.js';
-import { get, path, query } from '../http.js';
+import { html, useEffect, useMemo, useState } from '../html.js';
+import { get, inLanes, path, query } from '../http.js';
+import { hosts } from '../live.js';
 import { bytes, percent, rate } from '../format.js';
 import { Topic, useTopic } from '../topic.js';
 import { Chart } from './chart.js';
+import { useRepeated } from './use.js';
 
 const PERIOD_MS = 2000;
 const EACH_MS = 250; // between two requests: with many hosts, each is asked less often, and then has more to tell
@@ -21,8 +23,8 @@ function seriesOf(url) {
 }
 
 // The samples are columns, such as {time_ms: [...], cpu: [...]}. Of the facts beside them the last ones count.
-function append(old, { samples, cpus, memory, certificate_ends = old?.certificate_ends }) {
-    const joined = { cpus, memory, certificate_ends };
+function append(old, { samples, cpus, memory, machines, certificate_ends = old?.certificate_ends }) {
+    const joined = { cpus, memory, certificate_ends, machines: machines && new Map(machines.map((now) => [now.uuid, now])) };
     for (const [name, column] of Object.entries(samples)) joined[name] = [...(old?.[name] || []), ...column].slice(-KEEP);
     return joined;
 }
@@ -96,30 +98,92 @@ function sum(list) {
     return total;
 }
 
+// ---- the last day and week ----
+
+const HISTORY_MS = 60_000;
+const PERIODS = [
+    { key: '', name: '5 minutes', seconds: 298 },
+    { key: 'day', name: 'Day', seconds: 86400 },
+    { key: 'week', name: 'Week', seconds: 7 * 86400 },
+];
+const chosen_period = new Topic(PERIODS[0]); // it stays when one goes to another machine
+
+// Adds up the histories by their times. A time that none of them has is null, so that the line has a gap there.
+function sumHistories(list) {
+    const times = list.flatMap(({ samples }) => samples.time_ms);
+    const total = { time_ms: [] };
+    if (!times.length) return total;
+    const step = list[0].interval_ms;
+    const first = times.reduce((a, b) => Math.min(a, b));
+    const length = Math.min((times.reduce((a, b) => Math.max(a, b)) - first) / step + 1, 1000); // a host's clock may be wrong
+    total.time_ms = Array.from({ length }, (_, i) => first + i * step);
+    for (const { samples: { time_ms, ...columns } } of list)
+        for (const [name, values] of Object.entries(columns)) {
+            total[name] ??= Array(length).fill(null);
+            time_ms.forEach((time, i) => (time - first) / step < length && (total[name][(time - first) / step] += values[i]));
+        }
+    return total;
+}
+
+// Returns null until the answers are there.
+function useHistory(urls, { key: period }) {
+    const about = `${period} ${urls.join(' ')}`;
+    const [histories, setHistories] = useState({});
+    useRepeated(async () => {
+        if (!period) return;
+        const list = [];
+        let error = null;
+        await inLanes(urls, (url) => get(url + query({ period })).then((answer) => list.push(answer), (one) => (error = one)));
+        setHistories((old) => ({ ...old, [period]: { about, data: { ...sumHistories(list), error } } }));
+    }, HISTORY_MS, [about]);
+    return histories[period]?.about === about ? histories[period].data : null;
+}
+
 // ---- graphs ----
 
 const TITLES = ['CPU', 'Memory', 'Disk', 'Network'];
 
-function Waiting() {
-    return html`<div class="charts" aria-busy="true"><div>
-        ${TITLES.map((title) => html`<figure key=${title} class="chart waiting"><figcaption><h2>${title}</h2></figcaption><div class="plot"></div><ul class="legend"><li>Waiting for numbers</li></ul></figure>`)}
-    </div></div>`;
+function Waiting({ text }) {
+    return TITLES.map((title) => html`<figure key=${title} class="chart waiting"><figcaption><h2>${title}</h2></figcaption><div class="plot"></div><ul class="legend"><li>${text}</li></ul></figure>`);
+}
+
+function average(values) {
+    const known = values.filter((value) => value !== null);
+    return known.reduce((all, value) => all + value, 0) / known.length;
 }
 
 // `cpu`, `disk` and `net`: [[name, column]...]; CPU times are in thousandths of a CPU.
-function Graphs({ data, cpus, memory, cpu, disk, net }) {
+function Charts({ data, period, cpus, memory, cpu, disk, net }) {
     const times = useMemo(() => (data ? data.time_ms.map((ms) => ms / 1000) : []), [data?.time_ms]);
-    if (times.length < 2) return html`<${Waiting} />`;
+    if (period.key && data && !times.length) return html`<${Waiting} text="No numbers of this time" />`;
+    if (times.length < (period.key ? 1 : 2) || !cpus) return html`<${Waiting} text="Waiting for numbers" />`;
+    const typical = (column) => (period.key ? average(data[column]) : data[column].at(-1));
     const share = (value) => percent(value / 1000 / cpus);
-    const lines = (list) => list.map(([name, column], i) => ({ name, color: 'abc'[i], values: data[column] }));
-    const used = data.memory_used.at(-1);
-    const busy = cpu.filter(([, column]) => column !== 'cpu_steal').reduce((all, [, column]) => all + data[column].at(-1), 0);
-    return html`<div class="charts"><div>
-        <${Chart} title="CPU" times=${times} stacked max=${cpus * 1000} format=${share} now=${share(busy)} series=${lines(cpu)} />
-        <${Chart} title="Memory" times=${times} stacked max=${memory} format=${bytes} now=${percent(used / memory)} series=${lines([['Used', 'memory_used']])} />
-        <${Chart} title="Disk" times=${times} least=${65536} format=${rate} series=${lines(disk)} />
-        <${Chart} title="Network" times=${times} least=${65536} format=${rate} series=${lines(net)} />
-    </div></div>`;
+    const lines = (list) => list.map(([name, column], i) => ({ name, color: 'abc'[i], values: data[column], value: typical(column) }));
+    const busy = cpu.filter(([, column]) => column !== 'cpu_steal').reduce((all, [, column]) => all + typical(column), 0);
+    const common = { times, seconds: period.seconds };
+    return html`
+        <${Chart} title="CPU" ...${common} stacked max=${cpus * 1000} format=${share} now=${share(busy)} series=${lines(cpu)} />
+        <${Chart} title="Memory" ...${common} stacked max=${memory} format=${bytes} now=${percent(typical('memory_used') / memory)} series=${lines([['Used', 'memory_used']])} />
+        <${Chart} title="Disk" ...${common} least=${65536} format=${rate} series=${lines(disk)} />
+        <${Chart} title="Network" ...${common} least=${65536} format=${rate} series=${lines(net)} />
+    `;
+}
+
+// `live` are the last minutes, and `urls` have the histories. Without `runs` there are no live numbers.
+function Graphs({ live, urls, runs = true, ...rest }) {
+    const period = useTopic(chosen_period);
+    const history = useHistory(urls, period);
+    const note = period.key ? (history?.error ? `Some numbers are missing. ${history.error.message}` : 'The numbers are averages.') : !runs && 'There are no live numbers. Earlier ones are under Day and Week.';
+    return html`<div class="charts">
+        <p class="periods">
+            <span role="group" aria-label="Period of the graphs">
+                ${PERIODS.map((one) => html`<button key=${one.key} type="button" class="quiet" aria-pressed=${one === period} onClick=${() => chosen_period.set(one)}>${one.name}</button>`)}
+            </span>
+            <span class="hint">${note}</span>
+        </p>
+        ${(runs || period.key) && html`<div><${Charts} data=${period.key ? history : live} period=${period} ...${rest} /></div>`}
+    </div>`;
 }
 
 const NET = [['Received', 'net_received'], ['Sent', 'net_sent']];
@@ -134,13 +198,20 @@ export function useCertificates(names) {
 export function HostGraphs({ names }) {
     const list = useSeries(names.map((name) => path('hosts', name, 'stats')));
     const data = useMemo(() => sum(list), [list.map((one) => one.time_ms.at(-1)).join()]);
-    return html`<${Graphs} data=${data} cpus=${data?.cpus} memory=${data?.memory}
+    return html`<${Graphs} live=${data} urls=${names.map((name) => path('hosts', name, 'history'))} cpus=${data?.cpus} memory=${data?.memory}
         cpu=${[['User', 'cpu_user'], ['System', 'cpu_system'], ['Steal', 'cpu_steal']]}
         disk=${[['Read', 'disk_read'], ['Written', 'disk_written']]} net=${NET} />`;
 }
 
-export function MachineGraphs({ machine }) {
-    const [data] = useSeries([path('machines', machine.uuid, 'stats')]);
-    return html`<${Graphs} data=${data} cpus=${machine.cpus} memory=${machine.memory}
+export function MachineGraphs({ machine, runs }) {
+    const [data] = useSeries(runs ? [path('machines', machine.uuid, 'stats')] : []);
+    return html`<${Graphs} live=${data} runs=${runs} urls=${[path('machines', machine.uuid, 'history')]} cpus=${machine.cpus} memory=${machine.memory}
         cpu=${[['Used', 'cpu'], ['Waited for a CPU', 'cpu_steal']]} disk=${[['Read and written', 'disk']]} net=${NET} />`;
+}
+
+// Returns the last sample of each machine that runs, by its UUID.
+export function useMachineNumbers(wanted) {
+    const up = (useTopic(hosts) || []).filter(({ state }) => wanted && ['alive', 'drained'].includes(state));
+    const list = useSeries(up.map(({ name }) => path('hosts', name, 'stats')));
+    return useMemo(() => new Map(list.flatMap(({ machines = [] }) => [...machines])), [list.map((one) => one.time_ms.at(-1)).join()]);
 }

@@ -44,7 +44,7 @@ const FAILED = { failed: 'has failed', lost: 'was on a lost host', 'lease-lost':
 
 // Returns {bad, text}, or null if the machine needs no attention.
 export function problemOf({ state, waits, reason, stuck }) {
-    if (FAILED[state]) return { bad: true, text: `${FAILED[state]}${reason || waits ? `: ${waits || reason}` : ''}` };
+    if (FAILED[state]) return { bad: true, text: `${FAILED[state]}${waits ? `, and waits ${waits}` : reason ? `: ${reason}` : ''}` };
     if (waits) return { bad: stuck, text: `waits ${waits}` };
     if (state === 'paused' && reason) return { bad: true, text: `is paused: ${reason}` };
     if (state === 'pending') return { bad: false, text: reason ? `waits for a host: ${reason}` : 'waits for a host' };

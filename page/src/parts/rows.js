@@ -1,5 +1,5 @@
 // A long table that draws only the rows on the screen. The page itself scrolls, not a box in it.
-import { html, useLayoutEffect, useRef, useState } from '../html.js';
+import { html, useLayoutEffect, useMemo, useRef, useState } from '../html.js';
 
 const STEP = 8; // rows that are drawn together, so that most movements draw nothing
 
@@ -20,8 +20,9 @@ function step(event) {
 }
 
 // A row that was drawn before, and whose item is the same, needs no comparison.
-function useDrawn(draw) {
-    const rows = useRef(new Map());
+function useDrawn(draw, about) {
+    const rows = useRef();
+    useMemo(() => (rows.current = new Map()), about);
     return (item, key, index, height) => {
         const old = rows.current.get(key);
         if (old && old.item === item && old.index === index && old.height === height) return old.row;
@@ -32,8 +33,9 @@ function useDrawn(draw) {
     };
 }
 
-// `columns`: [{name, class}]; `draw(item)` returns the cells of a row; `label` names the table.
-export function Rows({ items, keyOf, columns, draw, label, kind = '' }) {
+// `columns`: [{name, class, sorted}]; `draw(item)` returns the cells of a row; `label` names the table. `about` is what
+// `draw` uses besides the item.
+export function Rows({ items, keyOf, columns, draw, label, kind = '', about = [] }) {
     const body = useRef();
     const [[from, to, height], setRange] = useState([0, 0, 0]);
     useLayoutEffect(() => {
@@ -61,11 +63,12 @@ export function Rows({ items, keyOf, columns, draw, label, kind = '' }) {
         (item, key, index) => html`<div key=${key} data-row role="row" aria-rowindex=${index + 2} class="row" style=${{ transform: `translateY(${index * height}px)` }}>
             ${draw(item).map((cell, c) => html`<span role="cell" class=${columns[c].class || ''}>${cell}</span>`)}
         </div>`,
+        about,
     );
     return html`<div class="rows ${kind}" role="table" aria-label=${label} aria-rowcount=${items.length + 1}>
         <div role="rowgroup" class="rows-head">
             <div role="row" aria-rowindex="1" class="row">
-                ${columns.map((column) => html`<span role="columnheader" class=${column.class || ''}>${column.name}</span>`)}
+                ${columns.map((column) => html`<span role="columnheader" aria-sort=${column.sorted} class=${column.class || ''}>${column.name}</span>`)}
             </div>
         </div>
         <div role="rowgroup" class="rows-body" ref=${body} style=${{ height: `${items.length * height}px` }} onKeyDown=${step}>

@@ -54,6 +54,8 @@ const TONES = {
     alive: 'ok',
     leader: 'ok',
     voter: 'ok',
+    done: 'ok',
+    'under way': 'busy',
     starting: 'busy',
     pending: 'warn',
     paused: 'warn',
@@ -98,11 +100,8 @@ export function Problem({ error, again }) {
 
 // ---- buttons that ask the server ----
 
-const notifyOf = (error) => notify(error.message, true);
-
-// `run` returns a promise. Its error is shown with the server's sentence. In a dialog, `failed` shows it there, because
-// nothing behind the dialog can be used.
-export function Action({ run, done, failed = notifyOf, disabled, title, class: kind = '', children }) {
+// `run` returns a promise. Its error is shown with the server's sentence.
+export function Action({ run, done, disabled, title, class: kind = '', children }) {
     const [busy, setBusy] = useState(false);
     const alive = useRef(true);
     useEffect(() => () => void (alive.current = false), []);
@@ -113,7 +112,7 @@ export function Action({ run, done, failed = notifyOf, disabled, title, class: k
             await run();
             if (done) notify(done);
         } catch (error) {
-            failed(error);
+            notify(error.message, true);
         }
         if (alive.current) setBusy(false);
     };
@@ -143,7 +142,7 @@ export function Dialog({ title, close, children }) {
     useLayoutEffect(() => {
         const before = document.activeElement;
         dialog.current.showModal();
-        dialog.current.querySelector('input, select')?.focus(); // not the button that closes it
+        dialog.current.querySelector('input:not([type=checkbox]), select')?.focus(); // not the button that closes it
         return () => before?.focus?.();
     }, []);
     return html`<dialog ref=${dialog} aria-labelledby=${id} onClose=${close}>
@@ -155,18 +154,6 @@ export function Dialog({ title, close, children }) {
             ${children}
         </div>
     </dialog>`;
-}
-
-export function Confirm({ title, text, verb, close, run }) {
-    const [error, setError] = useState(null);
-    return html`<${Dialog} title=${title} close=${close}>
-        ${error && html`<${Problem} error=${error} />`}
-        <p>${text}</p>
-        <footer>
-            <button type="button" onClick=${close} autofocus>Cancel</button>
-            <${Action} class="danger" failed=${setError} run=${async () => { await run(); close(); }}>${verb}<//>
-        </footer>
-    <//>`;
 }
 
 // ---- layout ----
@@ -198,6 +185,15 @@ export function Card({ title, actions, class: kind = '', children }) {
         </header>`}
         ${children}
     </section>`;
+}
+
+// A short table. The first cell of a row names it. A column without a title has buttons.
+export function Table({ label, columns, rows, none }) {
+    if (!rows.length) return html`<p class="muted">${none}</p>`;
+    return html`<table class="plain folding" aria-label=${label}>
+        <thead><tr>${columns.map((title) => (title ? html`<th scope="col">${title}</th>` : html`<td></td>`))}</tr></thead>
+        <tbody>${rows.map(([name, ...cells]) => html`<tr><th scope="row">${name}</th>${cells.map((cell) => html`<td>${cell}</td>`)}</tr>`)}</tbody>
+    </table>`;
 }
 
 export function Facts({ of }) {

@@ -1,10 +1,13 @@
 // The store that the cluster's decisions depend on: who votes, how far each log is, who leads.
 import { html } from '../html.js';
-import { cluster, hosts } from '../live.js';
+import { download, path, request } from '../http.js';
+import { cluster, hosts, refreshSoon } from '../live.js';
 import { byName, count, duration, many } from '../format.js';
 import { to } from '../router.js';
+import { may } from '../session.js';
 import { useTopic } from '../topic.js';
-import { Card, Facts, Loading, Page, Problem, State } from '../parts/ui.js';
+import { Ask, ferry } from '../parts/ask.js';
+import { Card, Facts, Icon, Loading, Page, Problem, State } from '../parts/ui.js';
 import { hostState } from '../parts/names.js';
 import { CpuBar, MemoryBar } from './host.js';
 
@@ -74,17 +77,66 @@ function HostTable({ all }) {
     </table></div>`;
 }
 
+// ---- dialogs ----
+
+const addHost = () => ({
+    title: 'Add a host',
+    text: 'Install ferry on the new host, and start ferryd there. It joins with a token, which is valid for an hour, and for one host.',
+    verb: 'Make a token',
+    command: () => ferry('cluster', 'token'),
+    run: async () => {
+        const { token, address } = await request('POST', path('cluster', 'join-tokens'), {});
+        return { title: 'Run this on the new host', text: 'Keep it secret: a host can change everything in the cluster.', secret: ferry('cluster', 'join', `${token}@${address || 'HOST:PORT'}`) };
+    },
+});
+
+function backUp() {
+    const name = `cluster-${new Date().toISOString().slice(0, 10)}.backup`;
+    return {
+        title: 'Back up the cluster',
+        text: 'The file has the records of hosts, machines and tenants, and no disks. Keep it secret: it has what machines were given for cloud-init.',
+        verb: 'Download',
+        command: () => ferry('cluster', 'backup', name),
+        run: async () => {
+            const { backup } = await request('POST', path('cluster', 'backup'), {});
+            download(name, [Uint8Array.from(atob(backup), (letter) => letter.charCodeAt(0))], 'application/octet-stream');
+        },
+    };
+}
+
+function changeVoters(members) {
+    const votes = ({ role }) => ['leader', 'voter'].includes(role);
+    const differences = (values) => {
+        const names = (now) => members.filter((member) => votes(member) !== now && values[member.name] === now).map(({ name }) => name);
+        return { add: names(true), remove: names(false) };
+    };
+    return {
+        title: 'Change the voters',
+        text: 'There are 1, 3, 5 or 7 voters. Of three one may fail, of five two, of seven three.',
+        verb: 'Change',
+        done: 'The voters are being changed.',
+        fields: [...members].sort((a, b) => byName(a.name, b.name)).map((member) => ({ key: member.name, label: member.name, initial: votes(member) })),
+        command: (values) => {
+            const { add, remove } = differences(values);
+            if (!add.length || !remove.length) return ferry('cluster', 'voter', remove.length ? ['remove', remove] : ['add', add.length ? add : 'HOST']);
+            return ferry('api', 'cluster.voter', add.map((name) => `add=${name}`), remove.map((name) => `remove=${name}`));
+        },
+        run: (values) => request('POST', path('cluster', 'voters'), differences(values)).then(() => refreshSoon()),
+    };
+}
+
 export function Cluster() {
     const state = useTopic(cluster);
     const all = useTopic(hosts);
     if (!state) return html`<${Page} title="Cluster"><${Loading} /><//>`;
     const { error, members, settings } = state;
-    return html`<${Page} title="Cluster">
+    const actions = may('admin') && html`<${Ask} dialog=${backUp}>Back up<//><${Ask} class="main" dialog=${addHost}><${Icon} name="plus" />Add a host<//>`;
+    return html`<${Page} title="Cluster" actions=${actions}>
         ${error && html`<${Problem} error=${error} />`}
         ${members &&
         html`<div class="columns">
             <div>
-                <${Card} title="Members of the store"><${Members} members=${members} /><//>
+                <${Card} title="Members of the store" actions=${may('operator') && html`<${Ask} dialog=${() => changeVoters(members)}>Change voters<//>`}><${Members} members=${members} /><//>
                 ${all && html`<${Card} title="Hosts"><${HostTable} all=${all} /><//>`}
             </div>
             <div>

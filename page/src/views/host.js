@@ -7,6 +7,8 @@ import { go, to, toMachine } from '../router.js';
 import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Action, Bar, Card, Empty, Facts, Icon, Loading, Page } from '../parts/ui.js';
+import { Ask, ferry } from '../parts/ask.js';
+import { typedName } from '../parts/machine_actions.js';
 import { fullName, hostState } from '../parts/names.js';
 import { useAnswer } from '../parts/use.js';
 import { HostGraphs } from '../parts/numbers.js';
@@ -37,21 +39,48 @@ function Drain({ host, items }) {
     <//>`;
 }
 
-function HostActions({ host }) {
+async function changeHost(host, method, verb, body) {
+    await request(method, path('hosts', host.name, ...(verb ? [verb] : [])), body);
+    refreshSoon();
+}
+
+const drain = (host) => ({
+    title: `Drain ${host.name}?`,
+    text: 'Its machines migrate to other hosts while they run. No machine starts here until you accept machines again.',
+    verb: 'Drain',
+    command: () => ferry('cluster', 'drain', host.name),
+    run: () => changeHost(host, 'POST', 'drain', {}),
+});
+
+const remove = (host) => ({
+    title: `Remove ${host.name} from the cluster?`,
+    text: 'The cluster forgets it. To come back, it has to join as a new host.',
+    verb: 'Remove',
+    danger: true,
+    command: () => ferry('cluster', 'remove', host.name),
+    run: () => changeHost(host, 'DELETE').then(() => go()),
+});
+
+const declareDead = (host, items) => ({
+    title: `Declare ${host.name} dead?`,
+    text: `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${
+        host.state === 'unreported' ? 'The restored cluster no longer waits for it.' : `This lets ${many(items.filter(({ ha }) => !ha).length, 'waiting machine')} start elsewhere.`
+    }`,
+    verb: 'Declare dead',
+    danger: true,
+    done: `${host.name} is declared dead.`,
+    fields: [typedName(host.name)],
+    command: () => ferry('cluster', 'declare-dead', host.name),
+    run: () => changeHost(host, 'POST', 'declare-dead', { incarnation: host.incarnation }),
+});
+
+function HostActions({ host, items }) {
     if (!may('operator')) return null;
-    const act = (verb) => async () => {
-        await request('POST', path('hosts', host.name, verb), {});
-        refreshSoon();
-    };
-    const remove = async () => {
-        await request('DELETE', path('hosts', host.name));
-        refreshSoon();
-        go();
-    };
     return html`
-        ${host.state === 'drained' && html`<${Action} class="main" run=${act('undrain')}>Accept machines again<//>`}
-        ${host.state === 'alive' && html`<${Action} run=${act('drain')}>Drain<//>`}
-        ${host.state === 'dead' && !host.machines && html`<${Action} class="danger" run=${remove}>Remove from the cluster<//>`}
+        ${host.state === 'drained' && html`<${Action} class="main" run=${() => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
+        ${host.state === 'alive' && html`<${Ask} dialog=${() => drain(host)}>Drain<//>`}
+        ${['dead', 'unreported'].includes(host.state) && html`<${Ask} class="danger" dialog=${() => declareDead(host, items)}>Declare dead<//>`}
+        ${host.state === 'dead' && !host.machines && html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
     `;
 }
 
@@ -103,9 +132,9 @@ export function Host({ name }) {
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
     const use = html`<${Card} title="In use"><${Use} host=${host} /><//>`;
-    return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} />`}>
+    return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
         ${host.state === 'dead' &&
-        html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator.</p></div>`}
+        html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
             <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : use}</div>

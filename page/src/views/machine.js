@@ -1,16 +1,19 @@
 // One machine: what it does and why, and everything that one can do with it.
 import { html, useEffect, useMemo, useState } from '../html.js';
-import { path } from '../http.js';
-import { machines, refreshSoon } from '../live.js';
+import { get, path } from '../http.js';
+import { machines } from '../live.js';
 import { bytes, sentence } from '../format.js';
-import { to, useRoute } from '../router.js';
-import { may } from '../session.js';
+import { to, toMachine, useRoute } from '../router.js';
+import { may, mayHosts, session } from '../session.js';
 import { useTopic } from '../topic.js';
-import { Card, Empty, Facts, Icon, Loading, Page, Problem } from '../parts/ui.js';
+import { Ask, Command, ferry } from '../parts/ask.js';
+import { Addresses, Devices, hasProcess } from '../parts/devices.js';
+import { fullName } from '../parts/names.js';
+import { Action, Card, Empty, Facts, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
 import { CpuTime } from '../parts/cpu_time.js';
 import { LastOutput } from '../parts/last_output.js';
-import { MachineActions } from '../parts/machine_actions.js';
+import { MachineActions, RESTARTS, balloon, declareDead, rules } from '../parts/machine_actions.js';
 import { Migration } from '../parts/migration.js';
 import { MachineGraphs } from '../parts/numbers.js';
 import { problemOf } from '../parts/problems.js';
@@ -45,6 +48,21 @@ function Placement({ machine }) {
     </table>`;
 }
 
+// ---- what slows it down ----
+
+function Why({ machine }) {
+    const [findings, setFindings] = useState(null);
+    const measure = async () => setFindings((await get(path('machines', machine.uuid, 'why'))).findings);
+    return html`<${Card} title="What slows it down" actions=${html`<${Action} run=${measure}>Measure<//>`}>
+        <div role="status">
+            ${findings
+                ? html`<ul class="reasons">${findings.map(({ text, action }) => html`<li><div>${sentence(text)}${action && html`<p class="muted">${sentence(action)}</p>`}</div></li>`)}</ul>`
+                : html`<p class="muted">ferry watches it for three seconds, and says what to do.</p>`}
+        </div>
+        ${findings && html`<${Command} of=${ferry('vm', 'why', fullName(machine))} />`}
+    <//>`;
+}
+
 // ---- the summary ----
 
 function imageOf(description) {
@@ -53,18 +71,20 @@ function imageOf(description) {
 
 function About({ machine }) {
     const { description = {}, next } = machine;
-    const disks = description.disks?.length;
+    const devices = (number) => html`<a href=${toMachine(machine, 'devices')}>${number || 'none'}</a>`;
+    const shrinks = description.balloon && hasProcess(machine) && may('operator');
     const later = next && (next.cpus !== machine.cpus || next.memory !== machine.memory);
     return html`<${Facts}
         of=${[
             ['Host', machine.host && html`<a href=${to('hosts', machine.host)}>${machine.host}</a>`],
+            ['Addresses', html`<${Addresses} machine=${machine} />`],
             ['vCPUs', machine.cpus],
-            ['Memory', bytes(machine.memory)],
+            ['Memory', html`${bytes(machine.memory)} ${shrinks && html`<${Ask} class="link" dialog=${() => balloon(machine)}>Use less<//>`}`],
             ['From the next start on', later && `${next.cpus} vCPUs, ${bytes(next.memory)}`],
             ['Started from', imageOf(description)],
-            ['Disks', disks],
-            ['Networks', description.nets?.filter((net) => net.kind !== 'none').length],
-            ['After a failure', { always: 'starts again', 'on-failure': 'starts again', never: 'stays off' }[machine.restart]],
+            ['Disks', devices(description.disks?.length)],
+            ['Network cards', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
+            ['When it ends', RESTARTS[machine.restart]],
             ['If its host is lost', machine.ha ? 'starts elsewhere' : 'waits for an operator'],
             ['Restarts', machine.restarts || undefined],
             ['Tenant', machine.tenant],
@@ -82,6 +102,7 @@ function Reason({ machine, toOutput }) {
     return html`<div class="callout ${problem?.bad ? 'bad' : 'warn'}">
         <${Icon} name=${problem?.bad ? 'alert' : 'wait'} />
         <p>${sentence(text)} ${toOutput && machine.state === 'failed' && html`<a href=${toOutput}>See its last output</a>`}</p>
+        ${machine.state === 'lost' && mayHosts() && html`<${Ask} class="danger" dialog=${() => declareDead(machine)}>Declare dead<//>`}
     </div>`;
 }
 
@@ -89,8 +110,9 @@ function Summary({ machine }) {
     return html`<${Migration} machine=${machine} />
         <div class="columns">
             <div>
-                ${['running', 'paused'].includes(machine.state) && html`<${MachineGraphs} machine=${machine} />`}
-                <${Card} title="Which host"><${Placement} machine=${machine} /><//>
+                <${MachineGraphs} machine=${machine} runs=${hasProcess(machine)} />
+                ${machine.state === 'running' && !session.value.tenant && html`<${Why} machine=${machine} />`}
+                <${Card} title="Which host" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Change rules<//>`}><${Placement} machine=${machine} /><//>
             </div>
             <div>
                 <${Card} title="About"><${About} machine=${machine} /><//>
@@ -152,6 +174,7 @@ function LiveConsole({ machine }) {
 const TABS = [
     ['Summary', ''],
     ['Console', 'console'],
+    ['Disks and networks', 'devices'],
     ['Events', 'events'],
 ];
 
@@ -173,12 +196,8 @@ export function Machine({ name }) {
         <//>`;
     if (error && !machine) return html`<${Page} title=${name}><${Problem} error=${error} again=${read} /><//>`;
     if (!machine) return html`<${Page} title=${name}><${Loading} /><//>`;
-    const changed = () => {
-        refreshSoon(machine.uuid);
-        read();
-    };
-    const view = { console: ConsoleView, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
-    return html`<${Page} title=${machine.name} state=${machine.state} actions=${html`<${MachineActions} machine=${machine} changed=${changed} />`}>
+    const view = { console: ConsoleView, devices: Devices, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
+    return html`<${Page} title=${machine.name} state=${machine.state} actions=${html`<${MachineActions} machine=${machine} />`}>
         <${Reason} machine=${machine} toOutput=${tab !== 'console' && to('machines', name, 'console')} />
         <${Tabs} name=${name} now=${tab} />
         <${view} machine=${machine} />

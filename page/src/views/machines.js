@@ -1,9 +1,11 @@
-import { html, useMemo } from '../html.js';
+import { html, useMemo, useRef, useState } from '../html.js';
 import { machines } from '../live.js';
-import { bytes, count, many, time } from '../format.js';
+import { bytes, count, many, percent, rate, time } from '../format.js';
 import { setSearch, to, toMachine, useRoute } from '../router.js';
-import { may } from '../session.js';
+import { may, session } from '../session.js';
 import { useTopic } from '../topic.js';
+import { SelectionActions } from '../parts/machine_actions.js';
+import { useMachineNumbers } from '../parts/numbers.js';
 import { fullName } from '../parts/names.js';
 import { ATTENTION, problemOf } from '../parts/problems.js';
 import { Rows } from '../parts/rows.js';
@@ -39,6 +41,65 @@ export function MachineRows({ items, label }) {
     return html`<${Rows} items=${items} label=${label} kind="machines" keyOf=${(machine) => machine.uuid} columns=${COLUMNS} draw=${machineRow} />`;
 }
 
+// ---- the list with live numbers ----
+
+// `of` takes a machine's last sample.
+const USES = [
+    { key: 'cpu', name: 'CPU use', of: (now) => now.cpu, format: (value) => percent(value / 1000) },
+    { key: 'memory', name: 'Memory use', of: (now) => now.memory_used, format: bytes },
+    { key: 'disk', name: 'Disk', of: (now) => now.disk, format: rate },
+    { key: 'network', name: 'Network', of: (now) => now.net_received + now.net_sent, format: rate },
+];
+
+const valueOf = (use, now) => (now?.cpu === undefined ? -1 : use.of(now));
+
+// The busiest machine comes first. While some are chosen, the rows stay where they are: a click must hit what was meant.
+function useSorted(found, use, numbers, still) {
+    const basis = useRef();
+    if (!still || !basis.current) basis.current = numbers;
+    const by = basis.current;
+    return useMemo(() => (use ? [...found].sort((a, b) => valueOf(use, by.get(b.uuid)) - valueOf(use, by.get(a.uuid))) : found), [found, use, use && by]);
+}
+
+const Choice = ({ label, checked, set }) => html`<input type="checkbox" aria-label=${label} checked=${checked} onChange=${(event) => set(event.target.checked)} />`;
+
+function LiveRows({ found, search, chosen, setChosen }) {
+    const uses = session.value.tenant ? [] : USES; // the numbers are those of whole hosts
+    const chooses = may('operator');
+    const numbers = useMachineNumbers(uses.length > 0);
+    const use = uses.find(({ key }) => key === search.get('sort'));
+    const items = useSorted(found, use, numbers, chosen.size > 0);
+    const sorter = (name, key) => html`<button type="button" class="sorter" onClick=${() => setSearch({ ...Object.fromEntries(search), sort: key })}>${name}</button>`;
+    const choose = (list) => (on) => {
+        const next = new Set(chosen);
+        for (const { uuid } of list) next[on ? 'add' : 'delete'](uuid);
+        setChosen(next);
+    };
+    const withChoice = (label, list, checked, text) => html`${chooses && html`<${Choice} label=${label} checked=${checked} set=${choose(list)} />`}${text}`;
+    const columns = [
+        { name: withChoice('Choose all', found, found.every(({ uuid }) => chosen.has(uuid)), sorter('Name', '')), class: 'first', sorted: use ? undefined : 'ascending' },
+        ...COLUMNS.slice(1, -1).map((column, i) => (i < 2 ? column : { ...column, class: 'number less wide' })),
+        ...uses.map((one) => ({ name: sorter(one.name, one.key), class: `number ${one === use ? 'by' : 'less'}`, sorted: one === use ? 'descending' : undefined })),
+        COLUMNS.at(-1),
+    ];
+    const draw = (machine) => {
+        const [name, ...cells] = machineRow(machine);
+        const values = uses.map((one) => [one, valueOf(one, numbers.get(machine.uuid))]).map(([one, value]) => (value < 0 ? '–' : one.format(value)));
+        return [withChoice(`Choose ${fullName(machine)}`, [machine], chosen.has(machine.uuid), name), ...cells.slice(0, -1), ...values, cells.at(-1)];
+    };
+    return html`<${Rows} items=${items} label="Machines" kind=${uses.length ? 'machines live' : 'machines'} keyOf=${(machine) => machine.uuid} columns=${columns} draw=${draw} about=${[numbers, chosen, use]} />`;
+}
+
+// Machines that the filter hides aren't changed.
+function Selection({ list, clear }) {
+    if (!list.length) return null;
+    return html`<div class="selection actions" role="group" aria-label="Chosen machines">
+        <strong>${count(list.length)} chosen</strong>
+        <${SelectionActions} list=${list} />
+        <button type="button" class="quiet" onClick=${clear}>Choose none</button>
+    </div>`;
+}
+
 export const newMachineButton = () =>
     may('operator') && html`<a class="button main" href=${to('new')}><${Icon} name="plus" />New machine</a>`;
 
@@ -59,12 +120,18 @@ function Filter({ all, search }) {
             <option value="">All states</option>
             ${states.map(([state, words, number]) => html`<option key=${state} value=${state}>${words} (${count(number)})</option>`)}
         </select>
+        ${!session.value.tenant &&
+        html`<select aria-label="Order" value=${search.get('sort') || ''} onChange=${change('sort')}>
+            <option value="">By name</option>
+            ${USES.map(({ key }) => html`<option key=${key} value=${key}>By ${key === 'cpu' ? 'CPU' : key} use</option>`)}
+        </select>`}
     </form>`;
 }
 
 export function Machines() {
     const all = useTopic(machines);
     const { search } = useRoute();
+    const [chosen, setChosen] = useState(new Set());
     const text = (search.get('q') || '').toLowerCase();
     const state = search.get('state') || '';
     const found = useMemo(
@@ -76,7 +143,7 @@ export function Machines() {
             ),
         [all, text, state],
     );
-    let list = html`<${MachineRows} items=${found} label="Machines" />`;
+    let list = html`<${LiveRows} found=${found} search=${search} chosen=${chosen} setChosen=${setChosen} />`;
     if (!all) list = html`<${Loading} />`;
     else if (!all.length)
         list = html`<${Empty} title="No machines yet">
@@ -90,5 +157,6 @@ export function Machines() {
             <p class="muted" role="status">${found.length === all.length ? many(all.length, 'machine') : `${count(found.length)} of ${many(all.length, 'machine')}`}</p>
         </div>`}
         ${list}
+        <${Selection} list=${chosen.size ? found.filter(({ uuid }) => chosen.has(uuid)) : []} clear=${() => setChosen(new Set())} />
     <//>`;
 }

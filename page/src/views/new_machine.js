@@ -2,9 +2,10 @@
 import { html, useMemo, useState } from '../html.js';
 import { request } from '../http.js';
 import { hosts, machines, refreshSoon } from '../live.js';
-import { bytes, parseSize } from '../format.js';
+import { bytes, parseSize, sizeText } from '../format.js';
 import { go, to } from '../router.js';
 import { useTopic } from '../topic.js';
+import { Command, ferry } from '../parts/ask.js';
 import { NAME } from '../parts/names.js';
 import { Field, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
@@ -125,6 +126,17 @@ async function create(form) {
     refreshSoon();
 }
 
+const commandOf = (form) =>
+    ferry('vm', 'create', form.name || 'NAME', '--image', form.image, '--cpus', form.cpus, '--memory', sizeText(parseSize(form.memory)), [
+        form.disk && ['--disk-size', sizeText(parseSize(form.disk))],
+        form.key && ['--ssh-key', 'KEY.pub'],
+        form.host && ['--host', form.host],
+        form.net && ['--net', form.net],
+        form.kernel && ['--kernel', form.kernel],
+        form.kernel && form.append && ['--append', form.append],
+        form.ha === 'no' && '--no-ha',
+    ]);
+
 export function NewMachine() {
     const { answer: images, error, read } = useAnswer('/v1/images');
     const all = useTopic(machines) || [];
@@ -169,6 +181,7 @@ export function NewMachine() {
             <//>
             <${Size} value=${form.size} set=${(one) => change(size(one))} />
             <${More} form=${form} change=${(values) => change({ ...values, size: 'cpus' in values || 'memory' in values ? '' : form.size })} errors=${errors} />
+            <${Command} of=${commandOf({ ...form, name, image })} />
             <div class="row-of-buttons">
                 <button class="main" aria-busy=${busy}>Create</button>
                 <a class="button" href=${to('machines')}>Cancel</a>

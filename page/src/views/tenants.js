@@ -1,10 +1,11 @@
 // Who shares the cluster, and how much each may use.
-import { html, useState } from '../html.js';
+import { html } from '../html.js';
 import { path, request } from '../http.js';
-import { bytes, count, parseSize } from '../format.js';
-import { NAME } from '../parts/names.js';
-import { Bar, Dialog, Empty, Field, Icon, Loading, Page, Problem, notify } from '../parts/ui.js';
+import { bytes, count, parseSize, sizeText } from '../format.js';
+import { Ask, ferry, isName, isNumber, orEmpty } from '../parts/ask.js';
+import { Bar, Empty, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
+import { newToken } from './tokens.js';
 
 const QUOTAS = [
     { key: 'machines', title: 'Machines', format: count },
@@ -21,8 +22,9 @@ function Quota({ title, used = 0, limit, format }) {
     </div>`;
 }
 
-const asText = (quota, value) => (value === undefined ? '' : quota.size ? bytes(value).replace(/ ?iB$/, '').replace(' ', '') : String(value));
-const asNumber = (quota, text) => (quota.size ? parseSize(text) : /^\d+$/.test(text) ? Number(text) : NaN);
+const asText = (quota, value) => (value === undefined ? '' : quota.size ? sizeText(value) : String(value));
+const asNumber = (quota, text) => (quota.size ? parseSize(text) : Number(text));
+const checkOf = (quota) => orEmpty(quota.size ? (text) => Number.isNaN(parseSize(text)) && 'A size such as 16G.' : isNumber);
 
 // "license:sql=4, gpu=1" and back.
 const labelsText = (labels = {}) => Object.entries(labels).map(([label, most]) => `${label}=${most}`).join(', ');
@@ -37,80 +39,69 @@ function readLabels(text) {
     return labels;
 }
 
-function Edit({ tenant, close, changed }) {
-    const limits = tenant?.limits || {};
-    const [form, setForm] = useState({ name: tenant?.name || '', labels: labelsText(limits.labels), ...Object.fromEntries(QUOTAS.map((quota) => [quota.key, asText(quota, limits[quota.key])])) });
-    const [errors, setErrors] = useState({});
-    const [busy, setBusy] = useState(false);
-    const input = (key) => (event) => setForm({ ...form, [key]: event.target.value });
-    const submit = async (event) => {
-        event.preventDefault();
-        const found = {};
-        const labels = readLabels(form.labels);
-        if (!NAME.test(form.name)) found.name = 'Small letters, digits, dots, hyphens and underscores, up to 40.';
-        if (!labels) found.labels = 'Write each as LABEL=NUMBER.';
-        const next = {};
-        for (const quota of QUOTAS) {
-            if (form[quota.key].trim() === '') next[quota.key] = null;
-            else if (Number.isNaN((next[quota.key] = asNumber(quota, form[quota.key])))) found[quota.key] = quota.size ? 'A size such as 16G.' : 'A number.';
-        }
-        setErrors(found);
-        if (Object.keys(found).length || busy) return;
-        for (const old of Object.keys(limits.labels || {})) labels[old] ??= null; // null removes a limit
-        setBusy(true);
-        try {
-            await request('PUT', path('tenants', form.name), { limits: { ...next, labels } });
-            notify(`The quotas of ${form.name} are saved.`);
-            changed();
-            close();
-        } catch (error) {
-            setErrors({ all: error });
-            setBusy(false);
-        }
-    };
-    return html`<${Dialog} title=${tenant ? `Quotas of ${tenant.name}` : 'New tenant'} close=${close}>
-        <form novalidate onSubmit=${submit}>
-            ${errors.all && html`<${Problem} error=${errors.all} />`}
-            ${!tenant && html`<${Field} label="Name" error=${errors.name}>${(field) => html`<input ...${field} value=${form.name} onInput=${input('name')} />`}<//>`}
-            <div class="pair">
-                ${QUOTAS.map(
-                    (quota) => html`<${Field} key=${quota.key} label=${quota.title} error=${errors[quota.key]}>
-                        ${(field) => html`<input ...${field} placeholder="no limit" value=${form[quota.key]} onInput=${input(quota.key)} />`}
-                    <//>`,
-                )}
-            </div>
-            <${Field} label="Labels" hint="How many machines with a label may run, such as license:sql=4" error=${errors.labels}>
-                ${(field) => html`<input ...${field} value=${form.labels} onInput=${input('labels')} />`}
-            <//>
-            <footer>
-                <button type="button" onClick=${close}>Cancel</button>
-                <button class="main" aria-busy=${busy}>Save</button>
-            </footer>
-        </form>
-    <//>`;
+// null removes a limit.
+function limitsOf(values, before) {
+    const labels = readLabels(values.labels) || {};
+    for (const old of Object.keys(before.labels || {})) labels[old] ??= null;
+    const quotas = QUOTAS.map((quota) => [quota.key, values[quota.key] === '' ? null : asNumber(quota, values[quota.key])]);
+    return { ...Object.fromEntries(quotas), labels, networks: values.networks || null };
 }
 
-function Tenant({ tenant, edit }) {
+function optionsOf(limits, before) {
+    const quotas = QUOTAS.filter(({ key }) => limits[key] !== (before[key] ?? null)).map((quota) => [`--${quota.key}`, limits[quota.key] === null ? 'none' : asText(quota, limits[quota.key])]);
+    const labels = Object.entries(limits.labels).map(([label, most]) => ['--label', `${label}=${most ?? 'none'}`]);
+    return [...quotas, ...labels, limits.networks !== (before.networks ?? null) && ['--networks', limits.networks || 'default']];
+}
+
+// Without a name it makes a new tenant.
+const edit = ({ name, limits = {} }, then) => ({
+    title: name ? `Quotas of ${name}` : 'New tenant',
+    verb: 'Save',
+    done: 'The tenant is saved.',
+    fields: [
+        !name && { key: 'name', label: 'Name', check: isName },
+        ...QUOTAS.map((quota) => ({ key: quota.key, label: quota.title, placeholder: 'no limit', initial: asText(quota, limits[quota.key]), check: checkOf(quota) })),
+        { key: 'labels', label: 'Labels', hint: 'How many machines with a label may run, such as license:sql=4', initial: labelsText(limits.labels), check: (text) => !readLabels(text) && 'Write each as LABEL=NUMBER.' },
+        { key: 'networks', label: 'Its machines reach', placeholder: 'internet,private', hint: 'Such as internet,10.1.0.0/16. From their next start on', initial: limits.networks },
+    ],
+    command: (values) => ferry('cluster', 'tenant', 'set', name || values.name || 'NAME', optionsOf(limitsOf(values, limits), limits)),
+    run: (values) => request('PUT', path('tenants', name || values.name), { limits: limitsOf(values, limits) }).then(then),
+});
+
+const remove = (name, then) => ({
+    title: `Remove the tenant ${name}?`,
+    text: 'Delete its machines and revoke its tokens first.',
+    verb: 'Remove',
+    danger: true,
+    done: `${name} is removed.`,
+    command: () => ferry('cluster', 'tenant', 'remove', name),
+    run: () => request('DELETE', path('tenants', name)).then(then),
+});
+
+function Tenant({ tenant, changed }) {
     const { name, limits = {}, use = {} } = tenant;
     return html`<li class="card host">
-        <header><h2>${name}</h2><button type="button" class="quiet" onClick=${edit} aria-label=${`Change the quotas of ${name}`}>Change</button></header>
+        <header><h2>${name}</h2></header>
         <dl class="use">
             ${QUOTAS.map(({ key, title, format }) => html`<${Quota} key=${key} title=${title} used=${use[key]} limit=${limits[key]} format=${format} />`)}
             ${Object.entries(limits.labels || {}).map(([label, most]) => html`<${Quota} key=${label} title=${label} used=${use.labels?.[label]} limit=${most} format=${count} />`)}
         </dl>
+        <div class="actions">
+            <${Ask} label=${`Give access to ${name}`} dialog=${() => newToken([name], null, name)}>Give access<//>
+            <${Ask} label=${`Change the quotas of ${name}`} dialog=${() => edit(tenant, changed)}>Change<//>
+            <${Ask} class="danger" label=${`Remove ${name}`} dialog=${() => remove(name, changed)}>Remove<//>
+        </div>
     </li>`;
 }
 
 export function Tenants() {
     const { answer, error, read } = useAnswer('/v1/tenants');
-    const [edited, setEdited] = useState(undefined); // null: a new one
     const list = answer?.tenants;
-    const actions = html`<button type="button" class="main" onClick=${() => setEdited(null)}><${Icon} name="plus" />New tenant</button>`;
+    const actions = html`<${Ask} class="main" dialog=${() => edit({}, read)}><${Icon} name="plus" />New tenant<//>`;
     return html`<${Page} title="Tenants" actions=${list && actions}>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!answer && !error && html`<${Loading} />`}
         ${list?.length === 0 && html`<${Empty} title="No tenants">All machines belong to the cluster itself. Tenants see only their own machines, and have quotas.<//>`}
-        ${list?.length > 0 && html`<ul class="hosts">${list.map((tenant) => html`<${Tenant} key=${tenant.name} tenant=${tenant} edit=${() => setEdited(tenant)} />`)}</ul>`}
-        ${edited !== undefined && html`<${Edit} tenant=${edited} close=${() => setEdited(undefined)} changed=${read} />`}
+        ${list?.length > 0 && html`<ul class="hosts">${list.map((tenant) => html`<${Tenant} key=${tenant.name} tenant=${tenant} changed=${read} />`)}</ul>`}
     <//>`;
 }

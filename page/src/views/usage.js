@@ -1,6 +1,6 @@
 // What machines have used in a month: hours and bytes, not prices.
 import { html, useMemo } from '../html.js';
-import { get, query } from '../http.js';
+import { download, get, query } from '../http.js';
 import { byName } from '../format.js';
 import { setSearch, useRoute } from '../router.js';
 import { session } from '../session.js';
@@ -38,13 +38,10 @@ async function readMonth(month) {
 }
 
 // The same as `ferry usage --format csv`.
-function download(month, list) {
+function downloadMonth(month, list) {
     const head = ['month', 'tenant', 'machine', 'uuid', ...SUMS.map(({ key }) => key)];
     const lines = list.map((one) => [month, one.tenant, one.name, one.uuid, ...SUMS.map(({ key }) => one[key].toFixed(4))]);
-    const url = URL.createObjectURL(new Blob([head, ...lines].map((line) => line.join(',') + '\n'), { type: 'text/csv' }));
-    const link = Object.assign(document.createElement('a'), { href: url, download: `usage-${month}.csv` });
-    link.click();
-    URL.revokeObjectURL(url);
+    download(`usage-${month}.csv`, [head, ...lines].map((line) => line.join(',') + '\n'), 'text/csv');
 }
 
 function Totals({ list }) {
@@ -76,7 +73,7 @@ export function Usage() {
                     ${tenants.map((one) => html`<option value=${one}>${one}</option>`)}
                 </select>`}
             </div>
-            ${list.length > 0 && html`<button type="button" onClick=${() => download(month, list)}>Download CSV</button>`}
+            ${list.length > 0 && html`<button type="button" onClick=${() => downloadMonth(month, list)}>Download CSV</button>`}
         </div>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!all && !error && html`<${Loading} />`}

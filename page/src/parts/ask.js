@@ -1,0 +1,138 @@
+// Dialogs that ask before a change, and show the command that does the same. A view describes one by an object:
+//
+//   title, text, verb   `danger`: the button is red
+//   fields              [{key, label, hint, initial, placeholder, options, check, step, when}]. `options` are pairs of value and
+//                       text. A boolean as `initial` makes a checkbox. `check(value)` returns what is wrong, and
+//                       `when(values)` whether the field is shown. `step(value, up)` gives it buttons for less and more
+//   command(values)     the command line, or several in a list
+//   run(values)         makes the change. It may return another such object, which is shown next
+//   done                the notice afterwards
+//   secret              instead of `run`: a text to copy
+import { html, useEffect, useState } from '../html.js';
+import { parseSize, sizeText } from '../format.js';
+import { useRoute } from '../router.js';
+import { Topic, useTopic } from '../topic.js';
+import { NAME } from './names.js';
+import { Dialog, Field, Problem, notify } from './ui.js';
+
+// ---- commands ----
+
+const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+// Lists count as their words. What is false, undefined or "" is left out.
+export const ferry = (...words) => ['ferry', ...words.flat(2).filter((word) => word || word === 0).map((word) => quote(String(word)))].join(' ');
+
+function Copy({ text, label }) {
+    const [copied, setCopied] = useState(null);
+    const copy = async () => {
+        try {
+            await navigator.clipboard.writeText(text);
+            setCopied({ text, words: 'Copied' });
+        } catch {
+            setCopied({ text, words: 'The browser doesn’t allow that: select the text' });
+        }
+    };
+    return html`<div class="command">
+        <p>
+            <span class="hint">${label}</span>
+            <span class="hint" role="status">${copied?.text === text && copied.words}</span>
+            <button type="button" class="quiet" onClick=${copy}>Copy</button>
+        </p>
+        <pre tabindex="0"><code>${text}</code></pre>
+    </div>`;
+}
+
+export const Command = ({ of, label = 'The same as a command' }) => html`<${Copy} label=${label} text=${[of].flat().filter(Boolean).join('\n')} />`;
+
+// ---- checks of fields ----
+
+export const isName = (text) => !NAME.test(text) && 'Small letters, digits, dots, hyphens and underscores, up to 40.';
+export const isNumber = (text) => !/^\d+$/.test(text) && 'A number.';
+const isCpus = (text) => (isNumber(text) || text < 1 || text > 64) && 'From 1 to 64.';
+const isSize = (text) => !(parseSize(text) >= 2 ** 20) && 'A size such as 512M or 20G.';
+export const isFilled = (text) => !text && 'This is needed.';
+export const orEmpty = (check) => (text) => text !== '' && check(text);
+
+// Fields that need no keyboard.
+export const CPUS = { check: isCpus, step: (text, up) => String(Math.min(Math.max((Number(text) || 0) + (up ? 1 : -1), 1), 64)) };
+export const SIZE = { check: isSize, step: (text, up) => sizeText(Math.max(Math.round(((parseSize(text) || 0) * (up ? 2 : 0.5)) / 2 ** 20), 1) * 2 ** 20) };
+
+// ---- the dialog ----
+
+const asked = new Topic(null); // {dialog, key}
+let last_key = 0;
+
+export const ask = (dialog) => asked.set(dialog ? { dialog, key: ++last_key } : null);
+
+function Input({ field: { label, hint, options, placeholder, step }, value, error, set }) {
+    if (typeof value === 'boolean')
+        return html`<label class="check"><input type="checkbox" checked=${value} onChange=${(event) => set(event.target.checked)} /><span>${label}</span></label>`;
+    const change = (event) => set(event.target.value);
+    return html`<${Field} label=${label} hint=${hint} error=${error}>
+        ${(field) =>
+            options
+                ? html`<select ...${field} value=${value} onChange=${change}>${options.map(([one, text]) => html`<option key=${one} value=${one}>${text}</option>`)}</select>`
+                : html`<div class="row-of-buttons">
+                      <input ...${field} autocomplete="off" spellcheck="false" placeholder=${placeholder} value=${value} onInput=${change} />
+                      ${step && [['Less', false], ['More', true]].map(([text, up]) => html`<button key=${text} type="button" aria-describedby=${field.id} onClick=${() => set(step(value, up))}>${text}</button>`)}
+                  </div>`}
+    <//>`;
+}
+
+function Form({ dialog, replace }) {
+    const all = (dialog.fields || []).filter(Boolean);
+    const [typed, setTyped] = useState(Object.fromEntries(all.map(({ key, initial, options }) => [key, initial ?? options?.[0]?.[0] ?? ''])));
+    const [errors, setErrors] = useState({});
+    const [failure, setFailure] = useState(null);
+    const [busy, setBusy] = useState(false);
+    const values = Object.fromEntries(Object.entries(typed).map(([key, value]) => [key, value.trim?.() ?? value]));
+    const fields = all.filter(({ when }) => !when || when(values));
+    const submit = async (event) => {
+        event.preventDefault();
+        const found = Object.fromEntries(fields.map(({ key, check }) => [key, check?.(values[key])]));
+        setErrors(found);
+        if (busy || Object.values(found).some(Boolean)) return;
+        setBusy(true);
+        setFailure(null);
+        try {
+            const next = await dialog.run(values);
+            if (dialog.done) notify(dialog.done);
+            replace(next?.title && next);
+        } catch (error) {
+            // After the dialog was closed, the user must still hear of it.
+            if (asked.value?.dialog !== dialog) notify(error.message, true);
+            setFailure(error);
+            setBusy(false);
+        }
+    };
+    return html`<form novalidate onSubmit=${submit}>
+        ${failure && html`<${Problem} error=${failure} />`}
+        ${dialog.text && html`<p>${dialog.text}</p>`}
+        ${fields.map((field) => html`<${Input} key=${field.key} field=${field} value=${typed[field.key]} error=${errors[field.key]} set=${(value) => setTyped({ ...typed, [field.key]: value })} />`)}
+        <${Command} of=${dialog.command(values)} />
+        <footer>
+            <button type="button" autofocus onClick=${() => replace(null)}>Cancel</button>
+            <button class=${dialog.danger ? 'danger' : 'main'} aria-busy=${busy}>${dialog.verb}</button>
+        </footer>
+    </form>`;
+}
+
+const Secret = ({ dialog, replace }) => html`<p>${dialog.text}</p>
+    <${Copy} text=${dialog.secret} />
+    <footer><button type="button" class="main" onClick=${() => replace(null)}>Done</button></footer>`;
+
+// The frame has this once.
+export function Asked() {
+    const now = useTopic(asked);
+    const view = useRoute().parts.join('/');
+    useEffect(() => () => ask(null), [view]);
+    if (!now) return null;
+    const replace = (next) => (asked.value === now || next) && ask(next);
+    return html`<${Dialog} key=${now.key} title=${now.dialog.title} close=${() => replace(null)}>
+        <${now.dialog.secret ? Secret : Form} dialog=${now.dialog} replace=${replace} />
+    <//>`;
+}
+
+// A button that opens what `dialog()` returns. `label` is its name for screen readers, if its text isn't enough.
+export const Ask = ({ dialog, label, class: kind = '', children }) =>
+    html`<button type="button" class=${kind} aria-label=${label} onClick=${() => ask(dialog())}>${children}</button>`;

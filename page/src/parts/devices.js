@@ -1,0 +1,182 @@
+// A machine's disks, network cards, addresses and snapshots.
+import { html } from '../html.js';
+import { path } from '../http.js';
+import { hosts } from '../live.js';
+import { bytes, count, parseSize, rate, sizeText } from '../format.js';
+import { mayHosts, session } from '../session.js';
+import { Ask, Command, SIZE, ferry, isFilled, isNumber, orEmpty } from './ask.js';
+import { change, restore } from './machine_actions.js';
+import { fullName } from './names.js';
+import { Card, Icon, Table } from './ui.js';
+import { useAnswer } from './use.js';
+
+export const hasProcess = ({ state }) => ['running', 'paused'].includes(state);
+
+// ---- dialogs ----
+
+// What its host has, or any host if it is on none.
+const offered = (machine, pick) => [...new Set((hosts.value || []).filter(({ name }) => !machine.host || name === machine.host).flatMap(pick))];
+const whenAdded = (machine) => (hasProcess(machine) ? 'The guest gets it at once, and keeps it.' : 'It gets it at its next start.');
+
+function addDisk(machine) {
+    const pools = offered(machine, (host) => (host.pools || []).filter((pool) => !pool.closed).map((pool) => pool.name));
+    const pathOf = ({ pool, size, file }) => (pool ? `${pool}:${sizeText(parseSize(size))}` : file);
+    return {
+        title: `Add a disk to ${machine.name}`,
+        text: whenAdded(machine),
+        verb: 'Add',
+        done: 'The disk is added.',
+        fields: [
+            { key: 'pool', label: 'Disk', options: [...pools.map((name) => [name, `a new one in the pool ${name}`]), ['', 'one that exists']] },
+            { key: 'size', label: 'Size', initial: '10G', ...SIZE, when: ({ pool }) => pool },
+            { key: 'file', label: 'File', hint: 'POOL:FILE, or a path that the hosts offer', check: isFilled, when: ({ pool }) => !pool },
+            { key: 'ro', label: 'The guest can only read it', initial: false, when: ({ pool }) => !pool },
+        ],
+        command: (values) => ferry('vm', 'device', 'add', fullName(machine), '--disk', (pathOf(values) || 'FILE').replaceAll(',', ',,') + (!values.pool && values.ro ? ',ro' : '')),
+        run: (values) => change(machine, 'devices', { disk: { path: pathOf(values), read_only: !values.pool && values.ro } }),
+    };
+}
+
+const addNet = (machine) => ({
+    title: `Add a network card to ${machine.name}`,
+    text: whenAdded(machine),
+    verb: 'Add',
+    done: 'The network card is added.',
+    fields: [{ key: 'network', label: 'Network', options: [...offered(machine, (host) => host.nets || []).map((name) => [name, name]), ['', 'shares the address of its host']] }],
+    command: ({ network }) => ferry('vm', 'device', 'add', fullName(machine), '--net', network || 'user'),
+    run: ({ network }) => change(machine, 'devices', { net: network ? { kind: 'named', network } : { kind: 'user' } }),
+});
+
+const removeDevice = (machine, { id, path: file }) => ({
+    title: `Remove ${id} from ${machine.name}?`,
+    text: [hasProcess(machine) && 'The guest is asked to release it.', file && `${file} isn’t deleted.`].filter(Boolean).join(' '),
+    verb: 'Remove',
+    danger: true,
+    done: `${id} is removed.`,
+    fields: [hasProcess(machine) && { key: 'force', label: 'Don’t ask the guest. What it hasn’t written yet is lost', initial: false }],
+    command: ({ force }) => ferry('vm', 'device', 'remove', fullName(machine), id, force && '--force'),
+    run: (values) => change(machine, 'remove-device', { id, ...values }),
+});
+
+const enlarge = (machine, { id, live }) => ({
+    title: `Enlarge ${id} of ${machine.name}`,
+    text: 'The guest sees the new size at once. Enlarge its partition and file system there. A disk can’t shrink again.',
+    verb: 'Enlarge',
+    done: `${id} is enlarged.`,
+    fields: [{ key: 'size', label: 'Size', initial: sizeText(live.size_bytes), ...SIZE }],
+    command: ({ size }) => ferry('vm', 'device', 'resize', fullName(machine), id, sizeText(parseSize(size))),
+    run: ({ size }) => change(machine, 'resize-disk', { id, size: parseSize(size) }),
+});
+
+const limit = (machine, { id, limits = {} }) => ({
+    title: `Limit ${id} of ${machine.name}`,
+    verb: 'Apply',
+    done: `The limits of ${id} are changed.`,
+    fields: [
+        { key: 'bps', label: 'Bytes a second', placeholder: 'no limit', initial: limits.bytes_per_second ? sizeText(limits.bytes_per_second) : '', check: orEmpty((text) => !parseSize(text) && 'A size such as 50M.') },
+        { key: 'iops', label: 'Operations a second', placeholder: 'no limit', initial: String(limits.operations_per_second || ''), check: orEmpty(isNumber) },
+    ],
+    command: ({ bps, iops }) => ferry('vm', 'device', 'set', fullName(machine), id, `bps=${bps ? sizeText(parseSize(bps)) : 0}`, `iops=${iops || 0}`),
+    run: ({ bps, iops }) => change(machine, 'set-device', { id, limits: { bytes_per_second: parseSize(bps) || 0, operations_per_second: Number(iops) } }),
+});
+
+function cable(machine, { id, live }) {
+    const [verb, link] = live.link === 'down' ? ['Connect', 'up'] : ['Disconnect', 'down'];
+    return {
+        title: `${verb} ${id} of ${machine.name}?`,
+        text: 'For the guest it is as with a cable. After its next start the card is connected.',
+        verb,
+        command: () => ferry('vm', 'device', 'set', fullName(machine), id, `link=${link}`),
+        run: () => change(machine, 'set-device', { id, link }),
+    };
+}
+
+// ---- lists ----
+
+// The devices that it has now or from its next start on, with what the running machine reports of them as `live`.
+function devicesOf({ description = {}, next }, kind, reported = []) {
+    const of = (one) => (one[kind] || []).filter((device) => device.kind !== 'none').map((device, i) => ({ id: kind.slice(0, -1) + i, ...device }));
+    const now = of(description);
+    const later = next ? of(next) : now;
+    const has = (list, { id }) => list.some((device) => device.id === id);
+    return [
+        ...now.map((device) => ({ ...device, live: reported.find(({ id }) => id === device.id), when: has(later, device) ? '' : 'until its next start' })),
+        ...later.filter((device) => !has(now, device)).map((device) => ({ ...device, when: 'from its next start on' })),
+    ];
+}
+
+const notesOf = ({ read_only, forward = [], limits = {}, live = {}, when }) =>
+    [
+        read_only && 'read-only',
+        ...forward,
+        limits.bytes_per_second && `at most ${rate(limits.bytes_per_second)}`,
+        limits.operations_per_second && `at most ${count(limits.operations_per_second)} operations/s`,
+        live.link === 'down' && 'disconnected',
+        live.reason,
+        when,
+    ].filter(Boolean).join(', ');
+
+function buttonsOf(machine, device, list) {
+    return html`<div class="row-actions">
+        ${mayHosts() && list.filter(Boolean).map(([name, dialog]) => html`<${Ask} key=${name} class="quiet" label=${`${name} ${device.id}`} dialog=${() => dialog(machine, device)}>${name}<//>`)}
+    </div>`;
+}
+
+const addButton = (text, dialog) => mayHosts() && html`<${Ask} dialog=${dialog}><${Icon} name="plus" />${text}<//>`;
+
+function Disks({ machine, list }) {
+    const row = (disk) => [
+        disk.id,
+        html`<code>${disk.path}</code><p class="hint">${notesOf(disk)}</p>`,
+        bytes(disk.live?.size_bytes ?? disk.size),
+        buttonsOf(machine, disk, [disk.live && !disk.read_only && ['Enlarge', enlarge], disk.live && ['Limit', limit], ['Remove', removeDevice]]),
+    ];
+    return html`<${Card} title="Disks" actions=${addButton('Add disk', () => addDisk(machine))}>
+        <${Table} label="List of disks" columns=${['Disk', 'Where', 'Size', '']} rows=${list.map(row)} none="It has no disks." />
+    <//>`;
+}
+
+const networkOf = (net) => (net.kind === 'user' ? 'shares the address of its host' : net.network || `${net.kind} ${net.interface || net.path}`);
+
+function Nets({ machine, list }) {
+    const row = (net) => [
+        net.id,
+        html`${networkOf(net)}<p class="hint">${notesOf(net)}</p>`,
+        html`<code>${net.mac || net.live?.net?.mac || '–'}</code>`,
+        buttonsOf(machine, net, [net.live && [net.live.link === 'down' ? 'Connect' : 'Disconnect', cable], net.live && ['Limit', limit], ['Remove', removeDevice]]),
+    ];
+    return html`<${Card} title="Network cards" actions=${addButton('Add network card', () => addNet(machine))}>
+        <${Table} label="List of network cards" columns=${['Card', 'Network', 'MAC address', '']} rows=${list.map(row)} none="It has no network cards." />
+    <//>`;
+}
+
+function Snapshots({ machine }) {
+    const stopped = machine.state === 'stopped';
+    return html`<${Card} title="Snapshots" actions=${stopped && html`<${Ask} dialog=${() => restore(machine)}>Restore<//>`}>
+        <p>
+            In a cluster, a snapshot is a file with the machine’s memory, without its disks. The command line writes it to your computer, so the cluster has no
+            list of them.${!stopped && ' To restore one, stop the machine first.'}
+        </p>
+        <${Command} label="To make one" of=${ferry('vm', 'snapshot', fullName(machine), `${machine.name}.snap`)} />
+    <//>`;
+}
+
+export function Devices({ machine }) {
+    const reports = hasProcess(machine) && !session.value.tenant; // the list has paths of the host
+    const { answer } = useAnswer(reports ? path('machines', machine.uuid, 'devices') : null, [machine]);
+    return html`<div class="cards">
+        <${Disks} machine=${machine} list=${devicesOf(machine, 'disks', answer?.devices)} />
+        <${Nets} machine=${machine} list=${devicesOf(machine, 'nets', answer?.devices)} />
+        ${mayHosts() && html`<${Snapshots} machine=${machine} />`}
+    </div>`;
+}
+
+// Only the guest knows them.
+export function Addresses({ machine }) {
+    const asks = machine.state === 'running' && machine.description?.guest_agent;
+    const { answer, error, read } = useAnswer(asks ? path('machines', machine.uuid, 'addresses') : null, [machine.host]);
+    if (!asks) return html`<span class="muted">${machine.state === 'running' ? 'unknown without a guest agent' : '–'}</span>`;
+    if (error) return html`<span class="muted" title=${error.message}>its guest agent doesn’t answer</span> <button type="button" class="link" onClick=${read}>Ask again</button>`;
+    if (!answer) return html`<span class="muted">asking the guest …</span>`;
+    return answer.addresses.length ? answer.addresses.map((address) => html`<div key=${address}><code>${address}</code></div>`) : 'none';
+}

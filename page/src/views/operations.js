@@ -1,0 +1,54 @@
+// Changes that take a while: what is under way, and how the others have ended.
+import { html } from '../html.js';
+import { get, path, query, request } from '../http.js';
+import { machines } from '../live.js';
+import { time } from '../format.js';
+import { may } from '../session.js';
+import { useTopic } from '../topic.js';
+import { Ask, ferry } from '../parts/ask.js';
+import { Card, Loading, Page, Problem, State, Table } from '../parts/ui.js';
+import { useAsked } from '../parts/use.js';
+
+const SHOWN = 200;
+const WHAT = { 'vm.create': 'Create', 'vm.start': 'Start', 'vm.stop': 'Stop', 'vm.delete': 'Delete', 'vm.migrate': 'Migrate', 'cluster.drain': 'Drain' };
+const CANCELS = { 'vm.create': 'The machine is stopped.', 'vm.start': 'The machine is stopped.', 'vm.migrate': 'The machine stays on its host.', 'cluster.drain': 'The host accepts machines again.' };
+
+// Those that run come first, then the newest ones.
+async function readOperations() {
+    const all = [];
+    let page;
+    do {
+        page = await get('/v1/operations' + query({ after: page?.last }));
+        all.push(...page.operations);
+    } while (page.more);
+    return all.sort((a, b) => (b.state === 'running') - (a.state === 'running') || b.begun_ms - a.begun_ms);
+}
+
+const whatOf = ({ method, name }) => `${WHAT[method] || method} ${name}`;
+
+const cancel = (operation, read) => ({
+    title: `Cancel “${whatOf(operation)}”?`,
+    text: CANCELS[operation.method],
+    verb: 'Cancel it',
+    danger: true,
+    command: () => ferry('api', 'operation.cancel', `id=${operation.id}`),
+    run: () => request('DELETE', path('operations', operation.id)).then(read),
+});
+
+export function Operations() {
+    const { answer, error, read } = useAsked(readOperations, [], [useTopic(machines)]);
+    const row = (one) => [
+        whatOf(one),
+        html`<${State} of=${one.state === 'running' ? 'under way' : one.state} />
+            <p class="hint">${[one.state === 'running' && one.percent !== undefined && `${one.percent} %`, one.message].filter(Boolean).join(', ')}</p>`,
+        time(one.begun_ms),
+        html`<div class="row-actions">
+            ${one.state === 'running' && CANCELS[one.method] && may('operator') && html`<${Ask} class="quiet" label=${`Cancel: ${whatOf(one)}`} dialog=${() => cancel(one, read)}>Cancel<//>`}
+        </div>`,
+    ];
+    return html`<${Page} title="Operations" note=${answer?.length > SHOWN ? `The newest ${SHOWN} of the last 24 hours` : 'Of the last 24 hours'}>
+        ${error && html`<${Problem} error=${error} again=${read} />`}
+        ${!answer && !error && html`<${Loading} />`}
+        ${answer && html`<${Card}><${Table} label="List of operations" columns=${['What', 'State', 'Begun', '']} rows=${answer.slice(0, SHOWN).map(row)} none="There were none." /><//>`}
+    <//>`;
+}

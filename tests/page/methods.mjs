@@ -1,0 +1,279 @@
+// Does an administrator's jobs on the page, with the invented cluster of mock.mjs. Then it compares what the page has
+// asked for with ferryd's table of methods. If a new method fails here, give it a place on the page and a job below.
+import { execFileSync, spawnSync } from 'node:child_process';
+import { readFileSync } from 'node:fs';
+import { Browser, axeFinds, check, expect, serve } from './browser.mjs';
+
+// The methods that need no place, and why.
+const ELSEWHERE = {
+    'vm.hello': 'for programs',
+    'vm.query': 'vm.show has the same',
+    'vm.inspect': 'vm.show has the same',
+    'vm.events.subscribe': 'the stream of events has the same',
+    'vm.console.connect': 'the console is a WebSocket',
+    'vm.screen.connect': 'the screen is a WebSocket',
+    'vm.screenshot': 'a stream for `ferry screenshot`',
+    'vm.agent.connect': 'a connection for `ferry exec` and `ferry cp`',
+    'vm.ssh.connect': 'a connection for `ferry ssh`',
+    'vm.snapshot': 'a stream with all memory; the page shows its command',
+};
+
+const { FERRY_SCREENSHOTS } = process.env;
+const routes = Object.entries(JSON.parse(execFileSync('build/tests/docs/methods_page', ['openapi'])).paths).flatMap(([path, verbs]) =>
+    Object.entries(verbs).map(([verb, route]) => ({ ...route, verb: verb.toUpperCase(), pattern: new RegExp(`^${path.replace(/\{\w+\}/, '[^/]+')}$`) })),
+);
+
+const browser = await Browser.start(await serve({ LOST: 'gamma', ENDLESS: '1' }));
+const page = await browser.open({ reducedMotion: 'reduce' });
+const calls = []; // {method, route, body}
+const commands = [];
+const obstacles = [];
+page.on('request', (request) => {
+    const route = routes.find(({ verb, pattern }) => verb === request.method() && pattern.test(new URL(request.url()).pathname));
+    if (route) calls.push({ method: route.operationId, route, body: request.postDataJSON() || {} });
+});
+
+const dialog = page.getByRole('dialog');
+const button = (name, within = page) => within.getByRole('button', { name, exact: true });
+const link = (name) => page.getByRole('link', { name, exact: true });
+const place = (name) => page.getByRole('navigation', { name: 'Main' }).getByRole('link', { name }).click();
+const state = (text) => page.locator('.page-head .state').getByText(text).waitFor();
+const sent = (method) => JSON.stringify(calls.findLast((call) => call.method === method)?.body);
+const same = (got, wanted) => expect(got === wanted, `${got}\ninstead of\n${wanted}`);
+
+async function openMachine(name) {
+    await place('Machines');
+    await link(name).click();
+    await page.getByRole('heading', { name, level: 1 }).waitFor();
+}
+
+// Opens a dialog, fills it in, and confirms it. Returns its command.
+async function use(opener, verb, values = {}) {
+    if (await dialog.count()) await page.keyboard.press('Escape'); // of a job that has failed
+    await button(opener).click();
+    for (const [label, value] of Object.entries(values)) {
+        const field = dialog.getByLabel(label);
+        if (typeof value === 'boolean') await field.setChecked(value);
+        else if (await field.evaluate(({ tagName }) => tagName === 'SELECT')) await field.selectOption(value);
+        else await field.fill(value);
+    }
+    const command = await dialog.locator('.command code').textContent();
+    commands.push(...command.split('\n'));
+    obstacles.push(...(await axeFinds(page, opener, 'dialog')));
+    if (FERRY_SCREENSHOTS) await page.screenshot({ path: `${FERRY_SCREENSHOTS}/dialog-${opener}.png` });
+    await button(verb, dialog).last().click();
+    await dialog.locator('form').waitFor({ state: 'detached' });
+    for (const notice of await button('Dismiss').elementHandles()) await notice.evaluate((element) => element.click()); // they cover buttons
+    return command;
+}
+
+// ---- machines ----
+
+await browser.go(page, '');
+await check('a machine is created from an image', async () => {
+    await link('New machine').click();
+    commands.push(await page.locator('.command code').textContent());
+    await button('Create').click();
+    await state('running');
+    same(commands[0], 'ferry vm create debian --image debian:12 --cpus 1 --memory 1G');
+});
+await check('one sees why a machine doesn’t start, and what another one has printed', async () => {
+    await openMachine('search');
+    await page.getByText('It has 58 GiB of free memory').first().waitFor();
+    await openMachine('build');
+    await link('See its last output').click();
+    await page.getByText('Kernel panic').waitFor();
+    await link('Events').last().click();
+    await page.locator('[data-row]').first().waitFor();
+});
+await check('a machine shows its addresses, and what slows it down', async () => {
+    await openMachine('web');
+    await page.getByText('10.0.3.17').waitFor();
+    await button('Measure').click();
+    await page.getByText('Raise its weight, or migrate it.').waitFor();
+    commands.push(await page.locator('.command code').textContent());
+});
+await check('its graphs go back a week', async () => {
+    await Promise.all([page.waitForResponse(/history\?period=week/), button('Week').click()]);
+    await page.locator('.chart canvas').first().waitFor();
+    obstacles.push(...(await axeFinds(page, 'week', 'main')));
+});
+await check('sizes need no keyboard', async () => {
+    await button('Resize').click();
+    for (const more of await button('More').all()) await more.click();
+    await dialog.getByText('ferry vm set web --cpus 3 --memory 4G').waitFor();
+    await button('Cancel').click();
+});
+await check('it becomes larger, and starts again only after it has stopped', async () => {
+    const command = await use('Resize', 'Resize', { vCPUs: '4', Memory: '1.5 GiB', 'Restart it now': true });
+    same(command, 'ferry vm set web --cpus 4 --memory 1536M\nferry vm restart web');
+    await page.locator('.facts').getByText('1.5 GiB').waitFor();
+    await state('running');
+    const steps = calls.map(({ method }) => method).filter((method) => /^(vm.(set|stop|start)|operation.show)$/.test(method));
+    same([...new Set(steps)].join(), 'vm.set,vm.stop,operation.show,vm.start');
+});
+await check('it is paused, resumed and reset, and gets other rules and limits', async () => {
+    await button('Pause').click();
+    await button('Resume').click();
+    await state('running');
+    await use('Reset', 'Reset');
+    await use('Use less', 'Apply', { Memory: '512M' });
+    same(sent('vm.balloon'), '{"size":536870912}');
+    same(await use('Change rules', 'Save', { 'Runs on': 'beta', 'When it ends': 'never' }), 'ferry vm set web --host beta --restart never');
+    await page.getByLabel('Weight').press('ArrowRight');
+    commands.push(await page.locator('.sliders .command code').textContent());
+    await button('Apply').click();
+});
+await check('a text is typed to its end', async () => {
+    same(await use('Type', 'Type', { Text: 'root{Tab}' }), "ferry vm type web 'root{Tab}'");
+    same(sent('vm.type'), '{"text":"}"}');
+});
+await check('a disk is added, enlarged, limited and removed', async () => {
+    await link('Disks and networks').click();
+    same(await use('Add disk', 'Add', { Size: '20G' }), 'ferry vm device add web --disk images:20G');
+    await use('Enlarge disk1', 'Enlarge', { Size: '30G' });
+    await page.getByRole('row', { name: /^disk1 .* 30 GiB/ }).waitFor();
+    await use('Limit disk1', 'Apply', { 'Bytes a second': '50M' });
+    await page.getByText('at most 50 MiB/s').waitFor();
+    await use('Remove disk1', 'Remove');
+    await page.getByRole('rowheader', { name: 'disk1' }).waitFor({ state: 'detached' });
+});
+await check('a file with a strange name stays one word of the command', async () => {
+    same(await use('Add disk', 'Add', { Disk: '', File: "/srv/it's $HOME,x" }), "ferry vm device add web --disk '/srv/it'\\''s $HOME,,x'");
+});
+await check('a network card is added and disconnected', async () => {
+    await use('Add network card', 'Add', { Network: 'storage' });
+    await use('Disconnect net1', 'Disconnect');
+    await button('Connect net1').waitFor();
+});
+await check('it is switched off, and restored from a snapshot', async () => {
+    commands.push(await page.locator('.command code').textContent());
+    same(await use('Stop', 'Stop', { 'Switch off': true }), 'ferry vm kill web');
+    await use('Restore', 'Restore', { Snapshot: 'images:web.snap' });
+});
+await check('a migration begins, and is cancelled', async () => {
+    await openMachine('mail');
+    const progress = page.waitForResponse(/\/migration$/);
+    same(await use('Migrate', 'Migrate', { To: 'alpha' }), 'ferry vm migrate mail alpha');
+    await progress;
+    await button('Cancel migration').click();
+    await page.getByText('The machine runs on where it was.').waitFor();
+});
+await check('a machine that waits for an operator is declared dead only with its name', async () => {
+    await openMachine('git');
+    await button('Declare dead').click();
+    await button('Declare dead', dialog).click();
+    await dialog.getByText('This isn’t git.').waitFor();
+    same(sent('vm.declare_dead'), undefined);
+    await use('Declare dead', 'Declare dead', { 'Type git': 'git' });
+    same(sent('vm.declare_dead'), '{"host":"gamma","incarnation":1,"epoch":3}');
+});
+
+// ---- lists ----
+
+await check('the list begins with the machine that uses most', async () => {
+    await place('Machines');
+    for (const [column, busiest] of [['Disk', 'backup'], ['Network', 'proxy']]) {
+        await button(column).click();
+        await page.locator('[data-row]').first().getByRole('link', { name: busiest }).waitFor();
+    }
+    await button('Name').click();
+});
+await check('several machines are changed at once, each as its state allows', async () => {
+    for (const name of ['backup', 'proxy', 'wiki']) await page.getByLabel(`Choose ${name}`).check();
+    obstacles.push(...(await axeFinds(page, 'chosen machines', 'main')));
+    same(await use('Start', 'Start'), 'ferry vm start wiki');
+    await page.getByRole('row', { name: /wiki running/ }).waitFor();
+    same(await use('Restart', 'Restart'), 'ferry vm restart backup proxy wiki');
+});
+await check('one failure doesn’t keep the others from their change, and is named', async () => {
+    let deletions = 0;
+    await page.route('**/v1/machines/*', (route) => (route.request().method() === 'DELETE' && !deletions++ ? route.fulfill({ status: 409, json: { detail: 'not now' } }) : route.continue()));
+    await button('Delete').click();
+    await button('Delete', dialog).click();
+    await dialog.getByText(/This has failed for 1 of 3 machines\. \w+: Not now\./).waitFor();
+    await page.getByText('1 chosen').waitFor();
+    await use('Delete', 'Delete', { 'Keep all disks': true });
+});
+
+// ---- hosts and the cluster ----
+
+await check('a host is drained, and the drain is cancelled', async () => {
+    await place('Overview');
+    await link('beta').click();
+    same(await use('Drain', 'Drain'), 'ferry cluster drain beta');
+    await place('Operations');
+    await use('Cancel: Drain beta', 'Cancel it');
+    await place('Pools');
+    await page.getByText('700 GiB of 2 TiB').first().waitFor();
+    await link('beta').first().click();
+    await button('Accept machines again').click();
+    await button('Drain').waitFor();
+});
+await check('a lost host is declared dead, and removed', async () => {
+    await place('Machines');
+    await page.getByRole('searchbox').fill('gamma');
+    await page.getByLabel('Choose all').check();
+    await use('Delete', 'Delete');
+    await place('Cluster');
+    await link('gamma').first().click();
+    await use('Declare dead', 'Declare dead', { 'Type gamma': 'gamma' });
+    await use('Remove from the cluster', 'Remove');
+    await page.getByRole('heading', { name: 'Overview' }).waitFor();
+});
+await check('a new host gets its command', async () => {
+    await place('Cluster');
+    await use('Add a host', 'Make a token');
+    await dialog.getByText(/^ferry cluster join [0-9a-f]+@10\.0\.0\.1:7002$/).waitFor();
+    await button('Done').click();
+    same(await use('Change voters', 'Change', { beta: false }), 'ferry cluster voter remove beta');
+});
+await check('a backup arrives byte for byte', async () => {
+    const [download] = await Promise.all([page.waitForEvent('download'), use('Back up', 'Download')]);
+    same(readFileSync(await download.path(), 'latin1'), 'FERRYBAK\x01\xff');
+});
+
+// ---- people ----
+
+await check('a colleague gets one tenant', async () => {
+    await place('Tenants');
+    same(await use('New tenant', 'Save', { Name: 'lab', Memory: '16G' }), 'ferry cluster tenant set lab --memory 16G');
+    same(await use('Give access to shop', 'Create', { Name: 'bob' }), 'ferry cluster token create --name bob --role operator --tenant shop --ttl 90d');
+    await dialog.getByText(/^ferry_\d+_/).waitFor();
+    await button('Done').click();
+});
+await check('and loses it again', async () => {
+    await use('Change the quotas of shop', 'Save', { vCPUs: '', Labels: '' });
+    await use('Remove research', 'Remove');
+    await place('Tokens');
+    await use('Revoke the token of bob', 'Revoke');
+});
+await check('the audit, the events and the usage are there', async () => {
+    for (const [name, answer] of [['Audit', /audit/], ['Events', /events\/past/], ['Usage', /usage/]]) await Promise.all([page.waitForResponse(answer), place(name)]);
+});
+
+// ---- all of it ----
+
+await check('each method that a token may call has a place on the page', () => {
+    const table = readFileSync('docs/reference/methods.md', 'utf8'); // another test keeps it equal to the table
+    const offered = [...table.matchAll(/^## (\w+\.\S+)$[^]*?role `(\w+)`/gm)].filter(([, , role]) => role !== 'local').map(([, method]) => method);
+    const used = new Set(calls.map(({ method }) => method));
+    const wrong = [...offered.filter((method) => used.has(method) === method in ELSEWHERE), ...Object.keys(ELSEWHERE).filter((method) => !offered.includes(method))];
+    expect(!wrong.length, `${wrong.join(', ')}: see the head of tests/page/methods.mjs`);
+});
+await check('the page sends the parameters that the methods have', () => {
+    const wrong = calls.flatMap(({ method, route, body }) => {
+        const { properties = {}, required = [] } = route.requestBody?.content['application/json'].schema || {};
+        const known = [...Object.keys(properties), ...(route.parameters || []).map(({ name }) => name), 'request', 'revision']; // the description has these two as headers
+        return [...Object.keys(body).filter((name) => !known.includes(name)), ...required.filter((name) => !(name in body))].map((name) => `${method}: ${name}`);
+    });
+    expect(!wrong.length, wrong.join('\n'));
+});
+// Without a cluster each command fails, but not because of its words: that would be the status 2.
+await check('ferry takes the command of each dialog', () => {
+    const env = { PATH: `${process.cwd()}/build:${process.env.PATH}`, FERRY_RUNTIME_DIR: '/dev/null/none', HOME: '/dev/null' };
+    const wrong = commands.map((command) => [command, spawnSync('sh', ['-c', command], { env })]).filter(([, { status }]) => status !== 1);
+    expect(commands.length > 25 && !wrong.length, wrong.map(([command, { stderr }]) => `${command}: ${stderr}`).join('\n'));
+});
+await check('axe finds nothing to improve in any dialog', () => expect(!obstacles.length, obstacles.join('\n')));
+await browser.end();
