@@ -256,7 +256,8 @@ await check('the audit, the events and the usage are there', async () => {
 
 await check('each method that a token may call has a place on the page', () => {
     const table = readFileSync('docs/reference/methods.md', 'utf8'); // another test keeps it equal to the table
-    const offered = [...table.matchAll(/^## (\w+\.\S+)$[^]*?role `(\w+)`/gm)].filter(([, , role]) => role !== 'local').map(([, method]) => method);
+    const isForPeople = ([, method, role]) => role !== 'local' && !method.startsWith('arrival.'); // other clusters call those
+    const offered = [...table.matchAll(/^## (\w+\.\S+)$[^]*?role `(\w+)`/gm)].filter(isForPeople).map(([, method]) => method);
     const used = new Set(calls.map(({ method }) => method));
     const wrong = [...offered.filter((method) => used.has(method) === method in ELSEWHERE), ...Object.keys(ELSEWHERE).filter((method) => !offered.includes(method))];
     expect(!wrong.length, `${wrong.join(', ')}: see the head of tests/page/methods.mjs`);
