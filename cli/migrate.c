@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -17,8 +16,8 @@
 #include "cli/access/ssh_target.h"
 #include "cli/cluster/vm.h"
 #include "cli/commands.h"
+#include "cli/text/migration_progress.h"
 #include "cli/text/output.h"
-#include "cli/text/style.h"
 #include "host/life/saved_machine.h"
 #include "host/make/login.h"
 #include "host/process/machine_launch.h"
@@ -119,85 +118,6 @@ static bool has_phase(const json_t *status, const char *phase)
     return strcmp(output_text_of(status, "phase"), phase) == 0;
 }
 
-// Appends a part of the progress if the line still fits into `columns` characters (0: no limit).
-static void migrate_add_part(char *line, size_t size, unsigned columns, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
-
-static void migrate_add_part(char *line, size_t size, unsigned columns, const char *format, ...)
-{
-    char part[80];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(part, sizeof(part), format, args);
-    va_end(args);
-    size_t length = strlen(line);
-    if (!columns || length + strlen(part) < columns)
-        snprintf(line + length, size - length, "%s", part);
-}
-
-// Describes the progress, the most important things first.
-static void format_progress(const json_t *status, unsigned columns, char *line, size_t size)
-{
-    char text[32];
-    uint64_t bandwidth = output_number_of(status, "bytes_per_second");
-    uint64_t remaining = output_number_of(status, "remaining_bytes");
-    uint64_t seconds = bandwidth ? (remaining + bandwidth - 1) / bandwidth : 0;
-    snprintf(line, size, "%s, round %" PRIu64, output_text_of(status, "phase"),
-             output_number_of(status, "round"));
-    migrate_add_part(line, size, columns, ": %s left",
-                     units_format_size(remaining, text, sizeof(text)));
-    if (seconds)
-        migrate_add_part(line, size, columns, " (%" PRIu64 " s)", seconds);
-    if (json_object_get(status, "remaining_disk_bytes"))
-        migrate_add_part(line, size, columns, ", %s of it on disks",
-                         units_format_size(output_number_of(status, "remaining_disk_bytes"), text,
-                                           sizeof(text)));
-    migrate_add_part(line, size, columns, ", %s/s",
-                     units_format_size(bandwidth, text, sizeof(text)));
-    migrate_add_part(
-        line, size, columns, ", guest writes %s/s",
-        units_format_size(output_number_of(status, "dirty_bytes_per_second"), text, sizeof(text)));
-    migrate_add_part(line, size, columns, ", downtime %" PRIu64 " ms",
-                     output_number_of(status, "expected_downtime_us") / 1000);
-    migrate_add_part(line, size, columns, ", sent %s",
-                     units_format_size(output_number_of(status, "bytes"), text, sizeof(text)));
-}
-
-// Says once which disks the target gets copies of, and which it reaches by itself.
-static void print_disks(const json_t *status)
-{
-    static bool printed;
-    const json_t *disks = json_object_get(status, "disks"), *disk;
-    size_t i;
-    json_array_foreach(disks, i, disk)
-    {
-        char size[32];
-        if (printed)
-            break;
-        fprintf(stderr, "%s%s (%s) %s\n", isatty(STDERR_FILENO) ? "\r\033[K" : "",
-                output_text_of(disk, "id"),
-                units_format_size(output_number_of(disk, "size"), size, sizeof(size)),
-                json_is_true(json_object_get(disk, "copied")) ? "is copied"
-                                                              : "is used by both hosts");
-    }
-    printed |= disks != NULL;
-}
-
-// One line that overwrites itself on a terminal, a line for each round or phase elsewhere.
-static void print_progress(const json_t *status, bool terminal)
-{
-    static char last[64];
-    char mark[64], line[256];
-    snprintf(mark, sizeof(mark), "%s %" PRIu64, output_text_of(status, "phase"),
-             output_number_of(status, "round"));
-    if (!terminal && strcmp(mark, last) == 0)
-        return;
-    snprintf(last, sizeof(last), "%s", mark);
-    format_progress(status, style_columns(stderr), line, sizeof(line));
-    fprintf(stderr, terminal ? "\r\033[K%s" : "%s\n", line);
-    fflush(stderr);
-}
-
 static void print_completed(const char *name, const json_t *status)
 {
     char sent[32];
@@ -214,7 +134,6 @@ static void print_completed(const char *name, const json_t *status)
 static int print_end(const char *name, const json_t *status, int format)
 {
     bool completed = has_phase(status, "completed");
-    print_disks(status);
     if (format == OUTPUT_JSON) {
         output_json_line(status);
     } else if (completed) {
@@ -228,7 +147,7 @@ static int print_end(const char *name, const json_t *status, int format)
 // Waits for the event "migration" and shows the progress. Ctrl-C cancels the migration.
 static int migrate_watch(struct control_client *client, json_t **end, struct error *err)
 {
-    bool terminal = isatty(STDERR_FILENO);
+    struct migration_progress_display display = {0};
     int r;
     for (;;) {
         json_t *event = NULL, *status = NULL;
@@ -249,14 +168,11 @@ static int migrate_watch(struct control_client *client, json_t **end, struct err
                 fprintf(stderr, "ferry: migrate: %s\n", ignored.message);
         }
         if (control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
-                                err) == 0) {
-            print_disks(status);
-            print_progress(status, terminal);
-        }
+                                err) == 0)
+            migration_progress_show(&display, status);
         json_decref(status);
     }
-    if (terminal)
-        fprintf(stderr, "\r\033[K");
+    migration_progress_end(&display, *end);
     return r;
 }
 
@@ -474,7 +390,7 @@ static void migrate_print_status(const char *name, const json_t *status, int for
 {
     const char *phase = output_text_of(status, "phase"), *fault = output_text_of(status, "error");
     char line[256];
-    format_progress(status, 0, line, sizeof(line));
+    migration_progress_format(status, 0, line, sizeof(line));
     if (format == OUTPUT_JSON)
         output_json(status);
     else if (has_phase(status, "completed"))

@@ -177,7 +177,7 @@ int disk_sender_run(struct disk_sender *s, struct channel *channel, struct send_
 uint64_t disk_sender_left(const struct disk_sender *s)
 {
     uint64_t bytes = 0;
-    for (unsigned i = 0; i < s->count; i++)
+    for (unsigned i = 0; s && i < s->count; i++)
         bytes += block_changes_bytes(&s->copies[i].changes);
     return bytes;
 }

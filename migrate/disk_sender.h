@@ -31,7 +31,7 @@ void disk_sender_begin_round(struct disk_sender *sender);
 enum { DISK_SENDER_BUFFER = MIGRATE_DISK_DATA_LIMIT };
 int disk_sender_run(struct disk_sender *sender, struct channel *channel, struct send_rate *rate,
                     uint8_t *buffer, struct error *err);
-// How many bytes the next round would send, at most. Any thread.
+// How many bytes the next round would send, at most. Any thread. NULL is allowed.
 uint64_t disk_sender_left(const struct disk_sender *sender);
 // Limits how many bytes all disks together may change by in a second. Main thread.
 void disk_sender_limit(struct disk_sender *sender, uint64_t bytes_per_second);

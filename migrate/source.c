@@ -21,7 +21,7 @@
 
 enum { WATCHDOG_MS = 100 };
 
-static const char *const phase_names[] = {
+const char *const source_phase_names[] = {
     "connecting", "preparing", "rounds", "frozen",   "asking",
     "committing", "completed", "failed", "in-doubt",
 };
@@ -33,7 +33,7 @@ void source_set_phase(struct migration_source *s, enum phase phase)
     pthread_mutex_lock(&s->lock);
     s->phase = phase;
     pthread_mutex_unlock(&s->lock);
-    log_info("migration: %s", phase_names[phase]);
+    log_info("migration: %s", source_phase_names[phase]);
 }
 
 // -errno and the reason if the migration was cancelled or a time limit has passed; 0 otherwise.
@@ -75,7 +75,13 @@ static int start_disks(struct migration_source *s, struct error *err)
     if (s->result < 0)
         return s->result;
     disk_sender_find_data(s->disk_sender);
-    return source_find_difference(s, err);
+    int rc = source_find_difference(s, err);
+    pthread_mutex_lock(&s->lock);
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (s->new_disks & 1u << i)
+            s->to_send[i] = block_changes_bytes(disk_sender_changes(s->disk_sender, i));
+    pthread_mutex_unlock(&s->lock);
+    return rc;
 }
 
 static int start_log(struct migration_source *s, struct error *err)
@@ -122,11 +128,6 @@ static int source_send_round(struct migration_source *s, bool capped, struct err
     return 0;
 }
 
-static uint64_t disks_left(const struct migration_source *s)
-{
-    return s->disk_sender ? disk_sender_left(s->disk_sender) : 0;
-}
-
 static int wait_round_done(struct migration_source *s, struct error *err)
 {
     struct byte_writer frame;
@@ -141,7 +142,6 @@ static int wait_round_done(struct migration_source *s, struct error *err)
 static void note_round(struct migration_source *s, const struct convergence_sample *sample)
 {
     pthread_mutex_lock(&s->lock);
-    s->remaining = sample->remaining;
     s->bandwidth = sample->bandwidth;
     s->dirty_rate =
         sample->round_ns
@@ -192,7 +192,7 @@ static int run_round(struct migration_source *s, uint64_t *bandwidth,
     rc = dirty_log_take(&s->log, &s->pages, err);
     if (rc < 0)
         return rc;
-    sample.disks = disks_left(s);
+    sample.disks = disk_sender_left(s->disk_sender);
     sample.remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + sample.disks;
     unsigned throttle_before = s->convergence.throttle;
     uint64_t disk_limit_before = s->convergence.disk_limit;
@@ -559,74 +559,6 @@ void migration_source_decide(struct migration_source *s, enum arbiter_question q
 const uint8_t *migration_source_id(const struct migration_source *s)
 {
     return s->id;
-}
-
-// The networks whose connections a migration breaks: those through passt, which is a process of
-// this host.
-static json_t *broken_networks(const struct machine_config *config)
-{
-    json_t *ids = json_array();
-    for (unsigned i = 0; i < config->net_count; i++) {
-        char id[16];
-        if (config->nets[i].kind != NET_USER)
-            continue;
-        snprintf(id, sizeof(id), "net%u", config->nets[i].number);
-        json_array_append_new(ids, json_string(id));
-    }
-    return ids;
-}
-
-// Which disks the target gets copies of.
-static json_t *source_list_disks(const struct migration_source *s)
-{
-    const struct machine_config *config = machine_config(s->machine);
-    json_t *disks = json_array();
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        char id[16];
-        snprintf(id, sizeof(id), "disk%u", config->disks[i].number);
-        json_array_append_new(disks, json_pack("{s:s, s:I, s:b}", "id", id, "size",
-                                               (json_int_t)machine_disk_size(s->machine, i),
-                                               "copied", (s->new_disks & 1u << i) != 0));
-    }
-    return disks;
-}
-
-json_t *migration_source_status(struct migration_source *s)
-{
-    pthread_mutex_lock(&s->lock);
-    struct ram_sender_totals totals = {0};
-    if (s->sender)
-        totals = ram_sender_totals(s->sender);
-    uint64_t end = s->ended_ns ? s->ended_ns : clock_monotonic_ns();
-    uint64_t remaining = s->remaining, bandwidth = s->bandwidth;
-    // The bandwidth is unknown until a whole round was measured, and the first round is the
-    // longest.
-    if (s->phase == PHASE_ROUNDS && bandwidth == 0 && s->sender) {
-        remaining = totals.left + disks_left(s);
-        bandwidth =
-            (uint64_t)((unsigned __int128)totals.bytes * NSEC_PER_SEC / ((end - s->rounds_ns) | 1));
-    }
-    json_t *status = json_pack(
-        "{s:s, s:s, s:i, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:i}", "phase",
-        phase_names[s->phase], "target", s->params.target.text, "round", (int)s->round,
-        "elapsed_ms", (json_int_t)((end - s->started_ns) / NSEC_PER_MSEC), "bytes",
-        (json_int_t)totals.bytes, "pages", (json_int_t)totals.pages, "zero_pages",
-        (json_int_t)totals.zero_pages, "remaining_bytes", (json_int_t)remaining, "bytes_per_second",
-        (json_int_t)bandwidth, "dirty_bytes_per_second", (json_int_t)s->dirty_rate,
-        "expected_downtime_us", (json_int_t)(s->convergence.expected_downtime_ns / NSEC_PER_USEC),
-        "downtime_us", (json_int_t)(s->downtime_ns / NSEC_PER_USEC), "throttle", (int)s->throttle);
-    if (status && s->disk_sender)
-        json_object_set_new(status, "remaining_disk_bytes",
-                            json_integer((json_int_t)disks_left(s)));
-    if (status && s->phase >= PHASE_ROUNDS && s->disk_sender)
-        json_object_set_new(status, "disks", source_list_disks(s));
-    if (status)
-        json_object_set_new(status, "breaks_connections_of",
-                            broken_networks(machine_config(s->machine)));
-    if (status && s->phase >= PHASE_FAILED)
-        json_object_set_new(status, "error", json_string(s->err.message));
-    pthread_mutex_unlock(&s->lock);
-    return status;
 }
 
 void migration_source_free(struct migration_source *s)

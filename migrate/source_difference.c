@@ -88,6 +88,7 @@ static int take_answer(struct comparison *c, struct error *err)
     int rc = source_expect(c->source, MIGRATE_DISK_MISSING, &c->frame, err);
     uint64_t at = c->asked[c->answers++ % (AHEAD + 1)], end = c->asked[c->answers % (AHEAD + 1)];
     uint64_t clusters = (end - at + CLUSTER - 1) / CLUSTER;
+    atomic_fetch_sub(&c->source->uncompared, end - at);
     if (rc == 0 && c->frame.length && c->frame.length != (clusters + 7) / 8)
         rc = error_set(err, EPROTO, "the target compared something else than it was asked to");
     for (uint64_t i = 0; rc == 0 && i < c->frame.length * 8 && i < clusters; i++)
@@ -116,6 +117,10 @@ static int compare_disk(struct comparison *c, struct error *err)
 int source_find_difference(struct migration_source *s, struct error *err)
 {
     int rc = 0;
+    uint64_t all = 0;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        all += s->similar_disks & 1u << i ? machine_disk_size(s->machine, i) : 0;
+    atomic_store(&s->uncompared, all);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && rc == 0; i++) {
         if (!(s->similar_disks & 1u << i))
             continue;

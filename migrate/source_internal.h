@@ -1,5 +1,6 @@
 // Shared by the files of a migration's source: phases, rounds and freeze (source.c), connections
-// (source_connect.c), the switch (source_commit.c) and disks (source_disks.c).
+// (source_connect.c), the switch (source_commit.c), disks (source_disks.c) and the status
+// (source_status.c).
 #pragma once
 
 #include <pthread.h>
@@ -11,6 +12,7 @@
 #include "migrate/arbiter.h"
 #include "migrate/convergence.h"
 #include "migrate/description.h"
+#include "migrate/progress.h"
 #include "migrate/ram/ram_sender.h"
 #include "migrate/source.h"
 #include "vmm/machine.h"
@@ -80,10 +82,14 @@ struct migration_source {
     uint64_t started_ns, rounds_ns, ended_ns, frozen_ns, downtime_ns;
     uint64_t clock_read_ns; // when the guest's clock was read for the state; CLOCK_BOOTTIME
     uint64_t loaded_ns;     // when LOADED arrived; CLOCK_BOOTTIME, like the target's limit
-    uint64_t remaining, bandwidth, dirty_rate;
+    uint64_t bandwidth, dirty_rate;
+    _Atomic uint64_t uncompared;           // bytes of the similar disks
+    uint64_t to_send[MACHINE_DISKS_LIMIT]; // bytes of each disk in the first round
+    struct progress progress;
     unsigned throttle;
 };
 
+extern const char *const source_phase_names[];
 void source_set_phase(struct migration_source *s, enum phase phase);
 // -errno and the reason if the migration was cancelled or a time limit has passed; 0 otherwise.
 int source_interruption(struct migration_source *s, struct error *err);

@@ -52,7 +52,9 @@ struct ram_sender {
     bool announce; // the target understands COMING
 
     _Atomic uint64_t next_piece;
-    _Atomic uint64_t page_total, zero_total, skipped;
+    _Atomic uint64_t page_total, zero_total;
+    _Atomic uint32_t counted_round; // the round that `pages_left` is of; written after it
+    _Atomic int64_t pages_left;     // below 0 if the guest has touched more since they were counted
 };
 
 static const uint8_t zero_page[GUEST_PAGE_SIZE];
@@ -127,6 +129,15 @@ static bool bit(const uint64_t *words, unsigned i)
     return words[i / 64] >> i % 64 & 1;
 }
 
+// Counts those of some pages of the piece that this round has to read.
+static int64_t count_pages(const struct piece *p, unsigned first, unsigned end)
+{
+    int64_t count = 0;
+    for (unsigned i = first; i < end; i++)
+        count += bit(p->words, i) && bit(p->touched, i);
+    return count;
+}
+
 enum page_kind { PAGE_SKIP, PAGE_ZERO, PAGE_FULL };
 
 static enum page_kind classify(const struct piece *p, const uint8_t *hva, unsigned i)
@@ -195,6 +206,8 @@ static int send_piece(struct stream *t, const struct piece *p)
             else
                 p->nonzero[k / 64] &= ~(UINT64_C(1) << k % 64);
         }
+        atomic_fetch_sub_explicit(&t->sender->pages_left, count_pages(p, i, i + run),
+                                  memory_order_relaxed);
         i += run;
     }
     return 0;
@@ -309,6 +322,21 @@ static void *ram_sender_stream_main(void *opaque)
     return NULL;
 }
 
+// The first round has all pages. But a guest often has touched only few, and the others take no
+// time.
+static int64_t ram_sender_count_round(const struct ram_sender *s)
+{
+    int64_t count = 0;
+    if (!s->first_round)
+        return (int64_t)page_bitmap_count(s->pages);
+    for (uint64_t i = 0; i < s->piece_count; i++) {
+        struct piece piece = ram_sender_find_piece(s, i);
+        read_touched(s, &piece);
+        count += count_pages(&piece, 0, piece.pages);
+    }
+    return count;
+}
+
 int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint32_t round,
                      bool capped, struct error *err)
 {
@@ -316,6 +344,8 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
     s->first_round = s->round == 0;
     s->pages = pages;
     s->rate.capped = capped;
+    atomic_store(&s->pages_left, capped ? ram_sender_count_round(s) : 0); // not in the downtime
+    atomic_store(&s->counted_round, round);
     if (s->disks)
         disk_sender_begin_round(s->disks);
     s->busy = s->stream_count;
@@ -380,14 +410,14 @@ int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memo
 
 struct ram_sender_totals ram_sender_totals(const struct ram_sender *s)
 {
-    uint64_t claimed = atomic_load(&s->next_piece); // beyond the last piece at the end
-    uint64_t pieces = claimed < s->piece_count ? s->piece_count - claimed : 0;
+    uint32_t round = atomic_load(&s->counted_round);
+    int64_t left = atomic_load(&s->pages_left);
     return (struct ram_sender_totals){
         .bytes = atomic_load(&s->rate.bytes),
         .pages = atomic_load(&s->page_total),
         .zero_pages = atomic_load(&s->zero_total),
-        .skipped = atomic_load(&s->skipped),
-        .left = pieces * PIECE_PAGES * GUEST_PAGE_SIZE,
+        .round = round,
+        .left = left > 0 ? (uint64_t)left * GUEST_PAGE_SIZE : 0,
     };
 }
 

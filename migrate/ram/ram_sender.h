@@ -23,8 +23,8 @@ struct ram_sender_totals {
     uint64_t bytes;      // on the wire, frames and disks included
     uint64_t pages;      // sent with their contents
     uint64_t zero_pages; // sent as zero
-    uint64_t skipped;    // not sent at all
-    uint64_t left;       // bytes of RAM that the current round has yet to send, at most
+    uint32_t round;      // the current or last one; 0 before the first
+    uint64_t left;       // bytes of RAM that this round, or a later one, has yet to send
 };
 
 // `channels` must be connected and outlive the sender, as `disks` (NULL for none). `bandwidth`

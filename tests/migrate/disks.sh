@@ -73,10 +73,27 @@ at a run busy "blk mode=loop size=2M seconds=0" --disk "$work/own/busy" >/dev/nu
 works_on a busy
 take b
 check "a guest that writes faster than the link carries migrates" move a busy --bandwidth 1M --downtime 100ms
-check "the progress says how much is left on disks" grep -q ' left.* of it on disks' "$work/output"
+check "it says first how much of the disk it sends" grep '^disk0 (2 MiB) is copied: .*iB to send' "$work/output"
+check "the progress has disks and memory" grep '^round .*%: disks .* and memory .* left' "$work/output"
 check "because its writes were slowed" grep -q 'the guest may change' "$work/a/busy/log"
 check "which they aren't afterwards" works_on b busy
 at b ferry kill busy >/dev/null
+
+# The guest changes its disk faster than it is sent. It has touched little of its memory.
+head -c 8M /dev/urandom >"$work/own/watched"
+at a run watched "blk mode=loop size=4M seconds=0" --disk "$work/own/watched" --memory 1G >/dev/null
+works_on a watched
+take b
+move a watched --bandwidth 2M --detach
+watch() {
+    at a ferry migrate watched --status --format json | tee -a "$work/statuses" | jq -e '.phase == "completed" or .error'
+}
+await watch
+# shellcheck disable=SC2016 # for jq
+check "the progress never runs backwards" jq -se '.[-1].percent == 100 and ([.[:-1], .[1:]] | transpose | all(. as [$a, $b] |
+    $a.percent <= $b.percent and ($a.round < $b.round or $a.remaining_bytes >= $b.remaining_bytes)))' "$work/statuses"
+check "untouched memory doesn't count" jq -se 'all(.remaining_bytes < 256 * 1024 * 1024)' "$work/statuses"
+at b ferry kill watched >/dev/null
 
 # ---- other kinds of disks ----
 head -c 64M /dev/urandom >"$work/own/image"

@@ -13,8 +13,8 @@ receive b
 at a on_terminal_of 80 ferry migrate web "$place" --bandwidth 512K --downtime 3s >"$work/terminal"
 escape=$(printf '\033')
 sed "s/$escape\[K/\n/g" "$work/terminal" >"$work/drawn"
-check "the progress is shown" grep -q "^rounds, round .* left" "$work/drawn"
-check "no line of it is wider than the terminal" sh -c "! grep ', round' '$work/drawn' | grep -E '^.{80}'"
+check "the progress is shown" grep -q "^round 1, [0-9]*%: .* left" "$work/drawn"
+check "no line of it is wider than the terminal" sh -c "! grep '^round' '$work/drawn' | grep -E '^.{80}'"
 check "it is one line, and the result follows" [ "$(wc -l <"$work/terminal")" = 1 ]
 says "the result stays on this host" 0 "web migrated to $place: *downtime*" at a ferry migrate web --status
 check "also for programs" [ "$(phase a web)" = completed ]

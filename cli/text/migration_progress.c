@@ -1,0 +1,144 @@
+#include "cli/text/migration_progress.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/units.h"
+#include "cli/text/output.h"
+#include "cli/text/style.h"
+
+enum { TEXT_SIZE = 32 };
+
+struct progress_line {
+    char *text;
+    size_t size;
+    unsigned columns;
+};
+
+// Appends a part if the line still fits.
+__attribute__((format(printf, 2, 3))) static void progress_add(const struct progress_line *line,
+                                                               const char *format, ...)
+{
+    char part[80];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(part, sizeof(part), format, args);
+    va_end(args);
+    size_t length = strlen(line->text);
+    if (!line->columns || length + strlen(part) < line->columns)
+        snprintf(line->text + length, line->size - length, "%s", part);
+}
+
+static const char *progress_size(const json_t *object, const char *key, char text[TEXT_SIZE])
+{
+    return units_format_size(output_number_of(object, key), text, TEXT_SIZE);
+}
+
+// How long the rest of the round takes at the measured rate. NULL without a rate or a rest.
+static const char *progress_time(const json_t *status, char text[TEXT_SIZE])
+{
+    uint64_t rate = output_number_of(status, "bytes_per_second");
+    if (!rate || !output_number_of(status, "remaining_bytes"))
+        return NULL;
+    uint64_t seconds = output_number_of(status, "remaining_bytes") / rate + 1;
+    if (seconds < 120)
+        snprintf(text, TEXT_SIZE, "%" PRIu64 " s", seconds);
+    else
+        snprintf(text, TEXT_SIZE, "%" PRIu64 " min", (seconds + 30) / 60);
+    return text;
+}
+
+// The most important things come first.
+void migration_progress_format(const json_t *status, unsigned columns, char *out, size_t size)
+{
+    const struct progress_line line = {out, size, columns};
+    const char *phase = output_text_of(status, "phase");
+    uint64_t round = output_number_of(status, "round");
+    char text[TEXT_SIZE], more[TEXT_SIZE];
+    snprintf(out, size, "%s", phase);
+    if (json_object_get(status, "uncompared_bytes"))
+        snprintf(out, size, "comparing disks with the target's: %s left",
+                 progress_size(status, "uncompared_bytes", text));
+    if (!round)
+        return;
+    if (strcmp(phase, "rounds") == 0)
+        snprintf(out, size, "round %" PRIu64, round);
+    if (json_object_get(status, "percent")) // machines of version 0.1.0 have none
+        progress_add(&line, ", %" PRIu64 "%%", output_number_of(status, "percent"));
+    uint64_t disks = output_number_of(status, "remaining_disk_bytes");
+    units_format_size(output_number_of(status, "remaining_bytes") - disks, text, sizeof(text));
+    if (json_object_get(status, "remaining_disk_bytes"))
+        progress_add(&line, ": disks %s and memory %s left",
+                     units_format_size(disks, more, sizeof(more)), text);
+    else
+        progress_add(&line, ": %s left", text);
+    if (progress_time(status, text))
+        progress_add(&line, " (%s)", text);
+    progress_add(&line, ", %s/s", progress_size(status, "bytes_per_second", text));
+    progress_add(&line, ", guest writes %s/s",
+                 progress_size(status, "dirty_bytes_per_second", text));
+    progress_add(&line, ", downtime %" PRIu64 " ms",
+                 output_number_of(status, "expected_downtime_us") / 1000);
+    progress_add(&line, ", sent %s", progress_size(status, "bytes", text));
+}
+
+static void progress_print_disks(struct migration_progress_display *display, const json_t *status)
+{
+    const json_t *disks = display->has_disks ? NULL : json_object_get(status, "disks"), *disk;
+    char text[TEXT_SIZE];
+    size_t i;
+    json_array_foreach(disks, i, disk)
+    {
+        fprintf(stderr, "%s (%s) ", output_text_of(disk, "id"), progress_size(disk, "size", text));
+        if (json_is_true(json_object_get(disk, "copied")))
+            fprintf(stderr, "is copied: %s to send\n", progress_size(disk, "to_send", text));
+        else
+            fprintf(stderr, "is used by both hosts\n");
+        display->has_disks = true;
+    }
+}
+
+// The first bytes only fill the buffers of the connections, and say nothing about the rate.
+static void progress_print_estimate(struct migration_progress_display *display,
+                                    const json_t *status)
+{
+    char time[TEXT_SIZE], rate[TEXT_SIZE];
+    if (!display->has_disks || display->has_estimate || !progress_time(status, time) ||
+        output_number_of(status, "bytes") < output_number_of(status, "bytes_per_second"))
+        return;
+    fprintf(stderr, "at %s/s, disks and memory need about %s more\n",
+            progress_size(status, "bytes_per_second", rate), time);
+    display->has_estimate = true;
+}
+
+static void progress_clear_line(void)
+{
+    if (isatty(STDERR_FILENO))
+        fprintf(stderr, "\r\033[K");
+}
+
+void migration_progress_show(struct migration_progress_display *display, const json_t *status)
+{
+    bool terminal = isatty(STDERR_FILENO);
+    char step[sizeof(display->step)], line[256];
+    progress_clear_line();
+    progress_print_disks(display, status);
+    progress_print_estimate(display, status);
+    snprintf(step, sizeof(step), "%s %" PRIu64 " %" PRIu64, output_text_of(status, "phase"),
+             output_number_of(status, "round"), output_number_of(status, "percent") / 10);
+    if (!terminal && strcmp(step, display->step) == 0)
+        return;
+    memcpy(display->step, step, sizeof(step));
+    migration_progress_format(status, style_columns(stderr), line, sizeof(line));
+    fprintf(stderr, terminal ? "%s" : "%s\n", line);
+    fflush(stderr);
+}
+
+void migration_progress_end(struct migration_progress_display *display, const json_t *status)
+{
+    progress_clear_line();
+    progress_print_disks(display, status);
+}

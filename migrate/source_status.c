@@ -1,0 +1,95 @@
+// Describes a migration at its source (docs/reference/control.md, "The status of a migration").
+#include <stdio.h>
+
+#include "migrate/source_internal.h"
+#include "vmm/machine_migration.h"
+
+// The networks whose connections a migration breaks: those through passt, which is a process of
+// this host.
+static json_t *broken_networks(const struct machine_config *config)
+{
+    json_t *ids = json_array();
+    for (unsigned i = 0; i < config->net_count; i++) {
+        char id[16];
+        if (config->nets[i].kind != NET_USER)
+            continue;
+        snprintf(id, sizeof(id), "net%u", config->nets[i].number);
+        json_array_append_new(ids, json_string(id));
+    }
+    return ids;
+}
+
+// Which disks the target gets copies of.
+static json_t *source_list_disks(const struct migration_source *s)
+{
+    const struct machine_config *config = machine_config(s->machine);
+    json_t *disks = json_array();
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        char id[16];
+        snprintf(id, sizeof(id), "disk%u", config->disks[i].number);
+        json_array_append_new(disks, json_pack("{s:s, s:I, s:b, s:I}", "id", id, "size",
+                                               (json_int_t)machine_disk_size(s->machine, i),
+                                               "copied", (s->new_disks & 1u << i) != 0, "to_send",
+                                               (json_int_t)s->to_send[i]));
+    }
+    return disks;
+}
+
+static void source_status_set(json_t *status, const char *key, uint64_t number)
+{
+    json_object_set_new(status, key, json_integer((json_int_t)number));
+}
+
+static void source_add_progress(struct migration_source *s, uint64_t now, json_t *status)
+{
+    struct ram_sender_totals totals = {0};
+    uint64_t bandwidth = s->bandwidth;
+    if (s->sender) {
+        totals = ram_sender_totals(s->sender);
+        // No round is measured yet, and the first one is the longest.
+        if (bandwidth == 0)
+            bandwidth = (uint64_t)((unsigned __int128)totals.bytes * NSEC_PER_SEC /
+                                   ((now - s->rounds_ns) | 1));
+    }
+    if (totals.round)
+        progress_update(&s->progress,
+                        &(struct progress_sample){.round = totals.round,
+                                                  .sent = totals.bytes,
+                                                  .memory = totals.left,
+                                                  .disks = disk_sender_left(s->disk_sender)});
+    const struct progress_sample *shown = &s->progress.shown;
+    source_status_set(status, "round", totals.round);
+    source_status_set(status, "percent", s->phase == PHASE_COMPLETED ? 100 : s->progress.percent);
+    source_status_set(status, "bytes", totals.bytes);
+    source_status_set(status, "pages", totals.pages);
+    source_status_set(status, "zero_pages", totals.zero_pages);
+    source_status_set(status, "bytes_per_second", bandwidth);
+    source_status_set(status, "remaining_bytes", shown->memory + shown->disks);
+    if (atomic_load(&s->uncompared))
+        source_status_set(status, "uncompared_bytes", atomic_load(&s->uncompared));
+    if (totals.round && s->disk_sender) {
+        source_status_set(status, "remaining_disk_bytes", shown->disks);
+        json_object_set_new(status, "disks", source_list_disks(s));
+    }
+}
+
+json_t *migration_source_status(struct migration_source *s)
+{
+    pthread_mutex_lock(&s->lock);
+    uint64_t end = s->ended_ns ? s->ended_ns : clock_monotonic_ns();
+    json_t *status = json_pack("{s:s, s:s}", "phase", source_phase_names[s->phase], "target",
+                               s->params.target.text);
+    source_status_set(status, "elapsed_ms", (end - s->started_ns) / NSEC_PER_MSEC);
+    source_add_progress(s, end, status);
+    source_status_set(status, "dirty_bytes_per_second", s->dirty_rate);
+    source_status_set(status, "expected_downtime_us",
+                      s->convergence.expected_downtime_ns / NSEC_PER_USEC);
+    source_status_set(status, "downtime_us", s->downtime_ns / NSEC_PER_USEC);
+    source_status_set(status, "throttle", s->throttle);
+    json_object_set_new(status, "breaks_connections_of",
+                        broken_networks(machine_config(s->machine)));
+    if (s->phase >= PHASE_FAILED)
+        json_object_set_new(status, "error", json_string(s->err.message));
+    pthread_mutex_unlock(&s->lock);
+    return status;
+}
