@@ -5,58 +5,18 @@
 #include "api/streams/snapshot_stream.h"
 #include "base/files/whole_file.h"
 #include "base/units.h"
-#include "cli/access/agent_access.h"
+#include "cli/access/guest_freeze.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/snapshots.h"
 #include "cli/text/output.h"
 #include "host/life/snapshots.h"
 
-enum { FREEZE_MS = 20000 }; // the guest writes its caches to its disks meanwhile
-
-enum freeze_choice { FREEZE_AUTO, FREEZE_ON, FREEZE_OFF };
-static const char *const freeze_choice_names[] = {"auto", "on", "off", NULL};
-
 struct snapshot_options {
     struct common_options common;
     int freeze; // enum freeze_choice
     bool disks_only;
 };
-
-// Freezes the guest's file systems. The end of the connection makes the machine thaw them, even if
-// this process is killed before. agent->client is NULL if they aren't frozen.
-static int freeze(const struct snapshot_options *o, const char *name, struct agent_link *agent,
-                  struct error *err)
-{
-    agent->client = NULL;
-    if (o->freeze == FREEZE_OFF)
-        return 0;
-    int r = agent_link_open(agent, &o->common, name, true, err);
-    if (r == 0)
-        r = agent_client_call(agent->client, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL, err);
-    if (r == 0)
-        return 0;
-    agent_link_close(agent);
-    return o->freeze == FREEZE_ON ? error_prefix(err, "freezing the file systems") : 0;
-}
-
-// The machine thaws the file systems by itself. This checks that the guest has done it.
-static void thaw(const struct subcommand *command, const struct common_options *common,
-                 const char *name, struct agent_link *agent)
-{
-    struct error err = {0};
-    json_t *status = NULL;
-    agent_link_close(agent);
-    int r = agent_link_call(common, name, "guest-fsfreeze-status", NULL, AGENT_ANSWER_MS, &status,
-                            &err);
-    const char *text = json_string_value(status);
-    if (r || !text || strcmp(text, "thawed") != 0)
-        fprintf(stderr,
-                "ferry: %s: the guest's file systems may still be frozen%s%s (try `ferry reset %s` "
-                "if it hangs)\n",
-                command->name, r ? ": " : "", r ? err.message : "", name);
-    json_decref(status);
-}
 
 // The machine writes the file itself, or the relay on another host sends it.
 static int cli_write_snapshot(struct machine_link *link, int fd, json_t **result, struct error *err)
@@ -88,23 +48,25 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     struct snapshot_options o = {0};
     struct error err = {0};
     struct machine_link link;
-    struct agent_link agent;
     json_t *result = NULL;
     char **arguments;
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
     int r = machine_access_find(command, &o.common, arguments[0], &err);
+    struct guest_freeze freeze = {.common = &o.common, .machine = arguments[0], .choice = o.freeze};
     if (r == 0 && !o.common.in_cluster && snapshot_name_is_valid(arguments[1]))
-        return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only);
+        return snapshots_take(command, &freeze, arguments[1], o.disks_only);
+    if (r == 0 && o.disks_only)
+        return options_usage_error(command,
+                                   "--disks-only needs a named snapshot: a file has no disks");
     if (r == 0)
         r = machine_link_open(&link, &o.common, arguments[0], &err);
     if (r == 0) {
-        r = freeze(&o, arguments[0], &agent, &err);
+        r = guest_freeze_begin(&freeze, &err);
         if (r == 0)
             r = snapshot_to(&link, arguments[1], &result, &err);
-        if (agent.client)
-            thaw(command, &o.common, arguments[0], &agent);
+        guest_freeze_end(&freeze);
         machine_link_close(&link);
     }
     if (r < 0) {
@@ -131,7 +93,7 @@ static const struct option_spec options[] = {
      .offset = offsetof(struct snapshot_options, freeze),
      .argument = "auto|on|off",
      .choices = freeze_choice_names,
-     .help = "freeze the guest's file systems meanwhile, through its agent, so that they are "
+     .help = "freeze the guest's file systems for the moment, through its agent, so that they are "
              "complete on its disks (auto: if it has an agent)"},
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,

@@ -37,30 +37,39 @@ static int find_description(const struct common_options *common, struct control_
     return r;
 }
 
-// `client` is NULL if the machine doesn't run.
-static int copy_machine(const struct common_options *common, struct control_client *client,
-                        const char *machine, const char *name, bool disks_only, struct error *err)
+static int snapshots_freeze(void *freeze, struct error *err)
 {
+    return guest_freeze_begin(freeze, err);
+}
+
+// `client` is NULL if the machine doesn't run.
+static int copy_machine(struct guest_freeze *freeze, struct control_client *client,
+                        const char *name, bool disks_only, struct error *err)
+{
+    const struct common_options *common = freeze->common;
     struct machine_config config;
     struct snapshot_copy copy;
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = find_description(common, client, machine, &config, err);
+    int r = find_description(common, client, freeze->machine, &config, err);
     if (!r) {
         r = snapshot_copy_begin(&copy, common->runtime_dir, &config, name, err);
         if (!r)
-            r = client ? snapshot_copy_running(&copy, client, !disks_only, err)
+            r = client ? snapshot_copy_running(&copy, client, !disks_only, snapshots_freeze, freeze,
+                                               err)
                        : snapshot_copy_stopped(&copy, err);
+        guest_freeze_end(freeze);
         r = snapshot_copy_end(&copy, r, err);
     }
     machine_config_free(&config);
     return r;
 }
 
-static int cli_snapshots_take(const struct common_options *common, const struct runtime_dir *dir,
-                              const char *machine, const char *name, bool disks_only,
-                              struct error *err)
+static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_dir *dir,
+                              const char *name, bool disks_only, struct error *err)
 {
+    const struct common_options *common = freeze->common;
+    const char *machine = freeze->machine;
     struct control_client *client = NULL;
     int record = -1;
     if (!saved_machine_exists(common->runtime_dir, machine))
@@ -75,21 +84,22 @@ static int cli_snapshots_take(const struct common_options *common, const struct 
         r = record < 0 ? record : snapshot_restore_finish(common->runtime_dir, machine, err);
     }
     if (!r)
-        r = copy_machine(common, client, machine, name, disks_only, err);
+        r = copy_machine(freeze, client, name, disks_only, err);
     control_client_close(client);
     if (record >= 0)
         close(record);
     return r;
 }
 
-int snapshots_take(const struct subcommand *command, const struct common_options *common,
-                   const char *machine, const char *name, bool disks_only)
+int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
+                   bool disks_only)
 {
+    const struct common_options *common = freeze->common;
     struct runtime_dir dir;
     struct error err = {0};
     int r = runtime_dir_open(&dir, common->runtime_dir, &err);
     if (!r) {
-        r = cli_snapshots_take(common, &dir, machine, name, disks_only, &err);
+        r = cli_snapshots_take(freeze, &dir, name, disks_only, &err);
         runtime_dir_close(&dir);
     }
     if (r)

@@ -1,14 +1,15 @@
 // Named snapshots, which have the machine's disks: `ferry snapshot web before-upgrade`.
 #pragma once
 
+#include "cli/access/guest_freeze.h"
 #include "cli/options.h"
 
 // Finds `ferry snapshot ls`, `rm`, `export` and `import`. Returns NULL for other words, which may
 // be names of machines.
 const struct subcommand *snapshots_command(const char *word);
-// Makes a snapshot of a machine of this host. Returns the command's exit status.
-int snapshots_take(const struct subcommand *command, const struct common_options *common,
-                   const char *machine, const char *name, bool disks_only);
+// Makes a snapshot of the machine of `freeze`, on this host. Returns the command's exit status.
+int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
+                   bool disks_only);
 // Makes a second machine `name` from a snapshot, and starts it.
 int snapshots_clone(const struct subcommand *command, const struct common_options *common,
                     const char *machine, const char *snapshot, const char *name);

@@ -374,17 +374,22 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     struct snapshot_disks disks = {0};
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
-    int rc = err.code ? fd : read_files(request, files, &disks, &err);
+    const json_t *wants_gate = json_object_get(params, "gate");
+    int gate = wants_gate && !err.code ? control_request_take_fd(request, wants_gate, &err) : -1;
+    int rc = err.code ? -err.code : read_files(request, files, &disks, &err);
     if (rc == 0)
         rc = snapshot_check(mc, &err);
     if (rc == 0) {
         snapshot_writer_free(mc->snapshot);
         mc->snapshot = NULL;
-        rc = snapshot_start(&mc->snapshot, mc->machine, mc->loop, fd, &disks, &listener, &err);
+        rc =
+            snapshot_start(&mc->snapshot, mc->machine, mc->loop, fd, gate, &disks, &listener, &err);
     } else {
         snapshot_disks_end(&disks);
         if (fd >= 0)
             close(fd);
+        if (gate >= 0)
+            close(gate);
     }
     if (rc < 0)
         control_request_fail_error(request, &err);

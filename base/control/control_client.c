@@ -333,17 +333,23 @@ static int control_client_take_answer(json_t *message, json_t **result, struct e
     return r;
 }
 
-int control_client_call(struct control_client *client, const char *method, json_t *params,
-                        const int *fds, unsigned fd_count, int timeout_ms, json_t **result,
-                        struct error *err)
+static int control_client_send_until(struct control_client *client, const char *method,
+                                     json_t *params, const int *fds, unsigned fd_count,
+                                     uint64_t limit, struct error *err)
 {
     if (fd_count > CONTROL_FDS_IN_MESSAGE) {
         json_decref(params);
         return error_set(err, EINVAL, "more than %d descriptors in a request",
                          CONTROL_FDS_IN_MESSAGE);
     }
-    uint64_t limit = limit_after(timeout_ms);
     int r = control_client_send_request(client, method, params, fds, fd_count, limit);
+    return r ? control_client_describe(client, r, err) : 0;
+}
+
+static int control_client_await_until(struct control_client *client, uint64_t limit,
+                                      json_t **result, struct error *err)
+{
+    int r = 0;
     while (!r) {
         json_t *message = NULL;
         size_t size = 0;
@@ -360,6 +366,26 @@ int control_client_call(struct control_client *client, const char *method, json_
         }
     }
     return control_client_describe(client, r, err);
+}
+
+int control_client_call(struct control_client *client, const char *method, json_t *params,
+                        const int *fds, unsigned fd_count, int timeout_ms, json_t **result,
+                        struct error *err)
+{
+    uint64_t limit = limit_after(timeout_ms);
+    int r = control_client_send_until(client, method, params, fds, fd_count, limit, err);
+    return r ? r : control_client_await_until(client, limit, result, err);
+}
+
+int control_client_send(struct control_client *client, const char *method, json_t *params,
+                        const int *fds, unsigned fd_count, struct error *err)
+{
+    return control_client_send_until(client, method, params, fds, fd_count, UINT64_MAX, err);
+}
+
+int control_client_await(struct control_client *client, json_t **result, struct error *err)
+{
+    return control_client_await_until(client, UINT64_MAX, result, err);
 }
 
 int control_client_next_event(struct control_client *client, int timeout_ms, json_t **event,

@@ -33,6 +33,10 @@ bool control_client_has_feature(const struct control_client *client, const char 
 int control_client_call(struct control_client *client, const char *method, json_t *params,
                         const int *fds, unsigned fd_count, int timeout_ms, json_t **result,
                         struct error *err);
+// The two halves of that call, without a time limit, for a caller that has work to do in between.
+int control_client_send(struct control_client *client, const char *method, json_t *params,
+                        const int *fds, unsigned fd_count, struct error *err);
+int control_client_await(struct control_client *client, json_t **result, struct error *err);
 // Returns the next event as a new object. Call events.subscribe first. Returns -ETIMEDOUT or
 // -ECONNRESET on failure.
 int control_client_next_event(struct control_client *client, int timeout_ms, json_t **event,

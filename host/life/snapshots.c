@@ -8,6 +8,7 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <time.h>
@@ -26,6 +27,7 @@
 #include "host/life/saved_machine.h"
 
 #define PRESENT   ".present"
+#define PARTIAL   ".partial"
 #define RESTORING "restoring"
 #define NEW       ".restored"
 
@@ -162,27 +164,20 @@ static int check_space(const struct snapshot_copy *copy, uint64_t bytes, struct 
 
 // ---- making a snapshot ----
 
-// Opens the directory for the incomplete snapshot. An earlier attempt may have left files there.
+// Makes the directory for the incomplete snapshot. An interrupted command may have left one.
 static int open_partial(struct snapshot_copy *copy, struct error *err)
 {
-    int r = mkdir(copy->partial, 0700) != 0 && errno != EEXIST ? -errno : 0;
+    int r = image_remove_tree(copy->snapshots, PARTIAL);
+    if (!r && mkdir(copy->partial, 0700) != 0)
+        r = -errno;
     copy->fd = r ? -1 : open(copy->partial, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    if (copy->fd < 0)
-        return error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial);
-    DIR *dir = fdopendir(dup(copy->fd));
-    for (struct dirent *entry; dir && !r && (entry = readdir(dir));)
-        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
-            r = image_remove_tree(copy->fd, entry->d_name);
-    if (dir)
-        closedir(dir);
-    return r ? error_set_errno(err, -r, "emptying '%s'", copy->partial) : 0;
+    return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
 }
 
 int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
                         const struct machine_config *config, const char *name, struct error *err)
 {
     uint64_t bytes = 0;
-    char hidden[NAME_LIMIT + 2];
     *copy = (struct snapshot_copy){.machine = config->name,
                                    .name = name,
                                    .snapshots = -1,
@@ -197,10 +192,9 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
                          "'%s' has a snapshot '%s' already: choose another name, or remove it "
                          "(ferry snapshot rm %s %s)",
                          config->name, name, config->name, name);
-    snprintf(hidden, sizeof(hidden), ".%.*s", NAME_LIMIT, name);
     int r = snapshot_file_path(runtime_dir, config->name, name, "", copy->directory, err);
     if (!r)
-        r = snapshot_file_path(runtime_dir, config->name, hidden, "", copy->partial, err);
+        r = snapshot_file_path(runtime_dir, config->name, PARTIAL, "", copy->partial, err);
     if (!r)
         r = open_partial(copy, err);
     if (!r)
@@ -242,12 +236,33 @@ static json_t *snapshots_request(struct snapshot_copy *copy, int *fds, unsigned 
     return params;
 }
 
-int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
-                          struct error *err)
+// Sends the request. Returns this side of its gate (migrate/snapshot.h), or -errno with a message.
+static int snapshots_ask(struct snapshot_copy *copy, struct control_client *client,
+                         struct error *err)
 {
     int fds[DESCRIPTORS_IN_MESSAGE];
-    unsigned count = 0;
+    unsigned count = 1;
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, fds) != 0)
+        return error_set_errno(err, errno, "making a socket");
+    int gate = fds[1];
+    json_auto_t *params = snapshots_request(copy, fds, &count, err);
+    json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
+    int r = err->code
+                ? -err->code
+                : control_client_send(client, "snapshot", json_incref(params), fds, count, err);
+    while (count > 0)
+        close(fds[--count]);
+    if (r)
+        close(gate);
+    return r ? r : gate;
+}
+
+int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
+                          int (*prepare)(void *opaque, struct error *err), void *opaque,
+                          struct error *err)
+{
     json_t *result = NULL, *file;
+    char byte = 0;
     size_t i;
     if (!control_client_has_feature(client, "snapshot-files"))
         return error_set(err, EPROTONOSUPPORT,
@@ -256,19 +271,20 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
                          "./FILE)",
                          copy->machine, copy->machine);
     copy->has_state = memory;
-    json_t *params = snapshots_request(copy, fds, &count, err);
-    int r = -err->code;
+    int gate = snapshots_ask(copy, client, err);
+    if (gate < 0)
+        return gate;
+    // If the machine closes the gate, its answer has the reason.
+    int r = recv(gate, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
     if (!r)
-        r = control_client_call(client, "snapshot", params, fds, count, -1, &result, err);
-    else
-        json_decref(params);
-    while (count > 0)
-        close(fds[--count]);
+        send(gate, &byte, 1, MSG_NOSIGNAL);
+    close(gate);
+    int answer = control_client_await(client, &result, r ? &(struct error){0} : err);
     copy->was_running = json_is_true(json_object_get(result, "running"));
     json_array_foreach(copy->files, i, file)
         json_object_update(file, json_array_get(json_object_get(result, "files"), i));
     json_decref(result);
-    return r;
+    return r ? r : answer;
 }
 
 static int snapshots_copy_file(struct snapshot_copy *copy, json_t *file, const char *name,
@@ -326,9 +342,10 @@ static int snapshots_complete(struct snapshot_copy *copy)
         snprintf(name, sizeof(name), "%zu", i);
         r = sync_file(copy->fd, name);
     }
-    json_t *record = json_pack("{s:I, s:b, s:b, s:s, s:O, s:O}", "created", (json_int_t)time(NULL),
-                               "memory", copy->has_state, "running", copy->was_running, "parent",
-                               parent, "files", copy->files, "description", copy->description);
+    json_t *record = json_pack(
+        "{s:I, s:I, s:b, s:b, s:s, s:O, s:O}", "created", (json_int_t)time(NULL), "created_ns",
+        (json_int_t)clock_realtime_ns(), "memory", copy->has_state, "running", copy->was_running,
+        "parent", parent, "files", copy->files, "description", copy->description);
     char *text = json_dumps(record, JSON_INDENT(2));
     json_decref(record);
     if (!r)
@@ -669,9 +686,10 @@ static json_t *snapshots_describe(int snapshots, const char *name, const char *p
     json_t *record = read_record_at(snapshots, name);
     uint64_t bytes = dir < 0 ? 0 : bytes_in(dir); // closes it
     json_t *snapshot =
-        record ? json_pack("{s:s, s:O*, s:I, s:O*, s:O*, s:b}", "name", name, "created",
-                           json_object_get(record, "created"), "bytes", (json_int_t)bytes, "memory",
-                           json_object_get(record, "memory"), "parent",
+        record ? json_pack("{s:s, s:O*, s:O*, s:I, s:O*, s:O*, s:b}", "name", name, "created",
+                           json_object_get(record, "created"), "created_ns",
+                           json_object_get(record, "created_ns"), "bytes", (json_int_t)bytes,
+                           "memory", json_object_get(record, "memory"), "parent",
                            json_object_get(record, "parent"), "present", strcmp(name, present) == 0)
                : NULL;
     json_decref(record);
@@ -680,8 +698,8 @@ static json_t *snapshots_describe(int snapshots, const char *name, const char *p
 
 static int snapshots_compare_times(const void *a, const void *b)
 {
-    json_int_t first = json_integer_value(json_object_get(*(json_t *const *)a, "created"));
-    json_int_t second = json_integer_value(json_object_get(*(json_t *const *)b, "created"));
+    json_int_t first = json_integer_value(json_object_get(*(json_t *const *)a, "created_ns"));
+    json_int_t second = json_integer_value(json_object_get(*(json_t *const *)b, "created_ns"));
     return (first > second) - (first < second);
 }
 
@@ -757,21 +775,20 @@ static int snapshots_close_gap(int snapshots, const char *name)
 int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
                     struct error *err)
 {
-    char hidden[NAME_LIMIT + 2];
     if (!snapshot_is_saved(runtime_dir, machine, name))
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
                          name, machine);
-    int snapshots = open_snapshots(runtime_dir, machine, false, err);
+    int snapshots = lock_snapshots(runtime_dir, machine, err);
     if (snapshots < 0)
         return snapshots;
-    snprintf(hidden, sizeof(hidden), ".%.*s", NAME_LIMIT, name);
-    int r = image_remove_tree(snapshots, hidden); // of an interrupted attempt
+    int r = image_remove_tree(snapshots, PARTIAL); // of an interrupted command
     if (!r)
         r = snapshots_close_gap(snapshots, name);
-    if (!r && renameat(snapshots, name, snapshots, hidden) != 0)
+    // It loses its name for good before it loses any file.
+    if (!r && (renameat(snapshots, name, snapshots, PARTIAL) != 0 || fsync(snapshots) != 0))
         r = -errno;
     if (!r)
-        r = image_remove_tree(snapshots, hidden);
-    close(snapshots);
+        r = image_remove_tree(snapshots, PARTIAL);
+    unlock_snapshots(snapshots);
     return r ? error_set_errno(err, -r, "removing the snapshot '%s'", name) : 0;
 }

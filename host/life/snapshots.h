@@ -4,7 +4,7 @@
 //                              /state           memory and devices (migrate/snapshot/snapshot.h);
 //                                               missing if only the disks were saved
 //                              /0, 1, ...       copies of the files that the machine writes to
-//   DIR/NAME/snapshots/.SNAPSHOT                the same, incomplete, or about to be removed
+//   DIR/NAME/snapshots/.partial                 one that is being made or removed
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
 //
@@ -43,8 +43,10 @@ struct snapshot_copy {
 // with a message.
 int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
                         const struct machine_config *config, const char *name, struct error *err);
-// Lets a machine copy its files while it runs, and its memory and devices if `memory` is set.
+// Lets a machine copy its files while it runs, and its memory and devices if `memory` is set. Calls
+// `prepare` when most is copied, just before the snapshot's moment. Its failure is the snapshot's.
 int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
+                          int (*prepare)(void *opaque, struct error *err), void *opaque,
                           struct error *err);
 // Copies the files of a machine that doesn't run.
 int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err);
@@ -88,8 +90,8 @@ void snapshot_restore_end(struct snapshot_restore *restore);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct error *err);
 
-// Returns an array of {"name", "created", "bytes", "memory", "parent", "present"}, oldest first, or
-// NULL with a message.
+// Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
+// oldest first, or NULL with a message.
 json_t *snapshot_list(const char *runtime_dir, const char *machine, struct error *err);
 int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
                     struct error *err);

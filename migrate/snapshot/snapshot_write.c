@@ -1,8 +1,10 @@
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -19,16 +21,19 @@
 enum {
     RUN_LIMIT = 256,      // pages in one write
     THROTTLE_LIMIT = 990, // thousandths by which a guest is slowed that writes too fast
+    GATE_POLL_MS = 100,   // how soon a wait at the gate notices a cancellation
     SIGNIFICANT = 1 << 20 // bytes; smaller rounds measure no bandwidth
 };
 #define PAUSE_WANTED (10 * NSEC_PER_MSEC)
-#define PAUSE_FIXED  (2 * NSEC_PER_MSEC) // of a pause that copies nothing
-#define ROUNDS_LIMIT (30 * NSEC_PER_SEC) // after the first one; then the pause takes what it needs
+#define PAUSE_FIXED  (2 * NSEC_PER_MSEC)  // of a pause that copies nothing
+#define ROUNDS_LIMIT (30 * NSEC_PER_SEC)  // after the first one; then the pause takes what it needs
+#define GATE_LIMIT   (120 * NSEC_PER_SEC) // a client that hangs must not block migrations for ever
 
 struct snapshot_writer {
     struct machine *machine;
     uv_loop_t *loop;
-    int fd; // -1: only disks
+    int fd;   // -1: only disks
+    int gate; // -1: none
     struct snapshot_listener listener;
     struct loop_call *main;
     uv_async_t *finished;
@@ -48,6 +53,14 @@ struct snapshot_writer {
     struct convergence convergence;
     uint64_t bandwidth, paused_since_ns;
     bool first, frozen;
+};
+
+static const struct convergence first_convergence = {
+    .downtime_ns = PAUSE_WANTED,
+    .timeout_ns = ROUNDS_LIMIT,
+    .force_on_timeout = true,
+    .throttle_limit = THROTTLE_LIMIT,
+    .fixed_cost_ns = PAUSE_FIXED,
 };
 
 static uint64_t align_up(uint64_t v, uint64_t to)
@@ -116,13 +129,20 @@ static void limit_disks_on_main(void *opaque)
     snapshot_disks_limit(&s->disks, s->convergence.disk_limit);
 }
 
-static void snapshot_writer_release_on_main(void *opaque)
+static void snapshot_writer_close_files(struct snapshot_writer *s)
 {
-    struct snapshot_writer *s = opaque;
     snapshot_disks_end(&s->disks);
     if (s->fd >= 0)
         close(s->fd);
-    s->fd = -1;
+    if (s->gate >= 0)
+        close(s->gate);
+    s->fd = s->gate = -1;
+}
+
+static void snapshot_writer_release_on_main(void *opaque)
+{
+    struct snapshot_writer *s = opaque;
+    snapshot_writer_close_files(s);
     machine_hold(s->machine, false);
 }
 
@@ -296,6 +316,24 @@ static int begin_memory(struct snapshot_writer *s, struct error *err)
     return rc < 0 ? rc : dirty_log_start(&s->log, machine_kvm(s->machine), memory, err);
 }
 
+// Lets the client prepare the guest, which needs its full speed for that.
+static int snapshot_writer_pass_gate(struct snapshot_writer *s, struct error *err)
+{
+    struct pollfd gate = {.fd = s->gate, .events = POLLIN};
+    uint64_t limit = clock_monotonic_ns() + GATE_LIMIT;
+    char byte = 0;
+    s->convergence = first_convergence;
+    machine_throttle(s->machine, 0);
+    loop_call(s->main, limit_disks_on_main, s);
+    bool asked = send(s->gate, &byte, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1;
+    while (asked && poll(&gate, 1, GATE_POLL_MS) <= 0 && !atomic_load(&s->output.cancelled) &&
+           clock_monotonic_ns() < limit)
+        continue;
+    if (recv(s->gate, &byte, 1, MSG_DONTWAIT) != 1)
+        return error_set(err, ECANCELED, "the snapshot was given up: its client didn't continue");
+    return 0;
+}
+
 // Afterwards the files have nearly everything, also on stable storage: the pause flushes the
 // machine's disks, and would have to wait for the rest.
 static int write_most(struct snapshot_writer *s, struct error *err)
@@ -307,6 +345,8 @@ static int write_most(struct snapshot_writer *s, struct error *err)
         rc = error_set_errno(err, errno, "writing the snapshot");
     if (rc == 0)
         rc = snapshot_disks_sync(&s->disks, err);
+    if (rc == 0 && s->gate >= 0)
+        rc = snapshot_writer_pass_gate(s, err);
     return rc < 0 ? rc : snapshot_writer_run_rounds(s, err);
 }
 
@@ -409,30 +449,23 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
 }
 
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
-                   int fd, const struct snapshot_disks *disks,
+                   int fd, int gate, const struct snapshot_disks *disks,
                    const struct snapshot_listener *listener, struct error *err)
 {
     struct snapshot_writer *s = calloc(1, sizeof(*s));
     if (!s) {
-        struct snapshot_disks unused = *disks;
-        snapshot_disks_end(&unused);
-        if (fd >= 0)
-            close(fd);
+        snapshot_writer_close_files(
+            &(struct snapshot_writer){.fd = fd, .gate = gate, .disks = *disks});
         return error_set_errno(err, ENOMEM, "taking a snapshot");
     }
     s->machine = machine;
     s->loop = loop;
     s->fd = fd;
+    s->gate = gate;
     s->disks = *disks;
     s->listener = *listener;
     s->first = true;
-    s->convergence = (struct convergence){
-        .downtime_ns = PAUSE_WANTED,
-        .timeout_ns = ROUNDS_LIMIT,
-        .force_on_timeout = true,
-        .throttle_limit = THROTTLE_LIMIT,
-        .fixed_cost_ns = PAUSE_FIXED,
-    };
+    s->convergence = first_convergence;
     byte_writer_init(&s->state);
     int rc = snapshot_writer_start(s, err);
     if (rc < 0)
@@ -462,9 +495,7 @@ void snapshot_writer_free(struct snapshot_writer *s)
         uv_close((uv_handle_t *)s->finished, snapshot_writer_free_handle);
     }
     loop_call_close(s->main);
-    snapshot_disks_end(&s->disks);
-    if (s->fd >= 0)
-        close(s->fd);
+    snapshot_writer_close_files(s);
     page_bitmap_free(&s->pages);
     machine_config_free(&s->description.config);
     byte_writer_free(&s->state);

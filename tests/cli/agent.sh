@@ -65,6 +65,21 @@ check "leaves them alone" unheard web guest-fsfreeze-freeze
 says "a snapshot that fails" 1 "*" ferry snapshot web /nonexistent/snap
 check "thaws them too" heard web guest-fsfreeze-thaw
 : >"$work/web.log"
+says "a named snapshot" 0 "named" ferry snapshot web named
+check "freezes them, too" heard web guest-fsfreeze-freeze
+check "and thaws them" heard web guest-fsfreeze-thaw
+: >"$work/web.log"
+says "a named one with --freeze off" 0 "unfrozen" ferry snapshot web unfrozen --freeze off
+check "leaves them alone" unheard web guest-fsfreeze-freeze
+# The agent doesn't answer, so the snapshot waits where it wants to freeze them.
+kill -STOP "${agents##* }"
+ferry snapshot web late --freeze on >"$work/late" 2>&1 &
+has_memory() { [ "$(du -k "$FERRY_RUNTIME_DIR/.machines/web/snapshots/.partial/state" | cut -f1)" -gt 100 ]; }
+check "most is copied before they are frozen" await has_memory
+kill -KILL $!
+kill -CONT "${agents##* }"
+check "a command that is killed then leaves the machine free" await ferry snapshot web late --freeze on
+: >"$work/web.log"
 killed() { # ends by SIGKILL while the file systems are frozen
     ferry exec web sleep 0 || return 1
     mkfifo "$work/fifo"
@@ -113,6 +128,9 @@ says "a guest without an agent" 125 "ferry: exec: 'bare': no guest agent runs in
 says "its snapshot needs none" 0 "*written" ferry snapshot bare "$work/snap3"
 says "unless it is asked for" 1 "ferry: snapshot: freezing the file systems: *no guest agent*" \
     ferry snapshot bare "$work/snap4" --freeze on
+says "a named one needs none" 0 "first" ferry snapshot bare first
+says "unless it is asked for" 1 "ferry: snapshot: freezing the file systems: *no guest agent*" ferry snapshot bare second --freeze on
+says "and then there is no such snapshot" 0 "first" sh -c 'ferry snapshot ls bare --format json | jq -r ".[].name"'
 ferry pause web >/dev/null
 says "a paused machine" 125 "*the guest agent can't answer: the machine is paused*" ferry exec web true
 says "a machine that isn't there" 125 "ferry: exec: there is no machine named 'nobody'*" ferry exec nobody true

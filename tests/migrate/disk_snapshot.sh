@@ -32,6 +32,10 @@ ferry snapshot rm web third >/dev/null
 says "so do the present disks" 0 "first" sh -c 'ferry snapshot ls web --format json | jq -r ".[] | select(.present) | .name"'
 ferry snapshot web second >/dev/null
 
+says "a name may be that of a file of ferry's" 0 "present" ferry snapshot web present
+says "also when it goes" 0 "present" ferry snapshot rm web present
+says "a file has no disks" 2 "*--disks-only needs a named snapshot*" ferry snapshot web "$work/file" --disks-only
+
 # ---- the way back ----
 says "later changes aren't lost without a word" 1 "*this throws away all that 'web' has done*" ferry restore web first </dev/null
 check "it still runs" is running
@@ -60,13 +64,14 @@ fi
 
 # ---- a command that is killed ----
 ferry snapshot web killed >/dev/null 2>&1 &
-await [ -e "$own/snapshots/.killed/1" ] || [ -e "$own/snapshots/killed" ]
+await [ -e "$own/snapshots/.partial/1" ] || [ -e "$own/snapshots/killed" ]
 kill -9 $! 2>/dev/null
 wait
 check "the guest doesn't notice" goes_on
 [ -d "$own/snapshots/killed" ] || check "the name is free" await ferry snapshot web killed
 says "only one command works on snapshots" 1 "*another command is working on snapshots of 'web'*" \
     flock "$own/snapshots" ferry snapshot web third
+says "also to remove one" 1 "*another command is working*" flock "$own/snapshots" ferry snapshot rm web first
 
 # ---- a machine that dies ----
 ferry kill web >/dev/null

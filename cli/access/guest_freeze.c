@@ -1,0 +1,43 @@
+#include "cli/access/guest_freeze.h"
+
+#include <stdio.h>
+#include <string.h>
+
+enum { FREEZE_MS = 20000 }; // the guest writes its caches to its disks meanwhile
+
+const char *const freeze_choice_names[] = {"auto", "on", "off", NULL};
+
+int guest_freeze_begin(struct guest_freeze *freeze, struct error *err)
+{
+    struct error ignored = {0};
+    struct error *why = freeze->choice == FREEZE_ON ? err : &ignored;
+    if (freeze->choice == FREEZE_OFF)
+        return 0;
+    int r = agent_link_open(&freeze->agent, freeze->common, freeze->machine, true, why);
+    if (r == 0)
+        r = agent_client_call(freeze->agent.client, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL,
+                              why);
+    if (r == 0)
+        return 0;
+    agent_link_close(&freeze->agent);
+    return freeze->choice == FREEZE_ON ? error_prefix(err, "freezing the file systems") : 0;
+}
+
+// The end of the connection makes the machine thaw them.
+void guest_freeze_end(struct guest_freeze *freeze)
+{
+    struct error err = {0};
+    json_auto_t *status = NULL;
+    if (!freeze->agent.client)
+        return;
+    agent_link_close(&freeze->agent);
+    int r = agent_link_call(freeze->common, freeze->machine, "guest-fsfreeze-status", NULL,
+                            AGENT_ANSWER_MS, &status, &err);
+    const char *text = json_string_value(status);
+    if (r || !text || strcmp(text, "thawed") != 0)
+        fprintf(
+            stderr,
+            "ferry: snapshot: the guest's file systems may still be frozen%s%s (try `ferry reset "
+            "%s` if it hangs)\n",
+            r ? ": " : "", r ? err.message : "", freeze->machine);
+}
