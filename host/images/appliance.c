@@ -35,6 +35,8 @@ struct reference {
 struct item {
     unsigned type;
     uint64_t quantity;
+    bool is_unused;   // a limit, or a part of another configuration
+    bool is_specific; // of the chosen configuration: it replaces what all have
     char units[ID_SIZE], resource[ID_SIZE], name[ID_SIZE];
 };
 
@@ -49,6 +51,7 @@ struct description {
     struct reference files[FILES_LIMIT], disks[FILES_LIMIT];
     unsigned file_count, disk_count;
     struct item item;
+    char configuration[ID_SIZE]; // the default one of several sizes, such as "small"
     // libvirt: the device that is being read, at depth 2
     bool in_devices;
     char device[ID_SIZE], unit[ID_SIZE], source[APPLIANCE_PATH_SIZE];
@@ -158,8 +161,12 @@ static void take_item(struct description *d)
 {
     struct appliance *a = d->appliance;
     const struct item *item = &d->item;
+    if (item->is_unused)
+        return;
     switch (item->type) {
     case OVF_PROCESSOR:
+        if (item->is_specific)
+            a->cpus = 0;
         a->cpus += item->quantity < 1024 ? (unsigned)item->quantity : 0;
         break;
     case OVF_MEMORY:
@@ -180,6 +187,21 @@ static void take_item(struct description *d)
     }
 }
 
+// An item names the configurations that have it, with spaces between them.
+static void begin_item(struct description *d, const char **attributes)
+{
+    const char *list = attribute(attributes, "configuration"),
+               *bound = attribute(attributes, "bound");
+    size_t length = strlen(d->configuration);
+    d->item = (struct item){0};
+    for (const char *word = list; word && *word; word += strspn(word, " ")) {
+        size_t end = strcspn(word, " ");
+        d->item.is_specific |= end == length && strncmp(word, d->configuration, length) == 0;
+        word += end;
+    }
+    d->item.is_unused = (list && !d->item.is_specific) || (bound && strcmp(bound, "normal") != 0);
+}
+
 static void begin_ovf(struct description *d, const char *name, const char **attributes)
 {
     const char *value = attribute(attributes, "value"), *key = attribute(attributes, "key");
@@ -197,7 +219,16 @@ static void begin_ovf(struct description *d, const char *name, const char **attr
         d->appliance->uefi = value && strcmp(value, "efi") == 0;
     } else if (strcmp(name, "Item") == 0 || strcmp(name, "StorageItem") == 0 ||
                strcmp(name, "EthernetPortItem") == 0) {
-        d->item = (struct item){0};
+        begin_item(d, attributes);
+    } else if (strcmp(name, "Configuration") == 0) {
+        value = attribute(attributes, "default");
+        if (!*d->configuration || (value && strcmp(value, "true") == 0))
+            appliance_copy(d->configuration, sizeof(d->configuration), attribute(attributes, "id"));
+    } else if (strcmp(name, "Firmware") == 0) { // VirtualBox
+        value = attribute(attributes, "type");
+        d->appliance->uefi = value && strncmp(value, "EFI", 3) == 0;
+    } else if (strcmp(name, "Property") == 0) {
+        omit_device(d->appliance, "settings for the guest (OVF properties)");
     }
 }
 
@@ -211,7 +242,7 @@ static void end_ovf(struct description *d, const char *name)
         appliance_copy(d->item.units, sizeof(d->item.units), d->text);
     else if (strcmp(name, "HostResource") == 0)
         appliance_copy(d->item.resource, sizeof(d->item.resource), d->text);
-    else if (strcmp(name, "ElementName") == 0)
+    else if (strcmp(name, "ElementName") == 0 || strcmp(name, "Caption") == 0)
         appliance_copy(d->item.name, sizeof(d->item.name), d->text);
     else if (strcmp(name, "Item") == 0 || strcmp(name, "StorageItem") == 0 ||
              strcmp(name, "EthernetPortItem") == 0)
@@ -232,9 +263,25 @@ static bool is_usual_device(const char *name)
     return false;
 }
 
+// What a guest may miss, although it is no device.
+static void omit_libvirt_setting(struct appliance *a, const char *name)
+{
+    static const char *const settings[][2] = {
+        {"kernel", "a kernel outside its disks"},
+        {"nvram", "its UEFI variables"},
+        {"mac", "its MAC addresses"},
+        {"cputune", "its CPU settings"},
+        {"numa", "NUMA nodes"},
+    };
+    for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)
+        if (strcmp(name, settings[i][0]) == 0)
+            omit_device(a, settings[i][1]);
+}
+
 static void begin_libvirt(struct description *d, const char *name, const char **attributes)
 {
     const char *value;
+    omit_libvirt_setting(d->appliance, name);
     if (d->depth == 1)
         d->in_devices = strcmp(name, "devices") == 0;
     if (strcmp(name, "memory") == 0)

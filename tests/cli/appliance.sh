@@ -46,12 +46,33 @@ ferry inspect small >"$work/small.json"
 check "options come first" jq -e '.cpus == 1 and .memory == 64 * 1048576' "$work/small.json"
 ferry kill web small >/dev/null
 
+# An appliance with several sizes, as VirtualBox writes its firmware and the names of devices.
+{
+    sed -n '1,/<.DiskSection>/p' "$work/vm/vm.ovf"
+    echo '<Configuration ovf:id="s"/><Configuration ovf:id="m" ovf:default="true"/><Configuration ovf:id="medium-rare"/>
+<VirtualSystem ovf:id="sizes"><Property ovf:key="password"/><Firmware type="EFI"/>'
+    item 3 "VirtualQuantity>1" "ElementName>CPUs"
+    item 3 "VirtualQuantity>2" "ElementName>CPUs" | sed 's/<Item/& ovf:configuration="s m"/'
+    item 3 "VirtualQuantity>8" "ElementName>CPUs" | sed 's/<Item/& ovf:configuration="medium-rare"/'
+    item 4 "VirtualQuantity>96" "ElementName>memory"
+    item 4 "VirtualQuantity>999" "ElementName>memory" | sed 's/<Item/& ovf:bound="max"/'
+    item 23 "Caption>usb" "Address>0"
+    item 17 "HostResource>ovf:/disk/d1" "ElementName>disk"
+    echo '</VirtualSystem></Envelope>'
+} >"$work/vm/sizes.ovf"
+says "settings that ferry doesn't have are named" 0 "*doesn't have: settings for the guest (OVF properties), usb*" \
+    ferry image import -q "$work/vm/sizes.ovf" --name sizes
+ferry image inspect sizes >"$work/sizes"
+check "of several sizes, it has the default one" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576' "$work/sizes"
+check "and its firmware" grep -i uefi "$work/sizes"
+
 domain() { # PATH
     echo "<domain><name>old</name><memory unit='KiB'>131072</memory><vcpu>3</vcpu><devices>
-<disk type='file' device='disk'><source file='$1'/></disk><interface/><hostdev/></devices></domain>"
+<disk type='file' device='disk'><source file='$1'/></disk><interface><mac/></interface><hostdev/></devices>
+<os><kernel>/boot/linux</kernel></os></domain>"
 }
 domain "$work/vm/disk1.vmdk" >"$work/vm/old.xml"
-says "a domain of libvirt" 0 "*ferry doesn't have: hostdev*" ferry image import -q "$work/vm/old.xml" --name old
+says "a domain of libvirt" 0 "*ferry doesn't have: its MAC addresses, hostdev, a kernel outside its disks*" ferry image import -q "$work/vm/old.xml" --name old
 says "its size" 0 "3 134217728" sh -c 'ferry image inspect old | jq -r "\"\(.machine.cpus) \(.machine.memory)\""'
 
 # ---- hostile ones ----
