@@ -75,6 +75,7 @@ static void free_owner(const struct restoring *restoring, union record_value *va
     after.owner.epoch = generation_first_epoch(restoring->generation);
     after.owner.ran = value->owner.ran;
     after.owner.new_disks = value->owner.new_disks;
+    after.owner.holder = value->owner.holder;
     after.owner.copied = value->owner.copied;
     after.owner.restored = true;
     // Only there are the disks that it has in a host's own pool.

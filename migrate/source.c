@@ -254,8 +254,12 @@ static void source_freeze_on_main(void *opaque)
 static void release_on_main(void *opaque)
 {
     struct freeze_call *call = opaque;
-    call->result = machine_disks_release(call->source->machine, call->err);
-    call->source->disks_released = call->result == 0;
+    struct migration_source *s = call->source;
+    call->result = machine_disks_release(s->machine, call->err);
+    s->disks_released = call->result == 0;
+    // If this host never learns the outcome, its copies must not pass for the machine's disks.
+    if (s->disks_released)
+        call->result = machine_disks_complete(s->machine, s->new_disks, call->err);
 }
 
 static int source_freeze(struct migration_source *s, struct error *err)

@@ -28,7 +28,14 @@ enum {
     RECORD_SIZE = 36
 };
 static const char magic[MAGIC_SIZE + 1] = "ferryEP1";
-#define DISOWNED UINT64_MAX // an epoch that no owner ever reaches
+// No owner ever has these epochs, nor the first one of a generation (disk_epoch_undecided()).
+#define DISOWNED   UINT64_MAX
+#define INCOMPLETE (UINT64_MAX - 1)
+
+static uint64_t disk_epoch_undecided(uint64_t epoch)
+{
+    return epoch >> 32 << 32;
+}
 
 int disk_epoch_open(int image_fd, const char *path, bool create, struct error *err)
 {
@@ -152,8 +159,19 @@ bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t 
 {
     struct record record = {0};
     return read_beside(path, &record) > 0 && uuid_equal(&record.uuid, uuid) &&
-           (record.epoch == DISOWNED ||
+           (record.epoch >= INCOMPLETE ||
             (record.epoch < epoch && record.epoch >> 32 == epoch >> 32));
+}
+
+enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid)
+{
+    struct record record = {0};
+    if (read_beside(path, &record) <= 0 || !uuid_equal(&record.uuid, uuid))
+        return DISK_COPY_NONE;
+    return record.epoch == DISOWNED                             ? DISK_COPY_OLD
+           : record.epoch == INCOMPLETE                         ? DISK_COPY_INCOMPLETE
+           : record.epoch == disk_epoch_undecided(record.epoch) ? DISK_COPY_UNDECIDED
+                                                                : DISK_COPY_NONE;
 }
 
 static int disk_epoch_write_record(int fd, unsigned slot, const struct uuid *uuid, uint64_t epoch)
@@ -169,25 +187,20 @@ static int disk_epoch_write_record(int fd, unsigned slot, const struct uuid *uui
     return fsync(fd) < 0 ? -errno : 0;
 }
 
-int disk_epoch_disown(int fd, const struct uuid *uuid)
-{
-    struct record record;
-    unsigned slot = 1;
-    int r = disk_epoch_read_record(fd, &record, &slot);
-    return r < 0 ? r : disk_epoch_write_record(fd, 1 - slot, uuid, DISOWNED);
-}
-
-int disk_epoch_complete(int fd, const struct uuid *uuid, uint64_t epoch)
+int disk_epoch_mark_copy(int fd, const struct uuid *uuid, enum disk_copy copy, uint64_t epoch)
 {
     static const uint8_t none[RECORD_SIZE];
-    struct record record;
+    uint64_t mark = copy == DISK_COPY_UNDECIDED    ? disk_epoch_undecided(epoch)
+                    : copy == DISK_COPY_INCOMPLETE ? INCOMPLETE
+                                                   : DISOWNED;
+    struct record record = {0};
     unsigned slot = 1;
     int r = disk_epoch_read_record(fd, &record, &slot);
     if (r >= 0)
-        r = disk_epoch_write_record(fd, 1 - slot, uuid, epoch);
-    if (r < 0)
+        r = disk_epoch_write_record(fd, 1 - slot, uuid, mark);
+    if (r < 0 || record.epoch <= mark)
         return r;
-    // Until this is durable, the larger epoch counts, and the copy can't be used.
+    // Until this is durable, the larger epoch counts.
     ssize_t n = pwrite(fd, none, sizeof(none), (off_t)slot * SLOT_SIZE);
     return n < 0 || fsync(fd) < 0 ? -errno : 0;
 }
@@ -211,7 +224,7 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (r > 0 && !uuid_equal(&record.uuid, uuid))
         return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
                          uuid_format(&record.uuid, text));
-    if (r > 0 && record.epoch == DISOWNED)
+    if (r > 0 && record.epoch >= INCOMPLETE)
         return error_set(err, ESTALE,
                          "disk image '%s' is an old or incomplete copy: the machine's disk is on "
                          "another host",

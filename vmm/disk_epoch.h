@@ -6,8 +6,9 @@
 // The file has two slots of 4096 bytes. They are written alternately and synced, so a power failure
 // during a write leaves the other slot intact. A slot has magic "ferryEP1", 16 bytes uuid, u64
 // epoch and u32 CRC-32C of these, little-endian. Of the valid slots, the one with the larger epoch
-// counts. The largest possible epoch marks an image as an old or incomplete copy of the machine's
-// disk (docs/internals/leases.md).
+// counts. Epochs that no owner has mark an image as a copy of the machine's disk: 2^64 - 1 as an
+// old one, 2^64 - 2 as an incomplete one, and multiples of 2^32 as an undecided one
+// (docs/internals/leases.md).
 //
 // Block devices and the disks of servers have no such file. A disk guard keeps their epoch: a
 // process beside the machine (host/life/disk_guard.h). disk_epoch_claim() and disk_epoch_release()
@@ -35,11 +36,21 @@ bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
 // Whether the image is an old copy of the machine's disk, or an incomplete one: no owner from
 // `epoch` on has used it.
 bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t epoch);
-// Marks the image as such a copy, so that no epoch can claim it. Its machine runs elsewhere, or its
-// contents are still to come. Returns 0 or -errno.
-int disk_epoch_disown(int fd, const struct uuid *uuid);
-// The copy is complete now. `epoch` is older than that of the owner who takes it over.
-int disk_epoch_complete(int fd, const struct uuid *uuid, uint64_t epoch);
+
+// What a migration has noted about a copy of a disk.
+enum disk_copy {
+    DISK_COPY_NONE,       // nothing
+    DISK_COPY_INCOMPLETE, // its contents are still to come; no epoch can claim it
+    // Source and target have the same contents. Only the cluster's record knows which of them has
+    // got the machine. A claim ends this, so only that host may try one.
+    DISK_COPY_UNDECIDED,
+    DISK_COPY_OLD, // the machine runs elsewhere; no epoch can claim it
+};
+// Notes that durably. `epoch` is one of the present generation. Returns 0 or -errno.
+int disk_epoch_mark_copy(int fd, const struct uuid *uuid, enum disk_copy copy, uint64_t epoch);
+// Reads the note. It is DISK_COPY_NONE if the image isn't this machine's, or that can't be known.
+enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid);
+
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.
 // `create` as above. Returns 0, -ESTALE if a later owner has used the disk, -EPERM if it belongs to

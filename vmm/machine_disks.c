@@ -10,6 +10,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "devices/firmware/flash.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disk_epoch.h"
@@ -239,29 +240,43 @@ int machine_find_file(const struct machine *m, const char *path, int *disk, int 
     return is_vars ? m->files.vars_fd : -1;
 }
 
+static int machine_disks_mark_copy(struct machine *m, unsigned index, enum disk_copy copy,
+                                   struct error *err)
+{
+    int fd = m->files.epoch_fds[index];
+    int r = fd < 0 ? 0 : disk_epoch_mark_copy(fd, &m->config.uuid, copy, machine_lease_epoch(m));
+    return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", m->config.disks[index].path) : 0;
+}
+
+// The source still has its file locked. So a file that can be locked is one that only this host
+// has.
+static int machine_disks_store_variables(struct machine *m, struct error *err)
+{
+    if (!m->firmware.flash || !m->config.firmware_vars ||
+        block_image_lock(m->files.vars_fd, m->config.firmware_vars, false, NULL) < 0)
+        return 0;
+    int r = flash_store(m->firmware.flash);
+    block_image_unlock(m->files.vars_fd);
+    return r < 0 ? error_set_errno(err, -r, "writing the UEFI variables '%s'",
+                                   m->config.firmware_vars)
+                 : 0;
+}
+
 int machine_disks_complete(struct machine *m, unsigned disks, struct error *err)
 {
-    for (unsigned i = 0; i < m->config.disk_count; i++) {
-        if (!(disks & 1u << i) || m->files.epoch_fds[i] < 0)
-            continue;
-        // The source has the epoch before this one. If it keeps the machine, this is an older copy.
-        int r =
-            disk_epoch_complete(m->files.epoch_fds[i], &m->config.uuid, machine_lease_epoch(m) - 2);
-        if (r < 0)
-            return error_set_errno(err, -r, "writing '%s.epoch'", m->config.disks[i].path);
-    }
-    return 0;
+    int r = disks && m->state == MACHINE_CREATED ? machine_disks_store_variables(m, err) : 0;
+    for (unsigned i = 0; i < m->config.disk_count && r == 0; i++)
+        if (disks & 1u << i)
+            r = machine_disks_mark_copy(m, i, DISK_COPY_UNDECIDED, err);
+    return r;
 }
 
 void machine_disks_disown(struct machine *m, unsigned disks)
 {
-    for (unsigned i = 0; i < m->config.disk_count; i++) {
-        int fd = disks & 1u << i ? m->files.epoch_fds[i] : -1;
-        int r = fd < 0 ? 0 : disk_epoch_disown(fd, &m->config.uuid);
-        if (r < 0)
-            log_warning("the old copy '%s' isn't marked as such: %s", m->config.disks[i].path,
-                        strerror(-r));
-    }
+    struct error err = {0};
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        if (disks & 1u << i && machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0)
+            log_warning("an old copy isn't marked as such: %s", err.message);
 }
 
 int machine_file_fingerprint(int fd, uint64_t *size, uint64_t *changed_ns)

@@ -94,8 +94,9 @@ int machine_file_read(int fd, uint8_t *buffer, size_t length, uint64_t offset);
 // overlay, else -1. Main thread.
 int machine_find_file(const struct machine *machine, const char *path, int *disk, int *map_fd);
 
-// In a cluster, the epoch files say that the copies of these disks (one bit for each) are complete.
-// The target calls it before the source can give the machine up. 0 or -errno with a message.
+// In a cluster, the epoch files say that the copies of these disks (one bit for each) are complete,
+// and that the record decides which of them counts. Both sides call it before the source can give
+// the machine up. The target also stores the UEFI variables. 0 or -errno with a message.
 int machine_disks_complete(struct machine *machine, unsigned disks, struct error *err);
 // They say that the disks of this host are old copies, because the machine runs on the target.
 void machine_disks_disown(struct machine *machine, unsigned disks);

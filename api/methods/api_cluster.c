@@ -10,6 +10,7 @@
 #include "cluster/agent/host_lease.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/own_disks.h"
 #include "store/client/store_admin.h"
 
 // ---- init ----
@@ -277,6 +278,50 @@ static json_t *read_members(struct api_call *call, bool confirmed)
     return api_store_json(call, REQUEST_MEMBERS);
 }
 
+// Names the machines whose only disks are on this host. With `replaced`, only those that haven't
+// run since the host was installed anew.
+static void api_cluster_name_held(const struct record_view *view, const struct host_entry *host,
+                                  bool replaced, char names[RECORD_TEXT_SIZE])
+{
+    for (size_t i = 0, length = 0; i < view->machine_count && length < RECORD_TEXT_SIZE; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        if (strcmp(own_disks_holder(&entry->owner), host->name) == 0 &&
+            (!replaced || own_disks_holder_is_replaced(view, &entry->owner)) &&
+            own_disks_are_on(view, entry, host))
+            length += (size_t)snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'",
+                                       length ? ", " : "", entry->machine.name);
+    }
+}
+
+static bool api_cluster_has_replaced_holder(const struct record_view *view)
+{
+    for (size_t i = 0; i < view->machine_count; i++)
+        if (own_disks_holder_is_replaced(view, &view->machines[i].owner))
+            return true;
+    return false;
+}
+
+// Warns before a new installation can destroy disks, and afterwards.
+static void api_cluster_warn_of_disks(const struct record_view *view, json_t *list)
+{
+    bool any_replaced = api_cluster_has_replaced_holder(view);
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        bool dead = host->status.fenced && !host->status.declared_dead;
+        char names[RECORD_TEXT_SIZE] = "";
+        if (dead || any_replaced)
+            api_cluster_name_held(view, host, !dead, names);
+        if (names[0])
+            json_array_append_new(
+                list, json_sprintf(dead ? "host '%s' is dead, and has the only disks of %s: keep "
+                                          "its local pools if you install it anew"
+                                        : "host '%s' was installed anew, and had the only disks of "
+                                          "%s: put them back and start these machines, or delete "
+                                          "them",
+                                   host->name, names));
+    }
+}
+
 // Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
 // though their machines do.
 static json_t *warnings_json(struct api_call *call, const json_t *members)
@@ -311,6 +356,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members)
         if (host->host.problems[0] && !host->status.fenced)
             json_array_append_new(list, json_sprintf("%s: %s", host->name, host->host.problems));
     }
+    api_cluster_warn_of_disks(&call->view, list);
     return list;
 }
 
@@ -549,34 +595,11 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
                      host, name, name);
 }
 
-static bool has_own_disks(const json_t *facts, const char *text)
-{
-    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
-    bool found = false;
-    size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        found |= json_is_false(json_object_get(facts_find_pool(facts, path), "shared"));
-    }
-    json_decref(description);
-    return found;
-}
-
 int api_check_disks(struct api_call *call, const struct host_entry *host)
 {
     char names[RECORD_TEXT_SIZE] = "";
-    json_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++) {
-        const struct machine_entry *entry = &call->view.machines[i];
-        size_t length = strlen(names);
-        if (entry->owner.mod && entry->machine.mod && entry->owner.ran &&
-            strcmp(owner_last_host(&entry->owner), host->name) == 0 &&
-            has_own_disks(facts, entry->machine.description))
-            snprintf(names + length, sizeof(names) - length, "%s'%s'", length ? ", " : "",
-                     entry->machine.name);
-    }
-    json_decref(facts);
+    if (!host->status.declared_dead)
+        api_cluster_name_held(&call->view, host, false, names);
     return names[0] ? error_set(&call->err, EBUSY,
                                 "host '%s' has the only disks of %s: start and migrate these "
                                 "machines, or delete them (if the host is lost for good: `ferry "

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
 
@@ -187,10 +188,12 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
 {
     struct owner_record *owner = agent_change_owner(s);
     forget_migration(s, owner);
-    // The process has ended, so nothing is left on this host.
-    cleanup_hosts_remove(&owner->pending_cleanup, s->self->host, s->self->incarnation);
+    // The process has ended, so nothing is left on this host, except a copy that doesn't count.
+    if (!owner->copied || strcmp(own_disks_holder(owner), s->self->host) == 0)
+        cleanup_hosts_remove(&owner->pending_cleanup, s->self->host, s->self->incarnation);
     *owner = (struct owner_record){.epoch = s->owner->epoch,
                                    .ran = s->owner->ran,
+                                   .holder = s->owner->holder,
                                    .copied = s->owner->copied,
                                    .restored = s->owner->restored,
                                    .pending_cleanup = owner->pending_cleanup};
@@ -262,6 +265,15 @@ static bool disks_have_another_size(const struct step *s)
                                (s->local->disks[0] && strcmp(usage->disks, s->local->disks) != 0));
 }
 
+static bool has_another_holder(const struct step *s)
+{
+    const struct owner_record *owner = s->owner;
+    if (!s->local->has_own_disks)
+        return owner->holder.host[0];
+    return strcmp(owner->holder.host, s->self->host) != 0 ||
+           own_disks_holder_is_replaced(s->view, owner);
+}
+
 // Records that the machine has run. From now on its disks must have epoch files.
 static enum agent_action commit_ran(struct step *s)
 {
@@ -270,6 +282,8 @@ static enum agent_action commit_ran(struct step *s)
     owner->ran = true;
     owner->restored = false;
     owner->new_disks = 0;
+    own_disks_set_holder(owner,
+                         s->local->has_own_disks ? record_view_host(s->view, s->self->host) : NULL);
     snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
     owner->unseen = false;
     if (old->mod && old->restore[0]) {
@@ -318,7 +332,8 @@ static enum agent_action return_to_source(struct step *s)
     change_compare(s->change, RECORD_HOST_STATUS, migration->source, source->status.mod);
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", migration->source);
-    snprintf(owner->home, sizeof(owner->home), "%s", migration->source); // it has the disks
+    snprintf(owner->home, sizeof(owner->home), "%s", migration->source);
+    own_disks_set_holder(owner, migration->copies ? source : NULL);
     owner->incarnation = migration->source_incarnation;
     owner->epoch++;
     owner->unbounded = false; // no process of this epoch exists
@@ -418,7 +433,8 @@ static enum agent_action step_started(struct step *s)
         if (s->owner->migration.stage == MIGRATION_DONE)
             return commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
         // Also before a migration: without it, another start would make new disks.
-        if (s->local->ran && (!s->owner->ran || s->owner->restored || s->owner->new_disks))
+        if (s->local->ran &&
+            (!s->owner->ran || s->owner->restored || s->owner->new_disks || has_another_holder(s)))
             return commit_ran(s);
         if (s->owner->migration.stage != MIGRATION_NONE &&
             s->owner->migration.stage != MIGRATION_ABORTED)
@@ -444,7 +460,7 @@ static enum agent_action step_target(struct step *s)
     const struct migration_record *migration = &s->owner->migration;
     const struct local_view *local = s->local;
     bool ours = strcmp(local->migration_id, migration->id) == 0;
-    if (local->process == LOCAL_STARTING)
+    if (local->process == LOCAL_STARTING || local->is_tidying)
         return AGENT_WAIT;
     // It only runs after the switch, so the view is older than that.
     if (local->process == LOCAL_LIVE && local->ran && local->epoch == s->owner->epoch + 1)
@@ -678,6 +694,7 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     memcpy(new->place, migration->place, sizeof(new->place));
     new->kept_epoch = owner->epoch; // the source's copy is current until the target has run
     new->copied = migration->copies;
+    own_disks_set_holder(new, migration->copies ? target : NULL);
     usage_follow(view, change, NULL);
     return SWITCH_NEEDS_COMMIT;
 }

@@ -55,6 +55,8 @@ struct local_view {
     char address[RECORD_ADDRESS_SIZE]; // where LOCAL_INCOMING listens; "" if not yet
     char token[80];
     bool copies;        // with an address: it gets copies of disks
+    bool has_own_disks; // it has disks that only this host reaches
+    bool is_tidying;    // copies that were given up are being removed (leftovers.h)
     bool ran;           // it has entered its guest
     bool migrating;     // its migration has started, and hasn't failed
     bool unprepared;    // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)

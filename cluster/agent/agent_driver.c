@@ -2,6 +2,7 @@
 #include "cluster/agent/arbiter_listener.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_report.h"
+#include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/preparation.h"
 
@@ -12,6 +13,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/quota.h"
 
@@ -25,16 +27,16 @@ struct agent_slot {
     char uuid[UUID_TEXT_SIZE];
     struct agent_machine machine;
     struct local_report report;
-    struct preparation preparation, removal; // of its files
-    uint64_t records;                        // sum of the revisions of its records in the last step
-    bool seen;  // in this poll: a record names this host, or a process is alive here
-    bool known; // it had a record
+    struct preparation preparation, removal, leftovers; // of its files
+    uint64_t records; // sum of the revisions of its records in the last step
+    bool seen;        // in this poll: a record names this host, or a process is alive here
+    bool known;       // it had a record
     char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
-    bool orphan_logged;
+    bool orphan_logged, has_own_disks;
     bool out_of_sight; // agent_machine_is_out_of_sight()
 };
 
@@ -234,6 +236,10 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         .force = machine->restore_force,
         .new_disks = entry->owner.ran ? entry->owner.new_disks : UINT32_MAX,
     };
+    const char *holder = own_disks_holder(&entry->owner);
+    // After a restore only an operator knows the holder.
+    if (!entry->owner.restored && strcmp(holder, driver->host) != 0)
+        start.holder = holder;
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
     slot->migration_failure[0] = 0;
     slot->report.reason[0] = 0; // why the process before has ended
@@ -491,7 +497,7 @@ static bool is_settled(const struct agent_driver *driver, const struct agent_slo
                        const struct machine_entry *entry, enum agent_action action)
 {
     if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || slot->preparation.pid ||
-        slot->removal.pid || slot->migrating_id[0] || slot->listener.running)
+        slot->removal.pid || slot->leftovers.pid || slot->migrating_id[0] || slot->listener.running)
         return false;
     if (slot->report.view.process != LOCAL_NONE)
         return slot->report.settled;
@@ -510,8 +516,13 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     uint64_t records = entry ? entry->machine.mod + entry->owner.mod + entry->tombstone.mod : 0;
     // What is to be done now needs a process that still answers.
     slot->report.settled = slot->report.settled && records == slot->records;
+    if (entry && records != slot->records)
+        slot->has_own_disks = own_disks_exist(driver->local.facts, entry->machine.description);
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
+    leftovers_poll(&slot->leftovers, driver, entry, slot->report.view.process);
+    slot->report.view.has_own_disks = slot->has_own_disks;
+    slot->report.view.is_tidying = slot->leftovers.pid;
     agent_check_migration(driver, slot, entry);
     check_preparation(driver, slot);
     check_removal(driver, slot);
@@ -554,14 +565,16 @@ static int mark_local(const char *uuid, bool alive, void *opaque)
     return 0;
 }
 
-static bool concerns_us(const struct agent_driver *driver, const struct machine_entry *entry)
+static bool concerns_us(const struct agent_driver *driver, const struct record_view *view,
+                        const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
     if (!entry->owner.mod)
         return entry->tombstone.mod &&
                cleanup_hosts_has(&entry->tombstone.pending_cleanup, driver->host, UINT64_MAX);
     return strcmp(owner->host, driver->host) == 0 ||
-           strcmp(owner->migration.target, driver->host) == 0;
+           strcmp(owner->migration.target, driver->host) == 0 ||
+           own_disks_may_be_left_on(view, entry, driver->host);
 }
 
 static void forget_unseen(struct agent_driver *driver)
@@ -571,8 +584,9 @@ static void forget_unseen(struct agent_driver *driver)
         if (!slot->seen) {
             preparation_stop(&slot->preparation);
             preparation_stop(&slot->removal);
+            preparation_stop(&slot->leftovers);
         }
-        if (slot->seen || slot->preparation.pid || slot->removal.pid) {
+        if (slot->seen || slot->preparation.pid || slot->removal.pid || slot->leftovers.pid) {
             slot->seen = false;
             at = &slot->next;
             continue;
@@ -663,8 +677,9 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     record_view_clear(&driver->view);
     r = record_view_copy_hosts(&driver->view, &all, driver->host);
     for (size_t i = 0; i < all.machine_count; i++) {
-        struct agent_slot *slot =
-            concerns_us(driver, &all.machines[i]) ? slot_of(driver, all.machines[i].uuid) : NULL;
+        struct agent_slot *slot = concerns_us(driver, &all, &all.machines[i])
+                                      ? slot_of(driver, all.machines[i].uuid)
+                                      : NULL;
         if (slot)
             slot->seen = slot->known = true;
     }

@@ -540,6 +540,8 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
         origin = json_object();
     else if (!(r = origins_resolve(machines->facts, start->origins, start->restore, snapshot, err)))
         origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
+    if (start->holder)
+        json_object_set_new(origin, "holder", json_string(start->holder));
     if (!r)
         r = request_start(machines, spawn, start, origin, err);
     if (r)

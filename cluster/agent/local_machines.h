@@ -71,6 +71,7 @@ struct local_start {
     bool force;          // restore it also if a disk has changed since
     // One bit for each disk that it hasn't used before. A receiver gets copies of these.
     uint32_t new_disks;
+    const char *holder; // another host that has its own disks (own_disks.h), or NULL
 };
 // Writes the path of the machine's control socket to `out`. Returns 0 or -ENAMETOOLONG.
 int local_control_path(const struct local_machines *machines, const char *uuid, char out[PATH_MAX]);

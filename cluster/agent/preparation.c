@@ -92,18 +92,24 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
     return removal;
 }
 
-int preparation_undo(struct preparation *preparation, struct local_machines *machines,
-                     const struct machine_entry *entry, struct error *err)
+int preparation_remove(struct preparation *preparation, struct local_machines *machines,
+                       const char *uuid, json_t *removal, struct error *err)
 {
-    json_t *removal = describe_removal(machines, entry->tombstone.files);
     char *text = json_dumps(removal, JSON_COMPACT);
-    const struct local_start start = {.uuid = entry->uuid, .description = text};
+    const struct local_start start = {.uuid = uuid, .description = text};
     int r = text ? local_start_helper(machines, &start, "remove", &preparation->pid,
                                       &preparation->output, &preparation->errors, err)
                  : error_set(err, ENOMEM, "out of memory");
     free(text);
     json_decref(removal);
     return r;
+}
+
+int preparation_undo(struct preparation *preparation, struct local_machines *machines,
+                     const struct machine_entry *entry, struct error *err)
+{
+    return preparation_remove(preparation, machines, entry->uuid,
+                              describe_removal(machines, entry->tombstone.files), err);
 }
 
 // It has ended.

@@ -24,6 +24,9 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
 // Does nothing if it runs already.
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err);
+// Begins a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
+int preparation_remove(struct preparation *preparation, struct local_machines *machines,
+                       const char *uuid, json_t *removal, struct error *err);
 // Begins to remove the files and volumes of a deleted machine. Its tombstone names them.
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
                      const struct machine_entry *entry, struct error *err);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cluster/records/constraints.h"
+#include "cluster/records/own_disks.h"
 
 enum { COPIES_LIMIT = 16 }; // pools with disks of one machine
 
@@ -160,7 +161,7 @@ static void placer_list_copies(struct placement_machine *machine,
     machine->copies = copies;
 }
 
-// Finds out whether the machine's disks are only on its last host, and whether they can be copied.
+// Finds out whether the machine's disks are only on one host, and whether they can be copied.
 // `facts` are those of that host, and must exist until placement has the machine.
 static void placer_find_disks(struct placement_machine *machine,
                               struct placement_space copies[COPIES_LIMIT],
@@ -168,12 +169,15 @@ static void placer_find_disks(struct placement_machine *machine,
                               const struct constraints *constraints, const json_t *facts)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *home = owner_last_host(owner);
+    const char *home = own_disks_holder(owner);
+    bool replaced = own_disks_holder_is_replaced(view, owner);
     const struct host_entry *host = record_view_host(view, home);
     bool runs = machine->host && owner->stage == OWNER_STARTED;
     // If the host is gone for good, an operator can restore the disks from a backup, and say where.
-    bool gone = !host || !host->status.mod || host->status.declared_dead || owner->restored;
-    if (!owner->ran || !home[0] || (!owner->copied && !is_bound_by(facts, constraints)) ||
+    bool gone =
+        !host || !host->status.mod || host->status.declared_dead || owner->restored || replaced;
+    if (!owner->ran || !home[0] ||
+        (!owner->copied && !replaced && !is_bound_by(facts, constraints)) ||
         (gone && machine->only_on))
         return;
     machine->disks_on = home;
@@ -198,7 +202,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     name_by_uuid(view, wanted.tenant, &constraints);
     // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
     bool same_cpu = constraints.host_cpu && placed && owner->stage == OWNER_STARTED;
-    const struct host_entry *last = record_view_host(view, owner_last_host(owner));
+    const struct host_entry *last =
+        record_view_host(view, same_cpu ? owner->host : own_disks_holder(owner));
     json_t *facts = (same_cpu || constraints.pools.list) && last && last->host.facts
                         ? json_loads(last->host.facts, 0, NULL)
                         : NULL;

@@ -253,6 +253,8 @@ static const struct field owner_fields[] = {
     FIELD("ran", owner_record, ran, FIELD_BOOL, true),
     FIELD("new_disks", owner_record, new_disks, FIELD_SMALL, true),
     FIELD("home", owner_record, home, FIELD_TEXT, true),
+    FIELD("holder", owner_record, holder.host, FIELD_TEXT, true),
+    FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
     FIELD("copied", owner_record, copied, FIELD_BOOL, true),
     FIELD("restored", owner_record, restored, FIELD_BOOL, true),
     FIELD("place", owner_record, place, FIELD_TEXT, true),

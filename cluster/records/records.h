@@ -242,6 +242,12 @@ struct usage {
     char disks[DISK_SIZES_SIZE]; // each in MiB, in the order of the description; "": not known
 };
 
+// The host that has the valid copy of a machine's own disks (own_disks.h).
+struct disk_holder {
+    char host[NAME_LIMIT + 1]; // "": it has no such disks, or version 0.1 has written the record
+    char identity[UUID_TEXT_SIZE]; // of that host, when the machine last ran there
+};
+
 struct owner_record {
     uint64_t mod;
     enum owner_stage stage;
@@ -258,8 +264,8 @@ struct owner_record {
     // Except these: one bit for each disk, in the order of the description, that was added since.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
-    // Migrations have copied its disks. Only those of its last host (owner_last_host()) are valid:
-    // other hosts may have old ones.
+    struct disk_holder holder;
+    // Migrations have copied its disks, so other hosts than the holder may have old ones.
     bool copied;
     // This record is from a backup, so the machine may have been on another host since. An operator
     // can name that one. Until it runs.

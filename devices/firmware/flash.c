@@ -78,7 +78,7 @@ static void map_array(struct flash *f, bool mapped)
 }
 
 // Writes the changes to the file. The guest doesn't notice a failure, because it can't repair it.
-static void store_changes(struct flash *f)
+static int store_changes(struct flash *f)
 {
     const uint32_t at = f->changed_from;
     int r = f->config.fd < 0
@@ -88,8 +88,9 @@ static void store_changes(struct flash *f)
         log_error("the UEFI variables can't be written to their file: %s", strerror(-r));
     f->write_failed = r != 0;
     if (r)
-        return; // tried again with the next change
+        return r; // tried again with the next change
     f->changed_from = f->changed_to = 0;
+    return 0;
 }
 
 static void note_change(struct flash *f, uint32_t from, uint32_t to)
@@ -189,6 +190,15 @@ void flash_start(struct device *device)
     flash_fill(f);
     map_array(f, true);
     pthread_mutex_unlock(&f->lock);
+}
+
+int flash_store(struct device *device)
+{
+    struct flash *f = flash_from_device(device);
+    pthread_mutex_lock(&f->lock);
+    int r = store_changes(f);
+    pthread_mutex_unlock(&f->lock);
+    return r || f->config.fd < 0 || fdatasync(f->config.fd) == 0 ? r : -errno;
 }
 
 static void flash_quiesce(struct device *device)

@@ -42,3 +42,5 @@ int flash_create(struct device **device, struct machine_bus *machine, struct bus
 int flash_set_contents(struct device *device, int fd, struct error *err);
 // Firmware is about to start, and begins with long reads.
 void flash_start(struct device *device);
+// Writes what the file lacks to stable storage. Returns 0 or -errno.
+int flash_store(struct device *device);

@@ -24,6 +24,7 @@
 #include "host/life/saved_machine.h"
 #include "host/make/machine_options.h"
 #include "host/pools/pools.h"
+#include "host/pools/volumes.h"
 #include "vmm/disk_epoch.h"
 #include "vmm/machine.h"
 
@@ -268,7 +269,6 @@ static int arrival_create_disk(struct migration_target *target, unsigned index, 
 static int remove_outdated(const struct machine_lease_params *lease, const char *path,
                            struct error *err)
 {
-    char name[PATH_MAX];
     bool exists = access(path, F_OK) == 0 || disk_epoch_exists(path);
     // The source uses the disk under the epoch before this one.
     if (exists && !disk_epoch_is_outdated(path, &lease->uuid, lease->epoch - 1))
@@ -277,20 +277,14 @@ static int remove_outdated(const struct machine_lease_params *lease, const char 
             "'%s' exists on this host, and isn't an old copy of the disk that arrives: "
             "remove it, or rename it",
             path);
-    static const char *const suffixes[] = {"", ".map", ".epoch"};
-    for (unsigned i = 0; exists && i < 3; i++) {
-        snprintf(name, sizeof(name), "%.4000s%s", path, suffixes[i]);
-        if (unlink(name) != 0 && errno != ENOENT)
-            return error_set_errno(err, errno, "replacing the old copy '%s'", name);
-    }
-    return 0;
+    return exists ? volumes_remove_copy(path, err) : 0;
 }
 
 // Until the copy is complete, no epoch can claim it.
-static int create_disowned(const struct uuid *uuid, const char *path, struct error *err)
+static int create_incomplete(const struct uuid *uuid, const char *path, struct error *err)
 {
     int fd = disk_epoch_open(-1, path, true, err);
-    int r = fd < 0 ? fd : disk_epoch_disown(fd, uuid);
+    int r = fd < 0 ? fd : disk_epoch_mark_copy(fd, uuid, DISK_COPY_INCOMPLETE, 0);
     if (fd < 0)
         return r;
     close(fd);
@@ -323,7 +317,7 @@ static int create_in_pool(const struct machine_lease_params *lease, const struct
     if (!r && !disk->read_only)
         r = remove_outdated(lease, path, err);
     if (!r && !disk->read_only)
-        r = create_disowned(&lease->uuid, path, err);
+        r = create_incomplete(&lease->uuid, path, err);
     if (!r && !pool_volume_is_generated(file))
         return create_named(path, size, err);
     if (!r)

@@ -41,6 +41,6 @@ int arrival_check_disks(const struct arrival *arrival, struct migration_target *
 // Creates the new disks, and gives them to the target. The process has the machine's name, and its
 // description is saved. If this host has older copies of them, and the machine may use them or is
 // of a cluster, the target takes from these what hasn't changed. In a pool, the copy can't be used
-// before disk_epoch_complete(). On failure no new disk is left.
+// before machine_disks_complete(). On failure no new disk is left.
 int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
                          const char *runtime_dir, struct error *err);

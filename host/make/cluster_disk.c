@@ -309,6 +309,10 @@ int cluster_disk_remove(json_t *made, struct error *err)
     int r = directory ? remove_directory(directory, &uuid, err) : 0;
     if (!r)
         r = volumes_remove(json_object_get(made, "pools"), &uuid, err);
+    if (!r)
+        r = volumes_remove_given_up(json_object_get(made, "given_up"), &uuid,
+                                    (uint64_t)json_integer_value(json_object_get(made, "epoch")),
+                                    err);
     // whatever can't be removed
     return volumes_give_up(json_object_get(made, "disks"), &uuid, err) ? -err->code : r;
 }

@@ -14,6 +14,7 @@
 // `description` is the machine's, with "volumes" to make in pools. Changes it. Writes a line to
 // standard output for each step. Returns 0 or -errno with a message.
 int cluster_disk_make(json_t *description, struct error *err);
-// `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", and
-// its right to "disks". Returns 0 or -errno with a message.
+// `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
+// right to "disks", and the copies that were "given_up" before an "epoch". Returns 0 or -errno with
+// a message.
 int cluster_disk_remove(json_t *made, struct error *err);

@@ -97,14 +97,14 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
     return r;
 }
 
-// The epochs of other storage than files are in the hands of a disk guard. An old or incomplete
+// The epochs of other storage than files are in the hands of a disk guard. A migration's
 // copy stays marked as such, because the machine's disk is on another host.
 static int give_up(const char *path, const struct uuid *machine, struct error *err)
 {
     char epoch[PATH_MAX];
     struct stat st;
     bool exists = stat(path, &st) == 0;
-    if ((exists && (!S_ISREG(st.st_mode) || disk_epoch_is_outdated(path, machine, 0))) ||
+    if ((exists && (!S_ISREG(st.st_mode) || disk_epoch_find_copy(path, machine))) ||
         disk_epoch_is_of_another(path, machine) ||
         snprintf(epoch, sizeof(epoch), "%s.epoch", path) >= (int)sizeof(epoch))
         return 0;
@@ -124,6 +124,37 @@ int volumes_give_up(const json_t *disks, const struct uuid *machine, struct erro
         const char *path = json_string_value(disk);
         int r = path ? give_up(path, machine, err) : 0;
         result = r ? r : result;
+    }
+    return result;
+}
+
+// The epoch file comes last. Without it, what is left would pass for a file of someone else.
+int volumes_remove_copy(const char *path, struct error *err)
+{
+    static const char *const suffixes[] = {"", ".map", ".epoch"};
+    char name[PATH_MAX];
+    for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]); i++) {
+        snprintf(name, sizeof(name), "%.4000s%s", path, suffixes[i]);
+        if (unlink(name) != 0 && errno != ENOENT)
+            return error_set_errno(err, errno, "removing the copy '%s'", name);
+    }
+    return 0;
+}
+
+int volumes_remove_given_up(const json_t *disks, const struct uuid *machine, uint64_t epoch,
+                            struct error *err)
+{
+    const json_t *disk;
+    size_t i;
+    int result = 0;
+    json_array_foreach(disks, i, disk)
+    {
+        const char *path = json_string_value(disk);
+        enum disk_copy copy = path ? disk_epoch_find_copy(path, machine) : DISK_COPY_NONE;
+        // An old copy stays, because it makes the machine's way back short.
+        if (copy != DISK_COPY_NONE && copy != DISK_COPY_OLD &&
+            disk_epoch_is_outdated(path, machine, epoch) && volumes_remove_copy(path, err))
+            result = -err->code;
     }
     return result;
 }

@@ -26,3 +26,9 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
 // Removes the epoch files of a deleted machine's disks, so that other machines can have them. A
 // disk that has another machine by now stays as it is.
 int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err);
+// Removes a copy of a disk, with its map and its epoch file.
+int volumes_remove_copy(const char *path, struct error *err);
+// Removes those of these paths that a migration of the machine has left incomplete or undecided.
+// The caller knows that another host has the machine's disks, under `epoch`.
+int volumes_remove_given_up(const json_t *disks, const struct uuid *machine, uint64_t epoch,
+                            struct error *err);

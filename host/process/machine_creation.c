@@ -9,6 +9,7 @@
 
 #include "base/control/local_socket.h"
 #include "base/fatal_signal.h"
+#include "base/files/sync_directory.h"
 #include "base/log.h"
 #include "base/options.h"
 #include "base/sandbox/sandbox.h"
@@ -83,12 +84,28 @@ int machine_creation_console(struct process *p, struct error *err)
     return r;
 }
 
+// An epoch could claim an undecided copy, but only that of the holder has become the disk.
+static int machine_creation_check_copies(const struct process *p, struct error *err)
+{
+    for (unsigned i = 0; p->request->holder && i < p->config->disk_count; i++) {
+        const char *path = p->config->disks[i].path;
+        if (disk_epoch_find_copy(path, &p->config->uuid) == DISK_COPY_UNDECIDED)
+            return error_set(err, ESTALE,
+                             "a migration has given up this copy of the disk, which is on host "
+                             "'%s': put a backup in the place of '%s' and its '.epoch'",
+                             p->request->holder, path);
+    }
+    return 0;
+}
+
 static int open_epochs(struct process *p, struct error *err)
 {
     const struct machine_lease_params *lease = p->request->lease;
     if (!lease)
         return disk_guard_nbd_check_unmanaged(p->config, err);
-    int r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
+    int r = machine_creation_check_copies(p, err);
+    if (!r)
+        r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
     if (!r && lease->trace[0])
         r = execution_trace_open(&p->trace, lease->trace, &lease->uuid, err);
     return r;
@@ -181,6 +198,14 @@ static int start_keeper(struct process *p, unsigned new_disks, struct error *err
     return keeper_start(&task, &p->keeper, err);
 }
 
+// The file of the UEFI variables may be new, and has to survive a power failure with the disks.
+static int machine_creation_keep_variables(const struct process *p, struct error *err)
+{
+    const char *path = p->config->firmware_vars;
+    int r = path && p->request->arrival.new_disks ? sync_directory_of(path) : 0;
+    return r ? error_set_errno(err, -r, "the UEFI variables '%s'", path) : 0;
+}
+
 static int create_incoming(struct process *p, struct error *err)
 {
     struct migration_target *target = p->request->incoming;
@@ -194,6 +219,8 @@ static int create_incoming(struct process *p, struct error *err)
         machine_files_undo_disks(p->config, arrival->new_disks);
     if (!r)
         r = open_granted(p, err);
+    if (!r)
+        r = machine_creation_keep_variables(p, err);
     if (!r)
         r = arrival_check_disks(arrival, target, &p->files, err);
     if (!r)

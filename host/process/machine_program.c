@@ -108,7 +108,8 @@ static int machine_program_start(json_t *document, json_t *answer, struct error 
     struct start_request request = {.runtime_dir = text_of(document, "runtime_dir"),
                                     .grants = &grants,
                                     .force = json_is_true(json_object_get(document, "force")),
-                                    .lease = &lease};
+                                    .lease = &lease,
+                                    .holder = text_of(document, "holder")};
     const char *snapshot = text_of(document, "snapshot");
     const json_t *place = json_object_get(document, "receive");
     int r = grants_init(&grants) ? error_set(err, ENOMEM, "out of memory") : 0;

@@ -46,5 +46,7 @@ struct start_request {
     int record; // of migrations, from saved_migration_open(); 0: the process opens it
     // For a machine that a cluster manages. NULL otherwise.
     const struct machine_lease_params *lease;
+    // Another host that has the machine's own disks, by the cluster's record. NULL: none has.
+    const char *holder;
     bool sandbox_off;
 };

@@ -203,19 +203,42 @@ START_TEST(test_copies_of_a_disk)
     // A restored cluster may have forgotten that this copy is the newest.
     ck_assert(!disk_epoch_is_outdated(image, &mine, UINT64_C(1) << 32 | 6));
     int fd = disk_epoch_open(image_fd, image, false, &err);
-    ck_assert_int_eq(disk_epoch_disown(fd, &mine), 0);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_OLD, 5), 0);
     ck_assert(disk_epoch_is_outdated(image, &mine, 1));
     json_t *disks = json_pack("[s]", image);
     ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0); // the machine was deleted
     ck_assert(disk_epoch_exists(image));
     ck_assert_int_eq(claim(&mine, 9, 9, false), -ESTALE);
-    ck_assert_int_eq(disk_epoch_complete(fd, &mine, 7), 0);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_INCOMPLETE, 8), 0);
+    ck_assert_int_eq(claim(&mine, 9, 9, false), -ESTALE);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_UNDECIDED, 8), 0);
+    ck_assert_int_eq(disk_epoch_find_copy(image, &mine), DISK_COPY_UNDECIDED);
     close(fd);
-    ck_assert_int_eq(claim(&mine, 8, 6, false), -ESTALE);
     ck_assert_int_eq(claim(&mine, 8, 8, false), 0);
+    ck_assert_int_eq(disk_epoch_find_copy(image, &mine), DISK_COPY_NONE);
     ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0);
     ck_assert(!disk_epoch_exists(image));
     json_decref(disks);
+}
+END_TEST
+
+START_TEST(test_only_copies_that_were_given_up_are_removed)
+{
+    json_auto_t *disks = json_pack("[s]", image);
+    ck_assert_int_eq(claim(&mine, 5, 5, true), 0);
+    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, 9, &err), 0); // perhaps a backup
+    int fd = disk_epoch_open(image_fd, image, false, &err);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_OLD, 5), 0);
+    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, 9, &err), 0);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_UNDECIDED, 5), 0);
+    close(fd);
+    ck_assert_int_eq(volumes_remove_given_up(disks, &other, 9, &err), 0);
+    // A restored cluster doesn't know how the migration has ended.
+    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, UINT64_C(1) << 32 | 2, &err), 0);
+    ck_assert_int_eq(access(image, F_OK), 0);
+    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, 9, &err), 0);
+    ck_assert_int_ne(access(image, F_OK), 0);
+    ck_assert(!disk_epoch_exists(image));
 }
 END_TEST
 
@@ -270,6 +293,7 @@ int main(void)
     tcase_add_test(epoch, test_another_machines_disk);
     tcase_add_test(epoch, test_nobody_in_between);
     tcase_add_test(epoch, test_copies_of_a_disk);
+    tcase_add_test(epoch, test_only_copies_that_were_given_up_are_removed);
     tcase_add_test(epoch, test_half_written);
     tcase_add_test(epoch, test_an_empty_file);
     tcase_add_test(epoch, test_no_file_no_epoch);

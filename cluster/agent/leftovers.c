@@ -1,0 +1,63 @@
+#include "cluster/agent/leftovers.h"
+
+#include "base/log.h"
+#include "cluster/agent/agent_driver.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/own_disks.h"
+
+// A read can be old, and this host may be the holder by now. Only a change proves that it isn't.
+static bool leftovers_confirm_record(struct agent_driver *driver, const struct machine_entry *entry)
+{
+    struct change change;
+    struct error err;
+    uint64_t revision;
+    change_clear(&change);
+    change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    change_put(&change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
+    return record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED;
+}
+
+static int leftovers_start(struct preparation *worker, struct local_machines *machines,
+                           const struct machine_entry *entry, struct error *err)
+{
+    json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
+    json_auto_t *copies = json_array();
+    const json_t *disk;
+    char path[PATH_MAX];
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const char *name = json_string_value(json_object_get(disk, "path"));
+        if (facts_pool_has_copies(facts_find_pool(machines->facts, name)) &&
+            facts_resolve(machines->facts, name, path, NULL) == 0)
+            json_array_append_new(copies, json_string(path));
+    }
+    json_t *task =
+        json_pack("{s:O, s:I}", "given_up", copies, "epoch", (json_int_t)entry->owner.epoch);
+    return preparation_remove(worker, machines, entry->uuid, task, err);
+}
+
+void leftovers_poll(struct preparation *worker, struct agent_driver *driver,
+                    const struct machine_entry *entry, enum local_process process)
+{
+    struct error err = {0};
+    if (worker->pid && preparation_poll(worker) == -EIO) {
+        log_warning("a copy that was given up stays: %s", worker->text);
+        worker->done = true;
+    }
+    if (worker->pid)
+        return;
+    if (!entry || process != LOCAL_NONE ||
+        !own_disks_may_be_left_on(&driver->view, entry, driver->host)) {
+        worker->done = false;
+        return;
+    }
+    if (worker->done)
+        return;
+    driver->busy = true;
+    if (leftovers_confirm_record(driver, entry) &&
+        leftovers_start(worker, &driver->local, entry, &err)) {
+        log_warning("machine %s: a copy that was given up stays: %s", entry->uuid, err.message);
+        worker->done = true;
+    }
+}

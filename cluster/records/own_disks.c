@@ -1,0 +1,74 @@
+#include "cluster/records/own_disks.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/records/facts.h"
+#include "cluster/records/pending_cleanup.h"
+
+bool own_disks_exist(const json_t *facts, const char *description)
+{
+    json_auto_t *local = facts_pool_names(facts, true);
+    json_auto_t *machine =
+        description && json_array_size(local) ? json_loads(description, 0, NULL) : NULL;
+    const json_t *disk;
+    bool found = false;
+    size_t i;
+    json_array_foreach(json_object_get(machine, "disks"), i, disk)
+    {
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        found |= json_is_false(json_object_get(facts_find_pool(facts, path), "shared"));
+    }
+    return found;
+}
+
+const char *own_disks_holder(const struct owner_record *owner)
+{
+    return owner->holder.host[0] ? owner->holder.host : owner_last_host(owner);
+}
+
+void own_disks_set_holder(struct owner_record *owner, const struct host_entry *host)
+{
+    owner->holder = (struct disk_holder){0};
+    if (!host)
+        return;
+    memcpy(owner->holder.host, host->name, sizeof(owner->holder.host));
+    memcpy(owner->holder.identity, host->status.identity, sizeof(owner->holder.identity));
+}
+
+bool own_disks_holder_is_replaced(const struct record_view *view, const struct owner_record *owner)
+{
+    const struct host_entry *host = record_view_host(view, owner->holder.host);
+    return host && host->status.mod && strcmp(host->status.identity, owner->holder.identity) != 0;
+}
+
+bool own_disks_are_on(const struct record_view *view, const struct machine_entry *entry,
+                      const struct host_entry *host)
+{
+    const struct owner_record *owner = &entry->owner;
+    if (!owner->mod || !entry->machine.mod || !owner->ran ||
+        strcmp(own_disks_holder(owner), host->name) != 0)
+        return false;
+    if (own_disks_holder_is_replaced(view, owner)) // it may not even have the pool now
+        return true;
+    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    return own_disks_exist(facts, entry->machine.description);
+}
+
+bool own_disks_may_be_left_on(const struct record_view *view, const struct machine_entry *entry,
+                              const char *host)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct migration_record *migration = &owner->migration;
+    // A record from a backup doesn't know the last migrations.
+    if (!owner->copied || !owner->holder.host[0] || owner->restored || !entry->machine.mod ||
+        entry->tombstone.mod || strcmp(owner->holder.host, host) == 0 ||
+        strcmp(owner->host, host) == 0 ||
+        (migration->stage != MIGRATION_NONE && migration->stage != MIGRATION_ABORTED))
+        return false;
+    const struct host_entry *holder = record_view_host(view, owner->holder.host);
+    return holder && holder->status.mod && !holder->status.fenced &&
+           !own_disks_holder_is_replaced(view, owner) &&
+           (strcmp(migration->target, host) == 0 ||
+            cleanup_hosts_has(&owner->pending_cleanup, host, UINT64_MAX));
+}

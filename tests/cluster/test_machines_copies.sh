@@ -1,0 +1,97 @@
+#!/bin/sh
+# Only one copy of a disk in a local pool ever counts, wherever a migration is cut, and whichever host an operator names.
+# needs: kvm
+. "$(dirname "$0")/lib.sh"
+failure_points=yes
+. "$(dirname "$0")/hosts.sh"
+
+for i in 1 2 3; do
+    mkdir "$work/near$i"
+    facts "$i" --host-pool "near=$work/near$i,local"
+done
+# Only h1 votes, so that both others can fail.
+hosts_start 1 && network_add 2 && network_add 3 || exit 1
+join() { host_boot "$1" --role "$2" --join "$(on 1 cluster token --quiet)@$(member_address 1)"; }
+members=3
+join 2 client
+join 3 member
+if ! wait_until hosts_alive 3; then
+    echo "not ok - three hosts form a cluster"
+    show_logs
+    exit 1
+fi
+
+runs_on() { machine_is web running && [ "$(machine_field web host)" = "$1" ]; }
+why() { machine_field web reason | grep -q "$1"; }
+warns() { on 1 cluster status --format json | jq -r '.warnings[]' | grep -q "$1"; }
+declare_dead() { wait_until on 1 cluster declare-dead "$1" --yes >/dev/null 2>&1; }
+has_no_copy() { [ ! -e "$work/near$1/web.img" ] && [ ! -e "$work/near$1/web.img.epoch" ]; }
+# Stops the ferryd of the source there. Both copies are complete by then.
+migrate_until() { # POINT FROM TO
+    echo "$1:stop" >"$work/point$2"
+    on 1 vm migrate web --to "h$3" >/dev/null && wait_until test ! -e "$work/point$2"
+}
+# The operator names a host, which must not start the machine. Then the machine is stopped.
+is_refused_on() { # HOST
+    on 1 vm set web --host "$1" >/dev/null && wait_until why "a migration has given up this copy"
+    refused=$?
+    on 1 vm stop web --wait >/dev/null 2>&1
+    on 1 vm set web --any-host >/dev/null
+    on 1 vm start web >/dev/null
+    return "$refused"
+}
+
+on 1 vm create web --wait --kernel "$guest" --append test=idle --memory 64M --host h2 \
+    --disk near:web.img,size=4M >"$work/output" 2>&1
+on 1 vm set web --any-host >/dev/null
+
+report "a migration comes up to its switch" migrate_until arbiter-before-done 2 3
+power_off 2
+check "the source is lost, and the status warns of its disks" warns "'h2' is dead, and has the only disks of 'web'"
+declare_dead h2
+report "the target doesn't use the copy that was given up" is_refused_on h3
+report "but keeps it, since there may be no other" test -e "$work/near3/web.img"
+host_boot 2
+check "the machine runs when its own host is back" runs_on h2
+check "and then that copy is removed" has_no_copy 3
+
+report "another migration switches" migrate_until arbiter-after-done 2 3
+power_off 2
+check "and the machine runs on the target, though the source is lost" runs_on h3
+power_off 3
+declare_dead h3
+host_boot 2
+report "the source's copy doesn't count when the target is lost, too" is_refused_on h2
+host_boot 3
+check "the machine runs when the target is back" runs_on h3
+check "and the source removes its copy" has_no_copy 2
+
+power_off 3
+mv "$work/near3" "$work/backup"
+rm -rf "$work/data3"
+mkdir "$work/near3"
+join 3 member
+check "the status warns of a host that was installed anew" warns "'h3' was installed anew, and had the only disks of 'web'"
+check "the machine doesn't start with an empty disk" why "web.img' can't be opened"
+cp "$work/backup"/* "$work/near2"
+on 1 vm stop web --wait >/dev/null 2>&1
+on 1 vm set web --host h2 >/dev/null
+on 1 vm start web >/dev/null
+check "an operator starts it from a backup, on another host" runs_on h2
+is_quiet() { ! warns "only disks"; }
+check "which ends the warning" is_quiet
+
+# The firmware changes its variables while it runs. But until the switch, the machine is paused.
+if [ -z "$stand_in" ] && [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then
+    on 1 vm delete web --wait >/dev/null
+    on 1 vm create web --wait --force --firmware uefi --firmware-vars near:web.vars --memory 128M --host h2 \
+        --disk near:uefi.img,size=4M >"$work/output" 2>&1
+    on 1 vm set web --any-host >/dev/null
+    migrate_until arbiter-before-done 2 3
+    report "the target has the UEFI variables before the switch" cmp "$work/near2/web.vars" "$work/near3/web.vars"
+    ferryd_continue 2
+fi
+
+report "no machine ran twice" check_traces
+[ "$failed" = 0 ] || { sed 's/^/# /' "$work/output"; on 1 vm ls | sed 's/^/# /'; show_logs; }
+exit 0
