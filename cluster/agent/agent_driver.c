@@ -416,6 +416,8 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
             note_migration_failure(slot, &change->puts[0].value.owner,
                                    "it was cancelled, or the target was lost, before it began");
     }
+    if (change->puts[0].key.kind == RECORD_OWNER && !removes && change->puts[0].value.owner.copied)
+        driver->pools.is_stale = true; // placement counts a copy only while it is under way
     if (removes)
         local_forget(&driver->local, slot->uuid);
     return true;

@@ -77,13 +77,14 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
         return;
     }
     if (!json_array_size(json_object_get(facts, "pools")) ||
-        (pools->started_at && now - pools->started_at < INTERVAL_NS))
+        (pools->started_at && !pools->is_stale && now - pools->started_at < INTERVAL_NS))
         return;
     json_t *named =
         json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
     char *text = json_dumps(named, JSON_COMPACT);
     json_decref(named);
     pools->started_at = now;
+    pools->is_stale = false;
     const struct local_start start = {.uuid = "", .description = text};
     if (text && local_start_helper(machines, &start, "space", &pools->pid, &pools->output,
                                    &pools->errors, &err))

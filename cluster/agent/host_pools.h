@@ -9,6 +9,7 @@ struct host_pools {
     pid_t pid; // 0: it doesn't run
     int output, errors;
     uint64_t started_at; // CLOCK_BOOTTIME
+    bool is_stale;       // much has been written since, so it runs again at once
     const char *host;    // this host's name
     json_t *space;       // what it has reported, by the pool's name; NULL: nothing yet
 };

@@ -148,8 +148,11 @@ static void placer_list_copies(struct placement_machine *machine,
         sizes = end;
         if (!json_is_false(json_object_get(pool, "shared")))
             continue;
+        // A read-only overlay has no epoch file, so its old copies couldn't be replaced.
+        bool is_fixed =
+            json_object_get(disk, "base") && json_is_true(json_object_get(disk, "read_only"));
         struct placement_space *copy =
-            facts_pool_has_copies(pool) && !json_object_get(disk, "base")
+            facts_pool_has_copies(pool) && !is_fixed
                 ? add_copy(machine, copies, json_string_value(json_object_get(pool, "name")))
                 : NULL;
         if (!copy) {

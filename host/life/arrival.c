@@ -303,27 +303,65 @@ static int create_named(const char *path, uint64_t size, struct error *err)
     return r ? error_set_errno(err, -r, "making the disk '%s'", path) : fd;
 }
 
-// Creates the disk in a directory that is a pool, or in one of a machine from an image. Returns its
-// descriptor, or -errno with a message.
-static int create_in_pool(const struct machine_lease_params *lease, const struct disk_config *disk,
-                          uint64_t size, struct error *err)
+// Frees the disk's path in a pool, or in the directory of a machine from an image.
+static int arrival_clear_place(const struct machine_lease_params *lease,
+                               const struct disk_config *disk, struct error *err)
 {
-    const char *path = disk->path, *file = strrchr(path, '/') + 1;
-    struct pool pool = {.type = &pool_type_dir};
-    snprintf(pool.path, sizeof(pool.path), "%.*s", (int)(file - path - 1), path);
-    int r = pool_volume_is_generated(strrchr(pool.path, '/') + 1)
+    char directory[PATH_MAX];
+    const char *path = disk->path;
+    snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
+    int r = pool_volume_is_generated(strrchr(directory, '/') + 1)
                 ? pool_make_directory_of(path, &lease->uuid, err)
                 : 0;
-    if (!r && !disk->read_only)
-        r = remove_outdated(lease, path, err);
-    if (!r && !disk->read_only)
-        r = create_incomplete(&lease->uuid, path, err);
-    if (!r && !pool_volume_is_generated(file))
+    if (r)
+        return r;
+    if (disk->read_only)
+        return pool_is_seed(path, &lease->uuid) ? volumes_remove_copy(path, err) : 0;
+    r = remove_outdated(lease, path, err);
+    return r ? r : create_incomplete(&lease->uuid, path, err);
+}
+
+// Creates a disk that gets all of its contents. Returns its descriptor, or -errno with a message.
+static int create_in_pool(const struct machine_lease_params *lease, const char *path, uint64_t size,
+                          struct error *err)
+{
+    const char *file = strrchr(path, '/') + 1;
+    struct pool pool = {.type = &pool_type_dir};
+    if (!pool_volume_is_generated(file))
         return create_named(path, size, err);
-    if (!r)
-        r = pool.type->create(&pool, file, size, &lease->uuid, err);
+    snprintf(pool.path, sizeof(pool.path), "%.*s", (int)(file - path - 1), path);
+    int r = pool.type->create(&pool, file, size, &lease->uuid, err);
     int fd = r ? r : path_open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC, 0);
     return r || fd >= 0 ? fd : error_set_errno(err, -fd, "opening the disk '%s'", path);
+}
+
+// Gives the target a disk that needs no base. If its description has one, a map says so.
+static int arrival_create_whole(const struct arrival *arrival, struct migration_target *target,
+                                unsigned index, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(target)->disks[index];
+    uint64_t size = migration_target_disk(target, index)->size;
+    free(disk->base);
+    disk->base = NULL;
+    int fd = create_in_pool(arrival->lease, disk->path, size, err);
+    if (fd < 0)
+        return fd;
+    int r = arrival->based_disks & 1u << index
+                ? block_overlay_create_map(disk->path, fd, size, true, err)
+                : 0;
+    if (r == 0)
+        return migration_target_receive_disk(target, index, fd, -1, false, err);
+    close(fd);
+    return r;
+}
+
+// Whether the disk can be made from its base here too. That needn't be the same file as the
+// source's, because the source compares the contents.
+static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
+{
+    struct stat base;
+    return disk->base && block_map_cluster_size(size) == BLOCK_CHANGES_CLUSTER &&
+           stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
 }
 
 // Opens an old copy, from which the target takes what hasn't changed. Without it, all is sent.
@@ -341,23 +379,26 @@ static bool open_old_disk(const struct disk_config *old, struct block_files *fil
     return false;
 }
 
-static int arrival_create_pool_disk(const struct machine_lease_params *lease,
-                                    struct migration_target *target, unsigned index,
-                                    struct error *err)
+static int arrival_create_pool_disk(const struct arrival *arrival, struct migration_target *target,
+                                    unsigned index, struct error *err)
 {
-    const struct disk_config *disk = &migration_target_config(target)->disks[index];
+    struct disk_config *disk = &migration_target_config(target)->disks[index], before = *disk;
     uint64_t size = migration_target_disk(target, index)->size;
     if (!size)
         return error_set(
             err, ENOTSUP,
             "disk '%s' can't be copied: the machine was started by an older version of "
-            "ferry, or the disk has a base or large sectors (`ferry vm restart` "
-            "helps in the first case)",
+            "ferry, or the disk has large sectors (`ferry vm restart` helps in the "
+            "first case)",
             disk->path);
+    if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
+        before.base = NULL;
     struct block_files old;
-    bool has_old = open_old_disk(disk, &old); // it gets removed
-    int fd = create_in_pool(lease, disk, size, err);
-    int r = fd < 0 ? fd : migration_target_receive_disk(target, index, fd, -1, false, err);
+    bool has_old = open_old_disk(&before, &old); // it gets removed
+    int r = arrival_clear_place(arrival->lease, disk, err);
+    if (!r)
+        r = arrival_has_base(disk, size) ? arrival_create_disk(target, index, err)
+                                         : arrival_create_whole(arrival, target, index, err);
     if (!r && has_old)
         migration_target_use_old_disk(target, index, &old);
     else if (has_old)
@@ -418,7 +459,7 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
         if (!arrival->lease && disk->base)
             r = use_image(runtime_dir, config->name, disk->base, err);
         if (!r)
-            r = arrival->lease ? arrival_create_pool_disk(arrival->lease, target, i, err)
+            r = arrival->lease ? arrival_create_pool_disk(arrival, target, i, err)
                                : arrival_create_disk(target, i, err);
         created |= r ? 0 : 1u << i;
         const struct disk_config *old_disk = uses_old ? find_old_disk(&old, disk->number) : NULL;

@@ -21,6 +21,7 @@ struct arrival {
     unsigned marked_disks; // out: those that the source has open and that are at the same path here
     // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
     const struct machine_lease_params *lease;
+    unsigned based_disks;  // in a cluster: those whose description has a base
     unsigned replacements; // out: those of them that replace an old copy when the machine runs here
 };
 

@@ -73,9 +73,9 @@ static bool cluster_machine_is_in(const json_t *names, const char *name)
     return false;
 }
 
-// Collects the names of all shared pools that are directories, which disks from images need. Fails
-// if `wanted` is another pool (NULL: none is wanted).
-static json_t *list_pools(const json_t *hosts, const char *wanted, struct error *err)
+// Collects the names of the shared or the local pools that are directories, which disks from images
+// need. Fails if `wanted` is another pool (NULL: none is wanted).
+static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, struct error *err)
 {
     json_t *names = json_array();
     const json_t *host, *pool;
@@ -91,7 +91,7 @@ static json_t *list_pools(const json_t *hosts, const char *wanted, struct error 
                           "--pool: '%s' has the type '%s', but the disk of a machine from an image "
                           "needs a directory (other disks can be there: --disk %s:20G)",
                           name, type, name);
-            if (name && !type && json_is_true(json_object_get(pool, "shared")) &&
+            if (name && !type && json_is_true(json_object_get(pool, "shared")) == shared &&
                 !cluster_machine_is_in(names, name))
                 json_array_append_new(names, json_string(name));
         }
@@ -99,13 +99,18 @@ static json_t *list_pools(const json_t *hosts, const char *wanted, struct error 
     return names;
 }
 
-// Finds the only shared pool of the cluster, or checks the one that is wanted. `name` has
-// NAME_LIMIT + 1 bytes.
+// Finds the only shared pool of the cluster, or else its only local one, or checks the one that is
+// wanted. `name` has NAME_LIMIT + 1 bytes.
 static int find_pool(const struct cluster_machine *machine, char *name, struct error *err)
 {
     const char *wanted = machine->pool;
     err->code = 0;
-    json_t *names = list_pools(machine->hosts, wanted, err);
+    json_t *names = list_pools(machine->hosts, true, wanted, err);
+    bool shared = json_array_size(names);
+    if (!shared) {
+        json_decref(names);
+        names = list_pools(machine->hosts, false, wanted, err);
+    }
     size_t count = json_array_size(names);
     if (wanted)
         snprintf(name, NAME_LIMIT + 1, "%s", wanted);
@@ -113,13 +118,13 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
         snprintf(name, NAME_LIMIT + 1, "%s", json_string_value(json_array_get(names, 0)));
     else if (count)
         error_set(err, EINVAL,
-                  "the cluster has %zu shared pools: say with --pool which one gets the disk "
+                  "the cluster has %zu %s pools: say with --pool which one gets the disk "
                   "(`ferry cluster hosts` lists them)",
-                  count);
+                  count, shared ? "shared" : "local");
     else
         error_set(err, EINVAL,
-                  "no host has a shared pool for the disk: start ferryd with --host-pool "
-                  "NAME=/DIRECTORY, or say --pool /DIRECTORY, which all hosts must have");
+                  "no host has a pool for the disk: start ferryd with --host-pool "
+                  "NAME=/DIRECTORY[,local], or say --pool /DIRECTORY, which all hosts must have");
     json_decref(names);
     return -err->code;
 }

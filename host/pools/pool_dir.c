@@ -157,6 +157,16 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
     return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;
 }
 
+bool pool_is_seed(const char *path, const struct uuid *uuid)
+{
+    char mark[PATH_MAX], text[UUID_TEXT_SIZE];
+    const char *file = strrchr(path, '/');
+    return file && strcmp(file, "/seed.iso") == 0 &&
+           snprintf(mark, sizeof(mark), "%.*s/" POOL_DIRECTORY_MARK "%s", (int)(file - path), path,
+                    uuid_format(uuid, text)) < (int)sizeof(mark) &&
+           access(mark, F_OK) == 0;
+}
+
 const struct pool_type pool_type_dir = {
     .name = "dir",
     .syntax = "dir:/DIRECTORY",

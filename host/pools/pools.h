@@ -80,6 +80,8 @@ int pool_activate(const char *path, struct error *err);
 // machine's: POOL_DIRECTORY_MARK and its UUID are the name of a file in it. So the deletion of the
 // machine removes no other directory. Does nothing if it exists.
 int pool_make_directory_of(const char *path, const struct uuid *machine, struct error *err);
+// Whether the file is the seed in a directory that was made for this machine.
+bool pool_is_seed(const char *path, const struct uuid *uuid);
 #define POOL_DIRECTORY_MARK "machine-"
 // Whether ferry has chosen this name for a new volume: NAME-1f2e3d4c, with a random number.
 bool pool_volume_is_generated(const char *volume);

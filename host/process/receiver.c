@@ -10,6 +10,7 @@
 #include "base/options.h"
 #include "base/text/hex.h"
 #include "base/tls/tls_signer.h"
+#include "host/pools/pools.h"
 #include "host/process/machine_launch.h"
 #include "host/process/machine_process.h"
 
@@ -60,14 +61,19 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
 }
 
 // The cluster says which disks only the source has. Read-only ones may be here already: then their
-// contents are compared.
+// contents are compared. The seed in a machine's own directory is replaced, because it may be
+// incomplete.
 static struct arrival plan_pool_arrival(const struct start_request *request)
 {
     const struct machine_config *devices = &request->grants->devices;
     struct arrival arrival = {.new_disks = request->lease->new_disks, .lease = request->lease};
-    for (unsigned i = 0; i < devices->disk_count; i++)
-        if (devices->disks[i].read_only && access(devices->disks[i].path, F_OK) == 0)
+    for (unsigned i = 0; i < devices->disk_count; i++) {
+        const struct disk_config *disk = &devices->disks[i];
+        if (disk->read_only && access(disk->path, F_OK) == 0 &&
+            !pool_is_seed(disk->path, &request->lease->uuid))
             arrival.new_disks &= ~(1u << i);
+        arrival.based_disks |= disk->base ? 1u << i : 0;
+    }
     return arrival;
 }
 
