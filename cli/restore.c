@@ -82,6 +82,11 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
                    : snapshots_restore(command, &o.granted.common, arguments[0], arguments[1],
                                        o.yes);
     }
+    if (arguments[1] && access(arguments[0], F_OK) != 0 &&
+        snapshots_refuse_cluster(command, &o.granted.common, arguments[0], &err)) {
+        grants_free(&o.granted.grants);
+        return command_fail(command, &err);
+    }
     const char *name = o.name ? o.name : arguments[1];
     if (name && !(o.lease.epoch ? name_is_valid : name_is_free)(name)) {
         fprintf(stderr, "ferry: restore: '%s' is not a name for a machine\n", name);

@@ -55,7 +55,9 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         return status;
     int r = machine_access_find(command, &o.common, arguments[0], &err);
     struct guest_freeze freeze = {.common = &o.common, .machine = arguments[0], .choice = o.freeze};
-    if (r == 0 && !o.common.in_cluster && snapshot_name_is_valid(arguments[1]))
+    if (r == 0 && o.common.in_cluster && (snapshot_name_is_valid(arguments[1]) || o.disks_only))
+        r = snapshots_refuse_cluster(command, &o.common, arguments[0], &err);
+    if (r == 0 && snapshot_name_is_valid(arguments[1]))
         return snapshots_take(command, &freeze, arguments[1], o.disks_only);
     if (r == 0 && o.disks_only)
         return options_usage_error(command,
@@ -114,7 +116,7 @@ const struct subcommand command_snapshot = {
         "but not the disks:\n"
         "copy them while the machine is paused, or `ferry restore` refuses them once they "
         "have changed.\n"
-        "Machines of a cluster are always saved to a file. If the machine is on another "
+        "Machines of a cluster can only be saved to a file. If the machine is on another "
         "host, that host needs\n"
         "as much free space in /var/tmp (or TMPDIR of ferryd) as the machine uses memory.",
     .options = options,

@@ -19,6 +19,21 @@
 #include "host/make/snapshot_export.h"
 #include "host/process/machine_launch.h"
 
+int snapshots_refuse_cluster(const struct subcommand *command, struct common_options *common,
+                             const char *machine, struct error *err)
+{
+    struct error ignored = {0}; // the command reports an unknown name itself
+    if (!common->in_cluster && name_is_valid(machine) &&
+        !saved_machine_exists(common->runtime_dir, machine))
+        machine_access_find(command, common, machine, &ignored);
+    if (!common->in_cluster)
+        return 0;
+    return error_set(err, ENOTSUP,
+                     "machines of a cluster have no named snapshots. `ferry vm snapshot %s ./FILE` "
+                     "saves the memory without the disks, and `ferry vm restore` loads that",
+                     machine);
+}
+
 // ---- ferry snapshot MACHINE SNAPSHOT ----
 
 // Returns the description of the running machine, which devices may have joined since its start; or
@@ -251,6 +266,8 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
+    if (snapshots_refuse_cluster(command, values, arguments[0], err))
+        return -err->code;
     json_t *list = snapshot_list(common->runtime_dir, arguments[0], err);
     if (!list)
         return -err->code;
@@ -277,6 +294,8 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
+    if (snapshots_refuse_cluster(command, values, arguments[0], err))
+        return -err->code;
     int status = STATUS_OK;
     for (char **name = arguments + 1; *name; name++) {
         *err = (struct error){0};
@@ -300,6 +319,8 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
+    if (snapshots_refuse_cluster(command, values, arguments[0], err))
+        return -err->code;
     int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], err);
     if (r)
         return r;

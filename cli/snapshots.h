@@ -7,6 +7,9 @@
 // Finds `ferry snapshot ls`, `rm`, `export` and `import`. Returns NULL for other words, which may
 // be names of machines.
 const struct subcommand *snapshots_command(const char *word);
+// Fails if the name is that of a machine of the cluster, and of none of this host.
+int snapshots_refuse_cluster(const struct subcommand *command, struct common_options *common,
+                             const char *machine, struct error *err);
 // Makes a snapshot of the machine of `freeze`, on this host. Returns the command's exit status.
 int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
                    bool disks_only);
