@@ -85,6 +85,8 @@ enum { OPTIONAL = true };
         {"epoch", API_INTEGER, "of its owner record", .optional = (brief)},                        \
         {"reason", API_STRING, "why it is in this state, or \"\"", .optional = (brief)},           \
         {"waits", API_STRING, "what it waits for, or \"\"", .optional = (brief)},                  \
+        {"leaves", API_STRING,                                                                     \
+         "the host that its disks are to leave while it doesn't run, or \"\"", OPTIONAL},          \
     {                                                                                              \
         "stuck", API_BOOLEAN, "an operator has to do something about it", .optional = (brief)      \
     }

@@ -191,9 +191,10 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/machines/{name}/migrate", .operation = true,
      .summary = "Migrates a machine. `wrong-state` if it doesn't run, migrates already, or can't "
                 "go there. Its own host as target withdraws a request.",
-     PARAMS(
-         MACHINE, REVISION,
-         {"to", API_STRING, "the target (the best host)", OPTIONAL, .min = 1, .max = NAME_LIMIT}),
+     PARAMS(MACHINE, REVISION,
+            {"to", API_STRING, "the target (the best host)", OPTIONAL, .min = 1, .max = NAME_LIMIT},
+            {"offline", API_BOOLEAN,
+             "the machine is stopped: copy the disks that only one host has", OPTIONAL}),
      RESULT({"to", API_STRING, "the target", OPTIONAL}, OPERATION)},
     {"vm.cancel_migration", CHANGE(api_vm_cancel_migration, api_read_machine), API_OPERATOR,
      .verb = "POST", .path = "/v1/machines/{name}/cancel-migration",

@@ -40,7 +40,7 @@ static int open_stream(struct api_call *call, const char *host, json_t *question
 int reach_machine(struct api_call *call, const struct machine_entry *entry, json_t *question)
 {
     const struct owner_record *owner = &entry->owner;
-    if (owner->stage != OWNER_STARTED) {
+    if (owner->stage != OWNER_STARTED || owner->offline) {
         json_decref(question);
         return error_set(&call->err, EBUSY, "'%s' is on no host (`ferry vm explain %s`)",
                          entry->machine.name, entry->machine.name);

@@ -35,7 +35,7 @@ struct migrate_options {
     const char *to; // as the user has written it; NULL: not given
     int disks;      // enum migrate_disks
     const char *token, *tls_certificate, *tls_key, *tls_ca, *tls_name;
-    bool detach, status, offline;
+    bool detach, status;
 };
 
 enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
@@ -81,8 +81,10 @@ static const struct option_spec options[] = {
            "the CA that must have signed the target's certificate"),
     OPTION("tls-name", OPTION_TEXT, tls_name, "NAME",
            "the host name that the target's certificate must have (any)"),
-    OPTION("offline", OPTION_FLAG, offline, NULL,
-           "migrate a stopped machine, which is stopped on the other host, too"),
+    {.name = "offline",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct vm_options, offline),
+     .help = "migrate a stopped machine, which is stopped on the other host, too"},
     OPTION("detach", OPTION_FLAG, detach, NULL, "return at once; --status shows the progress"),
     {.name = "cancel",
      .kind = OPTION_FLAG,
@@ -233,7 +235,7 @@ static int migrate_start_machine(struct control_client *client, const char *name
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, &status, err);
-    if (!o->offline)
+    if (!o->vm.offline)
         warn_of_networks(name, status);
     json_decref(status);
     json_decref(params);
@@ -285,7 +287,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     char directory[PATH_MAX];
     int r = saved_machine_path(o->vm.common.runtime_dir, name, NULL, directory, err);
     if (!r)
-        r = ssh_target_open(target, o->to, login_export(directory), o->offline, err);
+        r = ssh_target_open(target, o->to, login_export(directory), o->vm.offline, err);
     if (r)
         return r;
     snprintf(way->to, sizeof(way->to), "%s", target->address);
@@ -309,7 +311,7 @@ static int migrate_finish(struct control_client *client, const char *name, int p
     int r = migrate_watch(client, &end, err);
     if (r < 0)
         return error_prefix(err, "the machine ended during its migration");
-    if (has_phase(end, "completed") || (o->offline && !has_phase(end, "in-doubt")))
+    if (has_phase(end, "completed") || (o->vm.offline && !has_phase(end, "in-doubt")))
         await_process(pid_fd);
     int status = print_end(name, end, o->vm.common.format);
     json_decref(end);
@@ -367,7 +369,7 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                                 err);
     if (r == 0)
         r = migrate_start_machine(*client, name, &way, o, err);
-    if (r && o->offline && *client) {
+    if (r && o->vm.offline && *client) {
         struct error ignored = {0};
         control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);
         await_process(pid_fd);
@@ -376,7 +378,7 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         r = migrate_finish(*client, name, pid_fd, o, err);
     else if (r == 0 && by_ssh)
         r = migrate_await_connection(*client, err);
-    if (r == 0 && o->offline && !o->detach)
+    if (r == 0 && o->vm.offline && !o->detach)
         ssh_target_await_end(&target);
     if (pid_fd >= 0)
         close(pid_fd);
@@ -427,12 +429,12 @@ static int migrate_open(const struct runtime_dir *dir, const char *name,
 {
     const char *runtime_dir = o->vm.common.runtime_dir;
     bool runs = name_is_valid(name) && runtime_dir_is_alive(dir, name) == 1;
-    if (o->offline && runs)
+    if (o->vm.offline && runs)
         return error_set(err, EBUSY,
                          "'%s' is running: migrate it without --offline, or stop it first (ferry "
                          "stop %s)",
                          name, name);
-    if (o->offline)
+    if (o->vm.offline)
         return saved_migration_check(runtime_dir, name, err);
     if (!runs && !o->vm.cancel && saved_machine_exists(runtime_dir, name) &&
         saved_migration_check(runtime_dir, name, NULL) == 0)
@@ -489,7 +491,7 @@ static int migrate(const struct subcommand *command, int argc, char **argv)
     o.to = arguments[1];
     if (o.to && (o.vm.cancel || o.status))
         return options_usage_error(command, "--cancel and --status take only the NAME");
-    if (o.offline && (!o.to || !ssh_target_is_meant(o.to)))
+    if (o.vm.offline && (o.to ? !ssh_target_is_meant(o.to) : o.vm.cancel || o.status))
         return options_usage_error(command, "--offline needs a HOST that SSH reaches");
     if (o.throttle > THROTTLE_MOST)
         return options_usage_error(command, "--throttle: a guest can be slowed by up to %d percent",

@@ -499,13 +499,15 @@ int api_cluster_token(struct api_call *call)
 }
 
 // What the machines of a host have to copy when they leave it.
-static uint64_t sum_own_disks(const struct record_view *view, const struct host_entry *host)
+static uint64_t sum_own_disks(const struct record_view *view, const struct host_entry *host,
+                              bool with_stopped)
 {
     json_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     uint64_t mib = 0;
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
-        if (entry->owner.stage != OWNER_STARTED || strcmp(entry->owner.host, host->name) != 0)
+        if ((entry->owner.stage != OWNER_STARTED && !with_stopped) ||
+            strcmp(own_disks_holder(&entry->owner), host->name) != 0)
             continue;
         char *sizes = (char *)(uintptr_t)entry->owner.usage.disks;
         for (uint32_t disks = facts_list_local(facts, entry->machine.description); disks;
@@ -540,7 +542,8 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     new->stop_incarnation = stopping;
     json_decref(call->result);
     call->result =
-        draining ? json_pack("{s:I}", "disk_bytes", (json_int_t)sum_own_disks(&call->view, host))
+        draining ? json_pack("{s:I}", "disk_bytes",
+                             (json_int_t)sum_own_disks(&call->view, host, !new->drain_incarnation))
                  : NULL;
     return 0;
 }
@@ -601,8 +604,8 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
     if (!host->status.declared_dead)
         api_cluster_name_held(&call->view, host, false, names);
     return names[0] ? error_set(&call->err, EBUSY,
-                                "host '%s' has the only disks of %s: start and migrate these "
-                                "machines, or delete them (if the host is lost for good: `ferry "
+                                "host '%s' has the only disks of %s: drain it while it runs, or "
+                                "delete these machines (if the host is lost for good: `ferry "
                                 "cluster declare-dead %s`)",
                                 host->name, names, host->name)
                     : 0;

@@ -60,7 +60,7 @@ int api_vm_forward(struct api_call *call)
 int api_vm_cpu(struct api_call *call)
 {
     const struct machine_entry *entry = find_running(call);
-    bool runs = entry && entry->owner.stage == OWNER_STARTED;
+    bool runs = entry && entry->owner.stage == OWNER_STARTED && !entry->owner.offline;
     int r = entry ? 0 : -call->err.code;
     if (runs)
         r = call_machine(call, "cpu",
@@ -263,7 +263,7 @@ int api_vm_stats(struct api_call *call)
     if (!entry)
         return -call->err.code;
     const char *host = entry->owner.host;
-    if (entry->owner.stage != OWNER_STARTED)
+    if (entry->owner.stage != OWNER_STARTED || entry->owner.offline)
         return reach_machine(call, entry, json_object()); // says that it is on no host
     if (strcmp(host, call->api->host) != 0)
         return reach_host(call, host, "vm.stats",

@@ -237,6 +237,9 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
     if (!entry)
         return -call->err.code;
     const struct machine_record *machine = &entry->machine;
+    if (entry->owner.offline)
+        return error_set(&call->err, EBUSY, "'%s' is migrating offline: change it afterwards",
+                         machine->name);
     json_auto_t *now = change_members(machine->description, json_object_get(call->params, "now"));
     json_auto_t *next = change_members(machine->next ? machine->next : machine->description,
                                        json_object_get(call->params, "next"));

@@ -9,6 +9,7 @@
 #include "base/json_fields.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/own_disks.h"
 #include "host/pools/pools.h"
 
 enum { LIST_LIMIT = 1000 }; // of one answer, which is a line
@@ -67,12 +68,12 @@ const char *api_machine_state(const struct record_view *view, const struct machi
     const struct state_record *state = &entry->state;
     if (entry->tombstone.mod)
         return "deleting";
-    if (record_view_owner_is_over(view, owner))
+    if (record_view_owner_is_over(view, owner) && !owner->offline)
         return "lost";
-    if (owner->stage == OWNER_NONE && entry->machine.desired == DESIRED_RUNNING)
+    if (!owner_is_for_guest(owner) && entry->machine.desired == DESIRED_RUNNING)
         return "pending";
     // It has no owner, so the last state that a lost host has reported is outdated.
-    if (owner->stage == OWNER_NONE)
+    if (!owner_is_for_guest(owner))
         return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
     return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
 }
@@ -92,7 +93,7 @@ static json_t *machine_brief_json(struct waits *waits, const struct machine_entr
     const char *now = api_machine_state(waits->view, entry);
     waits_text(waits, entry, text);
     const char *const texts[][2] = {{"tenant", machine->tenant},
-                                    {"host", entry->owner.host},
+                                    {"host", entry->owner.offline ? "" : entry->owner.host},
                                     {"reason", machine_reason(entry, now)},
                                     {"waits", text}};
     json_t *object = json_from_fields((struct json_field[]){
@@ -118,13 +119,15 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct owner_record *owner = &entry->owner;
     const struct state_record *state = &entry->state;
     const char *now = api_machine_state(waits->view, entry);
+    const char *host = owner->offline ? "" : owner->host;
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
         {"tenant", json_string(machine->tenant)},
         {"uuid", json_string(entry->uuid)},
         {"desired", json_string(desired_state_name(machine->desired))},
         {"state", json_string(now)},
-        {"host", json_string(owner->host)},
+        {"host", json_string(host)},
+        {"leaves", json_string(host[0] ? "" : own_disks_occupied_host(waits->view, entry))},
         {"incarnation", json_integer(owner->incarnation)},
         {"epoch", json_integer(owner->epoch)},
         {"cpus", json_integer(machine->cpus)},
@@ -219,7 +222,8 @@ static bool is_in_page(const struct api_call *call, const struct page *page,
     if (page->state &&
         strcmp(deleted ? "deleted" : api_machine_state(&call->view, entry), page->state) != 0)
         return false;
-    return !page->host || (!deleted && strcmp(entry->owner.host, page->host) == 0);
+    return !page->host ||
+           (!deleted && strcmp(own_disks_occupied_host(&call->view, entry), page->host) == 0);
 }
 
 // Sets page->last if there are more machines.
@@ -318,7 +322,7 @@ int api_vm_show(struct api_call *call)
     // Its logs stay where it ran last.
     const struct owner_record *owner = &entry->owner;
     const char *place = owner->host[0] ? owner->host : owner->home;
-    if (!owner->host[0] && place[0])
+    if (!owner_is_for_guest(owner) && place[0])
         json_object_set_new(call->result, "last_host", json_string(place));
     const struct host_entry *host = record_view_host(&call->view, place);
     if (host && host->host.mod)
@@ -455,6 +459,9 @@ int api_vm_restore(struct api_call *call, struct change *change)
         return error_set(&call->err, EINVAL,
                          "'%.60s': hosts find the snapshot by an absolute path, or as POOL:FILE",
                          file);
+    if (entry->owner.offline)
+        return error_set(&call->err, EBUSY, "'%s' is migrating offline: restore it afterwards",
+                         entry->machine.name);
     if (entry->tombstone.mod || entry->owner.stage != OWNER_NONE)
         return error_set(&call->err, EBUSY,
                          "'%s' isn't stopped: `ferry vm stop %s --wait` does that",
@@ -488,9 +495,6 @@ static int refuse_migration(struct api_call *call, const struct machine_entry *e
     if (target->status.fenced || target->host.draining)
         return error_set(&call->err, EBUSY, "host '%s' is %s", to,
                          target->status.fenced ? "dead" : "drained");
-    if (entry->tombstone.mod || machine->desired != DESIRED_RUNNING ||
-        owner->stage != OWNER_STARTED)
-        return error_set(&call->err, EBUSY, "'%s' doesn't run", machine->name);
     if (machine->host[0] && strcmp(machine->host, to) != 0)
         return error_set(&call->err, EINVAL,
                          "'%s' may run on '%s' only (`ferry vm set %s --any-host` changes that)",
@@ -501,11 +505,60 @@ static int refuse_migration(struct api_call *call, const struct machine_entry *e
     return 0;
 }
 
+// Only a machine that runs migrates live, and only one that is stopped migrates offline.
+static int api_vm_refuse_state(struct api_call *call, const struct machine_entry *entry,
+                               bool offline)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name, *from = own_disks_holder(owner);
+    const struct host_entry *holder = record_view_host(&call->view, from);
+    bool wanted = entry->machine.desired == DESIRED_RUNNING;
+    bool has_disks = holder && own_disks_are_on(&call->view, entry, holder);
+    if (entry->tombstone.mod)
+        return error_set(&call->err, EBUSY, "it is being deleted");
+    if (owner->offline)
+        return error_set(&call->err, EBUSY, "'%s' is migrating offline", name);
+    if (!offline && (!wanted || owner->stage != OWNER_STARTED))
+        return error_set(&call->err, EBUSY, "'%s' doesn't run%s", name,
+                         has_disks && !wanted ? " (--offline migrates its disks)" : "");
+    if (!offline)
+        return 0;
+    if (wanted || owner->stage != OWNER_NONE)
+        return error_set(
+            &call->err, EBUSY,
+            "'%s' isn't stopped: migrate it without --offline, or stop it first (`ferry "
+            "vm stop %s --wait`)",
+            name, name);
+    if (!has_disks)
+        return error_set(&call->err, EBUSY,
+                         "'%s' has no disks that only one host has, so it needs no migration",
+                         name);
+    if (holder->status.fenced || owner->restored ||
+        own_disks_holder_is_replaced(&call->view, owner))
+        return error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but %s", from, name,
+                         holder->status.fenced ? "is dead"
+                                               : "only a start of the machine can confirm that");
+    return 0;
+}
+
+// Placement knows the copies of a stopped machine only if that waits for its migration.
+static struct placement *api_vm_place_request(struct api_call *call,
+                                              const struct machine_entry *entry)
+{
+    // The view is the call's own.
+    struct machine_record *mine = (struct machine_record *)(uintptr_t)&entry->machine;
+    const struct machine_record before = *mine;
+    snprintf(mine->migrate_to, sizeof(mine->migrate_to), "?");
+    struct placement *placement = placer_create(&call->view);
+    *mine = before;
+    return placement;
+}
+
 // Sets `chosen` to the target: `to`, if placement allows it, or the best host if `to` is NULL.
 static int choose_target(struct api_call *call, const struct machine_entry *entry, const char *to,
                          char chosen[NAME_LIMIT + 1])
 {
-    struct placement *placement = placer_create(&call->view);
+    struct placement *placement = api_vm_place_request(call, entry);
     struct placement_decision decision = {0};
     struct placement_verdict verdict = {0};
     char summary[RECORD_TEXT_SIZE];
@@ -545,9 +598,13 @@ int api_vm_migrate(struct api_call *call, struct change *change)
     const struct machine_entry *entry = api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    if (to && strcmp(entry->owner.host, to) == 0)
+    bool offline = json_is_true(json_object_get(call->params, "offline"));
+    const char *from = offline ? migration_source_of(&entry->owner) : entry->owner.host;
+    if (to && strcmp(from, to) == 0 && !entry->owner.offline)
         return entry->machine.migrate_to[0] ? fill_stay(entry, change) : 1;
-    int r = to ? refuse_migration(call, entry, to) : 0;
+    int r = api_vm_refuse_state(call, entry, offline);
+    if (!r && to)
+        r = refuse_migration(call, entry, to);
     if (!r)
         r = choose_target(call, entry, to, chosen);
     if (!r && !to)

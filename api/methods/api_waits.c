@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cluster/manager/placer.h"
+#include "cluster/records/own_disks.h"
 
 int waits_init(struct waits *waits, const struct record_view *view)
 {
@@ -53,7 +54,8 @@ static void describe_queued(struct waits *waits, const struct machine_entry *ent
     if (waits->queue.waiting_count > 1 && place)
         snprintf(turn, sizeof(turn), " (%u of %u that wait)", (unsigned)place,
                  (unsigned)waits->queue.waiting_count);
-    if (!migration_may_begin(&waits->queue, waits->view, entry->owner.host, to, reason))
+    if (!migration_may_begin(&waits->queue, waits->view, migration_source_of(&entry->owner), to,
+                             reason))
         snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %.90s", to, turn, reason);
     else if (api_waits_have_placement(waits) &&
              placement_explain_host(waits->placement, entry->uuid, to, &verdict) == 0 &&
@@ -71,6 +73,7 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
                               char text[RECORD_TEXT_SIZE])
 {
     const struct owner_record *owner = &entry->owner;
+    const char *from = migration_source_of(owner);
     struct placement_decision decision;
     char reason[RECORD_TEXT_SIZE];
     bool again = owner->migration.stage == MIGRATION_ABORTED;
@@ -78,20 +81,20 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
         snprintf(text, RECORD_TEXT_SIZE,
                  "it doesn't leave '%s': %u migrations were aborted (see the logs); `ferry vm "
                  "migrate` tries again",
-                 owner->host, owner->migration.tries);
+                 from, owner->migration.tries);
         return true;
     }
-    if (!migration_may_begin(&waits->queue, waits->view, owner->host, NULL, reason)) {
-        snprintf(text, RECORD_TEXT_SIZE, "to leave '%s': %.140s", owner->host, reason);
+    if (!migration_may_begin(&waits->queue, waits->view, from, NULL, reason)) {
+        snprintf(text, RECORD_TEXT_SIZE, "to leave '%s': %.140s", from, reason);
         return false;
     }
     if (api_waits_have_placement(waits) &&
         placement_decide(waits->placement, entry->uuid, &decision) == 0 && !decision.host) {
         placement_summary(&decision, reason, sizeof(reason));
-        snprintf(text, RECORD_TEXT_SIZE, "it can't leave '%s': %.140s", owner->host, reason);
+        snprintf(text, RECORD_TEXT_SIZE, "it can't leave '%s': %.140s", from, reason);
         return true;
     }
-    snprintf(text, RECORD_TEXT_SIZE, "to leave '%s'%s", owner->host,
+    snprintf(text, RECORD_TEXT_SIZE, "to leave '%s'%s", from,
              again ? ": its last migration was aborted, and is tried again" : "");
     return false;
 }
@@ -99,8 +102,8 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
 bool waits_may(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
-    const struct host_entry *host = record_view_host(view, owner->host);
-    return entry->machine.mod && owner->stage == OWNER_STARTED &&
+    const struct host_entry *host = record_view_host(view, migration_source_of(owner));
+    return entry->machine.mod && owner->stage != OWNER_ASSIGNED &&
            (entry->machine.migrate_to[0] || (host && host->host.draining));
 }
 
@@ -109,7 +112,15 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
     const struct owner_record *owner = &entry->owner;
     const struct host_entry *host = record_view_host(waits->view, owner->host);
     text[0] = 0;
-    if (waits->hidden || entry->tombstone.mod || !entry->machine.mod ||
+    if (!waits->hidden && owner->offline && migration_is_under_way(owner))
+        snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
+                 owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);
+    if (!waits->hidden && own_disks_must_leave(waits->view, entry)) {
+        if (!entry->machine.migrate_to[0])
+            return describe_draining(waits, entry, text);
+        describe_queued(waits, entry, text);
+    }
+    if (waits->hidden || owner->offline || entry->tombstone.mod || !entry->machine.mod ||
         owner->stage != OWNER_STARTED || migration_is_under_way(owner) ||
         owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(waits->view, owner))
         return false;

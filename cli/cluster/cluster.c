@@ -291,6 +291,13 @@ struct emptying {
     json_t *last;         // the last list of machines
 };
 
+// A stopped machine is there while the host has its disks.
+static bool cluster_is_left(const struct emptying *emptying, const json_t *machine)
+{
+    return strcmp(output_text_of(machine, "host"), emptying->host) == 0 ||
+           strcmp(output_text_of(machine, "leaves"), emptying->host) == 0;
+}
+
 static int cluster_check_rest(void *opaque, const json_t *list, struct error *err)
 {
     struct emptying *emptying = opaque;
@@ -303,7 +310,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     emptying->left = emptying->stuck = 0;
     json_array_foreach(json_object_get(list, "machines"), i, machine)
     {
-        if (strcmp(output_text_of(machine, "host"), emptying->host) != 0)
+        if (!cluster_is_left(emptying, machine))
             continue;
         emptying->left++;
         emptying->stuck += json_is_true(json_object_get(machine, "stuck"));
@@ -325,7 +332,7 @@ static void print_rest(const struct emptying *emptying)
     json_array_foreach(json_object_get(emptying->last, "machines"), i, machine)
     {
         const char *why = output_text_of(machine, "waits");
-        if (strcmp(output_text_of(machine, "host"), emptying->host) == 0)
+        if (cluster_is_left(emptying, machine))
             fprintf(stderr, "%s: %s\n", output_text_of(machine, "name"),
                     *why ? why : "it hasn't left yet");
     }
@@ -343,6 +350,18 @@ static int await_empty(const struct drain_options *o, const char *host, struct e
     return r == -ETIMEDOUT ? error_prefix(err, "host '%s' isn't known to be empty", host) : r;
 }
 
+// No rate is measured before a copy has begun. Holes aren't sent, so this is an upper limit.
+static void cluster_print_copies(uint64_t bytes)
+{
+    const uint64_t per_minute = UINT64_C(60) * 110 * 1000 * 1000; // what 1 Gbit/s carries
+    char size[32];
+    uint64_t minutes = (bytes + per_minute - 1) / per_minute;
+    printf("its machines take their disks along: up to %s, which takes up to %" PRIu64
+           " minute%s at 1 Gbit/s\n",
+           units_format_size(bytes, size, sizeof(size)), minutes, minutes == 1 ? "" : "s");
+    fflush(stdout);
+}
+
 static int drain(const struct subcommand *command, void *values, struct error *err)
 {
     const struct drain_options *o = values;
@@ -351,12 +370,10 @@ static int drain(const struct subcommand *command, void *values, struct error *e
     int r =
         daemon_call(&o->common, "cluster.drain", json_pack("{s:s}", "host", host), &result, err);
     uint64_t disks = output_number_of(result, "disk_bytes");
-    char size[32];
     if (!r && o->common.format == OUTPUT_JSON)
         output_json(result);
     else if (disks)
-        printf("its machines take their disks along: up to %s\n",
-               units_format_size(disks, size, sizeof(size)));
+        cluster_print_copies(disks);
     return r || !o->wait ? r : await_empty(o, host, err);
 }
 
@@ -366,7 +383,7 @@ static const struct subcommand cluster_drain = {
     .summary = "migrates all machines away from a host, and starts none there",
     .details = "Two machines migrate at a time. `ferry vm ls` shows which are left, and why. With "
                "--wait it returns\nwhen none is left, or fails with the reasons when the others "
-               "can't leave.",
+               "can't leave. Disks in local pools are\ncopied, also those of stopped machines.",
     .options = drain_options,
     OPTION_VALUES(struct drain_options),
     .act = drain,

@@ -210,7 +210,8 @@ enum { REASON_POLLS = 30 };
 
 struct awaited_migration {
     const char *name, *to;
-    unsigned aborted;   // polls since the migration was aborted
+    unsigned aborted; // polls since the migration was aborted
+    bool offline;
     const char *before; // id of an earlier migration that was aborted, or ""
 };
 
@@ -218,12 +219,14 @@ struct awaited_migration {
 static int report_abort(struct awaited_migration *awaited, const json_t *machine, struct error *err)
 {
     const char *host = output_text_of(machine, "host"), *why = output_text_of(machine, "reason");
+    const char *is = host[0] ? "runs" : "is";
+    host = host[0] ? host : output_text_of(machine, "last_host");
     if (why[0])
-        return error_set(err, ECANCELED, "%s; '%s' runs on '%s' as before", why, awaited->name,
+        return error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before", why, awaited->name, is,
                          host);
     error_set(err, ECANCELED,
-              "the migration was aborted, and '%s' runs on '%s' (see the log of ferryd there)",
-              awaited->name, host);
+              "the migration was aborted, and '%s' %s on '%s' (see the log of ferryd there)",
+              awaited->name, is, host);
     return ++awaited->aborted < REASON_POLLS ? 1 : -ECANCELED;
 }
 
@@ -238,12 +241,16 @@ static int vm_check_migration(void *opaque, const json_t *machine, struct error 
     if (strcmp(stage, "aborted") == 0 &&
         strcmp(output_text_of(migration, "id"), awaited->before) != 0)
         return report_abort(awaited, machine, err);
+    if (awaited->offline && !host[0] && !output_text_of(machine, "leaves")[0] &&
+        strcmp(output_text_of(machine, "last_host"), awaited->to) == 0)
+        return 0;
     // A paused machine stays paused.
     if (strcmp(host, awaited->to) == 0 &&
         (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0))
         return 0;
     const char *waits = output_text_of(machine, "waits");
-    error_set(err, EAGAIN, "it is %s on '%s', %s%s", state, host,
+    error_set(err, EAGAIN, "it is %s on '%s', %s%s", state,
+              host[0] ? host : output_text_of(machine, "last_host"),
               waits[0]   ? "and waits "
               : stage[0] ? "its migration is "
                          : "the manager hasn't begun it yet",
@@ -254,7 +261,8 @@ static int vm_check_migration(void *opaque, const json_t *machine, struct error 
 static int await_migration(const struct vm_options *o, const char *name, const char *before,
                            struct error *err)
 {
-    struct awaited_migration awaited = {.name = name, .to = o->host, .before = before};
+    struct awaited_migration awaited = {
+        .name = name, .to = o->host, .offline = o->offline, .before = before};
     int r = daemon_await(&o->common, o->timeout, "vm.show", json_pack("{s:s}", "name", name),
                          vm_check_migration, &awaited, err);
     return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, o->host)
@@ -268,6 +276,8 @@ int vm_migrate(struct vm_options *o, const char *name, struct error *err)
     int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     if (o->host)
         json_object_set_new(params, "to", json_string(o->host));
+    if (o->offline)
+        json_object_set_new(params, "offline", json_true());
     if (!r)
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else
@@ -279,7 +289,11 @@ int vm_migrate(struct vm_options *o, const char *name, struct error *err)
                             err);
     o->host = NULL;
     if (!r)
-        output_name(name, o->wait ? "running" : "migrating", o->common.format);
+        output_name(name,
+                    !o->wait     ? "migrating"
+                    : o->offline ? "stopped"
+                                 : "running",
+                    o->common.format);
     json_decref(machine);
     json_decref(result);
     return r;

@@ -156,7 +156,7 @@ static const struct option_spec create_options[] = {
      .kind = OPTION_TEXT,
      .offset = offsetof(struct create_options, machine.pool),
      .argument = "POOL|/DIRECTORY",
-     .help = "with an image: where the machine's disk will be (the only shared pool)"},
+     .help = "with an image: where the machine's disk will be (the only shared or local pool)"},
     OPTIONS_MACHINE(struct create_options, machine.config),
     OPTIONS_NEW_MACHINE(struct create_options, machine.config, machine.options),
     OPTIONS_PLACEMENT(struct create_options, placement),

@@ -39,8 +39,11 @@ static bool is_mine(const struct agent_self *self, const struct owner_record *ow
            owner->incarnation == self->incarnation;
 }
 
+// Whether the machine needs a process.
 static bool should_run(const struct machine_entry *entry)
 {
+    if (entry->owner.offline)
+        return migration_is_under_way(&entry->owner);
     return entry->machine.mod && !entry->tombstone.mod && entry->machine.desired == DESIRED_RUNNING;
 }
 
@@ -173,10 +176,11 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     owner->stage = OWNER_STARTED;
     owner->epoch++;
     owner->kept_epoch = continues ? continues : owner->epoch;
-    owner->unbounded = s->entry->machine.no_ha;
+    owner->unbounded = s->entry->machine.no_ha && !owner->offline;
     snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
     owner->unseen = false;
-    forget_migration(s, owner);
+    if (!owner->offline)
+        forget_migration(s, owner);
     if (!continues)
         change_machine(s, owner, false);
     s->machine->committing_epoch = owner->epoch;
@@ -198,6 +202,12 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
                                    .restored = s->owner->restored,
                                    .pending_cleanup = owner->pending_cleanup};
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
+    // An offline migration that has failed stays in the record, for clients and for the next try.
+    enum migration_stage stage = s->owner->migration.stage;
+    if (s->owner->offline && stage != MIGRATION_NONE && stage != MIGRATION_DONE) {
+        owner->migration = s->owner->migration;
+        owner->migration.stage = MIGRATION_ABORTED;
+    }
     change_machine(s, owner, stop_desired);
     return agent_commit(s);
 }
@@ -361,7 +371,11 @@ static enum agent_action step_ended(struct step *s)
         s->local->epoch == s->owner->epoch &&
         !agent_machine_is_out_of_sight(s->self, s->entry, s->local))
         return return_to_source(s);
-    if (!should_run(s->entry) || host_is_stopping(s))
+    // The guest has ended before this agent saw it run. What it has written is only on this host.
+    if (s->local->has_own_disks && s->local->end == END_CLEAN &&
+        s->local->epoch == s->owner->epoch && (!s->owner->ran || has_another_holder(s)))
+        return commit_ran(s);
+    if (!should_run(s->entry) || host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
         return commit_start(s, 0); // nothing has ended
@@ -391,11 +405,17 @@ static enum agent_action step_source(struct step *s)
     const struct migration_record *migration = &s->owner->migration;
     bool started = strcmp(s->local->migration_id, migration->id) == 0;
     bool cancelled = strcmp(s->entry->machine.cancel_migration, migration->id) == 0;
+    // Disks can take hours, and the guest has to shut down before its host does.
+    cancelled = cancelled || (migration->copies && host_is_stopping(s));
     switch (migration->stage) {
     case MIGRATION_RESERVED:
     case MIGRATION_INCOMING:
         if (target_is_over(s) || !should_run(s->entry) || cancelled)
             return commit_migration(s, MIGRATION_ABORTED);
+        if (migration->awaits_source && s->local->ran) {
+            agent_change_owner(s)->migration.awaits_source = false;
+            return agent_commit(s);
+        }
         return migration->stage == MIGRATION_INCOMING && s->owner->ran
                    ? commit_migration(s, MIGRATION_SWITCHING)
                    : AGENT_WAIT;
@@ -439,6 +459,8 @@ static enum agent_action step_started(struct step *s)
         if (s->owner->migration.stage != MIGRATION_NONE &&
             s->owner->migration.stage != MIGRATION_ABORTED)
             return step_source(s);
+        if (s->owner->offline)
+            return AGENT_DESTROY; // its migration is over
         if (s->local->ran && (s->entry->machine.restore[0] || disks_have_another_size(s) ||
                               s->owner->unseen || strcmp(s->owner->place, s->self->place) != 0))
             return commit_ran(s);
@@ -448,7 +470,7 @@ static enum agent_action step_started(struct step *s)
     }
     if (s->machine->to_start == s->owner->epoch && s->machine->to_continue == s->local->epoch)
         return AGENT_CONTINUE;
-    if (!should_run(s->entry) || !memory_is_current(s))
+    if (!should_run(s->entry) || !memory_is_current(s) || s->owner->offline)
         return AGENT_DESTROY;
     return commit_start(s, s->local->epoch);
 }
@@ -465,7 +487,8 @@ static enum agent_action step_target(struct step *s)
     // It only runs after the switch, so the view is older than that.
     if (local->process == LOCAL_LIVE && local->ran && local->epoch == s->owner->epoch + 1)
         return AGENT_WAIT;
-    if (local->process == LOCAL_NONE && migration->stage != MIGRATION_RESERVED)
+    if (local->process == LOCAL_NONE &&
+        (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
         return AGENT_WAIT;
     // The machine still runs at its source, which only waits.
     if (local->process == LOCAL_NONE)
@@ -567,8 +590,8 @@ static enum agent_action agent_step_machine(struct step *s)
 static void follow_usage(const struct step *s)
 {
     const struct local_view *local = s->local;
-    if (s->owner && strcmp(s->owner->host, s->self->host) != 0) {
-        usage_follow(s->view, s->change, NULL); // only the other host knows its process
+    if (s->owner && (strcmp(s->owner->host, s->self->host) != 0 || s->owner->offline)) {
+        usage_follow(s->view, s->change, NULL); // no guest of it runs on this host
         return;
     }
     struct usage_report report = {

@@ -1,5 +1,6 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/arbiter_listener.h"
+#include "cluster/agent/end_reason.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/leftovers.h"
@@ -60,6 +61,8 @@ static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
 
 static const char *state_text(const struct agent_slot *slot, const struct owner_record *owner)
 {
+    if (owner->offline)
+        return "stopped";
     switch (slot->report.view.process) {
     case LOCAL_LIVE:
         return slot->report.view.ran ? slot->report.state : "starting";
@@ -106,36 +109,23 @@ static void agent_report_state(struct agent_driver *driver, const struct machine
         record_view_apply(&driver->view, &change, revision);
 }
 
-// Says in words who has ended a machine that didn't fail.
-static void agent_describe_end(struct state_record *state, const struct agent_slot *slot)
-{
-    static const char *const texts[][2] = {{"power-off", "the guest switched itself off"},
-                                           {"reboot", "the guest ended it by a reset"},
-                                           {"exit", "the guest ended it"}};
-    bool clean = slot->report.view.end == END_CLEAN;
-    const char *text = !slot->asked_to_end ? NULL
-                       : clean             ? "it was shut down on request"
-                                           : "it was switched off on request";
-    for (int i = 0; i < 3 && !text; i++)
-        if (strcmp(state->reason, texts[i][0]) == 0)
-            text = texts[i][1];
-    if (text)
-        snprintf(state->reason, sizeof(state->reason), "%s", text);
-}
-
 // Adds the machine's last state to the transaction that gives it up.
-static void add_end(struct change *change, const struct agent_slot *slot)
+static void add_end(struct change *change, const struct agent_slot *slot, bool offline)
 {
     const struct change_put *first = &change->puts[0];
     if (change->put_count == CHANGE_PUTS || first->key.kind != RECORD_OWNER || first->remove ||
         first->value.owner.stage != OWNER_NONE)
         return;
-    const char *text =
-        slot->report.view.end == END_FAILED && !slot->asked_to_end ? "failed" : "stopped";
+    bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end;
+    const char *text = failed && !offline ? "failed" : "stopped";
     struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
     fill_state(state, slot, text, "");
-    if (strcmp(text, "stopped") == 0)
-        agent_describe_end(state, slot);
+    if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
+        state->reason[0] = 0;
+    else if (offline && !failed)
+        memcpy(state->reason, slot->migration_failure, sizeof(state->reason));
+    else if (!failed)
+        end_reason_describe(state->reason, slot->report.view.end, slot->asked_to_end);
     if (slot->report.view.unprepared)
         state->reason[0] = 0; // the progress of a download that has been stopped
 }
@@ -232,6 +222,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         .epoch = slot->machine.to_start,
         .deadline_ns = self->deadline,
         .unbounded = entry->owner.unbounded,
+        .offline = entry->owner.offline,
         .restore = machine->restore,
         .force = machine->restore_force,
         .new_disks = entry->owner.ran ? entry->owner.new_disks : UINT32_MAX,
@@ -307,6 +298,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .epoch = owner->epoch + 1,
         .deadline_ns = self->deadline,
         .unbounded = owner->unbounded,
+        .offline = owner->offline,
         .new_disks = facts_list_local(driver->local.facts, entry->machine.description)};
     slot->report.searched = false;
     if (local_receive(&driver->local, &start, owner->migration.id,
@@ -403,7 +395,8 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     // Such a change confirms that nothing of the machine is left here.
     bool removes = change->puts[0].remove || change->puts[0].key.kind == RECORD_TOMBSTONE;
     driver->busy = true;
-    add_end(change, slot);
+    const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+    add_end(change, slot, entry && entry->owner.offline);
     add_refusal(driver, slot, change);
     enum change_outcome outcome = record_client_commit(&driver->records, change, &revision, &err);
     agent_machine_outcome(&slot->machine, outcome);

@@ -509,6 +509,11 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
                           NULL};
     json_t *description = own_description(machines, start, err);
     json_object_del(description, "image"); // only for cluster_disk_make()
+    if (start->offline) { // it needs no ports, which other machines may have by now
+        json_object_del(description, "nets");
+        json_object_del(description, "vsock");
+        json_object_set_new(origin, "offline", json_true());
+    }
     json_t *document =
         description ? json_pack("{s:s, s:o, s:o}", "runtime_dir", machines->dir.path, "description",
                                 description, "lease", lease_of(machines, start))

@@ -67,6 +67,7 @@ struct local_start {
     const char *networks; // what the guest may reach by --net user; NULL: as the description says
     uint64_t epoch, deadline_ns;
     bool unbounded; // it runs without a deadline; then a receiver waits for its source until it
+    bool offline;   // its guest never runs: the process only migrates its disks
     const char *restore; // a snapshot as hosts find it; NULL or "": it boots
     bool force;          // restore it also if a disk has changed since
     // One bit for each disk that it hasn't used before. A receiver gets copies of these.

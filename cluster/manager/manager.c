@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
 
@@ -319,7 +320,8 @@ static void place_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, struct manager_changes *changes)
 {
     char host[NAME_LIMIT + 1], reason[RECORD_TEXT_SIZE] = "";
-    if (changes->count == MANAGER_CHANGES)
+    // Placement would name the target of its offline migration, which doesn't have the disks yet.
+    if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
     if (!manager->place(manager->opaque, view, entry, host, reason)) {
         manager_report_state(view, entry, "pending", reason, changes);
@@ -378,6 +380,20 @@ static bool can_receive(const struct record_view *view, const char *to)
     return manager_is_alive(record_view_host(view, to));
 }
 
+// Gives a stopped machine to the host that has its disks, for its migration alone.
+static void manager_assign_offline(const struct record_view *view, struct owner_record *owner,
+                                   struct change *change)
+{
+    const struct host_entry *holder = record_view_host(view, own_disks_holder(owner));
+    change_compare(change, RECORD_HOST_STATUS, holder->name, holder->status.mod);
+    owner->stage = OWNER_ASSIGNED;
+    memcpy(owner->host, holder->name, sizeof(owner->host));
+    owner->incarnation = holder->status.incarnation;
+    owner->epoch++;
+    owner->kept_epoch = 0;
+    owner->offline = owner->migration.awaits_source = true;
+}
+
 // Writes a migration into the owner record. The agents of both hosts do the rest. The same change
 // removes the request, so that it is tried only once.
 static void begin_migration(struct manager *manager, struct record_view *view,
@@ -394,6 +410,8 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_HOST_STATUS, to, target->status.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *owner = entry->owner;
+    if (owner->migration.copies) // the target of an aborted one may have some left
+        cleanup_hosts_add_migration(view, &owner->pending_cleanup, &owner->migration);
     owner->migration = (struct migration_record){
         .stage = MIGRATION_RESERVED,
         .target_incarnation = target->status.incarnation,
@@ -401,6 +419,8 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     snprintf(owner->migration.id, sizeof(owner->migration.id), "%s", id);
     snprintf(owner->migration.target, sizeof(owner->migration.target), "%s", to);
     owner->migration.tries = tries;
+    if (owner->stage == OWNER_NONE)
+        manager_assign_offline(view, owner, change);
     struct machine_record *after = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
     *after = *machine;
     after->migrate_to[0] = 0;
@@ -417,7 +437,8 @@ static void begin_requested_migration(struct manager *manager, struct record_vie
     const char *to = entry->machine.migrate_to;
     char reason[RECORD_TEXT_SIZE];
     if (can_receive(view, to) &&
-        migration_may_begin(&manager->queue, view, entry->owner.host, to, reason) &&
+        migration_may_begin(&manager->queue, view, migration_source_of(&entry->owner), to,
+                            reason) &&
         (!manager->fits || manager->fits(manager->opaque, view, entry, to)))
         begin_migration(manager, view, entry, to, id, 0, changes);
 }
@@ -439,12 +460,13 @@ static void drain_machine(struct manager *manager, struct record_view *view,
                           struct manager_changes *changes)
 {
     const struct owner_record *owner = &entry->owner;
-    const struct host_entry *host = record_view_host(view, owner->host);
+    const char *from = migration_source_of(owner);
+    const struct host_entry *host = record_view_host(view, from);
     char to[NAME_LIMIT + 1], reason[RECORD_TEXT_SIZE];
-    if (!host || !host->host.mod || !host->host.draining || owner->stage != OWNER_STARTED ||
-        migration_is_under_way(owner) || owner->migration.stage == MIGRATION_DONE ||
-        record_view_owner_is_over(view, owner) ||
-        !migration_may_begin(&manager->queue, view, owner->host, NULL, reason))
+    if (!host || !host->host.mod || !host->host.draining ||
+        host->host.stop_incarnation == host->status.incarnation || migration_is_under_way(owner) ||
+        owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(view, owner) ||
+        !migration_may_begin(&manager->queue, view, from, NULL, reason))
         return;
     bool again = owner->migration.stage == MIGRATION_ABORTED;
     uint32_t tries = again ? owner->migration.tries : 0;
@@ -453,8 +475,7 @@ static void drain_machine(struct manager *manager, struct record_view *view,
     if (again && now - manager->drain_tried_at < MANAGER_RETRY_SECONDS * UINT64_C(1000000000))
         return;
     if (!manager->place(manager->opaque, view, entry, to, reason) || !can_receive(view, to) ||
-        strcmp(to, owner->host) == 0 ||
-        !migration_may_begin(&manager->queue, view, owner->host, to, reason))
+        strcmp(to, from) == 0 || !migration_may_begin(&manager->queue, view, from, to, reason))
         return; // `ferry vm explain` says why
     if (again)
         manager->drain_tried_at = now;
@@ -468,8 +489,26 @@ static void drain_hosts(struct manager *manager, struct record_view *view, uint6
     for (size_t i = 0; i < view->machine_count && changes->count < MANAGER_CHANGES; i++) {
         struct machine_entry *entry = &view->machines[i];
         if (entry->owner.mod && entry->machine.mod && !entry->tombstone.mod &&
-            entry->machine.desired == DESIRED_RUNNING &&
+            entry->machine.desired == DESIRED_RUNNING && entry->owner.stage == OWNER_STARTED &&
+            !entry->owner.offline &&
             !(migration_is_waiting(view, entry) && can_receive(view, entry->machine.migrate_to)))
+            drain_machine(manager, view, entry, now, new_id, id_opaque, changes);
+    }
+}
+
+// Begins offline migrations. They come last, because no guest waits for them.
+static void manager_migrate_stopped(struct manager *manager, struct record_view *view, uint64_t now,
+                                    const char *(*new_id)(void *opaque), void *id_opaque,
+                                    struct manager_changes *changes)
+{
+    for (size_t i = 0; i < view->machine_count && changes->count < MANAGER_CHANGES; i++) {
+        struct machine_entry *entry = &view->machines[i];
+        const char *to = entry->machine.migrate_to, *from = own_disks_holder(&entry->owner);
+        if (!own_disks_must_leave(view, entry))
+            continue;
+        if (can_receive(view, to) && strcmp(to, from) != 0)
+            begin_requested_migration(manager, view, entry, new_id(id_opaque), changes);
+        else if (own_disks_are_drained(record_view_host(view, from)))
             drain_machine(manager, view, entry, now, new_id, id_opaque, changes);
     }
 }
@@ -579,5 +618,6 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
     }
     begin_requested_migrations(manager, view, new_id, id_opaque, changes);
     drain_hosts(manager, view, now, new_id, id_opaque, changes);
+    manager_migrate_stopped(manager, view, now, new_id, id_opaque, changes);
     complete_changes(view, changes);
 }

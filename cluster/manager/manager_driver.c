@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/records/own_disks.h"
 
 static void forget_placement(struct manager_driver *driver)
 {
@@ -43,9 +44,10 @@ static bool manager_place(void *opaque, const struct record_view *view,
     }
     snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
     driver->placement_used = true;
-    bool leaves = owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner);
-    placement_set_machine_host(driver->placement, machine->uuid, leaves ? owner->host : host,
-                               leaves ? host : NULL);
+    bool leaves = (owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner)) ||
+                  own_disks_must_leave(view, machine);
+    placement_set_machine_host(driver->placement, machine->uuid,
+                               leaves ? migration_source_of(owner) : host, leaves ? host : NULL);
     return true;
 }
 
@@ -60,7 +62,8 @@ static bool manager_fits(void *opaque, const struct record_view *view,
         verdict.reason != PLACEMENT_FITS)
         return false;
     driver->placement_used = true;
-    placement_set_machine_host(driver->placement, machine->uuid, machine->owner.host, host);
+    placement_set_machine_host(driver->placement, machine->uuid,
+                               migration_source_of(&machine->owner), host);
     return true;
 }
 

@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/records/own_disks.h"
+
 static unsigned *migration_queue_count_of(const struct migration_queue *queue,
                                           const struct record_view *view, const char *host)
 {
@@ -29,7 +31,7 @@ bool migration_is_waiting(const struct record_view *view, const struct machine_e
     const struct owner_record *owner = &entry->owner;
     return entry->machine.mod && entry->owner.mod && !entry->tombstone.mod &&
            machine->migrate_to[0] && machine->desired == DESIRED_RUNNING &&
-           owner->stage == OWNER_STARTED &&
+           owner->stage == OWNER_STARTED && !owner->offline &&
            (owner->migration.stage == MIGRATION_NONE ||
             owner->migration.stage == MIGRATION_ABORTED) &&
            strcmp(machine->migrate_to, owner->host) != 0 && !record_view_owner_is_over(view, owner);
@@ -123,4 +125,9 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
         return false;
     }
     return true;
+}
+
+const char *migration_source_of(const struct owner_record *owner)
+{
+    return owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
 }

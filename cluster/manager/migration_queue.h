@@ -37,3 +37,6 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
 // Counts one more migration.
 void migration_queue_begin(struct migration_queue *queue, const struct record_view *view,
                            const char *from, const char *to);
+// Returns the host from which the machine would migrate. Without an owner, that is where its own
+// disks are.
+const char *migration_source_of(const struct owner_record *owner);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/records/own_disks.h"
 
 enum {
     PAGE = 200,
@@ -58,8 +59,8 @@ static struct operation_status operations_check_start(const struct record_view *
 
 static struct operation_status check_stop(const struct machine_entry *entry)
 {
-    return entry->owner.stage == OWNER_NONE ? done()
-                                            : operations_say(OPERATION_RUNNING, "stopping");
+    return owner_is_for_guest(&entry->owner) ? operations_say(OPERATION_RUNNING, "stopping")
+                                             : done();
 }
 
 static struct operation_status operations_check_migration(const struct record_view *view,
@@ -73,6 +74,8 @@ static struct operation_status operations_check_migration(const struct record_vi
         return operations_say(OPERATION_FAILED, "%.150s",
                               entry->state.reason[0] ? entry->state.reason
                                                      : "the migration was aborted");
+    if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
+        return done(); // it was offline
     if (strcmp(owner->host, to) == 0)
         return runs(view, entry) ? done()
                                  : operations_say(OPERATION_RUNNING, "it continues on '%s'", to);
@@ -92,8 +95,7 @@ static struct operation_status check_drain(const struct record_view *view,
     const struct host_entry *host = record_view_host(view, operation->name);
     uint32_t left = 0, all = operation->machines;
     for (size_t i = 0; i < view->machine_count; i++)
-        left += view->machines[i].owner.mod &&
-                strcmp(view->machines[i].owner.host, operation->name) == 0;
+        left += strcmp(own_disks_occupied_host(view, &view->machines[i]), operation->name) == 0;
     if (!left)
         return done();
     if (!host || !host->host.draining)

@@ -175,7 +175,8 @@ static void placer_find_disks(struct placement_machine *machine,
     const char *home = own_disks_holder(owner);
     bool replaced = own_disks_holder_is_replaced(view, owner);
     const struct host_entry *host = record_view_host(view, home);
-    bool runs = machine->host && owner->stage == OWNER_STARTED;
+    // Only a machine that has a host can migrate. Any other would start on the chosen host at once.
+    bool may_copy = machine->host && (owner->stage != OWNER_ASSIGNED || owner->offline);
     // If the host is gone for good, an operator can restore the disks from a backup, and say where.
     bool gone =
         !host || !host->status.mod || host->status.declared_dead || owner->restored || replaced;
@@ -184,7 +185,7 @@ static void placer_find_disks(struct placement_machine *machine,
         (gone && machine->only_on))
         return;
     machine->disks_on = home;
-    if (runs && host && host->host.format >= FORMAT_COPIES)
+    if (may_copy && host && host->host.format >= FORMAT_COPIES)
         placer_list_copies(machine, copies, facts, constraints->description, owner->usage.disks);
 }
 
@@ -195,25 +196,32 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     const struct owner_record *owner = &entry->owner;
     bool placed = owner->stage != OWNER_NONE && !record_view_owner_is_over(view, owner);
     bool migrating = placed && migration_is_under_way(owner);
+    bool leaves = own_disks_must_leave(view, entry);
     struct constraints constraints;
     if (!entry->machine.mod || !entry->owner.mod)
         return 0;
     if (!placed || owner->stage == OWNER_ASSIGNED) // it starts with its next sizes
         machine_record_advance(&wanted);
+    if ((leaves || owner->offline) &&
+        wanted.desired == DESIRED_STOPPED) // only its disks need space
+        wanted.memory = wanted.cpus = 0;
     if (constraints_read(&constraints, wanted.tenant, wanted.placement, wanted.description))
         return -ENOMEM;
     name_by_uuid(view, wanted.tenant, &constraints);
     // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
-    bool same_cpu = constraints.host_cpu && placed && owner->stage == OWNER_STARTED;
+    bool same_cpu = constraints.host_cpu &&
+                    (leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline)));
     const struct host_entry *last =
-        record_view_host(view, same_cpu ? owner->host : own_disks_holder(owner));
+        record_view_host(view, same_cpu && placed ? owner->host : own_disks_holder(owner));
     json_t *facts = (same_cpu || constraints.pools.list) && last && last->host.facts
                         ? json_loads(last->host.facts, 0, NULL)
                         : NULL;
     struct placement_space copies[COPIES_LIMIT];
     struct placement_machine machine = {
         .id = entry->uuid,
-        .host = placed ? owner->host : NULL,
+        .host = placed   ? owner->host
+                : leaves ? own_disks_holder(owner)
+                         : NULL,
         .migrating_to = migrating ? owner->migration.target : NULL,
         .only_on = wanted.host[0] ? wanted.host : NULL,
         .cpus = wanted.cpus,

@@ -72,3 +72,31 @@ bool own_disks_may_be_left_on(const struct record_view *view, const struct machi
            (strcmp(migration->target, host) == 0 ||
             cleanup_hosts_has(&owner->pending_cleanup, host, UINT64_MAX));
 }
+
+bool own_disks_are_drained(const struct host_entry *host)
+{
+    return host->host.draining && !host->host.drain_incarnation;
+}
+
+bool own_disks_must_leave(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    if (owner->stage != OWNER_NONE || owner->restored || entry->tombstone.mod ||
+        machine->restore[0])
+        return false;
+    const struct host_entry *host = record_view_host(view, own_disks_holder(owner));
+    if (!host || !host->status.mod || host->status.fenced ||
+        host->host.stop_incarnation == host->status.incarnation)
+        return false;
+    bool requested = machine->desired == DESIRED_STOPPED && machine->migrate_to[0] &&
+                     strcmp(machine->migrate_to, host->name) != 0;
+    return (requested || own_disks_are_drained(host)) &&
+           !own_disks_holder_is_replaced(view, owner) && own_disks_are_on(view, entry, host);
+}
+
+const char *own_disks_occupied_host(const struct record_view *view,
+                                    const struct machine_entry *entry)
+{
+    return own_disks_must_leave(view, entry) ? own_disks_holder(&entry->owner) : entry->owner.host;
+}

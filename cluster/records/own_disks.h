@@ -24,3 +24,13 @@ bool own_disks_are_on(const struct record_view *view, const struct machine_entry
 // holder is lost, such a copy stays for an operator.
 bool own_disks_may_be_left_on(const struct record_view *view, const struct machine_entry *entry,
                               const char *host);
+// Whether a machine without an owner waits for an offline migration: an operator has requested one,
+// or has drained the holder.
+bool own_disks_must_leave(const struct record_view *view, const struct machine_entry *entry);
+// Whether an operator has drained the host. One that drains itself for a boot keeps the disks of
+// stopped machines.
+bool own_disks_are_drained(const struct host_entry *host);
+// Returns the host that isn't empty because of this machine: its owner, or the one that its disks
+// must leave. "" if there is none.
+const char *own_disks_occupied_host(const struct record_view *view,
+                                    const struct machine_entry *entry);

@@ -167,7 +167,7 @@ json_t *quota_use(const struct record_view *view, const char *tenant, const json
         // It may still run after it was stopped or deleted, until it has no owner.
         bool deleted = entry->tombstone.mod;
         quota_add_machine(use, machine, !deleted,
-                          entry->owner.stage != OWNER_NONE ||
+                          owner_is_for_guest(&entry->owner) ||
                               (machine->desired == DESIRED_RUNNING && !deleted));
     }
     return use;
@@ -222,7 +222,7 @@ static int quota_check(const struct record_view *view, const char *uuid,
                        const struct machine_record *after, const json_t *limits, struct error *err)
 {
     const struct machine_entry *entry = record_view_machine(view, uuid);
-    bool exists = entry && entry->machine.mod, owned = entry && entry->owner.stage != OWNER_NONE;
+    bool exists = entry && entry->machine.mod, owned = entry && owner_is_for_guest(&entry->owner);
     json_t *others = quota_use(view, after->tenant, limits, uuid);
     json_t *now = json_deep_copy(others), *then = json_deep_copy(others);
     // Only its desired state tells whether this machine was granted what it needs. A manager may

@@ -240,6 +240,7 @@ static const struct field migration_fields[] = {
     FIELD("reason", migration_record, reason, FIELD_TEXT, true),
     FIELD("place", migration_record, place, FIELD_TEXT, true),
     FIELD("copies", migration_record, copies, FIELD_BOOL, true),
+    FIELD("awaits_source", migration_record, awaits_source, FIELD_BOOL, true),
     {0},
 };
 
@@ -253,6 +254,7 @@ static const struct field owner_fields[] = {
     FIELD("ran", owner_record, ran, FIELD_BOOL, true),
     FIELD("new_disks", owner_record, new_disks, FIELD_SMALL, true),
     FIELD("home", owner_record, home, FIELD_TEXT, true),
+    FIELD("offline", owner_record, offline, FIELD_BOOL, true),
     FIELD("holder", owner_record, holder.host, FIELD_TEXT, true),
     FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
     FIELD("copied", owner_record, copied, FIELD_BOOL, true),

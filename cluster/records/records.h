@@ -216,6 +216,7 @@ struct migration_record {
     char reason[RECORD_TEXT_SIZE]; // why the target has aborted it, or ""
     char place[RECORD_PLACE_SIZE]; // of the target's process, as in struct owner_record
     bool copies;                   // the target gets copies of disks that only the source has
+    bool awaits_source;            // of an offline migration: the source has no process yet
 };
 
 // Hosts that may still have a process or memory of a machine (pending_cleanup.h).
@@ -264,6 +265,9 @@ struct owner_record {
     // Except these: one bit for each disk, in the order of the description, that was added since.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
+    // The machine is stopped. It has this owner only for an offline migration: its processes are
+    // paused from their start, and end with the migration.
+    bool offline;
     struct disk_holder holder;
     // Migrations have copied its disks, so other hosts than the holder may have old ones.
     bool copied;
@@ -552,6 +556,12 @@ static inline uint64_t renewal_end_ms(const struct renewal_record *last,
 static inline const char *owner_last_host(const struct owner_record *owner)
 {
     return owner->stage == OWNER_STARTED ? owner->host : owner->home;
+}
+
+// Whether a host has the machine in order to run its guest.
+static inline bool owner_is_for_guest(const struct owner_record *owner)
+{
+    return owner->stage != OWNER_NONE && !owner->offline;
 }
 
 // Whether a migration has begun, and the target doesn't own the machine yet.

@@ -68,7 +68,7 @@ static struct usage begin_interval(const struct machine_record *machine,
     struct usage usage = {
         .since_ms = now, .stopped_ms = now, .disk_mib = disk_mib, .epoch = owner->epoch};
     snprintf(usage.disks, sizeof(usage.disks), "%s", disks);
-    if (owner->stage == OWNER_STARTED) {
+    if (owner->stage == OWNER_STARTED && !owner->offline) {
         usage.stopped_ms = 0;
         usage.cpus = machine->cpus;
         usage.memory_mib = (machine->memory + (1 << 20) - 1) >> 20;
@@ -91,7 +91,7 @@ void usage_follow(const struct record_view *view, struct change *change,
     struct usage usage = entry->owner.usage;
     uint64_t now = later(view->time_ms, later(usage.since_ms, usage.stopped_ms));
     bool deleted = put->remove || entry->tombstone.mod || find_put(change, RECORD_TOMBSTONE);
-    bool runs = !deleted && put->value.owner.stage == OWNER_STARTED;
+    bool runs = !deleted && put->value.owner.stage == OWNER_STARTED && !put->value.owner.offline;
     if (usage.since_ms && !usage.stopped_ms && (report->ended || !runs))
         usage_stop(&usage, report->stopped_ms ? report->stopped_ms : lost_at(view, &entry->owner),
                    now);

@@ -108,9 +108,10 @@ static void record_migration(const struct process *p)
 }
 
 // Ends a machine that was only started to migrate. If it isn't certain where it is, a user decides.
+// In a cluster the agent ends it, once it knows the outcome.
 static void end_offline(const struct process *p)
 {
-    if (p->request->offline && machine_state(p->machine) == MACHINE_PAUSED &&
+    if (p->request->offline && !p->request->lease && machine_state(p->machine) == MACHINE_PAUSED &&
         !machine_is_in_doubt(p->machine))
         machine_kill(p->machine);
 }

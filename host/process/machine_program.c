@@ -108,6 +108,7 @@ static int machine_program_start(json_t *document, json_t *answer, struct error 
     struct start_request request = {.runtime_dir = text_of(document, "runtime_dir"),
                                     .grants = &grants,
                                     .force = json_is_true(json_object_get(document, "force")),
+                                    .offline = json_is_true(json_object_get(document, "offline")),
                                     .lease = &lease,
                                     .holder = text_of(document, "holder")};
     const char *snapshot = text_of(document, "snapshot");

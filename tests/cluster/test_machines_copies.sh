@@ -27,9 +27,9 @@ warns() { on 1 cluster status --format json | jq -r '.warnings[]' | grep -q "$1"
 declare_dead() { wait_until on 1 cluster declare-dead "$1" --yes >/dev/null 2>&1; }
 has_no_copy() { [ ! -e "$work/near$1/web.img" ] && [ ! -e "$work/near$1/web.img.epoch" ]; }
 # Stops the ferryd of the source there. Both copies are complete by then.
-migrate_until() { # POINT FROM TO
+migrate_until() { # POINT FROM TO [OPTION]
     echo "$1:stop" >"$work/point$2"
-    on 1 vm migrate web --to "h$3" >/dev/null && wait_until test ! -e "$work/point$2"
+    on 1 vm migrate web --to "h$3" $4 >/dev/null && wait_until test ! -e "$work/point$2"
 }
 # The operator names a host, which must not start the machine. Then the machine is stopped.
 is_refused_on() { # HOST
@@ -81,16 +81,20 @@ check "an operator starts it from a backup, on another host" runs_on h2
 is_quiet() { ! warns "only disks"; }
 check "which ends the warning" is_quiet
 
-# The firmware changes its variables while it runs. But until the switch, the machine is paused.
-if [ -z "$stand_in" ] && [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then
-    on 1 vm delete web --wait >/dev/null
-    on 1 vm create web --wait --force --firmware uefi --firmware-vars near:web.vars --memory 128M --host h2 \
-        --disk near:uefi.img,size=4M >"$work/output" 2>&1
-    on 1 vm set web --any-host >/dev/null
-    migrate_until arbiter-before-done 2 3
-    report "the target has the UEFI variables before the switch" cmp "$work/near2/web.vars" "$work/near3/web.vars"
-    ferryd_continue 2
-fi
+# An offline migration is cut. The guest doesn't run in it, so the machine can have UEFI on each host.
+on 1 vm stop web --wait >/dev/null
+on 1 vm set web --any-host >/dev/null
+uefi=$(ls /usr/share/OVMF/OVMF_CODE_4M.fd 2>/dev/null)
+[ -z "$uefi" ] || on 1 api vm.set name=web "revision=$(machine_field web revision)" 'next={"kernel": null, "append": null, "firmware": "uefi",
+    "firmware_vars": "near:web.vars", "memory": 134217728, "force": true}' >"$work/output" 2>&1
+report "an offline migration comes up to its switch" migrate_until arbiter-before-done 2 3 --offline
+[ -z "$uefi" ] || report "the target has the UEFI variables by then" cmp "$work/near2/web.vars" "$work/near3/web.vars"
+report "the machine counts as stopped meanwhile" machine_is web stopped
+report "and can't be resumed" says "on no host" on 1 vm resume web
+power_off 2
+host_boot 2
+check "when the source fails, the target removes its copy" has_no_copy 3
+report "and the next try succeeds" quiet on 1 vm migrate web --offline --to h3 --wait
 
 report "no machine ran twice" check_traces
 [ "$failed" = 0 ] || { sed 's/^/# /' "$work/output"; on 1 vm ls | sed 's/^/# /'; show_logs; }

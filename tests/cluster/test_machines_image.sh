@@ -9,7 +9,8 @@ web=$work/web
 mkdir -p "$work/pool" "$web" "$work/config/ferry/images.d" "$work/home/.ssh"
 chmod 755 "$work" # downloads run as a user of their own
 for i in 1 2 3; do
-    facts "$i" --host-pool "disks=$work/pool" --host-pool far=nbd:10.77.0.200 --host-dir "operator=$(dirname "$guest")"
+    mkdir "$work/near$i"
+    facts "$i" --host-pool "near=$work/near$i,local" --host-pool "disks=$work/pool" --host-pool far=nbd:10.77.0.200 --host-dir "operator=$(dirname "$guest")"
 done
 export XDG_CONFIG_HOME="$work/config" # where ferryd finds the catalogue for requests that only name an image
 if ! hosts_start 3; then
@@ -149,9 +150,30 @@ own=$(directory hers)
 on 1 vm delete hers --wait >/dev/null
 report "and loses it with its deletion" test ! -e "$own"
 
+report "a machine can have its disk in a local pool" quiet create shop idle --pool near --disk-size 32M --wait
+
 # ---- other hosts ----
 kill "$server"
 rm -rf "$work"/images?
+first=$(machine_field shop host)
+on 1 vm migrate shop --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
+second=$(machine_field shop host)
+files_of() { cat "$work/near${1#h}"/shop-????????/disk "$work/near${1#h}"/shop-????????/seed.iso; }
+has_files() { machine_runs_off shop "$1" 1 && [ "$(files_of "$(machine_field shop host)" | cksum)" = "$files" ]; }
+files=$(files_of "$first" | cksum)
+report "it migrates with its disk and its seed" has_files "$first"
+truncate -s 0 "$work/near${first#h}"/shop-????????/seed.iso # as after a power failure during a copy
+on 1 vm migrate shop --to "$first" --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
+report "and back, whatever is left of its seed there" has_files "$second"
+on 1 vm stop shop --wait >/dev/null
+on 1 cluster drain "$first" --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
+on 1 cluster undrain "$first"
+on 1 vm start shop --wait >/dev/null
+report "a drain takes them along while it is stopped" has_files "$first"
+on 1 vm delete shop --wait >/dev/null
+has_no_copies() { [ -z "$(find "$work"/near? -mindepth 1)" ]; }
+check "its deletion removes all copies" has_no_copies
+
 source=$(machine_field web host)
 on 1 vm migrate web --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
 report "it migrates to a host without the image" machine_runs_off web "$source" 1

@@ -67,7 +67,7 @@ report "a machine with a disk that only its host has" works_on h2
 report "migrates with the disk" moves_to h1
 report "and finds all that it has written" works_on h1
 report "drained, its host loses it" sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
-report "and says how much there is to copy" grep -q "disks along: up to 16 MiB" "$work/output"
+report "and says how much there is to copy" grep -q "disks along: up to 16 MiB, which takes up to 1 minute" "$work/output"
 on 1 cluster undrain h1
 report "to one where an old copy was" works_on h2
 report "and the other host still has one, too" test "$(copies | wc -w)" = 2
@@ -80,9 +80,56 @@ on 1 vm start roams >"$work/output" 2>&1
 host_boot 2
 report "it continues with its own disk" wait_until machine_is roams running
 report "where it was" works_on h2
+report "it doesn't migrate offline while it runs" says "isn't stopped" on 1 vm migrate roams --offline
 on 1 vm delete roams --wait >"$work/output" 2>&1
 has_no_copies() { [ "$(copies)" = 'near?/roams-????????' ]; }
 check "its deletion removes both copies" has_no_copies
+
+# Machines that are stopped, and disks with a base. The guest writes the first MiB of the disk, and the base has the rest.
+head -c 4M /dev/urandom >"$work/near2/base"
+truncate -s 4M "$work/raw"
+LD_PRELOAD=$stand_in "$ferry" run "$guest" --memory 64M --disk "$work/raw" --append "test=blk mode=write size=1M" \
+    --runtime-dir "$work/run" >"$work/output" 2>&1
+ends() { machine_is "$1" stopped && [ "$(machine_field "$1" last_host)" = "$2" ]; }
+disk_of() { echo "$work/near${1#h}/still.img"; }
+has_contents() { cmp -n 1M "$work/raw" "$(disk_of "$1")" && cmp -i 1M "$work/near2/base" "$(disk_of "$1")"; }
+finds_data_on() { # HOST
+    on 1 vm start still >"$work/output" 2>&1 && wait_until ends still "$1" &&
+        grep -q "result=pass" "$work/run${1#h}/$(machine_field still uuid)/console.log"
+}
+offline_to() { on 1 vm migrate still --offline --to "$1" --wait >"$work/output" 2>&1; }
+on 1 vm create still --kernel "$guest" --append "test=blk mode=write size=1M" --memory 64M --restart never --host h2 \
+    --disk near:still.img,base=near:base >"$work/output" 2>&1
+check "a machine has written to a disk with a base, and has ended" ends still h2
+on 1 vm set still --any-host >"$work/output" 2>&1
+on 1 api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
+report "it needs --offline to migrate" says "doesn't run (--offline" on 1 vm migrate still --to h1
+touch "$(disk_of h1)"
+report "which fails if a file is in the way" says "near1/still.*'still' is on 'h2' as before" \
+    on 1 vm migrate still --offline --to h1 --wait
+rm "$(disk_of h1)"
+cp "$work/near2/base" "$work/near1/base"
+report "and succeeds otherwise" offline_to h1
+report "the machine is stopped there" ends still h1
+report "its guest hasn't run" test ! -s "$work/run1/$(machine_field still uuid)/console.log"
+cp --reflink=always "$work/raw" "$work/clone" 2>/dev/null || # there the disk shares the blocks of its base
+    report "what the base has wasn't copied" test "$(du -k "$(disk_of h1)" | awk '{print $1}')" -lt 3072
+report "it starts with its data" finds_data_on h1
+report "a drain takes the disks of a stopped machine along" \
+    sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
+report "before it ends" ends still h2
+on 1 cluster undrain h1
+rm "$work/near1/base"
+report "it also migrates to a host without the base" offline_to h1
+report "where the disk has all its contents" has_contents h1
+report "and needs no base" finds_data_on h1
+on 1 vm set still --host h1 >"$work/output" 2>&1
+report "a drain says if such a machine can't leave" says "still: it can't leave 'h1'" on 1 cluster drain h1 --wait
+on 1 cluster undrain h1
+report "it has no named snapshots" says "machines of a cluster have no named snapshots" on 1 snapshot still before
+report "to list" says "machines of a cluster have no named snapshots" on 1 snapshot ls still
+report "or to restore" says "machines of a cluster have no named snapshots" on 1 restore still before
+on 1 vm delete still --wait >"$work/output" 2>&1
 
 if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$group/probe"; then
     report "a machine with a volume of LVM" create db fast:8M

@@ -530,6 +530,84 @@ START_TEST(test_a_receiver_without_a_place_starts_nothing)
 }
 END_TEST
 
+// Otherwise its next start could be on another host, with new and empty disks.
+START_TEST(test_a_guest_that_ends_at_once_has_used_its_disks)
+{
+    struct fixture f;
+    setup(&f);
+    struct record host = {.key = record_key_of(RECORD_HOST_STATUS, "h1")};
+    add(&f, &host);
+    f.view.machines[0].owner.stage = OWNER_STARTED;
+    f.view.machines[0].machine.restart = CLUSTER_RESTART_NEVER;
+    f.local = (struct local_view){.epoch = 5, .end = END_CLEAN, .has_own_disks = true};
+    while (f.view.machines[0].owner.stage != OWNER_NONE) {
+        ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+        end_commit(&f, CHANGE_COMMITTED);
+    }
+    ck_assert(f.view.machines[0].owner.ran);
+    ck_assert_str_eq(f.view.machines[0].owner.holder.host, "h1");
+    record_view_free(&f.view);
+}
+END_TEST
+
+// The machine migrates with its disks from this host to h2.
+static struct owner_record *begin_copy(struct fixture *f, enum migration_stage stage)
+{
+    struct record target = {.key = record_key_of(RECORD_HOST_STATUS, "h2")};
+    target.value.host_status.incarnation = 1;
+    add(f, &target);
+    struct owner_record *owner = &f->view.machines[0].owner;
+    owner->ran = true;
+    owner->migration = (struct migration_record){
+        .stage = stage, .id = "one", .target = "h2", .target_incarnation = 1, .copies = true};
+    return owner;
+}
+
+START_TEST(test_a_shutdown_cancels_a_copy_of_disks)
+{
+    struct fixture f;
+    setup(&f);
+    begin_copy(&f, MIGRATION_SWITCHING)->stage = OWNER_STARTED;
+    f.local = (struct local_view){
+        .process = LOCAL_LIVE, .epoch = 5, .ran = true, .migration_id = "one", .migrating = true};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    struct record host = {.key = record_key_of(RECORD_HOST, "h1")};
+    host.value.host.stop_incarnation = 3;
+    add(&f, &host);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_CANCEL_MIGRATION);
+    record_view_free(&f.view);
+}
+END_TEST
+
+// The machine is to run always, and has no deadline. Neither concerns this process.
+START_TEST(test_an_offline_migration_uses_nothing_and_never_starts_again)
+{
+    struct fixture f;
+    setup(&f);
+    f.view.time_ms = 5000;
+    f.view.machines[0].machine.no_ha = true;
+    struct owner_record *owner = begin_copy(&f, MIGRATION_RESERVED);
+    owner->offline = true;
+    owner->usage = (struct usage){.since_ms = 1000, .stopped_ms = 2000};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    const struct owner_record *after = &f.change.puts[0].value.owner;
+    ck_assert_int_eq(after->migration.stage, MIGRATION_RESERVED);
+    ck_assert(!after->unbounded);
+    ck_assert_uint_eq(after->usage.stopped_ms, 2000);
+    end_commit(&f, CHANGE_COMMITTED);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_SPAWN);
+    agent_machine_started(&f.machine, f.now);
+    f.local = (struct local_view){.process = LOCAL_LOST, .epoch = 6};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_DESTROY);
+    f.local = (struct local_view){.epoch = 6, .end = END_FAILED};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    ck_assert_int_eq(after->stage, OWNER_NONE);
+    ck_assert(!after->offline);
+    ck_assert_int_eq(after->migration.stage, MIGRATION_ABORTED);
+    record_view_free(&f.view);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("agent");
@@ -543,6 +621,9 @@ int main(void)
     tcase_add_test(tcase, test_who_was_fenced_meanwhile_starts_nothing);
     tcase_add_test(tcase, test_a_start_that_was_not_carried_out_is_no_end);
     tcase_add_test(tcase, test_a_migration_that_cant_be_received_is_aborted);
+    tcase_add_test(tcase, test_a_guest_that_ends_at_once_has_used_its_disks);
+    tcase_add_test(tcase, test_a_shutdown_cancels_a_copy_of_disks);
+    tcase_add_test(tcase, test_an_offline_migration_uses_nothing_and_never_starts_again);
     tcase_add_test(tcase, test_changes_are_valid_from_the_next_start_on);
     tcase_add_test(tcase, test_a_disk_is_new_only_until_the_machine_has_run_with_it);
     tcase_add_test(tcase, test_a_paused_process_continues_as_it_was_started);
