@@ -177,6 +177,15 @@ static const struct api_field client_fields[] = {
     {0},
 };
 
+#define MIGRATION_ID                                                                               \
+    {                                                                                              \
+        "migration", API_STRING, "its ID", .min = 1, .max = UUID_TEXT_SIZE - 1                     \
+    }
+#define TICKET                                                                                     \
+    {                                                                                              \
+        "ticket", API_STRING, "from `arrival.offer`", .min = 1, .max = UUID_TEXT_SIZE - 1          \
+    }
+
 static const struct api_field limit_fields[] = {
     {"machines", API_INTEGER, "number", OPTIONAL, .nullable = true},
     {"cpus", API_INTEGER, "of running machines", OPTIONAL, .nullable = true},
@@ -188,6 +197,12 @@ static const struct api_field limit_fields[] = {
      "what its machines reach by `--net user`, such as `internet,10.1.0.0/16`; from their next "
      "start on",
      OPTIONAL, .nullable = true},
+    {"accept_from", API_STRING, "the tenant's client that may offer machines of another cluster",
+     OPTIONAL, .nullable = true},
+    {"accept_pool", API_STRING, "the pool for their disks", OPTIONAL, .nullable = true},
+    {"accept_kernels", API_STRING,
+     "the directory where hosts find their kernels, for those that boot without firmware", OPTIONAL,
+     .nullable = true},
     {0},
 };
 

@@ -192,7 +192,8 @@ const struct api_method_entry api_methods[] = {
      .summary = "Migrates a machine. `wrong-state` if it doesn't run, migrates already, or can't "
                 "go there. Its own host as target withdraws a request.",
      PARAMS(MACHINE, REVISION,
-            {"to", API_STRING, "the target (the best host)", OPTIONAL, .min = 1, .max = NAME_LIMIT},
+            {"to", API_STRING, "the target: a host (the best one), or another cluster as `NAME:`",
+             OPTIONAL, .min = 1, .max = NAME_LIMIT},
             {"offline", API_BOOLEAN,
              "the machine is stopped: copy the disks that only one host has", OPTIONAL}),
      RESULT({"to", API_STRING, "the target", OPTIONAL}, OPERATION)},
@@ -200,7 +201,11 @@ const struct api_method_entry api_methods[] = {
      .verb = "POST", .path = "/v1/machines/{name}/cancel-migration",
      .summary = "Ends a migration as `aborted`, unless the machine has switched already. "
                 "`wrong-state` if there is none. A drain tries again after 10 s.",
-     PARAMS(MACHINE, REVISION)},
+     PARAMS(MACHINE, REVISION,
+            {"force", API_BOOLEAN,
+             "takes back a machine that waits for the decision of another cluster. The caller "
+             "confirms that it doesn't run there, and never will",
+             OPTIONAL})},
     {"vm.declare_dead", METHOD(api_vm_declare_dead), API_OPERATOR, .verb = "POST",
      .path = "/v1/machines/{name}/declare-dead",
      .summary = "Confirms that a machine doesn't run any more. `wrong-state` unless it has no "
@@ -238,6 +243,37 @@ const struct api_method_entry api_methods[] = {
      RESULT({"events", API_OBJECTS, "", .fields = event_fields},
             {"revision", API_INTEGER, "to continue from"},
             {"more", API_BOOLEAN, "there are further events now"})},
+    {"arrival.offer", METHOD(api_arrival_offer), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
+     .by_agreement = true,
+     .summary =
+         "Another cluster offers a machine ([details](../internals/between-clusters.md)). "
+         "`not-allowed` unless the caller's tenant accepts machines from this caller. `busy` "
+         "while old records of the machine are removed.",
+     PARAMS({"name", API_STRING, "its name", .min = 1, .max = NAME_LIMIT},
+            {"uuid", API_STRING, "its UUID"}, MIGRATION_ID,
+            {"epoch", API_INTEGER, "under which it runs", .min = 1},
+            {"order", API_INTEGER, "larger than that of earlier offers of the machine", .min = 1},
+            {"restart", API_STRING, "what happens when it ends by itself",
+             .values = "always|on-failure|never"},
+            {"description", API_OBJECT, "with the `size` of each disk. Paths aren't used"}),
+     RESULT({"ticket", API_STRING, "a secret for this offer"})},
+    {"arrival.show", METHOD(api_arrival_show), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
+     .summary = "Says where a machine that was offered is awaited. `wrong-state` if it isn't any "
+                "more.",
+     PARAMS(MACHINE, TICKET),
+     RESULT({"address", API_STRING, "of its host, for clients, once that listens", OPTIONAL},
+            {"token", API_STRING, "for the migration", OPTIONAL})},
+    {"arrival.commit", METHOD(api_arrival_commit), API_VIEWER, API_MEMBERS_ONLY,
+     .for_tenants = true, .by_agreement = true,
+     .summary = "Decides which cluster has a machine that was offered, or repeats that decision. "
+                "`not-found` if that isn't known.",
+     PARAMS(MACHINE, TICKET),
+     RESULT({"owner", API_STRING, "the cluster that has it", .values = "source|target"},
+            {"reason", API_STRING, "why it stays at the source, or \"\""})},
+    {"arrival.withdraw", CHANGE(api_arrival_withdraw, api_read_tenant), API_VIEWER,
+     API_MEMBERS_ONLY, .for_tenants = true, .by_agreement = true,
+     .summary = "Deletes a machine that the caller has offered, unless it has arrived.",
+     PARAMS(MACHINE, MIGRATION_ID)},
     {"cluster.tenants", METHOD(api_cluster_tenants), API_VIEWER, .for_tenants = true, .verb = "GET",
      .path = "/v1/tenants", .summary = "Lists tenants, with their limits.",
      PARAMS({"tenant", API_STRING, "only this one", OPTIONAL, .min = 1, .max = NAME_LIMIT}),

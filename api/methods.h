@@ -56,6 +56,8 @@ struct api_method_entry {
     bool reads;                       // it changes nothing, though it isn't for viewers
     bool several_steps;               // its change isn't one transaction (audit.h)
     bool for_tenants;                 // callers with a tenant may use it, and it shows only theirs
+    bool by_agreement;                // it changes something, though viewers may call it: another
+                                      // cluster, if its tenant accepts machines from there
     bool operation;                   // its change takes a while after it has returned
     const char *verb, *path;          // of HTTP: "POST", "/v1/hosts/{host}/drain"; NULL: none
     const char *summary;              // a sentence for the reference page
@@ -76,7 +78,7 @@ const struct api_method_entry *api_find_method(const char *name);
 const struct api_method_entry *api_find_machine_method(const char *name);
 static inline bool api_method_changes(const struct api_method_entry *method)
 {
-    return method->role != API_VIEWER && !method->reads;
+    return (method->role != API_VIEWER || method->by_agreement) && !method->reads;
 }
 // Whether the table has the method's function.
 static inline bool api_method_is_here(const struct api_method_entry *method)
@@ -131,10 +133,22 @@ json_t *api_openapi(void);
 // *description.
 int api_image_describe(struct api_call *call, json_t **description);
 
+// The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
+int api_departure_begin(struct api_call *call, const struct machine_entry *entry, const char *to,
+                        struct change *change);
+int api_departure_take_back(struct api_call *call, const struct machine_entry *entry,
+                            struct change *change);
+// Connects to the receiver that waits on `host` for a machine with this ticket. Returns a socket
+// that doesn't block, or -errno. It waits for the store.
+int api_arrival_connect(struct record_client *records, const char *host, const char *uuid,
+                        const char *ticket);
+
 api_fill api_cluster_set, api_cluster_drain, api_cluster_undrain;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
 api_fill api_vm_start, api_vm_restore, api_vm_stop, api_vm_delete;
 api_fill api_vm_migrate, api_vm_cancel_migration;
+api_fill api_arrival_withdraw;
+api_method api_arrival_offer, api_arrival_show, api_arrival_commit;
 api_method api_cluster_init, api_cluster_join, api_cluster_restore, api_cluster_release;
 api_method api_cluster_status, api_cluster_hosts;
 api_method api_cluster_remove, api_cluster_leave, api_cluster_voter, api_cluster_declare_dead;

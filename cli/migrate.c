@@ -90,6 +90,12 @@ static const struct option_spec options[] = {
      .kind = OPTION_FLAG,
      .offset = offsetof(struct vm_options, cancel),
      .help = "cancel the running migration, unless the machine has switched already"},
+    {.name = "force",
+     .kind = OPTION_FLAG,
+     .scope = OPTION_IN_CLUSTER,
+     .offset = offsetof(struct vm_options, force),
+     .help = "with --cancel: take back a machine that waits for the decision of another cluster. "
+             "It must not run there"},
     {.name = "status",
      .kind = OPTION_FLAG,
      .offset = offsetof(struct migrate_options, status),
@@ -99,7 +105,7 @@ static const struct option_spec options[] = {
      .scope = OPTION_IN_CLUSTER,
      .offset = offsetof(struct vm_options, host),
      .argument = "HOST",
-     .help = "another way to write HOST"},
+     .help = "another way to write HOST, or CLUSTER:"},
     VM_OPTION_WAIT,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -471,7 +477,9 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
         o->vm.host = o->to;
     if (!o->status && !o->vm.cancel)
         return vm_migrate(&o->vm, name, err);
-    int r = daemon_call(&o->vm.common, method, json_pack("{s:s}", "name", name), &status, err);
+    json_t *params =
+        json_pack("{s:s, s:o*}", "name", name, "force", o->vm.force ? json_true() : NULL);
+    int r = daemon_call(&o->vm.common, method, params, &status, err);
     if (!r && o->status)
         migrate_print_status(name, status, o->vm.common.format);
     else if (!r)
@@ -491,6 +499,8 @@ static int migrate(const struct subcommand *command, int argc, char **argv)
     o.to = arguments[1];
     if (o.to && (o.vm.cancel || o.status))
         return options_usage_error(command, "--cancel and --status take only the NAME");
+    if (o.vm.force && !o.vm.cancel)
+        return options_usage_error(command, "--force is for --cancel");
     if (o.vm.offline && (o.to ? !ssh_target_is_meant(o.to) : o.vm.cancel || o.status))
         return options_usage_error(command, "--offline needs a HOST that SSH reaches");
     if (o.throttle > THROTTLE_MOST)
@@ -515,7 +525,9 @@ const struct subcommand command_migrate = {
     .details =
         "HOST needs only ferry and an SSH login. With tcp:// or tls://, `ferry receive` must wait "
         "there.\n"
-        "In a cluster, HOST is the name of a host, or the best one.\n\n"
+        "In a cluster, HOST is the name of a host, or the best one. A name with a colon at its "
+        "end,\n"
+        "such as paris:, is another cluster that accepts machines from this one.\n\n"
         "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
         "fails before the switch, the machine continues to run here.",
     .options = options,

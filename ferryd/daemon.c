@@ -328,6 +328,9 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
              daemon->options.ca ? "tls" : "tcp", v6 ? "[" : "", place.host, v6 ? "]" : "",
              daemon->options.migration_ports);
     daemon->agent.local.listen = daemon->listen;
+    daemon->agent.local.ports = daemon->options.migration_ports;
+    snprintf(daemon->agent.clusters, sizeof(daemon->agent.clusters), "%s/clusters",
+             daemon->options.data);
     daemon->agent.local.certificate = daemon->options.certificate;
     daemon->agent.local.key = daemon->options.key;
     daemon->agent.local.ca = daemon->options.ca;

@@ -71,6 +71,12 @@ static int change_settings(struct restoring *restoring, struct state_machine *ma
 static void free_owner(const struct restoring *restoring, union record_value *value)
 {
     const struct record_view none = {0}; // all its hosts are lost
+    // Another cluster may run the machine, so it still owns it (cluster/records/handover.h).
+    if (host_is_cluster(value->owner.host)) {
+        value->owner.epoch = generation_first_epoch(restoring->generation);
+        value->owner.restored = true;
+        return;
+    }
     union record_value after = {0};
     after.owner.epoch = generation_first_epoch(restoring->generation);
     after.owner.ran = value->owner.ran;

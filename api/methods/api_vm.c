@@ -10,6 +10,7 @@
 #include "cluster/manager/placer.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/tombstones.h"
 #include "host/pools/pools.h"
 
 enum { LIST_LIMIT = 1000 }; // of one answer, which is a line
@@ -70,6 +71,8 @@ const char *api_machine_state(const struct record_view *view, const struct machi
         return "deleting";
     if (record_view_owner_is_over(view, owner) && !owner->offline)
         return "lost";
+    if (host_is_cluster(owner->host))
+        return "pending";
     if (!owner_is_for_guest(owner) && entry->machine.desired == DESIRED_RUNNING)
         return "pending";
     // It has no owner, so the last state that a lost host has reported is outdated.
@@ -369,56 +372,6 @@ int api_vm_stop(struct api_call *call, struct change *change)
     return change_desired_state(call, change, DESIRED_STOPPED);
 }
 
-// Adds a line to the places, unless it is there already.
-static void add_place(char out[RECORD_FILES_SIZE], const char *path, size_t length)
-{
-    size_t used = strlen(out);
-    for (const char *line = out; *line; line += strcspn(line, "\n"), line += *line == '\n')
-        if (strcspn(line, "\n") == length && memcmp(line, path, length) == 0)
-            return;
-    if (used + length + 2 <= RECORD_FILES_SIZE)
-        snprintf(out + used, RECORD_FILES_SIZE - used, "%s%.*s", used ? "\n" : "", (int)length,
-                 path);
-}
-
-// Finds what cluster_disk_make() has made: the directory of a machine from an image, and volumes in
-// pools. Disks elsewhere aren't the cluster's.
-static void find_own_files(const char *text, char out[RECORD_FILES_SIZE])
-{
-    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
-    bool from_image = json_object_get(description, "image");
-    size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        const char *last = path ? strrchr(path, '/') : NULL;
-        size_t pool = path ? pool_name_length(path) : 0;
-        if (from_image && last && strcmp(last, "/disk") == 0)
-            add_place(out, path, (size_t)(last - path));
-        else if (pool && pool_volume_is_generated(path + pool + 1))
-            add_place(out, path, pool + 1);
-    }
-    json_decref(description);
-}
-
-// Adds all writable disks. Those that stay belong to no machine any more.
-static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
-{
-    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
-    char line[RECORD_FILES_SIZE];
-    size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        int n = path && !json_is_true(json_object_get(disk, "read_only"))
-                    ? snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", path)
-                    : 0;
-        if (n > 0 && (size_t)n < sizeof(line))
-            add_place(out, line, (size_t)n);
-    }
-    json_decref(description);
-}
-
 int api_vm_delete(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);
@@ -431,21 +384,7 @@ int api_vm_delete(struct api_call *call, struct change *change)
                          "would count it");
     if (entry->tombstone.mod)
         return 1;
-    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    change_compare(change, RECORD_TOMBSTONE, entry->uuid, 0);
-    struct tombstone_record *tombstone =
-        &change_put(change, RECORD_TOMBSTONE, entry->uuid)->tombstone;
-    tombstone->epoch = entry->owner.epoch;
-    snprintf(tombstone->name, sizeof(tombstone->name), "%s", entry->machine.name);
-    snprintf(tombstone->tenant, sizeof(tombstone->tenant), "%s", entry->machine.tenant);
-    if (!keeps_disks) {
-        find_own_files(entry->machine.description, tombstone->files);
-        find_own_files(entry->machine.next, tombstone->files);
-    }
-    find_disks(entry->machine.description, tombstone->files);
-    find_disks(entry->machine.next, tombstone->files);
-    if (entry->owner.mod) // from now on nothing is counted for it
-        change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
+    change_add_tombstone(change, entry, keeps_disks);
     return 0;
 }
 
@@ -598,6 +537,11 @@ int api_vm_migrate(struct api_call *call, struct change *change)
     const struct machine_entry *entry = api_find_machine(call);
     if (!entry)
         return -call->err.code;
+    if (host_is_cluster(entry->owner.host))
+        return error_set(&call->err, EBUSY, "'%s' is between this cluster and '%s'",
+                         entry->machine.name, entry->owner.host);
+    if (to && host_is_cluster(to))
+        return api_departure_begin(call, entry, to, change);
     bool offline = json_is_true(json_object_get(call->params, "offline"));
     const char *from = offline ? migration_source_of(&entry->owner) : entry->owner.host;
     if (to && strcmp(from, to) == 0 && !entry->owner.offline)
@@ -632,6 +576,8 @@ int api_vm_cancel_migration(struct api_call *call, struct change *change)
         return -call->err.code;
     const struct machine_record *machine = &entry->machine;
     const struct migration_record *migration = &entry->owner.migration;
+    if (host_is_cluster(entry->owner.host))
+        return api_departure_take_back(call, entry, change);
     bool migrating = migration_is_under_way(&entry->owner);
     if (!migrating && !machine->migrate_to[0])
         return error_set(&call->err, EBUSY, "'%s' isn't migrating", machine->name);

@@ -99,6 +99,18 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
     return false;
 }
 
+// Returns true if an operator has to do something.
+static bool describe_handover(const struct owner_record *owner, char text[RECORD_TEXT_SIZE])
+{
+    bool failed = owner->migration.stage == MIGRATION_ABORTED;
+    snprintf(text, RECORD_TEXT_SIZE,
+             owner_is_handed_over(owner) ? "for '%s' to say whether it has taken the machine"
+             : failed ? "for '%s' to withdraw it, because it hasn't arrived (or `ferry vm delete`)"
+                      : "for its migration from '%s'",
+             owner->host);
+    return failed;
+}
+
 bool waits_may(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
@@ -112,6 +124,8 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
     const struct owner_record *owner = &entry->owner;
     const struct host_entry *host = record_view_host(waits->view, owner->host);
     text[0] = 0;
+    if (host_is_cluster(owner->host) && !entry->tombstone.mod)
+        return describe_handover(owner, text);
     if (!waits->hidden && owner->offline && migration_is_under_way(owner))
         snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
                  owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);

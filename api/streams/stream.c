@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "api/methods.h"
 #include "api/streams/stream_process.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -134,7 +135,7 @@ static void api_stream_refuse(struct stream *stream, const char *code, const cha
 
 static bool is_valid(const json_t *question)
 {
-    static const char *const known[] = {"console", "log", "vmm-log", "why", "control"};
+    static const char *const known[] = {"console", "log", "vmm-log", "why", "control", "migration"};
     const char *machine = json_string_value(json_object_get(question, "machine"));
     const char *what = json_string_value(json_object_get(question, "what"));
     struct uuid uuid;
@@ -155,6 +156,8 @@ struct tenant_check {
     struct record_client records;
     char uuid[UUID_TEXT_SIZE], tenant[NAME_LIMIT + 1];
     bool same;
+    char ticket[UUID_TEXT_SIZE]; // of a machine that arrives from another cluster, or ""
+    int receiver;                // a connection to that machine's receiver, or -1
 };
 
 static void read_tenant(uv_work_t *work)
@@ -166,6 +169,11 @@ static void read_tenant(uv_work_t *work)
     if (record_client_get(&check->records, RECORD_MACHINE, check->uuid, &record, &err) == 0)
         check->same = record.value.mod && strcmp(record.value.machine.tenant, check->tenant) == 0;
     record_free(RECORD_MACHINE, &record.value);
+    if (check->same && check->ticket[0]) {
+        check->receiver = api_arrival_connect(&check->records, check->stream->streams->host,
+                                              check->uuid, check->ticket);
+        check->same = check->receiver >= 0;
+    }
     record_client_close(&check->records);
 }
 
@@ -177,6 +185,7 @@ static void tenant_read(uv_work_t *work, int status)
     struct stream *stream = check->stream;
     stream->preparing = false;
     stream->is_allowed = check->same;
+    stream->fd = check->receiver;
     if (stream->connection && check->same)
         stream_serve(stream);
     else if (stream->connection)
@@ -188,7 +197,7 @@ static void tenant_read(uv_work_t *work, int status)
 }
 
 // Reads from the store whether the machine belongs to the tenant of this client.
-static void check_tenant(struct stream *stream, const char *uuid)
+static void check_tenant(struct stream *stream, const char *uuid, const char *ticket)
 {
     struct tenant_check *check = calloc(1, sizeof(*check));
     if (!check) {
@@ -197,6 +206,8 @@ static void check_tenant(struct stream *stream, const char *uuid)
     }
     check->work.data = check;
     check->stream = stream;
+    check->receiver = -1;
+    snprintf(check->ticket, sizeof(check->ticket), "%s", ticket ? ticket : "");
     check->records = stream->streams->records;
     snprintf(check->uuid, sizeof(check->uuid), "%s", uuid);
     snprintf(check->tenant, sizeof(check->tenant), "%.40s", subject_tenant(&stream->subject));
@@ -341,6 +352,8 @@ static void stream_serve(struct stream *stream)
     json_auto_t *question = json_loads(stream->line, 0, NULL);
     const char *machine = json_string_value(json_object_get(question, "machine"));
     const char *what = json_string_value(json_object_get(question, "what"));
+    const char *ticket = json_string_value(json_object_get(question, "ticket"));
+    bool migrates = what && strcmp(what, "migration") == 0;
     char text[160];
     int r;
     if (what && strcmp(what, "confirm") == 0)
@@ -357,9 +370,11 @@ static void stream_serve(struct stream *stream)
              (strcmp(what, "vmm-log") == 0 || strcmp(what, "why") == 0))
         api_stream_refuse(stream, "not-allowed",
                           "this tells about the host, and isn't for tenants");
+    else if (migrates && (!subject_tenant(&stream->subject)[0] || !ticket || !ticket[0]))
+        api_stream_refuse(stream, "not-allowed", "a migration needs a tenant, and its ticket");
     else if (subject_tenant(&stream->subject)[0] && !stream->is_allowed)
-        check_tenant(stream, machine);
-    else if ((r = stream_open_source(stream, machine, question))) {
+        check_tenant(stream, machine, migrates ? ticket : NULL);
+    else if (!migrates && (r = stream_open_source(stream, machine, question))) {
         snprintf(text, sizeof(text), "%s", r == -ENOENT || r == -ESRCH ? gone : strerror(-r));
         api_stream_refuse(stream, r == -ENOENT ? "not-found" : "failed", text);
     } else {
@@ -518,7 +533,8 @@ static void serve_here(struct stream *stream, const json_t *question)
 {
     const char *machine = json_field_text(question, "machine");
     int fd = stream->fd;
-    if (!is_valid(question) || strcmp(json_field_text(question, "what"), "console") == 0) {
+    if (!is_valid(question) || strcmp(json_field_text(question, "what"), "console") == 0 ||
+        strcmp(json_field_text(question, "what"), "migration") == 0) {
         stream_end(stream, "invalid-params",
                    "this host's machines have a console.sock, and \"control\"");
         return;

@@ -5,7 +5,9 @@
 //   caller: {"machine": UUID, "what": "console" | "log" | "vmm-log" | "control", "follow": true}
 //   host:   {"ok": true}   or   {"error": {"code": "...", "message": "..."}}, and it closes
 //
-// Another host may also send {"what": "confirm", ...} (confirmations.h).
+// Another host may also send {"what": "confirm", ...} (confirmations.h). Another cluster sends
+// {"machine": UUID, "what": "migration", "ticket": ...} for each connection of a machine that it
+// has offered, and reaches its receiver.
 //
 // Each of these is one line, and the caller waits for the answer. The bytes follow, in both
 // directions for a console and for control.

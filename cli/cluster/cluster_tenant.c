@@ -49,12 +49,14 @@ static void add_tenant(struct table *table, const json_t *tenant)
         add_amount(table, key, value);
         add_amount(table, key, json_object_get(limits, key));
     }
-    const char *networks = json_string_value(json_object_get(limits, "networks"));
-    if (networks) {
+    json_object_foreach((json_t *)(uintptr_t)limits, key, value)
+    {
+        if (!json_is_string(value)) // the others are rules, and no amounts
+            continue;
         table_add(table, "%s", output_text_of(tenant, "name"));
-        table_add(table, "networks");
+        table_add(table, "%s", key);
         table_add(table, "%s", "");
-        table_add(table, "%s", networks);
+        table_add(table, "%s", json_string_value(value));
     }
     json_object_foreach(json_object_get(use, "labels"), key, value)
     {
@@ -153,6 +155,28 @@ static int set_networks(void *values, const char *text, struct error *err)
     return none ? 0 : net_reach_parse(&reach, text, err);
 }
 
+static int set_agreement(void *values, const char *key, const char *text)
+{
+    json_object_set_new(((struct tenant_options *)values)->limits, key,
+                        strcmp(text, "none") == 0 ? json_null() : json_string(text));
+    return 0;
+}
+
+static int set_accept_from(void *values, const char *text, struct error *err)
+{
+    return set_agreement(values, "accept_from", text);
+}
+
+static int set_accept_pool(void *values, const char *text, struct error *err)
+{
+    return set_agreement(values, "accept_pool", text);
+}
+
+static int set_accept_kernels(void *values, const char *text, struct error *err)
+{
+    return set_agreement(values, "accept_kernels", text);
+}
+
 static int cluster_tenant_set(const struct subcommand *command, int argc, char **argv);
 static const struct option_spec set_options[] = {
     {.name = "machines",
@@ -186,6 +210,23 @@ static const struct option_spec set_options[] = {
      .call = set_networks,
      .help = "what its machines reach, as `--net user,allow=...` names it, from their next start "
              "on; default removes the rule (internet,private)"},
+    {.name = "accept-from",
+     .kind = OPTION_CALL,
+     .argument = "CLIENT",
+     .call = set_accept_from,
+     .help = "another cluster may migrate machines to this tenant, with the certificate of this "
+             "client of it; none ends that"},
+    {.name = "accept-pool",
+     .kind = OPTION_CALL,
+     .argument = "POOL",
+     .call = set_accept_pool,
+     .help = "the pool, a directory, that gets the disks of those machines"},
+    {.name = "accept-kernels",
+     .kind = OPTION_CALL,
+     .argument = "DIR",
+     .call = set_accept_kernels,
+     .help = "where hosts find the kernels of those that boot without firmware, by their file "
+             "names (none)"},
     OPTIONS_COMMON,
     {0},
 };

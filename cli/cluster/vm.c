@@ -12,6 +12,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
+#include "cluster/records/records.h"
 
 // ---- waiting ----
 
@@ -269,6 +270,29 @@ static int await_migration(const struct vm_options *o, const char *name, const c
                            : r;
 }
 
+static int vm_check_departure(void *opaque, const json_t *operation, struct error *err)
+{
+    const char *state = output_text_of(operation, "state");
+    if (!operation)
+        return 1;
+    if (strcmp(state, "done") == 0)
+        return 0;
+    bool runs = strcmp(state, "running") == 0;
+    error_set(err, runs ? EAGAIN : ECANCELED, "%s", output_text_of(operation, "message"));
+    return runs ? 1 : -ECANCELED;
+}
+
+// The machine leaves this cluster, so only the operation tells what has become of it.
+static int await_departure(const struct vm_options *o, const char *name, const json_t *result,
+                           struct error *err)
+{
+    int r = daemon_await(&o->common, o->timeout, "operation.show",
+                         json_pack("{s:s}", "id", output_text_of(result, "operation")),
+                         vm_check_departure, NULL, err);
+    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, o->host)
+                           : r;
+}
+
 int vm_migrate(struct vm_options *o, const char *name, struct error *err)
 {
     json_t *machine = NULL, *result = NULL, *params = json_pack("{s:s}", "name", name);
@@ -284,7 +308,9 @@ int vm_migrate(struct vm_options *o, const char *name, struct error *err)
         json_decref(params);
     snprintf(to, sizeof(to), "%s", o->host ? o->host : output_text_of(result, "to"));
     o->host = to;
-    if (!r && o->wait)
+    if (!r && o->wait && host_is_cluster(to))
+        r = await_departure(o, name, result, err);
+    else if (!r && o->wait)
         r = await_migration(o, name, output_text_of(json_object_get(machine, "migration"), "id"),
                             err);
     o->host = NULL;

@@ -395,6 +395,8 @@ static bool target_is_over(const struct step *s)
 {
     const struct migration_record *migration = &s->owner->migration;
     const struct host_entry *target = record_view_host(s->view, migration->target);
+    if (host_is_cluster(migration->target))
+        return false; // it knows that itself
     return !target || !target->status.mod ||
            incarnation_is_over(&target->status, migration->target_incarnation);
 }
@@ -487,9 +489,10 @@ static enum agent_action step_target(struct step *s)
     // It only runs after the switch, so the view is older than that.
     if (local->process == LOCAL_LIVE && local->ran && local->epoch == s->owner->epoch + 1)
         return AGENT_WAIT;
+    // A source in another cluster would ask this one to take a machine whose memory is gone.
     if (local->process == LOCAL_NONE &&
         (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
-        return AGENT_WAIT;
+        return owner_is_arriving(s->owner) ? commit_migration(s, MIGRATION_ABORTED) : AGENT_WAIT;
     // The machine still runs at its source, which only waits.
     if (local->process == LOCAL_NONE)
         return ours ? commit_migration(s, MIGRATION_ABORTED) : AGENT_SPAWN_INCOMING;

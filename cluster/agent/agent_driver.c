@@ -1,5 +1,6 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/arbiter_listener.h"
+#include "cluster/agent/departure.h"
 #include "cluster/agent/end_reason.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_report.h"
@@ -35,6 +36,7 @@ struct agent_slot {
     char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;
+    struct departure_slot departure;
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
     bool orphan_logged, has_own_disks;
@@ -267,6 +269,7 @@ static void start_listener(struct agent_driver *driver, struct agent_slot *slot)
     snprintf(listener->uuid, sizeof(listener->uuid), "%s", slot->uuid);
     listener->records = driver->records;
     listener->records.client = NULL;
+    listener->other.clusters = driver->clusters;
     listener->migrations_done = &driver->counters.migrations_done;
     listener->migrations_aborted = &driver->counters.migrations_aborted;
     if (arbiter_listener_start(listener, &err))
@@ -299,7 +302,10 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .deadline_ns = self->deadline,
         .unbounded = owner->unbounded,
         .offline = owner->offline,
-        .new_disks = facts_list_local(driver->local.facts, entry->machine.description)};
+        .from_cluster = owner_is_arriving(owner),
+        .new_disks = owner_is_arriving(owner)
+                         ? UINT32_MAX
+                         : facts_list_local(driver->local.facts, entry->machine.description)};
     slot->report.searched = false;
     if (local_receive(&driver->local, &start, owner->migration.id,
                       certificate_of(driver, owner->host), &err))
@@ -492,7 +498,8 @@ static bool is_settled(const struct agent_driver *driver, const struct agent_slo
                        const struct machine_entry *entry, enum agent_action action)
 {
     if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || slot->preparation.pid ||
-        slot->removal.pid || slot->leftovers.pid || slot->migrating_id[0] || slot->listener.running)
+        slot->removal.pid || slot->leftovers.pid || slot->migrating_id[0] ||
+        slot->listener.running || slot->departure.running)
         return false;
     if (slot->report.view.process != LOCAL_NONE)
         return slot->report.settled;
@@ -518,6 +525,10 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     leftovers_poll(&slot->leftovers, driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
     slot->report.view.is_tidying = slot->leftovers.pid;
+    if (departure_follow(&slot->departure, driver, entry)) {
+        memcpy(slot->migrating_id, entry->owner.migration.id, sizeof(slot->migrating_id));
+        start_listener(driver, slot);
+    }
     agent_check_migration(driver, slot, entry);
     check_preparation(driver, slot);
     check_removal(driver, slot);
@@ -569,6 +580,7 @@ static bool concerns_us(const struct agent_driver *driver, const struct record_v
                cleanup_hosts_has(&entry->tombstone.pending_cleanup, driver->host, UINT64_MAX);
     return strcmp(owner->host, driver->host) == 0 ||
            strcmp(owner->migration.target, driver->host) == 0 ||
+           (owner_is_handed_over(owner) && strcmp(owner->migration.source, driver->host) == 0) ||
            own_disks_may_be_left_on(view, entry, driver->host);
 }
 
@@ -593,6 +605,7 @@ static void forget_unseen(struct agent_driver *driver)
         *at = slot->next;
         local_link_close(&driver->local, slot->uuid);
         arbiter_listener_stop(&slot->listener);
+        departure_stop(&slot->departure);
         free(slot);
     }
 }

@@ -32,6 +32,7 @@ struct agent_driver {
     struct shared_view *shared;
     struct record_client records;
     struct settings_record settings;
+    char clusters[PATH_MAX]; // has a directory for each other cluster (other_cluster.h)
     struct local_machines local;
     struct agent_counters counters;
 

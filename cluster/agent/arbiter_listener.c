@@ -36,6 +36,40 @@ static bool parse_question(const json_t *data, struct question *question)
     return ask >= 0;
 }
 
+static bool arbiter_listener_commit(struct arbiter_listener *listener, struct record_view *view,
+                                    const struct change *change)
+{
+    struct error err;
+    uint64_t revision;
+    return record_client_commit(&listener->records, change, &revision, &err) == CHANGE_COMMITTED &&
+           record_view_apply(view, change, revision) == 0;
+}
+
+// Hands a machine over that migrates to another cluster, and asks there. Returns true if that
+// cluster has it. Otherwise the view has the answer, if there is one.
+static bool arbiter_listener_hand_over(struct arbiter_listener *listener, struct record_view *view,
+                                       const struct question *question)
+{
+    struct change change;
+    struct error reason = {0};
+    change_clear(&change);
+    if (question->ask == ASK_COMMIT &&
+        departure_hand_over(view, record_view_machine(view, listener->uuid), question->epoch,
+                            question->id, &change) &&
+        !arbiter_listener_commit(listener, view, &change))
+        return false;
+    const struct machine_entry *entry = record_view_machine(view, listener->uuid);
+    if (departure_step(entry, question->id) != DEPARTURE_ASK)
+        return false;
+    enum handover_decision decision = other_cluster_ask(&listener->other, entry, &reason);
+    if (decision == HANDOVER_TO_TARGET)
+        return true; // the guest waits, so departure.c records that later
+    change_clear(&change);
+    if (departure_settle(entry, decision, reason.message, &change))
+        arbiter_listener_commit(listener, view, &change);
+    return false;
+}
+
 static enum switch_decision arbiter_listener_decide(struct arbiter_listener *listener,
                                                     const struct question *question)
 {
@@ -46,11 +80,16 @@ static enum switch_decision arbiter_listener_decide(struct arbiter_listener *lis
     enum switch_decision decision = SWITCH_UNKNOWN;
     record_view_init(&view);
     // If the change was refused, the record has changed. Then the next reading has the answer.
-    for (int i = 0; i < TRIES && decision == SWITCH_UNKNOWN; i++) {
+    for (int i = 0; i < TRIES && decision == SWITCH_UNKNOWN && !atomic_load(&listener->stop); i++) {
         if (record_client_read_owner(&listener->records, listener->uuid, &view, &err) ||
             view.revision < atomic_load(&listener->seen))
             continue;
         view.time_ms = record_client_time_ms(&listener->records);
+        if (question->role == ARBITER_SOURCE &&
+            arbiter_listener_hand_over(listener, &view, question)) {
+            decision = SWITCH_TO_TARGET;
+            break;
+        }
         decision = arbiter_step(&view, record_view_machine(&view, listener->uuid), question->epoch,
                                 question->id, question->role, question->ask, &change);
         if (decision != SWITCH_NEEDS_COMMIT)
@@ -146,4 +185,5 @@ void arbiter_listener_stop(struct arbiter_listener *listener)
     sleeper_close(&listener->sleeper);
     listener->running = false;
     record_client_close(&listener->records);
+    other_cluster_close(&listener->other);
 }

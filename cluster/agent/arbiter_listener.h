@@ -9,6 +9,7 @@
 
 #include "base/sleeper.h"
 #include "cluster/agent/agent.h"
+#include "cluster/agent/other_cluster.h"
 #include "cluster/records/record_client.h"
 
 struct arbiter_listener {
@@ -16,6 +17,7 @@ struct arbiter_listener {
     char uuid[UUID_TEXT_SIZE];
     char path[PATH_MAX]; // of the machine's control socket, which may not exist yet
     struct record_client records;
+    struct other_cluster other;                         // only its `clusters`
     atomic_ulong *migrations_done, *migrations_aborted; // count what this thread commits
     // A revision of the store that has the migration. A read that shows an older state doesn't
     // count: the source would take it for a migration that is over, and continue. May change at any

@@ -16,6 +16,7 @@
 #include "base/run_program.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
+#include "cluster/records/handover.h"
 #include "cluster/records/origins.h"
 #include "host/make/worker_program.h"
 #include "host/process/machine_program.h"
@@ -554,14 +555,31 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     return r;
 }
 
+// The source reaches the receiver only through ferryd, and its disks must be as it has said.
+static json_t *local_place_for_cluster(const struct local_machines *machines, const char *text)
+{
+    json_auto_t *description = json_loads(text, 0, NULL);
+    const json_t *disk;
+    json_int_t bytes = 0;
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        json_int_t size = json_integer_value(json_object_get(disk, "size"));
+        bytes += size ? size : ARRIVAL_READ_ONLY_LIMIT;
+    }
+    return json_pack("{s:s+, s:I}", "listen", "tcp://127.0.0.1:", machines->ports, "disk_bytes",
+                     bytes);
+}
+
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
                   const char *peer, struct error *err)
 {
     struct local_spawn *spawn = new_spawn(machines, start->uuid, id, start->epoch, err);
     if (!spawn)
         return -err->code;
-    json_t *place = json_pack("{s:s}", "listen", machines->listen);
-    if (machines->ca)
+    json_t *place = start->from_cluster ? local_place_for_cluster(machines, start->description)
+                                        : json_pack("{s:s}", "listen", machines->listen);
+    if (machines->ca && !start->from_cluster)
         json_object_update_new(place, json_pack("{s:s, s:s, s:s, s:s*}", "certificate",
                                                 machines->certificate, "key", machines->key, "ca",
                                                 machines->ca, "peer", peer[0] ? peer : NULL));
@@ -596,17 +614,30 @@ int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t 
     return local_call(machines, uuid, "lease.reinstate", params, KILL_TIMEOUT_MS, NULL, err);
 }
 
+int local_departure_path(const struct local_machines *machines, const char *uuid,
+                         char out[PATH_MAX])
+{
+    int length = snprintf(out, PATH_MAX, "%s/.departure-%s", machines->dir.path, uuid);
+    return length < PATH_MAX ? 0 : -ENAMETOOLONG;
+}
+
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                   const struct migration_record *migration, const char *peer, struct error *err)
 {
     int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
     unsigned fd_count = 0;
-    json_t *params =
-        json_pack("{s:I, s:s, s:s, s:s}", "epoch", (json_int_t)epoch, "to", migration->address,
-                  "token", migration->token, "migration_id", migration->id);
+    // To another cluster, ferryd passes the connections on, with TLS. The address only has to be
+    // one.
+    char through[PATH_MAX];
+    bool departs =
+        host_is_cluster(migration->target) && local_departure_path(machines, uuid, through) == 0;
+    json_t *params = json_pack("{s:I, s:s, s:s*, s:s, s:s}", "epoch", (json_int_t)epoch, "to",
+                               departs ? "tcp://127.0.0.1:1" : migration->address, "host",
+                               departs ? migration->target : NULL, "token", migration->token,
+                               "migration_id", migration->id);
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
-    if (!r && machines->ca) {
+    if (!r && machines->ca && !departs) {
         const struct tls_files files = {tls_source(machines->certificate),
                                         tls_source(machines->key), tls_source(machines->ca)};
         r = migration_tls_add(client, params, &files, tls_signer_start_thread, fds, &fd_count, err);
@@ -614,8 +645,8 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     if (!r && machines->ca && peer[0])
         json_object_set_new(json_object_get(params, "tls"), "peer", json_string(peer));
     if (!r)
-        r = migration_sockets_add(client, params, migration->address, 1, connector_start_thread,
-                                  fds, &fd_count, err);
+        r = migration_sockets_add(client, params, departs ? through : migration->address, 1,
+                                  connector_start_thread, fds, &fd_count, err);
     if (!r)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 KILL_TIMEOUT_MS, NULL, err);

@@ -30,6 +30,7 @@ struct local_machines {
     const char *trace;                  // for tests: directory for execution traces, or NULL
     const json_t *facts;                // of this host, which has its pools; may be NULL
     const char *listen;                 // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
+    const char *ports;                  // the ports in `listen`
     const char *certificate, *key, *ca; // with tls://
     const struct sleeper *sleeper;      // machines that report something end its sleep; or NULL
     struct local_link *links;
@@ -73,7 +74,12 @@ struct local_start {
     // One bit for each disk that it hasn't used before. A receiver gets copies of these.
     uint32_t new_disks;
     const char *holder; // another host that has its own disks (own_disks.h), or NULL
+    bool from_cluster;  // a receiver's source is in another cluster, and connects through ferryd
 };
+// Writes the path of the socket that leads a machine to another cluster (departure.h). Returns 0 or
+// -ENAMETOOLONG.
+int local_departure_path(const struct local_machines *machines, const char *uuid,
+                         char out[PATH_MAX]);
 // Writes the path of the machine's control socket to `out`. Returns 0 or -ENAMETOOLONG.
 int local_control_path(const struct local_machines *machines, const char *uuid, char out[PATH_MAX]);
 // Begins to start a machine.

@@ -606,6 +606,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
             report_lost(view, entry, changes);
             continue;
         }
+        // No host here runs what another cluster owns. Hosts with a copy confirm their cleanup.
+        free = free || (host_is_cluster(owner->host) && entry->tombstone.mod);
         if (free && entry->tombstone.mod)
             remove_machine(view, entry, changes);
         else if (free && wanted)

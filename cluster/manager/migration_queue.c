@@ -31,7 +31,7 @@ bool migration_is_waiting(const struct record_view *view, const struct machine_e
     const struct owner_record *owner = &entry->owner;
     return entry->machine.mod && entry->owner.mod && !entry->tombstone.mod &&
            machine->migrate_to[0] && machine->desired == DESIRED_RUNNING &&
-           owner->stage == OWNER_STARTED && !owner->offline &&
+           owner->stage == OWNER_STARTED && !owner->offline && !host_is_cluster(owner->host) &&
            (owner->migration.stage == MIGRATION_NONE ||
             owner->migration.stage == MIGRATION_ABORTED) &&
            strcmp(machine->migrate_to, owner->host) != 0 && !record_view_owner_is_over(view, owner);

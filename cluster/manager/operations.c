@@ -89,6 +89,21 @@ static struct operation_status operations_check_migration(const struct record_vi
                           "the request was withdrawn, or the machine has stopped");
 }
 
+// A machine that another cluster has taken is deleted here, and its tombstone says why.
+static struct operation_status operations_check_departure(const struct record_view *view,
+                                                          const struct machine_entry *entry,
+                                                          const struct operation_record *operation)
+{
+    if (!entry || !entry->machine.mod || entry->tombstone.reason[0])
+        return done();
+    if (entry->tombstone.mod)
+        return operations_say(OPERATION_CANCELLED, "the machine was deleted");
+    if (owner_is_handed_over(&entry->owner))
+        return operations_say(OPERATION_RUNNING, "it is paused until '%s' says that it has it",
+                              operation->host);
+    return operations_check_migration(view, entry, operation);
+}
+
 static struct operation_status check_drain(const struct record_view *view,
                                            const struct operation_record *operation)
 {
@@ -117,6 +132,8 @@ struct operation_status operation_check(const struct record_view *view,
         return check_drain(view, operation);
     if (!operation->uuid[0] || !method[0])
         return done();
+    if (host_is_cluster(operation->host))
+        return operations_check_departure(view, entry, operation);
     bool deletes = strcmp(method, "vm.delete") == 0;
     if (!entry || !entry->machine.mod)
         return deletes ? done() : operations_say(OPERATION_CANCELLED, "the machine was deleted");

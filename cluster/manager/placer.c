@@ -236,6 +236,11 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
     };
+    // Of the two sides of a migration between clusters, only one is a host of this one.
+    if (host_is_cluster(owner->host))
+        machine.host = migrating ? owner->migration.target : NULL;
+    if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
+        machine.migrating_to = NULL;
     placer_find_disks(&machine, copies, view, entry, &constraints, facts);
     int r = placement_set_machine(placement, &machine);
     json_decref(facts);

@@ -27,7 +27,7 @@ static void evict_host(const struct record_view *view, struct cleanup_hosts *hos
 void cleanup_hosts_add(const struct record_view *view, struct cleanup_hosts *hosts,
                        const char *host, uint64_t incarnation)
 {
-    if (!host[0])
+    if (!host[0] || host_is_cluster(host))
         return;
     for (unsigned i = 0; i < hosts->count; i++) {
         struct cleanup_host *one = &hosts->hosts[i];

@@ -49,6 +49,22 @@ static int check_networks(const json_t *value, struct error *err)
                            "the limit \"" QUOTA_NETWORKS "\" must be a list of networks");
 }
 
+static int quota_check_agreement(const char *key, const json_t *value, struct error *err)
+{
+    const char *text = json_string_value(value);
+    bool is_path = strcmp(key, QUOTA_ACCEPT_KERNELS) == 0;
+    if (json_is_null(value) || (text && (is_path ? text[0] == '/' : name_is_valid(text))))
+        return 0;
+    return error_set(err, EINVAL, "\"%s\" must be %s", key,
+                     is_path ? "an absolute path" : "a name, which has " NAME_RULE);
+}
+
+static bool quota_is_agreement(const char *key)
+{
+    return strcmp(key, QUOTA_ACCEPT_FROM) == 0 || strcmp(key, QUOTA_ACCEPT_POOL) == 0 ||
+           strcmp(key, QUOTA_ACCEPT_KERNELS) == 0;
+}
+
 int quota_check_limits(const json_t *limits, struct error *err)
 {
     const char *key;
@@ -60,6 +76,7 @@ int quota_check_limits(const json_t *limits, struct error *err)
             known = known || strcmp(key, numbers[i]) == 0;
         int r = strcmp(key, "labels") == 0         ? check_labels(value, err)
                 : strcmp(key, QUOTA_NETWORKS) == 0 ? check_networks(value, err)
+                : quota_is_agreement(key)          ? quota_check_agreement(key, value, err)
                 : known                            ? quota_check_number(key, value, err)
                         : error_set(err, EINVAL, "there is no limit \"%.60s\"", key);
         if (r)
@@ -68,15 +85,20 @@ int quota_check_limits(const json_t *limits, struct error *err)
     return 0;
 }
 
-char *quota_networks(const struct record_view *view, const char *tenant)
+char *quota_text(const struct record_view *view, const char *tenant, const char *key)
 {
     const struct tenant_entry *entry = tenant[0] ? record_view_tenant(view, tenant) : NULL;
     json_t *limits =
         entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
-    const char *text = json_string_value(json_object_get(limits, QUOTA_NETWORKS));
-    char *networks = text ? strdup(text) : NULL;
+    const char *text = json_string_value(json_object_get(limits, key));
+    char *copy = text ? strdup(text) : NULL;
     json_decref(limits);
-    return networks;
+    return copy;
+}
+
+char *quota_networks(const struct record_view *view, const char *tenant)
+{
+    return quota_text(view, tenant, QUOTA_NETWORKS);
 }
 
 // ---- use ----

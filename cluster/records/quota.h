@@ -22,6 +22,13 @@
 #include "cluster/records/view.h"
 
 #define QUOTA_NETWORKS "networks"
+// The agreement with another cluster: its client's name, and where its machines have their files.
+#define QUOTA_ACCEPT_FROM    "accept_from"
+#define QUOTA_ACCEPT_POOL    "accept_pool"
+#define QUOTA_ACCEPT_KERNELS "accept_kernels"
+
+// Returns a limit that is a text, in newly allocated memory, or NULL.
+char *quota_text(const struct record_view *view, const char *tenant, const char *key);
 
 // Returns the list of networks that the tenant's machines may reach, in newly allocated memory.
 // NULL without a limit, for machines without a tenant, and without memory.

@@ -224,6 +224,7 @@ static const struct field machine_fields[] = {
     FIELD("restore_force", machine_record, restore_force, FIELD_BOOL, true),
     FIELD("next_cpus", machine_record, next_cpus, FIELD_SMALL, true),
     FIELD("next_memory", machine_record, next_memory, FIELD_NUMBER, true),
+    FIELD("ticket", machine_record, ticket, FIELD_TEXT, true),
     {0},
 };
 
@@ -241,6 +242,7 @@ static const struct field migration_fields[] = {
     FIELD("place", migration_record, place, FIELD_TEXT, true),
     FIELD("copies", migration_record, copies, FIELD_BOOL, true),
     FIELD("awaits_source", migration_record, awaits_source, FIELD_BOOL, true),
+    FIELD("ticket", migration_record, ticket, FIELD_TEXT, true),
     {0},
 };
 

@@ -17,6 +17,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include "base/error.h"
 #include "base/ids.h"
@@ -184,6 +185,8 @@ struct machine_record {
     bool restore_force; // also if a disk has changed since
     uint32_t next_cpus;
     uint64_t next_memory;
+    // It has come from another cluster, which knows this secret (handover.h); or "".
+    char ticket[UUID_TEXT_SIZE];
 };
 
 enum owner_stage {
@@ -217,6 +220,7 @@ struct migration_record {
     char place[RECORD_PLACE_SIZE]; // of the target's process, as in struct owner_record
     bool copies;                   // the target gets copies of disks that only the source has
     bool awaits_source;            // of an offline migration: the source has no process yet
+    char ticket[UUID_TEXT_SIZE];   // that another cluster has given for it (handover.h), or ""
 };
 
 // Hosts that may still have a process or memory of a machine (pending_cleanup.h).
@@ -570,6 +574,24 @@ static inline bool migration_is_under_way(const struct owner_record *owner)
     enum migration_stage stage = owner->migration.stage;
     return stage == MIGRATION_RESERVED || stage == MIGRATION_INCOMING ||
            stage == MIGRATION_SWITCHING;
+}
+
+// Whether the name of a host means another cluster, as "paris:" does (handover.h).
+static inline bool host_is_cluster(const char *host)
+{
+    return host[0] && host[strlen(host) - 1] == ':';
+}
+
+// Whether the machine has left its host for another cluster, which decides who has it.
+static inline bool owner_is_handed_over(const struct owner_record *owner)
+{
+    return host_is_cluster(owner->host) && owner->migration.stage == MIGRATION_DONE;
+}
+
+// Whether another cluster has offered the machine, and still owns it.
+static inline bool owner_is_arriving(const struct owner_record *owner)
+{
+    return host_is_cluster(owner->host) && owner->migration.stage != MIGRATION_DONE;
 }
 
 // Checks that machines stop before their host's lease ends, as docs/reference/cluster.md explains:

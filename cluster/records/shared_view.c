@@ -43,7 +43,8 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
         return concerns_machines(key->kind);
     return host && entry &&
            (strcmp(entry->owner.host, host) == 0 ||
-            strcmp(entry->owner.migration.target, host) == 0);
+            strcmp(entry->owner.migration.target, host) == 0 ||
+            strcmp(entry->owner.migration.source, host) == 0);
 }
 
 static void report_operation(struct shared_view *shared, const struct record_key *key,

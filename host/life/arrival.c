@@ -170,11 +170,11 @@ static int arrival_check_size(const struct arrival *arrival, const struct migrat
     for (unsigned i = 0; arrival->size_limit && i < MACHINE_DISKS_LIMIT; i++) {
         uint64_t size = arrival->new_disks & 1u << i ? migration_target_disk(target, i)->size : 0;
         if (size > left)
-            return error_set(
-                err, EFBIG,
-                "the machine's disks are larger than the %s that this host takes (ferry receive "
-                "--new-disks)",
-                units_format_size(arrival->size_limit, limit, sizeof(limit)));
+            return error_set(err, EFBIG,
+                             "the machine's disks are larger than the %s that this host takes (%s)",
+                             units_format_size(arrival->size_limit, limit, sizeof(limit)),
+                             arrival->lease ? "the other cluster has offered that"
+                                            : "ferry receive --new-disks");
         left -= size;
     }
     return 0;
@@ -449,7 +449,8 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
     struct machine_config old;
     bool uses_old = arrival->may_use_images && saved_machine_read_same(runtime_dir, config, &old);
     unsigned created = 0;
-    int r = arrival->lease ? 0 : arrival_check_space(arrival, target, err);
+    int r = arrival->lease ? arrival_check_size(arrival, target, err)
+                           : arrival_check_space(arrival, target, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         const struct disk_config *disk = &config->disks[i];
         if (!(arrival->new_disks & 1u << i))

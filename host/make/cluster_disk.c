@@ -269,17 +269,37 @@ int cluster_disk_make(json_t *description, struct error *err)
 
 // ---- after the machine's deletion ----
 
+// Removes a disk with its epoch file, if it is there. A machine from another cluster has further
+// ones than the first: "disk1", "disk2", ...
+static int cluster_disk_remove_one(int directory, const char *name, unsigned number,
+                                   const struct uuid *uuid, struct error *err)
+{
+    char path[PATH_MAX], files[2][32];
+    snprintf(files[0], sizeof(files[0]), "disk%.0u", number);
+    snprintf(files[1], sizeof(files[1]), "disk%.0u.epoch", number);
+    if (snprintf(path, sizeof(path), "%s/%s", name, files[0]) >= (int)sizeof(path))
+        return error_set(err, ENAMETOOLONG, "'%s'", name);
+    bool exists = faccessat(directory, files[0], F_OK, AT_SYMLINK_NOFOLLOW) == 0;
+    // What users have put there stays.
+    if (number && faccessat(directory, files[1], F_OK, AT_SYMLINK_NOFOLLOW) != 0)
+        return 0;
+    int r = exists ? volumes_may_remove(path, uuid, err) : 0;
+    for (size_t i = 0; i < 2 && !r; i++)
+        if (unlinkat(directory, files[i], 0) != 0 && errno != ENOENT)
+            r = error_set_errno(err, errno, "removing '%s/%s'", name, files[i]);
+    return r;
+}
+
 static int remove_all(int directory, const char *name, const struct uuid *uuid, struct error *err)
 {
-    char path[PATH_MAX], mark_name[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
-    const char *const names[] = {"disk", "disk.epoch", "seed.iso", "uefi-variables", mark_name};
+    char mark_name[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
+    const char *const names[] = {"seed.iso", "uefi-variables", mark_name};
     uuid_format(uuid, mark_name + strlen(POOL_DIRECTORY_MARK));
     if (faccessat(directory, mark_name, F_OK, AT_SYMLINK_NOFOLLOW) != 0)
         return error_set(err, EPERM, "'%s' wasn't made for this machine", name);
-    if (snprintf(path, sizeof(path), "%s/disk", name) >= (int)sizeof(path))
-        return error_set(err, ENAMETOOLONG, "'%s'", name);
-    bool has_disk = faccessat(directory, "disk", F_OK, AT_SYMLINK_NOFOLLOW) == 0;
-    int r = has_disk ? volumes_may_remove(path, uuid, err) : 0;
+    int r = 0;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && !r; i++)
+        r = cluster_disk_remove_one(directory, name, i, uuid, err);
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]) && !r; i++)
         if (unlinkat(directory, names[i], 0) != 0 && errno != ENOENT)
             r = error_set_errno(err, errno, "removing '%s/%s'", name, names[i]);

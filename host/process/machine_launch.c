@@ -184,6 +184,9 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     request->own_images = request->grants->config != NULL;
     if (request->name)
         machine_config_rename(config, request->name);
+    // A source in another cluster must not make this host remove anything.
+    if (request->lease && request->own_images)
+        config->temporary = request->grants->devices.temporary;
     // A description of this host is complete: the source can add nothing to it.
     int r = request->incoming && !request->own_images
                 ? arrival_choose_files(&request->arrival, request->grants, request->incoming,

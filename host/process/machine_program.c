@@ -75,6 +75,7 @@ static int start_receiver(const json_t *place, const struct start_request *reque
                                 .tls_key = text_of(place, "key"),
                                 .tls_ca = text_of(place, "ca"),
                                 .tls_peer = text_of(place, "peer"),
+                                .new_disks_size = machine_program_number_of(place, "disk_bytes"),
                                 .request = *request};
     char address[sizeof(receiver.params.listen.text)];
     int status = receiver_open(&receiver, err);

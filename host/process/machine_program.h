@@ -13,7 +13,8 @@
 //                one here is for its start.
 //   snapshot     a file: the machine continues from there
 //   force        with a snapshot: even if a disk has changed since
-//   receive      {listen, certificate, key, ca, peer}: waits for the machine from another host
+//   receive      {listen, certificate, key, ca, peer, disk_bytes}: waits for the machine from
+//                another host. `disk_bytes`: its new disks are at most this large together.
 //
 // That of a keeper has these instead, and its environment names the directories:
 //

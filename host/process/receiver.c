@@ -63,10 +63,11 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
 // The cluster says which disks only the source has. Read-only ones may be here already: then their
 // contents are compared. The seed in a machine's own directory is replaced, because it may be
 // incomplete.
-static struct arrival plan_pool_arrival(const struct start_request *request)
+static struct arrival plan_pool_arrival(const struct start_request *request, uint64_t size_limit)
 {
     const struct machine_config *devices = &request->grants->devices;
-    struct arrival arrival = {.new_disks = request->lease->new_disks, .lease = request->lease};
+    struct arrival arrival = {
+        .new_disks = request->lease->new_disks, .lease = request->lease, .size_limit = size_limit};
     for (unsigned i = 0; i < devices->disk_count; i++) {
         const struct disk_config *disk = &devices->disks[i];
         if (disk->read_only && access(disk->path, F_OK) == 0 &&
@@ -83,7 +84,7 @@ static struct arrival receiver_plan_arrival(const struct receiver *receiver)
 {
     const char *place = receiver->new_disks;
     if (receiver->request.lease)
-        return plan_pool_arrival(&receiver->request);
+        return plan_pool_arrival(&receiver->request, receiver->new_disks_size);
     bool off = place ? strcmp(place, "off") == 0 : receiver->insecure;
     return (struct arrival){.may_bring_disks = !off && !receiver->request.grants->config,
                             .may_use_images = receiver->allow_images,

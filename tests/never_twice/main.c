@@ -5,6 +5,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "between.h"
 #include "tests/sim/tap.h"
 #include "world.h"
 
@@ -95,13 +96,18 @@ static int play_one(struct world *world, uint64_t seed)
 int main(int argc, char **argv)
 {
     static const struct option options[] = {
-        {"seeds", required_argument, NULL, 's'}, {"from", required_argument, NULL, 'f'},
-        {"step", required_argument, NULL, 't'},  {"seed", required_argument, NULL, 'o'},
-        {"mutants", no_argument, NULL, 'm'},     {"old-reads", no_argument, NULL, 'r'},
-        {"losses", no_argument, NULL, 'l'},      {NULL, 0, NULL, 0},
+        {"seeds", required_argument, NULL, 's'},
+        {"from", required_argument, NULL, 'f'},
+        {"step", required_argument, NULL, 't'},
+        {"seed", required_argument, NULL, 'o'},
+        {"mutants", no_argument, NULL, 'm'},
+        {"old-reads", no_argument, NULL, 'r'},
+        {"losses", no_argument, NULL, 'l'},
+        {"between", no_argument, NULL, 'b'},
+        {NULL, 0, NULL, 0},
     };
     uint64_t seeds = 200, from = 1, step = 1, one = 0;
-    bool single = false, all_mutants = false, old_reads = false, loses = false;
+    bool single = false, all_mutants = false, old_reads = false, loses = false, between = false;
     int option;
     while ((option = getopt_long(argc, argv, "", options, NULL)) != -1) {
         switch (option) {
@@ -124,15 +130,22 @@ int main(int argc, char **argv)
         case 'r':
             old_reads = true;
             break;
+        case 'b':
+            between = true;
+            break;
         case 'l':
             loses = true;
             break;
         default:
-            fprintf(stderr, "usage: never_twice [--old-reads] [--losses] [--seeds N] [--from N] "
-                            "[--step N] | --seed N | --mutants\n");
+            fprintf(
+                stderr,
+                "usage: never_twice [--old-reads] [--losses] [--between] [--seeds N] [--from N] "
+                "[--step N] | --seed N | --mutants\n");
             return 2;
         }
     }
+    if (between)
+        return between_play(single ? one : from, single ? 1 : seeds, all_mutants);
     struct world *world = sim_allocate(sizeof(*world));
     memset(world, 0, sizeof(*world));
     world->old_reads = old_reads;

@@ -1,0 +1,410 @@
+// arrival.offer, show, commit, withdraw: what another cluster may do here
+// (cluster/records/handover.h). It is hostile. It gets a machine of one tenant, and this cluster
+// chooses the host and all names of files.
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "api/methods.h"
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/tls/tls_stream.h"
+#include "cluster/manager/placer.h"
+#include "cluster/records/constraints.h"
+#include "cluster/records/handover.h"
+#include "cluster/records/quota.h"
+#include "cluster/records/tombstones.h"
+#include "vmm/config/machine_config.h"
+
+#define DISK_LIMIT (INT64_C(1) << 50) // so that the sum of all can't overflow
+
+// ---- the agreement ----
+
+// Writes the caller's name as that of a host, "berlin:". Returns false if it has no certificate of
+// a tenant.
+static bool arrival_name_caller(const struct api_call *call, char from[NAME_LIMIT + 1])
+{
+    char name[NAME_LIMIT + 1];
+    return call->caller->tenant[0] && sscanf(call->caller->name, "client '%40[^']", name) == 1 &&
+           snprintf(from, NAME_LIMIT + 1, "%s:", name) <= NAME_LIMIT;
+}
+
+// The view must have the caller's tenant.
+static bool arrival_is_agreed(const struct api_call *call)
+{
+    char from[NAME_LIMIT + 1], name[NAME_LIMIT + 1];
+    auto_free char *client = quota_text(&call->view, call->caller->tenant, QUOTA_ACCEPT_FROM);
+    return client && arrival_name_caller(call, from) && handover_cluster_name(from, name) &&
+           strcmp(client, name) == 0;
+}
+
+// Whether the caller has offered this machine, and still owns it.
+static bool arrival_is_of_caller(const struct api_call *call, const struct machine_entry *entry)
+{
+    char from[NAME_LIMIT + 1];
+    return entry && entry->machine.mod && owner_is_arriving(&entry->owner) &&
+           arrival_name_caller(call, from) && strcmp(entry->owner.host, from) == 0 &&
+           strcmp(entry->machine.tenant, call->caller->tenant) == 0;
+}
+
+// ---- the description ----
+
+// Returns a new object with those members of `object` that have these names.
+static json_t *arrival_pick(const json_t *object, const char *const *names)
+{
+    json_t *picked = json_object();
+    for (; *names; names++)
+        if (json_object_get(object, *names))
+            json_object_set_new(picked, *names, json_deep_copy(json_object_get(object, *names)));
+    return picked;
+}
+
+static int arrival_refuse(struct api_call *call, const char *what)
+{
+    return error_set(&call->err, EPERM, "a machine from another cluster can't have %s", what);
+}
+
+// The files have the names of those of a machine from an image, so its deletion removes them.
+static int arrival_take_disks(struct api_call *call, const json_t *offered, const char *directory,
+                              json_t *description)
+{
+    static const char *const kept[] = {"id", "slot", "read_only", "sector_size", NULL};
+    json_t *disks = json_array(), *disk;
+    unsigned writable = 0, read_only = 0;
+    size_t i;
+    json_object_set_new(description, "disks", disks);
+    json_array_foreach(json_object_get(offered, "disks"), i, disk)
+    {
+        json_t *own = arrival_pick(disk, kept);
+        json_int_t size = json_integer_value(json_object_get(disk, "size"));
+        json_array_append_new(disks, own);
+        if (json_is_true(json_object_get(disk, "read_only"))) {
+            json_object_set_new(own, "path", json_sprintf("%s/seed.iso", directory));
+            read_only++;
+            continue;
+        }
+        if (size < 1 || size > DISK_LIMIT)
+            return arrival_refuse(call, "a disk of unknown size");
+        json_object_set_new(own, "size", json_integer(size));
+        json_object_set_new(own, "path", json_sprintf("%s/disk%.0u", directory, writable++));
+    }
+    if (read_only > 1)
+        return arrival_refuse(call, "more than one read-only disk");
+    bool has_vars = json_is_string(json_object_get(offered, "firmware_vars"));
+    if ((read_only || has_vars) && !writable)
+        return arrival_refuse(call, "files, but no disk that it writes to");
+    if (has_vars)
+        json_object_set_new(description, "firmware_vars",
+                            json_sprintf("%s/uefi-variables", directory));
+    return 0;
+}
+
+// What the guest reaches is a limit of the tenant.
+static int arrival_take_nets(struct api_call *call, const json_t *offered, json_t *description)
+{
+    static const char *const kept[] = {"id", "slot", "kind", "mac", NULL};
+    json_t *nets = json_array(), *net;
+    size_t i;
+    json_object_set_new(description, "nets", nets);
+    json_array_foreach(json_object_get(offered, "nets"), i, net)
+    {
+        const char *kind = json_string_value(json_object_get(net, "kind"));
+        if (!kind || (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
+            return arrival_refuse(call, "other networks than `user`");
+        if (json_array_size(json_object_get(net, "forward")))
+            return arrival_refuse(call, "published ports");
+        json_array_append_new(nets, arrival_pick(net, kept));
+    }
+    return 0;
+}
+
+// Only the file's name counts, and only in the directory that the administrator has named.
+static int arrival_take_image(struct api_call *call, const json_t *offered, const char *key,
+                              json_t *description)
+{
+    const char *path = json_string_value(json_object_get(offered, key));
+    if (!path)
+        return 0;
+    auto_free char *directory = quota_text(&call->view, call->caller->tenant, QUOTA_ACCEPT_KERNELS);
+    const char *file = path + strlen(path);
+    while (file > path && (isalnum((unsigned char)file[-1]) || strchr("+_.-", file[-1])))
+        file--;
+    if (!directory)
+        return arrival_refuse(call, "a kernel, unless its tenant has --accept-kernels");
+    if (!isalnum((unsigned char)*file) || (file > path && !strchr("/:", file[-1])))
+        return arrival_refuse(call, "a kernel or initrd with special characters in its name");
+    json_object_set_new(description, key, json_sprintf("%s/%s", directory, file));
+    return 0;
+}
+
+// Refuses what no process could start with.
+static int arrival_check_description(struct api_call *call, const json_t *description,
+                                     struct machine_record *machine)
+{
+    struct machine_config config;
+    if (machine_config_init(&config))
+        return error_set(&call->err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(&config, description, &call->err);
+    machine->cpus = config.cpus;
+    machine->memory = config.memory;
+    machine_config_free(&config);
+    return r ? r : constraints_check(NULL, description, &call->err);
+}
+
+// Describes the machine anew, from those members that concern only the guest.
+static int arrival_describe(struct api_call *call, struct machine_record *machine)
+{
+    static const char *const kept[] = {"cpus",
+                                       "memory",
+                                       "cpu",
+                                       "firmware",
+                                       "boot",
+                                       "oem_strings",
+                                       "append",
+                                       "balloon",
+                                       "rng",
+                                       "guest_agent",
+                                       "virtio_console",
+                                       "on_reboot",
+                                       "on_triple_fault",
+                                       "on_panic",
+                                       "screen",
+                                       NULL};
+    const json_t *offered = json_object_get(call->params, "description");
+    auto_free char *pool = quota_text(&call->view, machine->tenant, QUOTA_ACCEPT_POOL);
+    json_auto_t *description = arrival_pick(offered, kept);
+    char directory[2 * NAME_LIMIT + 16];
+    uint32_t number;
+    if (json_is_object(json_object_get(offered, "vsock")) ||
+        json_array_size(json_object_get(offered, "shares")))
+        return arrival_refuse(call, "vsock or shared folders");
+    if (!pool && json_array_size(json_object_get(offered, "disks")))
+        return arrival_refuse(call, "disks, unless its tenant has --accept-pool");
+    if (random_bytes(&number, sizeof(number)))
+        return error_set(&call->err, EIO, "this host gives no random bytes");
+    snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
+    if (arrival_take_disks(call, offered, directory, description) ||
+        arrival_take_nets(call, offered, description) ||
+        arrival_take_image(call, offered, "kernel", description) ||
+        arrival_take_image(call, offered, "initrd", description) ||
+        arrival_check_description(call, description, machine))
+        return -call->err.code;
+    free(machine->description);
+    free(machine->origins);
+    machine->origins = NULL;
+    machine->description = json_dumps(description, JSON_COMPACT);
+    machine->origins = origins_follow(NULL, machine, ORIGIN_OPERATOR);
+    return machine->description && machine->origins
+               ? api_check_texts(call, machine)
+               : error_set(&call->err, ENOMEM, "out of memory");
+}
+
+// ---- arrival.offer ----
+
+// Adds the machine to the view, as one without a host. Reasons would tell about the hosts.
+static int arrival_choose_host(struct api_call *call, const char *uuid, char host[NAME_LIMIT + 1])
+{
+    struct change waiting;
+    struct placement_decision decision = {0};
+    change_clear(&waiting);
+    change_put(&waiting, RECORD_MACHINE, uuid)->machine = *call->changed;
+    change_put(&waiting, RECORD_OWNER, uuid);
+    struct placement *placement = record_view_apply(&call->view, &waiting, call->view.revision)
+                                      ? NULL
+                                      : placer_create(&call->view);
+    if (placement && placement_decide(placement, uuid, &decision) == 0 && decision.host)
+        snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
+    else
+        host[0] = 0;
+    placement_destroy(placement);
+    return host[0] ? 0
+                   : error_set(&call->err, EBUSY,
+                               "no host there has the CPUs, the memory and the pool for it");
+}
+
+// This cluster has records of the UUID.
+static int arrival_fill_repetition(struct api_call *call, const struct machine_entry *entry,
+                                   struct change *change)
+{
+    bool is_own = arrival_is_of_caller(call, entry);
+    if (entry->tombstone.mod || owner_is_handed_over(&entry->owner))
+        return error_refuse(&call->err, "busy", EBUSY,
+                            "its last stay there isn't cleaned up yet: try again later");
+    if (!is_own)
+        return error_refuse(&call->err, "exists", EEXIST, "a machine there has its UUID");
+    if (strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0) {
+        if (!arrival_is_replaced(entry, call->changed->migrate_revision))
+            return error_refuse(&call->err, "exists", EEXIST,
+                                "it has a later offer there (`ferry vm delete` there removes it)");
+        change_add_tombstone(change, entry, false);
+        return 0;
+    }
+    call->result = json_pack("{s:s}", "ticket", entry->machine.ticket);
+    return 1;
+}
+
+static int arrival_fill_offer(struct api_call *call, struct change *change)
+{
+    struct machine_record *machine = call->changed;
+    const char *uuid = api_text(call, "uuid");
+    const struct machine_entry *entry = record_view_machine(&call->view, uuid);
+    char name[RECORD_NAME_SIZE], from[NAME_LIMIT + 1], host[NAME_LIMIT + 1];
+    json_decref(call->result);
+    call->result = NULL;
+    if (!arrival_is_agreed(call) || !arrival_name_caller(call, from))
+        return error_set(&call->err, EPERM,
+                         "no agreement: the cluster accepts no machines from %s (there: `ferry "
+                         "cluster tenant set --accept-from`)",
+                         call->caller->name[0] ? call->caller->name : "a local user");
+    if (entry)
+        return arrival_fill_repetition(call, entry, change);
+    if (api_search_machine(call, machine->name))
+        return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s' there",
+                            machine->name);
+    if (arrival_describe(call, machine) || api_reserve(call, uuid, machine, change) ||
+        arrival_choose_host(call, uuid, host))
+        return -call->err.code;
+    record_name_of(machine->tenant, machine->name, name);
+    change_compare(change, RECORD_NAME, name, 0);
+    snprintf(change_put(change, RECORD_NAME, name)->uuid.uuid, UUID_TEXT_SIZE, "%s", uuid);
+    change_put(change, RECORD_MACHINE, uuid)->machine = *machine;
+    const struct arrival_offer offer = {from, api_text(call, "migration"),
+                                        api_number(call, "epoch", 0), host};
+    arrival_begin(&call->view, uuid, &offer, change);
+    call->result = json_pack("{s:s}", "ticket", machine->ticket);
+    return 0;
+}
+
+static bool arrival_is_uuid(const char *text)
+{
+    char again[UUID_TEXT_SIZE];
+    struct uuid uuid;
+    return uuid_parse(text, &uuid) == 0 && strcmp(uuid_format(&uuid, again), text) == 0;
+}
+
+int api_arrival_offer(struct api_call *call)
+{
+    struct machine_record machine = {.desired = DESIRED_RUNNING,
+                                     .migrate_revision = api_number(call, "order", 0)};
+    struct uuid ticket;
+    if (!name_is_free(api_text(call, "name")) || !arrival_is_uuid(api_text(call, "uuid")) ||
+        !arrival_is_uuid(api_text(call, "migration")))
+        return error_set(&call->err, EINVAL, "the name, the UUID or the migration's ID is invalid");
+    if (uuid_generate_random(&ticket))
+        return error_set(&call->err, EIO, "this host gives no random bytes");
+    uuid_format(&ticket, machine.ticket);
+    snprintf(machine.name, sizeof(machine.name), "%s", api_text(call, "name"));
+    memcpy(machine.tenant, call->caller->tenant, sizeof(machine.tenant));
+    cluster_restart_parse(api_text(call, "restart"), &machine.restart);
+    call->changed = &machine;
+    int r = api_change(call, arrival_fill_offer);
+    free(machine.description);
+    free(machine.origins);
+    if (!r && !call->result)
+        return error_refuse(&call->err, "busy", EBUSY, "an earlier offer is being removed");
+    return r;
+}
+
+// ---- the other methods ----
+
+static const struct machine_entry *arrival_find(struct api_call *call)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    if (arrival_has_ticket(entry, api_text(call, "ticket")))
+        return entry;
+    error_refuse(&call->err, "not-found", ENOENT, "the cluster knows nothing of this offer");
+    return NULL;
+}
+
+int api_arrival_show(struct api_call *call)
+{
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : arrival_find(call);
+    if (!entry)
+        return -call->err.code;
+    const struct migration_record *migration = &entry->owner.migration;
+    const struct host_entry *host = record_view_host(&call->view, migration->target);
+    if (!owner_is_arriving(&entry->owner) || !migration_is_under_way(&entry->owner) || !host)
+        return error_set(&call->err, EBUSY, "its host there can't receive it: %s",
+                         migration->reason[0] ? migration->reason : "it has given up");
+    if (migration->stage == MIGRATION_INCOMING)
+        call->result =
+            json_pack("{s:s, s:s}", "address", host->host.address, "token", migration->token);
+    return 0;
+}
+
+// The guest is paused meanwhile, so this reads little.
+static int arrival_read_decision(struct api_call *call)
+{
+    struct record tenant;
+    int r = api_read_machine(call);
+    if (r || !call->caller->tenant[0])
+        return r;
+    r = record_client_get(&call->records, RECORD_TENANT, call->caller->tenant, &tenant, &call->err);
+    if (!r && tenant.value.mod && record_view_add(&call->view, &tenant))
+        return error_set(&call->err, ENOMEM, "out of memory");
+    return r;
+}
+
+static int arrival_fill_decision(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = arrival_find(call);
+    if (!entry)
+        return -call->err.code;
+    enum handover_decision decision = arrival_decide(&call->view, entry, api_text(call, "ticket"),
+                                                     arrival_is_agreed(call), change);
+    if (decision == HANDOVER_UNKNOWN)
+        return error_refuse(&call->err, "not-found", ENOENT,
+                            "the cluster was restored from a backup, and doesn't know the outcome");
+    const struct owner_record *owner =
+        change->put_count ? &change->puts[0].value.owner : &entry->owner;
+    json_decref(call->result);
+    call->result = json_pack("{s:s, s:s}", "owner", handover_decision_name(decision), "reason",
+                             decision == HANDOVER_TO_SOURCE ? owner->migration.reason : "");
+    return change->put_count ? 0 : 1;
+}
+
+int api_arrival_commit(struct api_call *call)
+{
+    call->read = arrival_read_decision;
+    return api_change(call, arrival_fill_decision);
+}
+
+// It needs no agreement, so that the end of one leaves nothing behind.
+int api_arrival_withdraw(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    if (!arrival_is_of_caller(call, entry) ||
+        strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0)
+        return error_set(&call->err, EPERM, "'%s' isn't offered by this migration",
+                         entry->machine.name);
+    if (entry->tombstone.mod)
+        return 1;
+    change_add_tombstone(change, entry, false);
+    return 0;
+}
+
+int api_arrival_connect(struct record_client *records, const char *host, const char *uuid,
+                        const char *ticket)
+{
+    struct record_view view;
+    struct tls_stream plain = {.fd = -1};
+    struct error err;
+    record_view_init(&view);
+    int r = record_client_read_owner(records, uuid, &view, &err);
+    const struct machine_entry *entry = r ? NULL : record_view_machine(&view, uuid);
+    const struct migration_record *migration =
+        arrival_has_ticket(entry, ticket) ? &entry->owner.migration : NULL;
+    const char *port = migration ? strrchr(migration->address, ':') : NULL;
+    // Later migrations of the machine are this cluster's own.
+    if (port && strcmp(migration->target, host) == 0 && migration->stage != MIGRATION_ABORTED &&
+        (host_is_cluster(entry->owner.host) || host_is_cluster(migration->source)))
+        r = tls_stream_connect(&plain, "127.0.0.1", port + 1, clock_monotonic_ns() + NSEC_PER_SEC,
+                               NULL);
+    else
+        r = -ENOENT;
+    record_view_free(&view);
+    return r ? r : plain.fd;
+}

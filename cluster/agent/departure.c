@@ -1,0 +1,313 @@
+#include "cluster/agent/departure.h"
+
+#include <poll.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/json_fields.h"
+#include "base/log.h"
+#include "cluster/agent/agent_driver.h"
+#include "cluster/agent/other_cluster.h"
+#include "cluster/records/usage.h"
+
+enum {
+    RELAYS = 4, // for control, data and questions, and one that is about to end
+    POLL_MS = 100,
+    ASK_MS = 1000,
+    TRY_SECONDS = 30, // to offer the machine, or to withdraw the offer
+};
+
+struct departure_relay {
+    struct departure *departure;
+    struct migration_record migration;
+    pthread_t thread;
+    int fd;
+    bool started;
+};
+
+struct departure {
+    char uuid[UUID_TEXT_SIZE], socket[PATH_MAX];
+    struct migration_record migration; // as it was read last
+    char ticket[UUID_TEXT_SIZE];       // "": the offer has no answer yet
+    struct record_client records;
+    struct record_view view;
+    uint64_t seen;
+    struct other_cluster other;
+    enum departure_action action;
+    uint64_t action_since; // CLOCK_BOOTTIME
+    bool has_warned;
+    int listener, stop;
+    pthread_t thread;
+    atomic_bool ended;
+    struct departure_relay relays[RELAYS];
+};
+
+static void departure_commit(struct departure *d, struct change *change)
+{
+    struct error err;
+    uint64_t revision;
+    d->view.time_ms = record_client_time_ms(&d->records);
+    usage_follow(&d->view, change, NULL);
+    record_client_commit(&d->records, change, &revision, &err); // the next read shows the outcome
+}
+
+static bool departure_is_overdue(const struct departure *d)
+{
+    return clock_boottime_ns() - d->action_since > TRY_SECONDS * NSEC_PER_SEC;
+}
+
+// Whether another try can't help. A cluster is "busy" while it removes the machine's old records,
+// and says "in-use" while its store doesn't answer.
+static bool departure_is_refused(const struct error *err)
+{
+    return err->code == EREMOTEIO
+               ? !error_is(err, "busy") && !error_is(err, "in-use")
+               : err->code == ENOENT || err->code == EACCES || err->code == EPROTO;
+}
+
+// ---- the offer ----
+
+// The other cluster needs the sizes of the disks, for its limits.
+static json_t *departure_describe(const struct machine_entry *entry)
+{
+    json_t *description = json_loads(entry->machine.description, 0, NULL), *disk;
+    const char *sizes = entry->owner.usage.disks;
+    size_t i;
+    json_object_del(description, "image");
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        char *end;
+        json_object_set_new(disk, "size", json_integer(strtoul(sizes, &end, 10) << 20));
+        sizes = end;
+    }
+    return json_pack("{s:s, s:s, s:s, s:I, s:I, s:s, s:o}", "name", entry->machine.name, "uuid",
+                     entry->uuid, "migration", entry->owner.migration.id, "epoch",
+                     (json_int_t)entry->owner.epoch, "order", (json_int_t)entry->owner.mod,
+                     "restart", cluster_restart_name(entry->machine.restart), "description",
+                     description);
+}
+
+// Returns the other cluster's state of the offer, or NULL with a message.
+static json_t *departure_ask_for_receiver(struct departure *d, const struct machine_entry *entry,
+                                          struct error *err)
+{
+    const char *to = d->migration.target;
+    if (!d->ticket[0]) {
+        json_auto_t *result =
+            other_cluster_call(&d->other, to, "arrival.offer", departure_describe(entry), err);
+        if (!result)
+            return NULL;
+        snprintf(d->ticket, sizeof(d->ticket), "%s", json_field_text(result, "ticket"));
+    }
+    return other_cluster_call(&d->other, to, "arrival.show",
+                              json_pack("{s:s, s:s}", "name", d->uuid, "ticket", d->ticket), err);
+}
+
+static void departure_offer(struct departure *d, const struct machine_entry *entry)
+{
+    struct change change;
+    struct error err = {0};
+    json_auto_t *state = departure_ask_for_receiver(d, entry, &err);
+    const char *address = json_field_text(state, "address");
+    change_clear(&change);
+    if (address[0])
+        departure_accept(entry, d->ticket, address, json_field_text(state, "token"), &change);
+    else if (departure_is_refused(&err) || departure_is_overdue(d))
+        departure_abort(entry, state ? "no host there has begun to receive it" : err.message,
+                        &change);
+    if (change.put_count)
+        departure_commit(d, &change);
+}
+
+// Returns true if that is done.
+static bool departure_withdraw(struct departure *d)
+{
+    struct error err = {0};
+    json_auto_t *result = other_cluster_call(
+        &d->other, d->migration.target, "arrival.withdraw",
+        json_pack("{s:s, s:s}", "name", d->uuid, "migration", d->migration.id), &err);
+    if (!result && !departure_is_refused(&err) && !departure_is_overdue(d))
+        return false;
+    if (!result && (d->ticket[0] || d->migration.ticket[0]))
+        log_warning(
+            "machine %s: '%s' may keep an incomplete copy, until `ferry vm delete` there or "
+            "the next migration: %s",
+            d->uuid, d->migration.target, err.message);
+    return true;
+}
+
+// ---- the decision ----
+
+static void departure_ask(struct departure *d, const struct machine_entry *entry)
+{
+    struct change change;
+    struct error reason = {0};
+    enum handover_decision decision = other_cluster_ask(&d->other, entry, &reason);
+    change_clear(&change);
+    if (departure_settle(entry, decision, reason.message, &change))
+        departure_commit(d, &change);
+    else if (!d->has_warned)
+        log_warning("machine %s: it stays paused until '%s' says who has it: %s", d->uuid,
+                    d->migration.target, reason.message);
+    d->has_warned = d->has_warned || decision == HANDOVER_UNKNOWN;
+}
+
+// ---- the machine's connections ----
+
+static void *departure_relay_main(void *opaque)
+{
+    struct departure_relay *relay = opaque;
+    const struct departure *d = relay->departure;
+    struct other_cluster other = {.clusters = d->other.clusters};
+    struct error err;
+    if (other_cluster_open(&other, relay->migration.target, &err) ||
+        other_cluster_relay(&other, d->uuid, &relay->migration, relay->fd, d->stop, &err))
+        log_warning("machine %s: connecting to '%s': %s", d->uuid, relay->migration.target,
+                    err.message);
+    other_cluster_close(&other);
+    close(relay->fd);
+    return NULL;
+}
+
+static void departure_accept_connection(struct departure *d)
+{
+    int fd = local_socket_accept(d->listener);
+    for (unsigned i = 0; fd >= 0 && i < RELAYS; i++) {
+        struct departure_relay *relay = &d->relays[i];
+        if (relay->started && pthread_tryjoin_np(relay->thread, NULL) != 0)
+            continue;
+        *relay = (struct departure_relay){.departure = d, .migration = d->migration, .fd = fd};
+        relay->started = pthread_create(&relay->thread, NULL, departure_relay_main, relay) == 0;
+        if (relay->started)
+            return;
+    }
+    if (fd >= 0)
+        close(fd);
+}
+
+// ---- the thread ----
+
+// Returns true if nothing is left to do.
+static bool departure_advance(struct departure *d)
+{
+    struct error err;
+    if (record_client_read_machine(&d->records, d->uuid, &d->view, &err) ||
+        d->view.revision < d->seen)
+        return false;
+    d->seen = d->view.revision;
+    const struct machine_entry *entry = record_view_machine(&d->view, d->uuid);
+    enum departure_action action = departure_step(entry, d->migration.id);
+    bool is_new = action != d->action;
+    if (is_new)
+        d->action_since = clock_boottime_ns();
+    d->action = action;
+    if (action == DEPARTURE_WITHDRAW)
+        return departure_withdraw(d);
+    d->migration = entry->owner.migration;
+    if (action == DEPARTURE_OFFER)
+        departure_offer(d, entry);
+    // The arbiter asks first. The machine needs a moment after its answer, to send COMMIT.
+    if (action == DEPARTURE_ASK && !is_new)
+        departure_ask(d, entry);
+    return action == DEPARTURE_OVER;
+}
+
+static void *departure_main(void *opaque)
+{
+    struct departure *d = opaque;
+    struct pollfd fds[] = {{.fd = d->stop, .events = POLLIN},
+                           {.fd = d->listener, .events = POLLIN}};
+    while (!fds[0].revents && !departure_advance(d)) {
+        if (fds[1].revents)
+            departure_accept_connection(d);
+        poll(fds, 2,
+             d->action == DEPARTURE_ASK || d->action == DEPARTURE_WITHDRAW ? ASK_MS : POLL_MS);
+    }
+    atomic_store(&d->ended, true);
+    return NULL;
+}
+
+static void departure_release(struct departure *d)
+{
+    if (d->listener >= 0) {
+        close(d->listener);
+        unlink(d->socket);
+    }
+    if (d->stop >= 0)
+        close(d->stop);
+    other_cluster_close(&d->other);
+    record_client_close(&d->records);
+    record_view_free(&d->view);
+    free(d);
+}
+
+static struct departure *departure_start(const struct machine_entry *entry,
+                                         const struct agent_driver *driver, struct error *err)
+{
+    struct departure *d = calloc(1, sizeof(*d));
+    if (!d) {
+        error_set(err, ENOMEM, "out of memory");
+        return NULL;
+    }
+    memcpy(d->uuid, entry->uuid, sizeof(d->uuid));
+    local_departure_path(&driver->local, d->uuid, d->socket); // listening fails if it is too long
+    d->migration = entry->owner.migration;
+    d->records = driver->records;
+    d->records.client = NULL;
+    d->seen = driver->view.revision;
+    d->other.clusters = driver->clusters;
+    record_view_init(&d->view);
+    d->stop = eventfd(0, EFD_CLOEXEC);
+    d->listener = d->stop < 0 ? error_set_errno(err, errno, "making an eventfd")
+                              : local_socket_listen(d->socket, err);
+    int r = d->listener < 0 ? 0 : pthread_create(&d->thread, NULL, departure_main, d);
+    if (r)
+        error_set_errno(err, r, "starting a thread");
+    if (d->listener >= 0 && !r)
+        return d;
+    departure_release(d);
+    return NULL;
+}
+
+void departure_stop(struct departure_slot *slot)
+{
+    struct departure *d = slot->running;
+    if (!d)
+        return;
+    eventfd_write(d->stop, 1);
+    pthread_join(d->thread, NULL);
+    for (unsigned i = 0; i < RELAYS; i++)
+        if (d->relays[i].started)
+            pthread_join(d->relays[i].thread, NULL);
+    departure_release(d);
+    slot->running = NULL;
+}
+
+bool departure_follow(struct departure_slot *slot, const struct agent_driver *driver,
+                      const struct machine_entry *entry)
+{
+    const struct owner_record *owner = entry ? &entry->owner : NULL;
+    bool is_new = owner && host_is_cluster(owner->migration.target) &&
+                  strcmp(owner->migration.id, slot->id) != 0 &&
+                  strcmp(owner_is_handed_over(owner) ? owner->migration.source : owner->host,
+                         driver->host) == 0;
+    if (slot->running && (is_new || atomic_load(&slot->running->ended)))
+        departure_stop(slot);
+    if (!is_new)
+        return false;
+    struct error err;
+    slot->running = departure_start(entry, driver, &err);
+    if (!slot->running) {
+        log_warning("machine %s: its migration can't go on: %s", entry->uuid, err.message);
+        return false;
+    }
+    memcpy(slot->id, owner->migration.id, sizeof(slot->id));
+    return owner->migration.ticket[0] && !migration_is_under_way(owner);
+}

@@ -1,0 +1,130 @@
+#include "cluster/agent/other_cluster.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "store/client/protocol.h"
+
+enum { TIMEOUT_MS = 5000, ANSWER_LIMIT = 400 };
+
+static void other_cluster_disconnect(struct other_cluster *other)
+{
+    control_client_close(other->client);
+    other->client = NULL;
+}
+
+void other_cluster_close(struct other_cluster *other)
+{
+    other_cluster_disconnect(other);
+    cluster_access_close(&other->access);
+    other->host[0] = 0;
+}
+
+int other_cluster_open(struct other_cluster *other, const char *host, struct error *err)
+{
+    char name[NAME_LIMIT + 1], *directory = other->access.directory;
+    if (strcmp(other->host, host) == 0)
+        return 0;
+    other_cluster_close(other);
+    other->access = (struct cluster_access){0};
+    if (!handover_cluster_name(host, name))
+        return error_set(err, EINVAL, "'%s' is not the name of a cluster", host);
+    snprintf(directory, sizeof(other->access.directory), "%s/%s", other->clusters, name);
+    if (access(directory, F_OK) != 0)
+        return error_set(err, ENOENT,
+                         "the machine's host doesn't know this cluster: '%s' is missing",
+                         directory);
+    int r = cluster_access_load(&other->access, err);
+    if (!r)
+        snprintf(other->host, sizeof(other->host), "%s", host);
+    return r;
+}
+
+// The other cluster's texts go into records, logs and terminals.
+static void other_cluster_clean(char *text)
+{
+    for (; *text; text++)
+        if (*text < ' ' || *text > '~')
+            *text = '?';
+}
+
+json_t *other_cluster_call(struct other_cluster *other, const char *host, const char *method,
+                           json_t *params, struct error *err)
+{
+    json_t *result = NULL;
+    int r = other_cluster_open(other, host, err);
+    // Only one host is tried in each call, so that the caller's thread can end soon.
+    if (!r && !other->client)
+        r = cluster_access_control_at(
+            &other->access, other->access.addresses[other->access.first++ % other->access.count],
+            &other->client, TIMEOUT_MS, err);
+    if (!r)
+        r = control_client_call(other->client, method, json_incref(params), NULL, 0, TIMEOUT_MS,
+                                &result, err);
+    json_decref(params);
+    if (!r)
+        return result;
+    other_cluster_disconnect(other); // another host may do better
+    other_cluster_clean(err->message);
+    return NULL;
+}
+
+enum handover_decision other_cluster_ask(struct other_cluster *other,
+                                         const struct machine_entry *entry, struct error *reason)
+{
+    const struct migration_record *migration = &entry->owner.migration;
+    json_auto_t *result = other_cluster_call(
+        other, migration->target, "arrival.commit",
+        json_pack("{s:s, s:s}", "name", entry->uuid, "ticket", migration->ticket), reason);
+    const char *owner = json_string_value(json_object_get(result, "owner"));
+    const char *why = json_string_value(json_object_get(result, "reason"));
+    if (result)
+        error_set(reason, ECANCELED, "%s",
+                  why && why[0] ? why : "the other cluster has refused it");
+    other_cluster_clean(reason->message);
+    for (int i = HANDOVER_TO_SOURCE; owner && i <= HANDOVER_TO_TARGET; i++)
+        if (strcmp(owner, handover_decision_name(i)) == 0)
+            return i;
+    return HANDOVER_UNKNOWN;
+}
+
+// Sends the first line of a stream (api/stream.h), and reads the answer.
+static int other_cluster_begin_stream(struct tls_stream *stream, const char *uuid,
+                                      const char *ticket, struct error *err)
+{
+    char line[ANSWER_LIMIT + 1];
+    uint64_t end = clock_monotonic_ns() + TIMEOUT_MS * NSEC_PER_MSEC;
+    json_auto_t *question =
+        json_pack("{s:s, s:s, s:s}", "machine", uuid, "what", "migration", "ticket", ticket);
+    size_t length = json_dumpb(question, line, ANSWER_LIMIT, JSON_COMPACT);
+    if (length >= ANSWER_LIMIT)
+        return error_set(err, EINVAL, "the ticket is too long");
+    line[length] = '\n';
+    int r = tls_stream_write(stream, line, length + 1, end);
+    for (length = 0; !r && length < ANSWER_LIMIT; length++)
+        if ((r = tls_stream_read_all(stream, &line[length], 1, end)) || line[length] == '\n')
+            break;
+    if (r)
+        return error_set_errno(err, -r, "asking for the receiver");
+    line[length] = 0;
+    json_auto_t *answer = json_loads(line, 0, NULL);
+    other_cluster_clean(line);
+    return json_is_true(json_object_get(answer, "ok")) ? 0 : error_set(err, EPERM, "%s", line);
+}
+
+int other_cluster_relay(struct other_cluster *other, const char *uuid,
+                        const struct migration_record *migration, int fd, int stop,
+                        struct error *err)
+{
+    struct tls_stream *stream = NULL;
+    int r = cluster_access_dial(&other->access, migration->address, PROTOCOL_STREAM, TIMEOUT_MS,
+                                &stream, err);
+    if (!r)
+        r = other_cluster_begin_stream(stream, uuid, migration->ticket, err);
+    if (!r)
+        tls_stream_relay(stream, fd, stop);
+    tls_stream_close(stream);
+    return r;
+}

@@ -1,0 +1,193 @@
+#include "cluster/records/handover.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/records/tombstones.h"
+
+// The source chooses its epoch, but must not reach those of the next generation here.
+#define EPOCH_MASK UINT64_C(0x3fffffff)
+
+const char *handover_decision_name(enum handover_decision decision)
+{
+    static const char *const names[] = {"unknown", "source", "target"};
+    return names[decision];
+}
+
+bool handover_cluster_name(const char *host, char name[NAME_LIMIT + 1])
+{
+    snprintf(name, NAME_LIMIT + 1, "%.*s", (int)strlen(host) - 1, host);
+    return host_is_cluster(host) && name_is_valid(name);
+}
+
+static struct owner_record *handover_change_owner(const struct machine_entry *entry,
+                                                  struct change *change)
+{
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+    *owner = entry->owner;
+    return owner;
+}
+
+static void handover_set_aborted(struct owner_record *owner, const char *reason)
+{
+    owner->migration.stage = MIGRATION_ABORTED;
+    snprintf(owner->migration.reason, sizeof(owner->migration.reason), "%.*s", RECORD_TEXT_SIZE - 1,
+             reason);
+}
+
+// ---- the source's cluster ----
+
+enum departure_action departure_step(const struct machine_entry *entry, const char *id)
+{
+    if (!entry || !entry->owner.mod || strcmp(entry->owner.migration.id, id) != 0)
+        return DEPARTURE_WITHDRAW;
+    if (owner_is_handed_over(&entry->owner))
+        return entry->tombstone.mod ? DEPARTURE_OVER : DEPARTURE_ASK;
+    if (!migration_is_under_way(&entry->owner) || entry->tombstone.mod)
+        return DEPARTURE_WITHDRAW;
+    return entry->owner.migration.stage == MIGRATION_RESERVED ? DEPARTURE_OFFER : DEPARTURE_WAIT;
+}
+
+void departure_begin(const struct machine_entry *entry, const char *to, const char *id,
+                     struct change *change)
+{
+    struct migration_record *migration = &handover_change_owner(entry, change)->migration;
+    *migration = (struct migration_record){.stage = MIGRATION_RESERVED};
+    snprintf(migration->id, sizeof(migration->id), "%s", id);
+    snprintf(migration->target, sizeof(migration->target), "%s", to);
+}
+
+void departure_accept(const struct machine_entry *entry, const char *ticket, const char *address,
+                      const char *token, struct change *change)
+{
+    struct migration_record *migration = &handover_change_owner(entry, change)->migration;
+    migration->stage = MIGRATION_INCOMING;
+    snprintf(migration->ticket, sizeof(migration->ticket), "%s", ticket);
+    snprintf(migration->address, sizeof(migration->address), "%s", address);
+    snprintf(migration->token, sizeof(migration->token), "%s", token);
+}
+
+void departure_abort(const struct machine_entry *entry, const char *reason, struct change *change)
+{
+    handover_set_aborted(handover_change_owner(entry, change), reason);
+}
+
+// The epoch stays. So the same process can continue if the machine comes back.
+bool departure_hand_over(const struct record_view *view, const struct machine_entry *entry,
+                         uint64_t epoch, const char *id, struct change *change)
+{
+    if (departure_step(entry, id) != DEPARTURE_WAIT)
+        return false;
+    const struct owner_record *old = &entry->owner;
+    const struct host_entry *source = record_view_host(view, old->host);
+    if (!host_is_cluster(old->migration.target) || old->migration.stage != MIGRATION_SWITCHING ||
+        old->epoch != epoch || !source || incarnation_is_over(&source->status, old->incarnation))
+        return false;
+    struct owner_record *owner = handover_change_owner(entry, change);
+    change_compare(change, RECORD_HOST_STATUS, old->host, source->status.mod);
+    owner->migration.stage = MIGRATION_DONE;
+    owner->migration.source_incarnation = old->incarnation;
+    memcpy(owner->migration.source, old->host, sizeof(old->host));
+    memcpy(owner->home, old->host, sizeof(old->host));
+    memcpy(owner->host, old->migration.target, sizeof(owner->host));
+    return true;
+}
+
+bool departure_settle(const struct machine_entry *entry, enum handover_decision decision,
+                      const char *reason, struct change *change)
+{
+    const struct migration_record *migration = &entry->owner.migration;
+    if (decision == HANDOVER_UNKNOWN)
+        return false;
+    if (decision == HANDOVER_TO_TARGET) {
+        struct tombstone_record *tombstone = change_add_tombstone(change, entry, false);
+        snprintf(tombstone->reason, sizeof(tombstone->reason), "it has migrated to '%s'",
+                 migration->target);
+        return true;
+    }
+    struct owner_record *owner = handover_change_owner(entry, change);
+    memcpy(owner->host, migration->source, sizeof(owner->host));
+    handover_set_aborted(owner, reason);
+    return true;
+}
+
+// ---- the target's cluster ----
+
+void arrival_begin(const struct record_view *view, const char *uuid,
+                   const struct arrival_offer *offer, struct change *change)
+{
+    const struct host_entry *target = record_view_host(view, offer->target);
+    change_compare(change, RECORD_OWNER, uuid, 0);
+    change_compare(change, RECORD_TOMBSTONE, uuid, 0);
+    change_compare(change, RECORD_HOST_STATUS, target->name, target->status.mod);
+    struct owner_record *owner = &change_put(change, RECORD_OWNER, uuid)->owner;
+    owner->stage = OWNER_STARTED;
+    owner->epoch =
+        generation_first_epoch(view->settings.generation) + (offer->epoch & EPOCH_MASK) + 1;
+    owner->ran = true; // no start may make new disks
+    owner->migration.stage = MIGRATION_RESERVED;
+    owner->migration.target_incarnation = target->status.incarnation;
+    snprintf(owner->host, sizeof(owner->host), "%s", offer->from);
+    snprintf(owner->migration.id, sizeof(owner->migration.id), "%s", offer->id);
+    memcpy(owner->migration.target, target->name, sizeof(target->name));
+}
+
+// A request can be late. If it replaced a later offer, the source would never get its answer.
+bool arrival_is_replaced(const struct machine_entry *entry, uint64_t revision)
+{
+    return entry->machine.migrate_revision < revision;
+}
+
+bool arrival_has_ticket(const struct machine_entry *entry, const char *ticket)
+{
+    return entry && entry->owner.mod && entry->machine.mod && ticket[0] &&
+           strcmp(entry->machine.ticket, ticket) == 0;
+}
+
+// Returns why the machine can't be taken, or NULL.
+static const char *arrival_find_obstacle(const struct machine_entry *entry,
+                                         const struct host_entry *target, bool agreed)
+{
+    const struct migration_record *migration = &entry->owner.migration;
+    if (!agreed)
+        return "the agreement has ended";
+    if (entry->machine.desired != DESIRED_RUNNING)
+        return "the machine was stopped there";
+    if (!target || !target->status.mod ||
+        incarnation_is_over(&target->status, migration->target_incarnation))
+        return "its host there is lost";
+    return migration->stage == MIGRATION_INCOMING ? NULL : "nothing has arrived";
+}
+
+enum handover_decision arrival_decide(const struct record_view *view,
+                                      const struct machine_entry *entry, const char *ticket,
+                                      bool agreed, struct change *change)
+{
+    if (!arrival_has_ticket(entry, ticket))
+        return HANDOVER_UNKNOWN;
+    const struct owner_record *old = &entry->owner;
+    const struct migration_record *migration = &old->migration;
+    if (!owner_is_arriving(old))
+        return HANDOVER_TO_TARGET;
+    if (old->restored) // the machine may have arrived after the backup
+        return HANDOVER_UNKNOWN;
+    if (entry->tombstone.mod || migration->stage == MIGRATION_ABORTED)
+        return HANDOVER_TO_SOURCE;
+    const struct host_entry *target = record_view_host(view, migration->target);
+    const char *obstacle = arrival_find_obstacle(entry, target, agreed);
+    struct owner_record *owner = handover_change_owner(entry, change);
+    if (obstacle) {
+        handover_set_aborted(owner, obstacle);
+        return HANDOVER_TO_SOURCE;
+    }
+    change_compare(change, RECORD_HOST_STATUS, target->name, target->status.mod);
+    owner->migration.stage = MIGRATION_DONE;
+    memcpy(owner->migration.source, old->host, sizeof(old->host));
+    memcpy(owner->host, migration->target, sizeof(owner->host));
+    memcpy(owner->place, migration->place, sizeof(owner->place));
+    owner->incarnation = migration->target_incarnation;
+    owner->kept_epoch = ++owner->epoch;
+    owner->copied = false; // no other host of this cluster has its disks
+    return HANDOVER_TO_TARGET;
+}

@@ -1,0 +1,88 @@
+// Migrations between clusters: the changes of both stores, without I/O. The argument is in
+// docs/internals/between-clusters.md.
+//
+// In an owner record, the other cluster is a host whose name ends with a colon. Such a host is
+// never fenced. So no agent and no manager starts a machine that it owns.
+//
+//   source's store                           target's store
+//   host h1, reserved           -- offer ->  host "berlin:", reserved for h7
+//   host h1, incoming           <- address   host "berlin:", incoming
+//   host h1, switching: the machine is copied, and is paused at the end
+//   host "paris:" (handed over) -- commit -> host h7, done; or aborted
+//   deleted; or h1, aborted     <- answer
+//
+// These rules always hold:
+//   - The source's cluster asks for the decision only after it has committed the handover.
+//   - The target's store decides, once. It answers only what it has committed.
+//   - After the handover, only that answer or an operator gives the machine back. A record that is
+//     missing, of another offer, or from a backup is no answer.
+#pragma once
+
+#include "cluster/records/view.h"
+
+enum handover_decision {
+    HANDOVER_UNKNOWN,
+    HANDOVER_TO_SOURCE,
+    HANDOVER_TO_TARGET,
+};
+
+const char *handover_decision_name(enum handover_decision decision);
+// Writes the name of the cluster in "paris:". Returns false if that is no valid name.
+bool handover_cluster_name(const char *host, char name[NAME_LIMIT + 1]);
+
+// ---- the source's cluster ----
+
+enum departure_action {
+    DEPARTURE_WAIT,     // the agent or the machine has the next step
+    DEPARTURE_OFFER,    // offer the machine, and wait until the target listens
+    DEPARTURE_ASK,      // ask for the decision, and call departure_settle()
+    DEPARTURE_WITHDRAW, // the machine stays, so the target may remove what it has
+    DEPARTURE_OVER,
+};
+
+// Returns what is to do for the migration `id`. `entry` may be NULL.
+enum departure_action departure_step(const struct machine_entry *entry, const char *id);
+
+// These add to *change.
+void departure_begin(const struct machine_entry *entry, const char *to, const char *id,
+                     struct change *change);
+// After DEPARTURE_OFFER: the target has given a ticket, and its host at `address` listens.
+void departure_accept(const struct machine_entry *entry, const char *ticket, const char *address,
+                      const char *token, struct change *change);
+// After DEPARTURE_OFFER: it won't listen.
+void departure_abort(const struct machine_entry *entry, const char *reason, struct change *change);
+// The machine's process is paused, and asks whether the target may have it. Returns false if the
+// record doesn't wait for that. Then arbiter_step() has the answer.
+bool departure_hand_over(const struct record_view *view, const struct machine_entry *entry,
+                         uint64_t epoch, const char *id, struct change *change);
+// After DEPARTURE_ASK: deletes the machine here, or gives it back to its host. Returns false if
+// nothing is decided.
+bool departure_settle(const struct machine_entry *entry, enum handover_decision decision,
+                      const char *reason, struct change *change);
+
+// ---- the target's cluster ----
+
+// Limits don't count read-only disks. So a machine may bring only a small one, such as its seed.
+enum { ARRIVAL_READ_ONLY_LIMIT = 16 << 20 };
+
+struct arrival_offer {
+    const char *from;   // "berlin:"
+    const char *id;     // of the migration
+    uint64_t epoch;     // at the source
+    const char *target; // a host that is alive
+};
+
+// Adds the owner record of a machine that is offered. The caller adds its other records, with a new
+// ticket, and with the revision of the source's owner record as `migrate_revision`.
+void arrival_begin(const struct record_view *view, const char *uuid,
+                   const struct arrival_offer *offer, struct change *change);
+// Whether an offer replaces the one in these records, which is of the same cluster. That makes a
+// new one only when it has given up the last. `revision` is as in machine_record.migrate_revision.
+bool arrival_is_replaced(const struct machine_entry *entry, uint64_t revision);
+// Whether these are the records of the offer that got this ticket. `entry` may be NULL.
+bool arrival_has_ticket(const struct machine_entry *entry, const char *ticket);
+// Decides who has the machine. If *change isn't empty afterwards, the result counts only when that
+// is committed. `agreed`: the administrator still accepts machines from there.
+enum handover_decision arrival_decide(const struct record_view *view,
+                                      const struct machine_entry *entry, const char *ticket,
+                                      bool agreed, struct change *change);

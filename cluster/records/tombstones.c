@@ -1,0 +1,79 @@
+#include "cluster/records/tombstones.h"
+
+#include <jansson.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "host/pools/pools.h"
+
+// Adds a line to the places, unless it is there already.
+static void add_place(char out[RECORD_FILES_SIZE], const char *path, size_t length)
+{
+    size_t used = strlen(out);
+    for (const char *line = out; *line; line += strcspn(line, "\n"), line += *line == '\n')
+        if (strcspn(line, "\n") == length && memcmp(line, path, length) == 0)
+            return;
+    if (used + length + 2 <= RECORD_FILES_SIZE)
+        snprintf(out + used, RECORD_FILES_SIZE - used, "%s%.*s", used ? "\n" : "", (int)length,
+                 path);
+}
+
+// Finds what cluster_disk_make() has made: the directory of a machine from an image, and volumes in
+// pools. Disks elsewhere aren't the cluster's. A machine that has arrived from
+// another cluster has such a directory, too.
+static void find_own_files(const char *text, bool has_arrived, char out[RECORD_FILES_SIZE])
+{
+    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
+    bool from_image = json_object_get(description, "image");
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        const char *last = path ? strrchr(path, '/') : NULL;
+        size_t pool = path ? pool_name_length(path) : 0;
+        if ((from_image || has_arrived) && last && strcmp(last, "/disk") == 0)
+            add_place(out, path, (size_t)(last - path));
+        else if (pool && pool_volume_is_generated(path + pool + 1))
+            add_place(out, path, pool + 1);
+    }
+    json_decref(description);
+}
+
+// Adds all writable disks. Those that stay belong to no machine any more.
+static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
+{
+    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
+    char line[RECORD_FILES_SIZE];
+    size_t i;
+    json_array_foreach(json_object_get(description, "disks"), i, disk)
+    {
+        const char *path = json_string_value(json_object_get(disk, "path"));
+        int n = path && !json_is_true(json_object_get(disk, "read_only"))
+                    ? snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", path)
+                    : 0;
+        if (n > 0 && (size_t)n < sizeof(line))
+            add_place(out, line, (size_t)n);
+    }
+    json_decref(description);
+}
+
+struct tombstone_record *change_add_tombstone(struct change *change,
+                                              const struct machine_entry *entry, bool keeps_disks)
+{
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    change_compare(change, RECORD_TOMBSTONE, entry->uuid, 0);
+    struct tombstone_record *tombstone =
+        &change_put(change, RECORD_TOMBSTONE, entry->uuid)->tombstone;
+    tombstone->epoch = entry->owner.epoch;
+    snprintf(tombstone->name, sizeof(tombstone->name), "%s", entry->machine.name);
+    snprintf(tombstone->tenant, sizeof(tombstone->tenant), "%s", entry->machine.tenant);
+    if (!keeps_disks) {
+        find_own_files(entry->machine.description, entry->machine.ticket[0], tombstone->files);
+        find_own_files(entry->machine.next, entry->machine.ticket[0], tombstone->files);
+    }
+    find_disks(entry->machine.description, tombstone->files);
+    find_disks(entry->machine.next, tombstone->files);
+    if (entry->owner.mod) // from now on nothing is counted for it
+        change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
+    return tombstone;
+}

@@ -1,0 +1,9 @@
+// The beginning of a machine's deletion. pending_cleanup.h has its end.
+#pragma once
+
+#include "cluster/records/view.h"
+
+// Adds the machine's tombstone to a change, and returns it. It names the files that the cluster has
+// made for the machine, unless `keeps_disks`.
+struct tombstone_record *change_add_tombstone(struct change *change,
+                                              const struct machine_entry *entry, bool keeps_disks);
