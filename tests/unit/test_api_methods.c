@@ -200,6 +200,8 @@ START_TEST(test_methods_for_tenants)
         "operation.cancel",
         "usage.show",
         "vm.stats",
+        "vm.history",
+        "vm.addresses",
         "vm.log",
         "vm.migration",
         "vm.pause",
