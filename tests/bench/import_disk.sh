@@ -8,6 +8,10 @@ trap 'rm -rf "$work"' EXIT
 ferry=${FERRY_BUILD:-$(dirname "$0")/../../build}/ferry
 dd if=/dev/urandom of="$work/disk" bs=1M count="$2" status=none
 truncate -s "$1G" "$work/disk"
+# ferry refuses a disk without a partition table. This one has a partition of 1 MiB.
+python3 -c 'import struct, sys
+sys.stdout.buffer.write(bytes(446) + struct.pack("<4xB3xII", 0x83, 2048, 2048) + bytes(48) + b"\x55\xaa")' |
+    dd of="$work/disk" conv=notrunc status=none
 sync "$work/disk"
 TIMEFORMAT='%R s, CPU time %U s in the program and %S s in the kernel'
 for round in 1 2 3; do
