@@ -3,6 +3,7 @@
 #   make            release build: build/ferry
 #   make run        set up, build, boot guests (ends by itself without a terminal)
 #   make demo       a cluster of three hosts at work, in a quarter of a minute
+#   make demo-images   an image spreads among eight hosts
 #   make test       set up, build, run the whole regular suite
 #   make page       the web page: build/page (needs npm; everything else works without it)
 #   make deb        the Debian package with the web page: build/deb/ferry_*.deb (needs npm, too)

@@ -266,6 +266,54 @@ static const struct api_field image_fields[] = {
     {0},
 };
 
+#define IMAGE                                                                                      \
+    {                                                                                              \
+        "name", API_STRING, "the image's name, or at least 8 digits of its digest", .min = 1,      \
+                                                                                    .max = 80      \
+    }
+
+static const struct api_field image_fault_fields[] = {
+    {"host", API_STRING, ""},
+    {"kind", API_STRING, "", .values = "failed|dropped"},
+    {"text", API_STRING, "why its order has failed, or the hosts that have sent it wrong pieces"},
+    {0},
+};
+
+static const struct api_field image_copy_fields[] = {
+    {"name", API_STRING, "or \"\""},
+    {"digest", API_STRING, "until its first download has ended: 64 digits of its checksum"},
+    {"checksum_id", API_STRING, "the first 64 digits of its published checksum, or \"\""},
+    {"size", API_INTEGER, "bytes, as the guest sees it"},
+    {"pieces", API_INTEGER, "of 256 KiB, without those that have only zeros"},
+    {"revision", API_INTEGER, "of its record"},
+    {"version", API_OBJECT, "how the description of a machine names it"},
+    {"holders", API_STRINGS, "hosts that have all of it"},
+    {"pending", API_STRINGS, "hosts that are getting or removing it"},
+    {"faults", API_OBJECTS, "", .fields = image_fault_fields},
+    {0},
+};
+
+static const struct api_field image_source_fields[] = {
+    {"host", API_STRING, "the sender"},
+    {"state", API_STRING,
+     "`choked`: it is the turn of others. `dropped`: it has sent a wrong piece",
+     .values = "idle|sending|choked|failed|dropped"},
+    {"bytes", API_INTEGER, "that it has sent"},
+    {0},
+};
+
+static const struct api_field image_peer_fields[] = {
+    {"host", API_STRING, ""},
+    {"role", API_STRING, "it has all pieces, receives them, or hasn't begun",
+     .values = "seed|leecher|waiting"},
+    {"pieces", API_INTEGER, "that it has"},
+    {"resumed", API_INTEGER, "of them from an earlier try"},
+    {"duration_ms", API_INTEGER, "for how long it has received; 0: it didn't"},
+    {"sources", API_OBJECTS, "", .fields = image_source_fields},
+    {"error", API_STRING, "why it didn't answer, or \"\""},
+    {0},
+};
+
 static const struct api_field copy_fields[] = {
     {"host", API_STRING, "its name"},
     {"address", API_STRING, "of the other computer"},

@@ -133,6 +133,13 @@ json_t *api_openapi(void);
 // *description.
 int api_image_describe(struct api_call *call, json_t **description);
 
+// Finds the present version of an image, as "image" of a description. The caller releases it.
+int api_image_find_version(struct api_call *call, const char *name, json_t **version);
+// Reads the list of image.copies. The caller releases it.
+int api_image_read_copies(struct api_call *call, json_t **images);
+// Notes in a description with an image which hosts have that, for placement.
+void api_image_add_holders(struct api_call *call, json_t *description);
+
 // The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
 int api_departure_begin(struct api_call *call, const struct machine_entry *entry, const char *to,
                         struct change *change);
@@ -156,7 +163,7 @@ api_method api_cluster_token, api_cluster_clients, api_cluster_client_certificat
 api_method api_cluster_client_revoke, api_cluster_tenants, api_cluster_backup;
 api_method api_vm_list, api_vm_show, api_vm_explain, api_vm_events;
 api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
-api_method api_image_list;
+api_method api_image_list, api_image_copies, api_image_spread, api_image_remove, api_image_peers;
 api_method api_operation_list, api_operation_show, api_operation_cancel;
 api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;

@@ -22,6 +22,9 @@
 #include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "cluster/agent/agent_driver.h"
+#include "cluster/images/image_keeper.h"
+#include "cluster/images/image_server.h"
+#include "cluster/images/image_site.h"
 #include "cluster/manager/manager_driver.h"
 #include "cluster/manager/record_cleaner.h"
 #include "cluster/member/member.h"
@@ -44,6 +47,7 @@ struct host_daemon {
     struct agent_driver agent;
     struct manager_driver manager;
     struct record_cleaner cleaner;
+    struct image_keeper *images;
     struct api api;
     struct remote remote;
     struct confirmations confirmations;
@@ -296,6 +300,21 @@ int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_opti
     return host_daemon_publish(daemon, err);
 }
 
+// No machine depends on this, so an error is only logged.
+static void daemon_start_images(struct host_daemon *daemon)
+{
+    const struct record_client records = record_client_of(daemon);
+    json_t *cluster = image_site_describe(daemon->options.host, daemon->options.address, &records);
+    struct error err = {0};
+    daemon->agent.local.cluster = cluster;
+    if (!cluster)
+        return;
+    daemon->remote.streams.images =
+        image_server_create(image_keeper_host_migrates, &daemon->shared);
+    if (image_keeper_start(&daemon->images, cluster, &records, &daemon->shared, &err))
+        log_warning("other hosts don't learn of this host's images: %s", err.message);
+}
+
 static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
 {
     const struct settings_record *settings = &daemon->settings.value.settings;
@@ -334,6 +353,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->agent.local.certificate = daemon->options.certificate;
     daemon->agent.local.key = daemon->options.key;
     daemon->agent.local.ca = daemon->options.ca;
+    daemon_start_images(daemon);
     r = host_lease_start(&daemon->lease, err);
     if (!r)
         r = agent_driver_start(&daemon->agent, err);
@@ -564,6 +584,7 @@ static void join_threads(uv_work_t *work)
     web_stop(daemon->web);
     web_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
+    image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first one, because each may be in the middle of a
     // request.
     atomic_store(&daemon->cleaner.stop, true);
@@ -571,6 +592,7 @@ static void join_threads(uv_work_t *work)
     atomic_store(&daemon->agent.stop, true);
     atomic_store(&daemon->lease.stop, true);
     atomic_store(&daemon->shared.stop, true);
+    image_keeper_stop(daemon->images);
     record_cleaner_stop(&daemon->cleaner);
     manager_driver_stop(&daemon->manager);
     agent_driver_stop(&daemon->agent);
@@ -622,6 +644,7 @@ void host_daemon_free(struct host_daemon *daemon)
     if (daemon->identity_fd >= 0)
         close(daemon->identity_fd);
     json_decref(daemon->options.facts);
+    json_decref(daemon->agent.local.cluster);
     free(daemon->metrics.text);
     free(daemon);
 }

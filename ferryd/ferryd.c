@@ -22,6 +22,7 @@
 #include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "base/units.h"
+#include "cluster/images/image_tasks.h"
 #include "cluster/member/client_host_file.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member.h"
@@ -617,10 +618,17 @@ static int ferryd_check(struct daemon *daemon, const struct command_line *line)
     return STATUS_OK;
 }
 
+static int ferryd_run_worker(const char *task, const char *file)
+{
+    static const struct worker_cluster cluster = {image_task_obtain, image_task_report,
+                                                  image_task_follow_orders};
+    return worker_program_run(task, file, &cluster);
+}
+
 int ferryd_run(int argc, char **argv, const struct ferryd_test *test)
 {
     if (argc > 2 && strcmp(argv[1], WORKER_PROGRAM) == 0)
-        return worker_program_run(argv[2], argv[3]);
+        return ferryd_run_worker(argv[2], argv[3]);
     if (argc == 5 && strcmp(argv[1], STREAM_PROGRAM) == 0)
         return stream_program_run(argv[2], argv[3], argv[4]);
     struct command_line line;

@@ -8,6 +8,7 @@
 #include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "cluster/agent/host_lease.h"
+#include "cluster/images/image_site.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
@@ -649,7 +650,11 @@ static int fill_removal(struct api_call *call, struct change *change)
 int api_remove_host(struct api_call *call, const char *name)
 {
     call->removed = name;
-    return api_change(call, fill_removal);
+    int r = api_change(call, fill_removal);
+    // Records that remain only make other hosts ask this one in vain.
+    if (!r)
+        image_records_forget_host(&call->records, name, &(struct error){0});
+    return r;
 }
 
 enum { REMOVED_AT_ONCE = 16 };

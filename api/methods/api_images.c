@@ -38,9 +38,27 @@ static json_t *api_images_ask_worker(struct api_call *call, const char *task, js
     return result;
 }
 
+// Adds the images of the cluster to a worker's request. Without them, it knows those of this host.
+static json_t *api_images_add_copies(struct api_call *call, json_t *request)
+{
+    json_t *images;
+    if (api_image_read_copies(call, &images) == 0)
+        json_object_set_new(request, "images", images);
+    call->err = (struct error){0};
+    return request;
+}
+
+int api_image_find_version(struct api_call *call, const char *name, json_t **version)
+{
+    json_t *request = api_images_add_copies(call, json_pack("{s:s}", "image", name));
+    *version = api_images_ask_worker(call, "version", request);
+    return *version ? 0 : -call->err.code;
+}
+
 int api_image_list(struct api_call *call)
 {
-    json_t *images = api_images_ask_worker(call, "images", json_object());
+    json_t *images =
+        api_images_ask_worker(call, "images", api_images_add_copies(call, json_object()));
     if (images)
         call->result = json_pack("{s:o}", "images", images);
     return images ? 0 : -call->err.code;
@@ -57,6 +75,6 @@ int api_image_describe(struct api_call *call, json_t **description)
         json_decref(request);
         return r;
     }
-    *description = api_images_ask_worker(call, "describe", request);
+    *description = api_images_ask_worker(call, "describe", api_images_add_copies(call, request));
     return *description ? 0 : -call->err.code;
 }

@@ -16,6 +16,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/share.h"
+#include "cluster/images/image_server.h"
 #include "cluster/member/subject.h"
 #include "store/net/bridge.h"
 
@@ -334,6 +335,17 @@ static void stream_confirm(struct stream *stream, const json_t *question)
     stream_release(stream);
 }
 
+// Connects another host with the server of this host's images.
+static void stream_serve_image(struct stream *stream, const json_t *question)
+{
+    struct error err = {0};
+    stream->fd = image_server_accept(stream->streams->images, &stream->subject, question, &err);
+    if (stream->fd < 0)
+        api_stream_refuse(stream, control_error_code(&err), err.message);
+    else
+        connect_source(stream);
+}
+
 // Whether the machine may have another stream. Otherwise one machine's consoles could keep others'
 // from opening.
 static bool has_place(const struct stream *stream, const char *machine)
@@ -358,6 +370,8 @@ static void stream_serve(struct stream *stream)
     int r;
     if (what && strcmp(what, "confirm") == 0)
         stream_confirm(stream, question);
+    else if (what && strcmp(what, "image") == 0)
+        stream_serve_image(stream, question);
     else if (!is_valid(question))
         api_stream_refuse(stream, "invalid-request",
                           "a request is {\"machine\": UUID, \"what\": "

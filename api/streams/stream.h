@@ -5,7 +5,8 @@
 //   caller: {"machine": UUID, "what": "console" | "log" | "vmm-log" | "control", "follow": true}
 //   host:   {"ok": true}   or   {"error": {"code": "...", "message": "..."}}, and it closes
 //
-// Another host may also send {"what": "confirm", ...} (confirmations.h). Another cluster sends
+// Another host may also send {"what": "confirm", ...} (confirmations.h), or
+// {"what": "image", ...} (cluster/images/image_wire.h). Another cluster sends
 // {"machine": UUID, "what": "migration", "ticket": ...} for each connection of a machine that it
 // has offered, and reaches its receiver.
 //
@@ -36,6 +37,7 @@ enum {
     STREAMS_EACH_MAX = 16, // with one client's certificate, or those of one tenant
 };
 
+struct image_server;
 struct stream;
 
 struct streams {
@@ -54,6 +56,7 @@ struct streams {
     // can't, because it belongs to another cluster or generation than `store`.
     bool (*confirm)(void *context, const char *host, const char *store);
     void *confirm_context;
+    struct image_server *images; // NULL: this host serves none
     void *context;
     uv_timer_t *timer; // calls streams_check() while there are streams
     LIST_HEAD(, stream) all;

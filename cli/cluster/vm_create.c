@@ -226,12 +226,16 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
 {
     struct cluster_machine *machine = &o->machine;
     struct image_progress_display display;
-    json_auto_t *hosts = NULL;
+    json_auto_t *hosts = NULL, *copies = NULL;
     // Without an answer, the creation fails later, unless the pool must be chosen now.
     if (machine->image && !(machine->pool && *machine->pool == '/') &&
         daemon_call(&o->vm.common, "cluster.hosts", NULL, &hosts, err) && !machine->pool)
         return NULL;
+    // Without an answer, only the catalogue and the images of this host are known.
+    if (machine->image && !o->dry_run)
+        daemon_call(&o->vm.common, "image.copies", NULL, &copies, err);
     *err = (struct error){0};
+    machine->images = json_object_get(copies, "images");
     machine->hosts = json_object_get(hosts, "hosts");
     machine->transfer =
         (struct image_pull_options){.progress = image_progress_show, .opaque = &display};

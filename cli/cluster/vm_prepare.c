@@ -39,7 +39,7 @@ static int prepare(const struct subcommand *command, void *values, struct error 
     if (o->space)
         volumes_print_space(object);
     else
-        r = o->undo ? cluster_disk_remove(object, err) : cluster_disk_make(object, err);
+        r = o->undo ? cluster_disk_remove(object, err) : cluster_disk_make(object, NULL, err);
     return r;
 }
 

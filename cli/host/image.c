@@ -3,11 +3,13 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster_image.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "host/images/catalogue.h"
@@ -54,7 +56,41 @@ void image_print(const struct image *image, const char *state, int format)
     }
 }
 
+// Here --cluster has no value, so only the environment can name a cluster elsewhere.
+#define IMAGE_OPTION_CLUSTER(text)                                                                 \
+    {                                                                                              \
+        .name = "cluster", .kind = OPTION_FLAG,                                                    \
+        .offset = offsetof(struct image_options, in_cluster), .help = (text)                       \
+    }
+
+// Runs `ls` or `rm`, here or with --cluster.
+static int image_run_anywhere(const struct subcommand *command, void *values, struct error *err)
+{
+    struct image_options *o = values;
+    int status = 0;
+    if (o->host && !o->in_cluster)
+        return options_usage_error(command, "--host needs --cluster");
+    if (!o->in_cluster)
+        return image_run(command, values, err);
+    o->common.cluster = getenv("FERRY_CLUSTER");
+    o->common.certificates = getenv("FERRY_CERTIFICATES");
+    if (!o->common.arguments[0])
+        return cluster_image_list(&o->common, err);
+    for (char **name = o->common.arguments; *name; name++)
+        if (cluster_image_remove(&o->common, *name, o->host, err))
+            status = command_fail(command, err);
+    return status;
+}
+
 // ---- ls ----
+
+static const struct option_spec ls_options[] = {
+    IMAGE_OPTION_CLUSTER("the images of all hosts of the cluster (see FERRY_CLUSTER)"),
+    IMAGE_OPTIONS_DIRECTORY,
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
 
 static const struct option_spec plain_options[] = {IMAGE_OPTIONS_DIRECTORY, OPTIONS_FORMAT, {0}};
 
@@ -98,9 +134,9 @@ static const struct subcommand image_ls = {
     .summary = "lists the images of this host",
     .details = "STORED is the space that an image takes. MACHINES is the number of machines whose "
                "disks are based on it.",
-    .options = plain_options,
+    .options = ls_options,
     OPTION_VALUES(struct image_options, .each = image_list_all),
-    .act = image_run,
+    .act = image_run_anywhere,
 };
 
 // ---- inspect ----
@@ -192,13 +228,26 @@ static int image_remove_one(const struct image_options *o, struct image_store *s
     return r;
 }
 
+static const struct option_spec rm_options[] = {
+    IMAGE_OPTION_CLUSTER("from all hosts of the cluster (see FERRY_CLUSTER)"),
+    {.name = "host",
+     .kind = OPTION_TEXT,
+     .offset = offsetof(struct image_options, host),
+     .argument = "HOST",
+     .help = "with --cluster: only from this host"},
+    IMAGE_OPTIONS_DIRECTORY,
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
 static const struct subcommand image_rm = {
     .name = "image rm",
     .arguments = "IMAGE...",
     .summary = "removes images that no machine uses",
-    .options = plain_options,
+    .options = rm_options,
     OPTION_VALUES(struct image_options, .each = image_remove_one),
-    .act = image_run,
+    .act = image_run_anywhere,
 };
 
 struct pruned {
@@ -236,8 +285,8 @@ static const struct subcommand image_prune = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &image_ls,     &image_inspect, &image_search, &image_pull,
-    &image_import, &image_rm,      &image_prune,  NULL,
+    &image_ls, &image_inspect, &image_search, &image_pull,  &image_import,
+    &image_rm, &image_prune,   &image_spread, &image_peers, NULL,
 };
 
 const struct subcommand command_image = {

@@ -8,7 +8,8 @@ struct image_options {
     struct common_options common;
     const char *directory; // NULL: the default
     const char *name;
-    bool http, quiet;
+    const char *host; // with `in_cluster`: only this one
+    bool http, quiet, in_cluster;
     uint64_t limit;
     // What the command does. `argument` may be NULL. Returns 0, or -errno with a message.
     int (*each)(const struct image_options *o, struct image_store *store, const char *argument,

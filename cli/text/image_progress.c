@@ -11,6 +11,7 @@ static const char *const step_names[] = {
     [IMAGE_STEP_LOOK_UP] = "looking up",   [IMAGE_STEP_WAIT] = "waiting for another process with",
     [IMAGE_STEP_DOWNLOAD] = "downloading", [IMAGE_STEP_VERIFY] = "verifying",
     [IMAGE_STEP_UNPACK] = "unpacking",     [IMAGE_STEP_CONVERT] = "converting",
+    [IMAGE_STEP_RECEIVE] = "receiving",
 };
 
 void image_progress_begin(struct image_progress_display *display)

@@ -26,11 +26,12 @@ struct local_machines {
     struct runtime_dir dir;
     char program[PATH_MAX]; // ferry
     char boot_id[UUID_TEXT_SIZE];
-    const char *host;                   // its identity
-    const char *trace;                  // for tests: directory for execution traces, or NULL
-    const json_t *facts;                // of this host, which has its pools; may be NULL
-    const char *listen;                 // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
-    const char *ports;                  // the ports in `listen`
+    const char *host;    // its identity
+    const char *trace;   // for tests: directory for execution traces, or NULL
+    const json_t *facts; // of this host, which has its pools; may be NULL
+    json_t *cluster;     // how workers get images from other hosts (image_site.h); may be NULL
+    const char *listen;  // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
+    const char *ports;   // the ports in `listen`
     const char *certificate, *key, *ca; // with tls://
     const struct sleeper *sleeper;      // machines that report something end its sleep; or NULL
     struct local_link *links;

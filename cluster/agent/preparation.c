@@ -47,6 +47,9 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     if (preparation->pid)
         return 0;
     json_t *description = preparation_describe(machines, entry);
+    json_object_del(description, "cluster"); // only this host says where its keys are
+    if (machines->cluster)
+        json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
     char *text = json_dumps(description, JSON_COMPACT);
     const struct local_start start = {
         .uuid = entry->uuid, .description = text, .origins = entry->machine.origins};

@@ -233,6 +233,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .host_labels = constraints.host_labels.list,
         .pools = constraints.pools.list,
         .nets = constraints.nets.list,
+        .near = owner->ran ? NULL : constraints.near.list, // later it only needs its own disk
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
     };

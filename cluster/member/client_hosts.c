@@ -65,6 +65,14 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
         return false;
     if ((key.kind == RECORD_AUDIT || key.kind == RECORD_REFUSAL) && op->kind == STORE_DELETE)
         return false;
+    if (key.kind == RECORD_IMAGE && op->kind == STORE_DELETE)
+        return false;
+    if (key.kind == RECORD_IMAGE_COPY)
+        return strcmp(strchr(key.name, '/') + 1, who->name) == 0;
+    if (key.kind == RECORD_IMAGE_ORDER) {
+        *strchr(key.name, '/') = 0;
+        return strcmp(key.name, who->name) == 0;
+    }
     for (size_t i = 0; i < sizeof(own) / sizeof(own[0]); i++)
         if (key.kind == own[i])
             return strcmp(key.name, who->name) == 0;
@@ -106,6 +114,12 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
         return origins_are_kept(before ? &before->machine : NULL, &after->machine);
     case RECORD_TENANT: // only the count of its changes
         return before && are_equal_limits(before->tenant.limits, after->tenant.limits);
+    case RECORD_IMAGE: // other hosts verify pieces by it
+        return !before || !before->image.list[0] ||
+               (strcmp(before->image.list, after->image.list) == 0 &&
+                before->image.size == after->image.size &&
+                before->image.pieces == after->image.pieces &&
+                strcmp(before->image.checksum, after->image.checksum) == 0);
     case RECORD_AUDIT:
     case RECORD_REFUSAL:
         return strcmp(after->audit.host, who->name) == 0 &&
@@ -122,7 +136,7 @@ static bool may_put(struct member *member, const struct tls_subject *who, const 
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key) ||
         (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
-         key.kind != RECORD_REFUSAL))
+         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE))
         return true;
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
     bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&

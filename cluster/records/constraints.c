@@ -229,6 +229,9 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
     if (!constraints->pool_names || !constraints->net_names || !constraints->feature_names ||
         word_list_take(&constraints->labels, json_object_get(words, "labels")) ||
         word_list_take(&constraints->host_labels, json_object_get(words, "host_labels")) ||
+        word_list_take(
+            &constraints->near,
+            json_object_get(json_object_get(constraints->description, "image"), "near")) ||
         word_list_take(&constraints->nets, constraints->net_names) ||
         word_list_take(&constraints->pools, constraints->pool_names) ||
         word_list_take(&constraints->features, constraints->feature_names)) {
@@ -254,6 +257,7 @@ void constraints_free(struct constraints *constraints)
     word_list_free(&constraints->pools);
     word_list_free(&constraints->nets);
     word_list_free(&constraints->features);
+    word_list_free(&constraints->near);
     json_decref(constraints->placement);
     json_decref(constraints->description);
     json_decref(constraints->pool_names);

@@ -18,6 +18,7 @@ struct constraints {
     json_t *placement, *description;
     json_t *pool_names, *net_names, *feature_names, *own_words;
     struct word_list labels, host_labels, pools, nets, features;
+    struct word_list near; // hosts that had its image when it was created
     struct placement_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
     uint32_t cpu_level; // the lowest x86-64 level that will do; 0: any

@@ -18,7 +18,8 @@ static const char *const kind_prefixes[RECORD_KINDS] = {
     [RECORD_TENANT] = "ferry/tenants/",     [RECORD_USAGE] = "ferry/usage/",
     [RECORD_USAGE_MONTH] = "ferry/months/", [RECORD_TOKEN] = "ferry/tokens/",
     [RECORD_AUDIT] = "ferry/audit/",        [RECORD_REFUSAL] = "ferry/refusals/",
-    [RECORD_HOST_COPY] = "ferry/copies/",
+    [RECORD_HOST_COPY] = "ferry/copies/",   [RECORD_IMAGE] = "ferry/images/",
+    [RECORD_IMAGE_COPY] = "ferry/holders/", [RECORD_IMAGE_ORDER] = "ferry/orders/",
 };
 
 static const char *const owner_stages[] = {"none", "assigned", "started", NULL};
@@ -27,6 +28,7 @@ static const char *const migration_stages[] = {"none", "reserved", "incoming", "
 static const char *const desired_states[] = {"stopped", "running", NULL};
 static const char *const policies[] = {"always", "on-failure", "never", NULL};
 static const char *const operation_states[] = {"running", "done", "failed", "cancelled", NULL};
+static const char *const image_copy_states[] = {"preparing", "receiving", "complete", NULL};
 static const char *const failsafe_modes[] = {"never", "on", "off", NULL};
 
 const char *owner_stage_name(enum owner_stage stage)
@@ -95,13 +97,15 @@ void record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_S
 }
 
 // Whether a record can have this name. Only names and requests can have a tenant before a slash.
+// Copies of images and orders always have two parts.
 static bool fits_kind(enum record_kind kind, const char *name)
 {
     const char *slash = strchr(name, '/');
+    bool is_pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_ORDER;
     if (!slash)
-        return true;
-    return (kind == RECORD_NAME || kind == RECORD_OPERATION) && slash > name && slash[1] &&
-           !strchr(slash + 1, '/');
+        return !is_pair;
+    return (is_pair || kind == RECORD_NAME || kind == RECORD_OPERATION) && slash > name &&
+           slash[1] && !strchr(slash + 1, '/');
 }
 
 int record_key_parse(struct store_bytes bytes, struct record_key *key)
@@ -345,6 +349,31 @@ static const struct field host_copy_fields[] = {
     {0},
 };
 
+static const struct field image_fields[] = {
+    FIELD("name", cluster_image_record, name, FIELD_TEXT, false),
+    FIELD("checksum", cluster_image_record, checksum, FIELD_TEXT, false),
+    FIELD("distribution", cluster_image_record, distribution, FIELD_TEXT, false),
+    FIELD("user", cluster_image_record, user, FIELD_TEXT, false),
+    FIELD("firmware", cluster_image_record, firmware, FIELD_TEXT, false),
+    FIELD("size", cluster_image_record, size, FIELD_NUMBER, false),
+    FIELD("list", cluster_image_record, list, FIELD_TEXT, false),
+    FIELD("pieces", cluster_image_record, pieces, FIELD_SMALL, false),
+    {0},
+};
+
+static const struct field image_copy_fields[] = {
+    CHOICE("state", image_copy_record, state, image_copy_states),
+    FIELD("address", image_copy_record, address, FIELD_TEXT, false),
+    FIELD("name", image_copy_record, name, FIELD_TEXT, true),
+    FIELD("dropped", image_copy_record, dropped, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field image_order_fields[] = {
+    FIELD("reason", image_order_record, reason, FIELD_TEXT, true),
+    {0},
+};
+
 static const struct field tenant_fields[] = {
     FIELD("changes", tenant_record, changes, FIELD_NUMBER, true),
     {0},
@@ -380,16 +409,28 @@ static const struct field cleanup_host_fields[] = {
 };
 
 static const struct field *const kind_fields[RECORD_KINDS] = {
-    [RECORD_SETTINGS] = settings_fields,   [RECORD_MANAGER] = manager_fields,
-    [RECORD_HOST] = host_fields,           [RECORD_HOST_STATUS] = host_status_fields,
-    [RECORD_RENEWAL] = renewal_fields,     [RECORD_MACHINE] = machine_fields,
-    [RECORD_OWNER] = owner_fields,         [RECORD_STATE] = state_fields,
-    [RECORD_NAME] = uuid_fields,           [RECORD_TOMBSTONE] = tombstone_fields,
-    [RECORD_OPERATION] = operation_fields, [RECORD_REFUSED] = refused_fields,
-    [RECORD_USAGE] = usage_record_fields,  [RECORD_USAGE_MONTH] = usage_month_fields,
-    [RECORD_TENANT] = tenant_fields,       [RECORD_TOKEN] = token_fields,
-    [RECORD_AUDIT] = audit_fields,         [RECORD_REFUSAL] = audit_fields,
+    [RECORD_SETTINGS] = settings_fields,
+    [RECORD_MANAGER] = manager_fields,
+    [RECORD_HOST] = host_fields,
+    [RECORD_HOST_STATUS] = host_status_fields,
+    [RECORD_RENEWAL] = renewal_fields,
+    [RECORD_MACHINE] = machine_fields,
+    [RECORD_OWNER] = owner_fields,
+    [RECORD_STATE] = state_fields,
+    [RECORD_NAME] = uuid_fields,
+    [RECORD_TOMBSTONE] = tombstone_fields,
+    [RECORD_OPERATION] = operation_fields,
+    [RECORD_REFUSED] = refused_fields,
+    [RECORD_USAGE] = usage_record_fields,
+    [RECORD_USAGE_MONTH] = usage_month_fields,
+    [RECORD_TENANT] = tenant_fields,
+    [RECORD_TOKEN] = token_fields,
+    [RECORD_AUDIT] = audit_fields,
+    [RECORD_REFUSAL] = audit_fields,
     [RECORD_HOST_COPY] = host_copy_fields,
+    [RECORD_IMAGE] = image_fields,
+    [RECORD_IMAGE_COPY] = image_copy_fields,
+    [RECORD_IMAGE_ORDER] = image_order_fields,
 };
 
 // Reads an enum field. All these enums have the size of an int.
@@ -519,6 +560,7 @@ static const struct owned {
     {RECORD_MACHINE, "origins", offsetof(union record_value, machine.origins)},
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
+    {RECORD_IMAGE_ORDER, "version", offsetof(union record_value, image_order.version)},
 };
 enum { OWNED_TEXTS = sizeof(owned_texts) / sizeof(owned_texts[0]) };
 

@@ -53,6 +53,9 @@ enum record_kind {
     RECORD_AUDIT,       // by time: a change, and who made it
     RECORD_REFUSAL,     // by time: an attempt that changed nothing
     RECORD_HOST_COPY,   // by host name: another computer has a copy of its disk
+    RECORD_IMAGE,       // by digest: an image that hosts can get from each other
+    RECORD_IMAGE_COPY,  // by digest and host name: the host has the image, or is getting it
+    RECORD_IMAGE_ORDER, // by host name and digest: the host shall get the image, or remove it
     RECORD_KINDS
 };
 
@@ -359,6 +362,42 @@ struct host_copy_record {
     uint64_t time_ms; // CLOCK_REALTIME
 };
 
+// The sizes of the texts are those of host/images/image_store.h.
+struct cluster_image_record {
+    uint64_t mod;
+    char name[65];      // or ""; of several images with one name, the last changed one has it
+    char checksum[136]; // as its distribution publishes it, or ""
+    char distribution[65], user[33], firmware[12];
+    uint64_t size; // bytes, as the guest sees it
+    // The SHA-256 of its list of pieces (host/images/pieces.h), and their number. "": its first
+    // host still computes the list. It never changes afterwards.
+    char list[65];
+    uint32_t pieces;
+};
+
+enum image_copy_state {
+    IMAGE_COPY_PREPARING, // the host downloads the image, or computes its list of pieces
+    IMAGE_COPY_RECEIVING,
+    IMAGE_COPY_COMPLETE,
+};
+
+// Only its host writes it. It is a hint: the host may have lost the image since.
+struct image_copy_record {
+    uint64_t mod;
+    enum image_copy_state state;
+    char address[RECORD_ADDRESS_SIZE]; // of the host, for clients
+    char name[65];                     // that the image has there, or ""
+    char dropped[RECORD_TEXT_SIZE];    // hosts that have sent it wrong pieces: "a b"
+};
+
+// The host removes the record when it has carried the order out.
+struct image_order_record {
+    uint64_t mod;
+    char reason[RECORD_TEXT_SIZE]; // why it has failed, or ""
+    // What to get, as "image" of a description; owned. NULL: the image is to be removed.
+    char *version;
+};
+
 struct uuid_record { // RECORD_NAME
     uint64_t mod;
     char uuid[UUID_TEXT_SIZE];
@@ -426,6 +465,9 @@ union record_value {
     struct usage_month_record usage_month;
     struct token_record token;
     struct audit_record audit;
+    struct cluster_image_record image;
+    struct image_copy_record image_copy;
+    struct image_order_record image_order;
 };
 
 struct record {
@@ -453,7 +495,8 @@ enum {
     FORMAT_TENANT = 3,
     FORMAT_FAILSAFE = 4,
     FORMAT_COPIES = 5,
-    FORMAT_NEWEST = FORMAT_COPIES
+    FORMAT_IMAGES = 6, // no record has it either: the host follows orders for images
+    FORMAT_NEWEST = FORMAT_IMAGES
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it

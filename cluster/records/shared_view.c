@@ -47,6 +47,14 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
             strcmp(entry->owner.migration.source, host) == 0);
 }
 
+static bool is_order_for_host(const struct shared_view *shared, const struct record_key *key)
+{
+    const char *host = atomic_load(&shared->host);
+    size_t length = strcspn(key->name, "/");
+    return key->kind == RECORD_IMAGE_ORDER && host && strlen(host) == length &&
+           memcmp(host, key->name, length) == 0;
+}
+
 static void report_operation(struct shared_view *shared, const struct record_key *key,
                              const struct store_key_value *kv)
 {
@@ -65,6 +73,8 @@ static int shared_view_take_event(struct shared_view *shared, bool gone,
     if (record_key_parse(kv->key, &key))
         return 0; // a kind of a later version
     shared->changes += concerns_machines(key.kind);
+    if (!gone && is_order_for_host(shared, &key))
+        shared->orders++;
     if (key.kind == RECORD_OPERATION) {
         if (!gone)
             report_operation(shared, &key, kv);
@@ -149,6 +159,7 @@ static int shared_view_read_all(struct shared_view *shared, struct error *err)
     *view = fresh;
     shared->changes++;
     shared->changes_here++;
+    shared->orders++;
     shared->rereads++;
     pthread_rwlock_unlock(&shared->lock);
     record_client_learn(&shared->records, view, err);
@@ -244,6 +255,7 @@ static void shared_view_update(struct shared_view *shared)
 {
     struct error err = {0};
     uint64_t before = shared->changes, before_here = shared->changes_here;
+    uint64_t orders = shared->orders;
     int r = shared->watch ? 0 : shared_view_connect(shared, &err);
     ask_for_wanted(shared);
     pthread_rwlock_wrlock(&shared->lock);
@@ -252,7 +264,8 @@ static void shared_view_update(struct shared_view *shared)
     learn_time(shared);
     pthread_rwlock_unlock(&shared->lock);
     const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
-                            [FOLLOWS_ALL] = shared->changes != before};
+                            [FOLLOWS_ALL] = shared->changes != before,
+                            [FOLLOWS_ORDERS] = shared->orders != orders};
     shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
     if (r) {
         store_client_destroy(shared->watch);

@@ -18,8 +18,9 @@
 
 // Who sleeps until the records change. Renewals never count.
 enum shared_view_follower {
-    FOLLOWS_HOST, // changes that this host's agent has to know
-    FOLLOWS_ALL,  // changes of all hosts and machines
+    FOLLOWS_HOST,   // changes that this host's agent has to know
+    FOLLOWS_ALL,    // changes of all hosts and machines
+    FOLLOWS_ORDERS, // orders for this host to get or remove images
     SHARED_VIEW_FOLLOWERS,
 };
 
@@ -62,6 +63,7 @@ struct shared_view {
     uint64_t silent_since;      // when it was asked, or has last brought something (CLOCK_BOOTTIME)
     struct common_clock clock;
     uint64_t changes_here; // that this host's agent has to know
+    atomic_ulong orders;   // grows when this host may have new orders; other threads read it
 };
 
 int shared_view_start(struct shared_view *shared, const struct record_client *records,

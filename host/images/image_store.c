@@ -22,7 +22,7 @@ enum { SHORTEST_DIGEST = 8 };
 
 // ---- the directory ----
 
-static int image_store_default_path(char *out, struct error *err)
+int image_store_default_path(char *out, struct error *err)
 {
     const char *environment = getenv("FERRY_IMAGE_DIR");
     if (!environment || !*environment)

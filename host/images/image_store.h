@@ -3,6 +3,7 @@
 //
 //   DIR/lock                  held for moments, while images are added, used or removed
 //   DIR/images/DIGEST/        one image: "disk" and "image.json"
+//   DIR/images/DIGEST/pieces  what other hosts of a cluster need to get it (host/images/pieces.h)
 //   DIR/images/DIGEST/boot-files  its kernel and initrd, once they were read
 //   (host/images/boot_reader.h) DIR/images/DIGEST/users/  a symbolic link to the data directory of
 //   each machine that uses it DIR/names/NAME            a symbolic link to the image that has this
@@ -86,6 +87,7 @@ enum image_step {
     IMAGE_STEP_VERIFY,   // bytes
     IMAGE_STEP_UNPACK,   // bytes
     IMAGE_STEP_CONVERT,  // bytes
+    IMAGE_STEP_RECEIVE,  // bytes, from other hosts of a cluster
 };
 struct image_progress {
     enum image_step step;

@@ -8,6 +8,8 @@
 #include "host/images/image_store.h"
 #include "host/images/report.h"
 
+// Writes the directory that image_store_open() uses by default. `out` has PATH_MAX bytes.
+int image_store_default_path(char *out, struct error *err);
 // Locks the list of images. Hold the lock only for moments. Returns a descriptor, and closing it
 // unlocks the list; or -errno with a message.
 int image_store_lock(const struct image_store *store, struct error *err);
@@ -56,6 +58,8 @@ struct image_work {
 // calls waiting(), which may be NULL, and waits. Returns 0 or -errno with a message.
 int image_work_open(const struct image_store *store, const char *key, struct image_work *work,
                     void (*waiting)(void *opaque), void *opaque, struct error *err);
+// Whether a process has the directory for `key`. `store` is the store's directory.
+bool image_work_is_open(int store, const char *key);
 // Closes the directory. Removes it with all files if `remove` is set.
 void image_work_close(const struct image_store *store, struct image_work *work, bool remove);
 // Removes a file, or a directory with its contents. It need not exist. Returns 0 or -errno.

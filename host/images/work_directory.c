@@ -9,6 +9,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "host/images/store_internal.h"
 
 // Hidden files, too.
@@ -83,6 +84,15 @@ int image_work_open(const struct image_store *store, const char *key, struct ima
     if (r)
         return error_set_errno(err, -r, "making '%s/work/%s'", store->path, key);
     return 0;
+}
+
+bool image_work_is_open(int store, const char *key)
+{
+    char path[IMAGE_WORK_KEY_SIZE + 16];
+    snprintf(path, sizeof(path), "work/%s/lock", key);
+    auto_close int lock = openat(store, path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
+    // A process that was just forked may share the descriptor, so closing it might not unlock.
+    return lock >= 0 && (flock(lock, LOCK_SH | LOCK_NB) != 0 || flock(lock, LOCK_UN) != 0);
 }
 
 void image_work_close(const struct image_store *store, struct image_work *work, bool remove)

@@ -20,7 +20,8 @@
 
 struct preparation {
     struct machine_config config;
-    json_t *image, *volumes; // of the description; may be NULL
+    json_t *image, *volumes, *cluster; // of the description; may be NULL
+    cluster_image_source *source;
     struct image_version version;
     // The progress that was printed last.
     enum image_step step;
@@ -38,6 +39,7 @@ static void show_progress(const struct image_progress *progress, void *opaque)
         [IMAGE_STEP_LOOK_UP] = "looks up",   [IMAGE_STEP_WAIT] = "waits for another download of",
         [IMAGE_STEP_DOWNLOAD] = "downloads", [IMAGE_STEP_VERIFY] = "verifies",
         [IMAGE_STEP_UNPACK] = "unpacks",     [IMAGE_STEP_CONVERT] = "converts",
+        [IMAGE_STEP_RECEIVE] = "receives",
     };
     struct preparation *p = opaque;
     uint64_t now = clock_monotonic_ns();
@@ -208,6 +210,8 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
 {
     p->image = json_incref(json_object_get(object, "image"));
     p->volumes = json_incref(json_object_get(object, "volumes"));
+    p->cluster = json_incref(json_object_get(object, "cluster"));
+    json_object_del(object, "cluster");
     json_object_del(object, "image");
     json_object_del(object, "volumes");
     int r = machine_config_from_json(&p->config, object, err);
@@ -243,7 +247,9 @@ static int pull_and_make(struct preparation *p, struct error *err)
     int r = image_store_open(&store, NULL, err);
     if (r)
         return r;
-    r = image_store_pull_version(&store, &p->version, &options, &image, err);
+    r = p->source && p->cluster
+            ? p->source(p->cluster, &store, &p->version, &options, &image, err)
+            : image_store_pull_version(&store, &p->version, &options, &image, err);
     if (!r) {
         r = make_files(p, &image, err);
         image_release(&image);
@@ -252,9 +258,9 @@ static int pull_and_make(struct preparation *p, struct error *err)
     return r;
 }
 
-int cluster_disk_make(json_t *description, struct error *err)
+int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err)
 {
-    struct preparation p = {0};
+    struct preparation p = {.source = source};
     int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
                                            : cluster_disk_read_description(&p, description, err);
     if (!r)
@@ -264,6 +270,7 @@ int cluster_disk_make(json_t *description, struct error *err)
     machine_config_free(&p.config);
     json_decref(p.image);
     json_decref(p.volumes);
+    json_decref(p.cluster);
     return r;
 }
 

@@ -10,10 +10,18 @@
 #include <jansson.h>
 
 #include "base/error.h"
+#include "host/images/image_store.h"
+
+// Like image_store_pull_version(), with the help of other hosts. `cluster` says how to reach them.
+typedef int cluster_image_source(const json_t *cluster, const struct image_store *store,
+                                 const struct image_version *version,
+                                 const struct image_pull_options *options, struct image *image,
+                                 struct error *err);
 
 // `description` is the machine's, with "volumes" to make in pools. Changes it. Writes a line to
-// standard output for each step. Returns 0 or -errno with a message.
-int cluster_disk_make(json_t *description, struct error *err);
+// standard output for each step. If the description has "cluster", its image comes from `source`,
+// which may be NULL. Returns 0 or -errno with a message.
+int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
 // `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
 // right to "disks", and the copies that were "given_up" before an "epoch". Returns 0 or -errno with
 // a message.

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/text/base64.h"
+#include "host/images/catalogue.h"
 #include "host/make/machine_options.h"
 #include "host/pools/volumes.h"
 #include "host/process/image_check.h"
@@ -14,7 +15,7 @@ enum { USER_DATA_LIMIT = 64 << 10 };
 
 // ---- the version ----
 
-static json_t *cluster_machine_image_json(const struct image_version *version)
+json_t *cluster_machine_image_json(const struct image_version *version)
 {
     json_t *object =
         json_pack("{s:s, s:s, s:s, s:b, s:s}", "name", version->name, "checksum", version->checksum,
@@ -47,16 +48,40 @@ int cluster_machine_read_image(const json_t *object, struct image_version *versi
                      "\"image\" must have \"name\", \"checksum\", \"url\" and \"user\"");
 }
 
-static int cluster_machine_find_version(const struct cluster_machine *machine,
-                                        struct image_version *version, struct error *err)
+const json_t *cluster_machine_find_image(const json_t *images, const char *reference)
+{
+    char published[IMAGE_NAME_SIZE] = "";
+    const json_t *image, *by_digest = NULL;
+    size_t i, length = strlen(reference), digests = 0;
+    if (catalogue_find_name(reference, published) != 0)
+        published[0] = 0;
+    json_array_foreach(images, i, image)
+    {
+        const char *name = json_string_value(json_object_get(image, "name"));
+        const char *digest = json_string_value(json_object_get(image, "digest"));
+        if (name && *name && (strcmp(name, reference) == 0 || strcmp(name, published) == 0))
+            return image;
+        if (digest && length >= 8 && strncmp(digest, reference, length) == 0 && !digests++)
+            by_digest = image;
+    }
+    return digests == 1 ? by_digest : NULL;
+}
+
+int cluster_machine_find_version(const char *reference, const json_t *images,
+                                 const struct image_pull_options *options,
+                                 struct image_version *version, struct error *err)
 {
     struct image_store store;
     int r = image_store_open(&store, NULL, err);
     if (r)
         return r;
-    r = image_store_find_version(&store, machine->image, &machine->transfer, version, err);
+    r = image_store_find_version(&store, reference, options, version, err);
     image_store_close(&store);
-    return r;
+    const json_t *image = r ? cluster_machine_find_image(images, reference) : NULL;
+    if (!image)
+        return r;
+    *err = (struct error){0};
+    return cluster_machine_read_image(json_object_get(image, "version"), version, err);
 }
 
 // ---- the directory for the machine's files ----
@@ -232,7 +257,8 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     json_t *seed = NULL;
     int r = cluster_machine_choose_directory(machine, directory, err);
     if (!r)
-        r = cluster_machine_find_version(machine, &version, err);
+        r = cluster_machine_find_version(machine->image, machine->images, &machine->transfer,
+                                         &version, err);
     if (r)
         return r;
     if (!config->firmware && !config->kernel)

@@ -53,6 +53,7 @@ static int worker_describe(json_t *params, json_t **result, struct error *err)
     machine.image = json_string_value(json_object_get(params, "image"));
     machine.pool = json_string_value(json_object_get(params, "pool"));
     machine.hosts = json_object_get(params, "hosts");
+    machine.images = json_object_get(params, "images");
     machine.for_others = true;
     machine.options.login.user = json_string_value(json_object_get(params, "user"));
     machine.options.disk_size = (uint64_t)json_integer_value(json_object_get(params, "disk_size"));
@@ -86,6 +87,21 @@ static int worker_add_stored(const struct image *image, void *opaque)
     return 0;
 }
 
+// Adds the images that only other hosts have.
+static void worker_add_copies(json_t *images, const json_t *copies)
+{
+    const json_t *copy;
+    size_t i;
+    json_array_foreach(copies, i, copy)
+    {
+        const char *name = json_string_value(json_object_get(copy, "name"));
+        struct image image = {0};
+        snprintf(image.name, sizeof(image.name), "%s", name ? name : "");
+        if (!json_object_get(images, image.name))
+            worker_add_stored(&image, images);
+    }
+}
+
 static int worker_list_images(json_t *params, json_t **result, struct error *err)
 {
     struct catalogue catalogue;
@@ -108,9 +124,19 @@ static int worker_list_images(json_t *params, json_t **result, struct error *err
         r = image_store_list(&store, worker_add_stored, images, err);
         image_store_close(&store);
     }
+    worker_add_copies(images, json_object_get(params, "images"));
     *result = r ? NULL : json_array();
     json_object_foreach(images, name, entry) json_array_append(*result, entry);
     json_decref(images);
+    return r;
+}
+
+static int worker_find_version(json_t *params, json_t **result, struct error *err)
+{
+    struct image_version version;
+    int r = cluster_machine_find_version(json_string_value(json_object_get(params, "image")),
+                                         json_object_get(params, "images"), NULL, &version, err);
+    *result = r ? NULL : cluster_machine_image_json(&version);
     return r;
 }
 
@@ -130,18 +156,21 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
     int r = ask(params, &result, err);
     json_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
                        : json_pack("{s:o}", "result", result);
+    *err = (struct error){0}; // the answer has it
     r = json_dumpfd(answer, STDOUT_FILENO, JSON_COMPACT);
     json_decref(answer);
     return r ? error_set(err, EIO, "the answer can't be written") : 0;
 }
 
-int worker_program_run(const char *task, const char *file)
+int worker_program_run(const char *task, const char *file, const struct worker_cluster *cluster)
 {
-    static const struct {
+    const struct {
         const char *name;
         int (*run)(json_t *object, struct error *err);
         int (*ask)(json_t *params, json_t **result, struct error *err);
-    } tasks[] = {{"make", .run = cluster_disk_make},
+    } tasks[] = {{"report-images", .run = cluster->report_images},
+                 {"follow-orders", .run = cluster->follow_orders},
+                 {"version", .ask = worker_find_version},
                  {"remove", .run = cluster_disk_remove},
                  {"space", .run = worker_print_space},
                  {"describe", .ask = worker_describe},
@@ -152,6 +181,8 @@ int worker_program_run(const char *task, const char *file)
                           : json_loadfd(STDIN_FILENO, JSON_REJECT_DUPLICATES, &why);
     if (!object)
         error_set(&err, EINVAL, "%s: %s", file ? file : "the request", why.text);
+    else if (strcmp(task, "make") == 0)
+        cluster_disk_make(object, cluster->source, &err);
     for (size_t i = 0; i < sizeof(tasks) / sizeof(tasks[0]) && object; i++)
         if (strcmp(task, tasks[i].name) == 0)
             tasks[i].run ? tasks[i].run(object, &err) : worker_answer(tasks[i].ask, object, &err);

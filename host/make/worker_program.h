@@ -9,14 +9,23 @@
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
 //             cluster. Prints {"result": DESCRIPTION}
-//   images    {}. Prints {"result": [{name, title, published, stored}]}
+//   version   {"image": NAME, "images": those of the cluster}. Prints {"result": VERSION}
+//   images    {"images": those of the cluster}. Prints {"result": [{name, title, published,
+//   stored}]}
 //
-// An error is the last line of standard error. `describe` and `images` print {"code", "text"}.
+// An error is the last line of standard error. Tasks with a result print {"code", "text"}.
 #pragma once
 
-#include "base/error.h"
+#include "host/make/cluster_disk.h"
 
 #define WORKER_PROGRAM "__worker"
 
+// What needs the cluster's records, which this folder doesn't know (cluster/images/image_tasks.h).
+struct worker_cluster {
+    cluster_image_source *source;
+    int (*report_images)(json_t *cluster, struct error *err); // the task "report-images"
+    int (*follow_orders)(json_t *cluster, struct error *err); // the task "follow-orders"
+};
+
 // Does the task. `file` may be NULL. Returns the exit status.
-int worker_program_run(const char *task, const char *file);
+int worker_program_run(const char *task, const char *file, const struct worker_cluster *cluster);

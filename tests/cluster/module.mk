@@ -27,4 +27,8 @@ demo: setup-test
 	if [ -t 0 ] && [ -t 1 ]; then terminal=--shell; fi; \
 	echo "no usable /dev/kvm here: in the lab, a KVM host in emulation"; \
 	exec scripts/lab $$terminal --memory 4G -- tests/cluster/demo.sh
-.PHONY: demo
+
+demo-images: setup-test
+	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd
+	@tests/cluster/images_demo.sh
+.PHONY: demo demo-images

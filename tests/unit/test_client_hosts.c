@@ -29,11 +29,14 @@ static bool may(struct store_op op)
 
 START_TEST(it_writes_what_an_agent_does)
 {
-    static const char *const good[] = {"ferry/hosts/h4",  "ferry/lives/h4",     "ferry/renewals/h4",
-                                       "ferry/owners/a",  "ferry/states/a",     "ferry/machines/a",
-                                       "ferry/names/web", "ferry/tombstones/a", "ferry/requests/a"};
+    static const char *const good[] = {
+        "ferry/hosts/h4",   "ferry/lives/h4",     "ferry/renewals/h4", "ferry/owners/a",
+        "ferry/states/a",   "ferry/machines/a",   "ferry/names/web",   "ferry/tombstones/a",
+        "ferry/requests/a", "ferry/holders/d/h4", "ferry/orders/h4/d"};
     static const char *const bad[] = {"ferry/settings",
                                       "ferry/tokens/a",
+                                      "ferry/holders/h4/h1",
+                                      "ferry/orders/h1/h4",
                                       "ferry/refused/a",
                                       "ferry/manager",
                                       "ferry/hosts/h1",
@@ -81,6 +84,12 @@ START_TEST(it_keeps_what_others_decide)
     ck_assert(client_host_may_replace(&who, RECORD_AUDIT, &own, &own));
     ck_assert(!client_host_may_replace(&who, RECORD_AUDIT, &others, &own));
     ck_assert(!client_host_may_replace(&who, RECORD_REFUSAL, NULL, &others));
+    const union record_value image = {.image = {.list = "a"}}, changed = {.image = {.list = "b"}};
+    const union record_value named = {.image = {.list = "a", .name = "n"}};
+    ck_assert(client_host_may_replace(&who, RECORD_IMAGE, NULL, &image));
+    ck_assert(client_host_may_replace(&who, RECORD_IMAGE, &image, &named));
+    ck_assert(!client_host_may_replace(&who, RECORD_IMAGE, &image, &changed));
+    ck_assert(!may((struct store_op){.kind = STORE_DELETE, .key = text("ferry/images/d")}));
 }
 END_TEST
 

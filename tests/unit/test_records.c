@@ -106,6 +106,19 @@ static const union record_value samples[RECORD_KINDS] = {
                                   .result = "done",
                                   .reason = "",
                                   .begun_ms = 7}},
+    [RECORD_IMAGE] = {.image = {.name = "debian:12",
+                                .checksum = "sha512:1",
+                                .distribution = "debian",
+                                .user = "u",
+                                .firmware = "uefi",
+                                .size = 9,
+                                .list = "ab",
+                                .pieces = 3}},
+    [RECORD_IMAGE_COPY] = {.image_copy = {.state = IMAGE_COPY_COMPLETE,
+                                          .address = "a:1",
+                                          .name = "n",
+                                          .dropped = "b c"}},
+    [RECORD_IMAGE_ORDER] = {.image_order = {.reason = "no", .version = "{\"name\":\"n\"}"}},
     [RECORD_TOKEN] = {.token = {.name = "ci",
                                 .role = "viewer",
                                 .tenant = "acme",
@@ -241,7 +254,8 @@ START_TEST(test_keys)
     struct record_key key, back;
     for (int kind = 0; kind < RECORD_KINDS; kind++) {
         bool one = kind == RECORD_SETTINGS || kind == RECORD_MANAGER;
-        key = record_key_of((enum record_kind)kind, one ? "" : "web-1");
+        bool pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_ORDER;
+        key = record_key_of((enum record_kind)kind, one ? "" : pair ? "a/b" : "web-1");
         record_key_format(&key, text);
         ck_assert_int_eq(record_key_parse(bytes_of(text), &back), 0);
         ck_assert_int_eq(back.kind, kind);
@@ -251,6 +265,7 @@ START_TEST(test_keys)
                          "ferry/",
                          "ferry/hosts/",
                          "ferry/hosts/a/b",
+                         "ferry/holders/a",
                          "ferry/managerx",
                          "other",
                          "ferry/machines/acme/web",

@@ -1,0 +1,319 @@
+// ferry image spread and peers, and ls and rm with --cluster
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/units.h"
+#include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster_image.h"
+#include "cli/command.h"
+#include "cli/text/output.h"
+#include "cli/text/table.h"
+
+enum { DIGEST_SHOWN = 12, NAMES_SIZE = 2000 };
+
+static const char *cluster_image_join(const json_t *names, char out[NAMES_SIZE])
+{
+    const json_t *name;
+    size_t i, used = 0;
+    out[0] = 0;
+    json_array_foreach(names, i, name)
+    {
+        if (used < NAMES_SIZE)
+            used += (size_t)snprintf(out + used, NAMES_SIZE - used, "%s%s", i ? "," : "",
+                                     output_text(name));
+    }
+    return out;
+}
+
+static void cluster_image_print_fault(const json_t *image, const json_t *fault)
+{
+    const char *name = output_text_of(image, "name");
+    fprintf(stderr,
+            strcmp(output_text_of(fault, "kind"), "dropped") == 0
+                ? "%.*s: host '%s' got wrong pieces from: %s (remove the image there)\n"
+                : "%.*s: host '%s': %s\n",
+            *name ? 64 : DIGEST_SHOWN, *name ? name : output_text_of(image, "digest"),
+            output_text_of(fault, "host"), output_text_of(fault, "text"));
+}
+
+// ---- ls ----
+
+static void cluster_image_print_list(const json_t *images)
+{
+    static const struct table_column columns[] = {
+        {.title = "NAME"},
+        {.title = "DIGEST"},
+        {.title = "SIZE", .right = true},
+        {.title = "HOSTS", .least = 12},
+        {.title = "PENDING", .optional = true, .least = 12},
+        {0}};
+    struct table *table = table_create(columns, false);
+    const json_t *image, *fault;
+    char text[NAMES_SIZE];
+    size_t i, k;
+    json_array_foreach(images, i, image)
+    {
+        table_add(table, "%s",
+                  *output_text_of(image, "name") ? output_text_of(image, "name") : "-");
+        table_add(table, "%.*s", DIGEST_SHOWN, output_text_of(image, "digest"));
+        table_add(table, "%s", units_format_size(output_number_of(image, "size"), text, 32));
+        table_add(table, "%s", cluster_image_join(json_object_get(image, "holders"), text));
+        table_add(table, "%s", cluster_image_join(json_object_get(image, "pending"), text));
+    }
+    table_print(table);
+    fflush(stdout);
+    json_array_foreach(images, i, image)
+    {
+        json_array_foreach(json_object_get(image, "faults"), k, fault)
+            cluster_image_print_fault(image, fault);
+    }
+}
+
+int cluster_image_list(const struct common_options *common, struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = daemon_call(common, "image.copies", NULL, &result, err);
+    if (!r)
+        output_answer(json_incref(json_object_get(result, "images")), common->format,
+                      cluster_image_print_list);
+    return r;
+}
+
+// ---- waiting for orders ----
+
+struct order_wait {
+    const json_t *order; // the answer of image.spread or image.remove
+    bool is_removal, quiet;
+    size_t shown; // the number of hosts that were done at the last line, plus one
+};
+
+static bool cluster_image_names(const json_t *list, const json_t *host)
+{
+    const json_t *one;
+    size_t i;
+    json_array_foreach(list, i, one)
+    {
+        if (json_equal(one, host))
+            return true;
+    }
+    return false;
+}
+
+// Counts the hosts of the order in a list of the image.
+static size_t order_wait_count(const struct order_wait *wait, const json_t *image, const char *list)
+{
+    const json_t *host;
+    size_t i, count = 0;
+    json_array_foreach(json_object_get(image, list), i, host) count +=
+        cluster_image_names(json_object_get(wait->order, "hosts"), host);
+    return count;
+}
+
+static int order_wait_check(void *opaque, const json_t *result, struct error *err)
+{
+    struct order_wait *wait = opaque;
+    const json_t *hosts = json_object_get(wait->order, "hosts"), *image = NULL, *one;
+    const json_t *id = json_object_get(wait->order, "digest");
+    size_t i, all = json_array_size(hosts), failed = 0;
+    if (!result)
+        return 1; // the store may be electing a leader
+    json_array_foreach(json_object_get(result, "images"), i, one)
+    {
+        if (json_equal(json_object_get(one, "digest"), id) ||
+            json_equal(json_object_get(one, "checksum_id"), id))
+            image = one;
+    }
+    size_t done = all - order_wait_count(wait, image, "pending");
+    if (!wait->quiet && !wait->is_removal && wait->shown != done + 1)
+        fprintf(stderr, "%zu of %zu hosts are done\n", done, all);
+    wait->shown = done + 1;
+    if (done < all) {
+        error_set(err, EBUSY, "%zu hosts aren't done (`ferry image ls --cluster`)", all - done);
+        return 1;
+    }
+    json_array_foreach(json_object_get(image, "faults"), i, one)
+    {
+        bool has_failed = strcmp(output_text_of(one, "kind"), "failed") == 0;
+        if (!cluster_image_names(hosts, json_object_get(one, "host")))
+            continue;
+        cluster_image_print_fault(image, one);
+        failed += has_failed;
+    }
+    return failed ? error_set(err, EIO, "it has failed on %zu of %zu hosts", failed, all) : 0;
+}
+
+int cluster_image_remove(const struct common_options *common, const char *name, const char *host,
+                         struct error *err)
+{
+    json_t *params = json_pack("{s:s}", "name", name);
+    json_auto_t *order = NULL;
+    if (host)
+        json_object_set_new(params, "hosts", json_pack("[s]", host));
+    int r = daemon_call(common, "image.remove", params, &order, err);
+    struct order_wait wait = {.order = order, .is_removal = true};
+    if (!r)
+        r = daemon_await(common, 0, "image.copies", json_object(), order_wait_check, &wait, err);
+    if (!r)
+        output_name(name, "removed", common->format);
+    return r;
+}
+
+// ---- spread ----
+
+struct spread_options {
+    struct common_options common;
+    json_t *hosts, *labels;
+    uint64_t timeout;
+    bool no_wait, quiet;
+};
+
+static int spread_add_word(void *value, const char *text, struct error *err)
+{
+    json_t **list = value;
+    *list = *list ? *list : json_array();
+    return json_array_append_new(*list, json_string(text))
+               ? error_set(err, EINVAL, "it isn't UTF-8")
+               : 0;
+}
+
+static const struct option_spec spread_options[] = {
+    {.name = "host",
+     .kind = OPTION_CALL,
+     .offset = offsetof(struct spread_options, hosts),
+     .call = spread_add_word,
+     .repeats = true,
+     .argument = "HOST",
+     .help = "only to this host"},
+    {.name = "host-label",
+     .kind = OPTION_CALL,
+     .offset = offsetof(struct spread_options, labels),
+     .call = spread_add_word,
+     .repeats = true,
+     .argument = "LABEL",
+     .help = "only to hosts with this label"},
+    {.name = "no-wait",
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct spread_options, no_wait),
+     .help = "return when the hosts have the order"},
+    {.name = "timeout",
+     .kind = OPTION_DURATION,
+     .offset = offsetof(struct spread_options, timeout),
+     .argument = "TIME",
+     .help = "how long to wait (1h). The hosts continue afterwards"},
+    {.name = "quiet",
+     .letter = 'q',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct spread_options, quiet),
+     .help = "show no progress"},
+    OPTIONS_COMMON,
+    {0},
+};
+
+static int spread_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct spread_options *o = values;
+    const char *name = o->common.arguments[0];
+    json_auto_t *order = NULL;
+    int r = daemon_call(
+        &o->common, "image.spread",
+        json_pack("{s:s, s:o*, s:o*}", "name", name, "hosts", o->hosts, "host_labels", o->labels),
+        &order, err);
+    struct order_wait wait = {.order = order, .quiet = o->quiet};
+    if (!r && !o->no_wait)
+        r = daemon_await(&o->common, o->timeout, "image.copies", json_object(), order_wait_check,
+                         &wait, err);
+    if (!r)
+        output_name(name, o->no_wait ? "spreading" : "spread", o->common.format);
+    return r;
+}
+
+const struct subcommand image_spread = {
+    .name = "image spread",
+    .arguments = "IMAGE",
+    .summary = "brings an image to the hosts of a cluster, before machines need it",
+    .details = "If no host has it, one of them downloads it. The others get it from each other.",
+    .options = spread_options,
+    OPTION_VALUES(struct spread_options, .timeout = UINT64_C(3600000000000)),
+    .act = spread_run,
+};
+
+// ---- peers ----
+
+static uint64_t peers_sum(const json_t *peer, const char *from)
+{
+    const json_t *source;
+    uint64_t bytes = 0;
+    size_t i;
+    json_array_foreach(json_object_get(peer, "sources"), i, source)
+    {
+        if (!from || strcmp(output_text_of(source, "host"), from) == 0)
+            bytes += output_number_of(source, "bytes");
+    }
+    return bytes;
+}
+
+// Writes "h1 12 MiB, h2 3 MiB (choked)".
+static const char *peers_describe_sources(const json_t *peer, char out[NAMES_SIZE])
+{
+    const json_t *source;
+    char size[32];
+    size_t i, used = (size_t)snprintf(out, NAMES_SIZE, "%s", output_text_of(peer, "error"));
+    json_array_foreach(json_object_get(peer, "sources"), i, source)
+    {
+        const char *state = output_text_of(source, "state");
+        bool idle = strcmp(state, "idle") == 0;
+        if (used < NAMES_SIZE)
+            used += (size_t)snprintf(
+                out + used, NAMES_SIZE - used, "%s%s %s%s%s%s", i ? ", " : "",
+                output_text_of(source, "host"),
+                units_format_size(output_number_of(source, "bytes"), size, sizeof(size)),
+                idle ? "" : " (", idle ? "" : state, idle ? "" : ")");
+    }
+    return out;
+}
+
+static void peers_print(const json_t *result)
+{
+    static const struct table_column columns[] = {{.title = "HOST"},
+                                                  {.title = "ROLE"},
+                                                  {.title = "PIECES", .right = true},
+                                                  {.title = "RATE", .right = true},
+                                                  {.title = "SENT", .right = true},
+                                                  {.title = "FROM", .least = 20},
+                                                  {0}};
+    const json_t *peers = json_object_get(result, "peers"), *peer, *other;
+    struct table *table = table_create(columns, false);
+    char text[NAMES_SIZE];
+    size_t i, k;
+    json_array_foreach(peers, i, peer)
+    {
+        const char *host = output_text_of(peer, "host");
+        uint64_t sent = 0, ms = output_number_of(peer, "duration_ms");
+        json_array_foreach(peers, k, other) sent += peers_sum(other, host);
+        table_add(table, "%s", host);
+        table_add(table, "%s", output_text_of(peer, "role"));
+        table_add(table, "%" PRIu64 "/%" PRIu64, output_number_of(peer, "pieces"),
+                  output_number_of(result, "pieces"));
+        if (ms)
+            table_add(table, "%s/s",
+                      units_format_size(peers_sum(peer, NULL) * 1000 / ms, text, 32));
+        else
+            table_add(table, "-");
+        table_add(table, "%s", units_format_size(sent, text, 32));
+        table_add(table, "%s", peers_describe_sources(peer, text));
+    }
+    table_print(table);
+}
+
+const struct subcommand image_peers = {
+    .name = "image peers",
+    .arguments = "IMAGE [HOST]",
+    .summary = "shows which hosts of a cluster send an image to which",
+    .details =
+        "A seed has all pieces, and a leecher is receiving them. RATE is the mean since it "
+        "began. It waits for\nits turn at a host that is `choked`. One that is `dropped` has "
+        "sent it a wrong piece.",
+    .options = options_common,
+    .calls = &(const struct method_command){.method = "image.peers", .print = peers_print},
+};

@@ -1,0 +1,19 @@
+// The part of ferryd that takes care of this host's images: it starts a worker when the image store
+// has changed, and one when the host has an order (image_tasks.h). Otherwise its thread sleeps.
+#pragma once
+
+#include <jansson.h>
+
+#include "cluster/records/shared_view.h"
+
+struct image_keeper;
+
+// `cluster` is a description of image_site_describe(). Returns 0 or -errno with a message.
+int image_keeper_start(struct image_keeper **keeper, const json_t *cluster,
+                       const struct record_client *records, struct shared_view *shared,
+                       struct error *err);
+// Ends the thread and its workers. NULL is allowed.
+void image_keeper_stop(struct image_keeper *keeper);
+
+// For image_server_create(), with the shared view as its context.
+bool image_keeper_host_migrates(void *shared, const char *host);

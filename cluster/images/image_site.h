@@ -1,0 +1,63 @@
+// This host as a place for images: how its workers reach the records and other hosts, and what the
+// records say about its images (docs/internals/images.md).
+//
+// Only one process of a host works on an image's records at a time. It has the work directory of
+// image_site_work_key(). Other hosts ask for that, to tell a download from a record that a killed
+// process has left.
+#pragma once
+
+#include "cluster/records/record_client.h"
+#include "host/images/store_internal.h"
+
+struct image_site {
+    const char *host, *address;
+    struct record_client records;
+    struct tls_credentials *credentials;
+    const struct image_store *store;
+};
+
+// Describes a host for its workers. Returns NULL if the cluster has no certificates: then hosts
+// pass no images on.
+json_t *image_site_describe(const char *host, const char *address,
+                            const struct record_client *records);
+// `cluster` is such a description, and must outlive the site. Returns 0 or -errno with a message.
+int image_site_open(struct image_site *site, const json_t *cluster, const struct image_store *store,
+                    struct error *err);
+void image_site_close(struct image_site *site);
+
+void image_site_work_key(const char *digest, char key[IMAGE_WORK_KEY_SIZE]);
+// Writes the first 64 digits of a checksum. They stand for the image while its digest isn't known.
+// For SHA-256 they are the digest. Returns false if the checksum is invalid.
+bool image_checksum_id(const char *checksum, char id[IMAGE_DIGEST_SIZE]);
+
+// ---- records ----
+
+typedef int image_record_visitor(void *opaque, const struct record *record, struct error *err);
+// Visits the copies of an image, or the orders of a host: the records named "FIRST/...".
+int image_records_visit(struct record_client *records, enum record_kind kind, const char *first,
+                        image_record_visitor *visit, void *opaque, struct error *err);
+// Returns the second part of such a record's name.
+const char *image_record_second(const struct record *record);
+// Writes a record, or removes it if `value` is NULL. `second` is NULL for an image. Unless `mod` is
+// IMAGE_ANY_REVISION, the record must have this revision. Returns 0, -ESTALE if it has another one,
+// or another -errno; with a message.
+#define IMAGE_ANY_REVISION UINT64_MAX
+int image_records_write(struct record_client *records, enum record_kind kind, const char *first,
+                        const char *second, const union record_value *value, uint64_t mod,
+                        struct error *err);
+// Removes the copies and orders of a host that was removed.
+int image_records_forget_host(struct record_client *records, const char *host, struct error *err);
+
+// Reads this host's copy. Its `mod` is 0 if there is no record.
+int image_site_read_copy(struct image_site *site, const char *digest,
+                         struct image_copy_record *copy, struct error *err);
+// Writes it, with this host's address.
+int image_site_write_copy(struct image_site *site, const char *digest,
+                          const struct image_copy_record *copy, struct error *err);
+// Removes it. The image's own record goes with its last copy.
+int image_site_remove_copy(struct image_site *site, const char *digest, struct error *err);
+// Makes the records say that this host has the image, and offers it to others. Writes nothing if
+// they do. `name` is for an image that has none yet. `has_work`: the caller has the work directory
+// of its digest.
+int image_site_publish(struct image_site *site, const struct image *image, const char *name,
+                       bool has_work, struct error *err);

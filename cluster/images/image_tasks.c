@@ -1,0 +1,409 @@
+#include "cluster/images/image_tasks.h"
+
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/statvfs.h>
+
+#include "base/background.h"
+#include "cluster/images/image_fetch.h"
+#include "cluster/images/image_wire.h"
+#include "host/images/pieces.h"
+#include "host/make/cluster_machine.h"
+
+enum {
+    WAIT_SECONDS = 3600, // for the download of another host, which may only pretend
+    IMPORT_SECONDS = 3,  // for the record of an image that was imported a moment ago
+    REMOVAL_TRIES = 15,  // one each second
+    SPARE_PART = 20,     // of the file system stays free, if images can make way
+};
+
+// The next ferryd starts workers of its own.
+static void image_task_begin(void)
+{
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+    background_begin();
+}
+
+// The report of this host's images opens each of them for a moment, which prevents a removal.
+static int image_task_remove(struct image_site *site, const char *digest, struct error *err)
+{
+    for (unsigned tries = 1;; tries++) {
+        struct image image;
+        int r = image_store_remove(site->store, digest, err);
+        if (r != -EBUSY || tries == REMOVAL_TRIES ||
+            image_store_find(site->store, digest, &image, NULL))
+            return r;
+        image_release(&image);
+        if (image.users)
+            return r;
+        sleep(1);
+    }
+}
+
+// ---- space ----
+
+struct eviction {
+    struct image_site *site;
+    char digest[IMAGE_DIGEST_SIZE]; // of the oldest image that may go, or ""
+    uint64_t added;
+    bool has_other_holder;
+};
+
+static int eviction_note_holder(void *opaque, const struct record *record, struct error *err)
+{
+    struct eviction *eviction = opaque;
+    eviction->has_other_holder = record->value.image_copy.state == IMAGE_COPY_COMPLETE &&
+                                 strcmp(image_record_second(record), eviction->site->host) != 0;
+    return eviction->has_other_holder;
+}
+
+// Only what was received may go. So the host that has imported or downloaded an image keeps it,
+// also if all others remove theirs at the same time.
+static int eviction_consider(const struct image *image, void *opaque)
+{
+    struct eviction *eviction = opaque;
+    json_auto_t *transfer = piece_source_read_transfer(eviction->site->store->fd, image->digest);
+    if (!transfer || *image->name || image->users || image->added >= eviction->added)
+        return 0;
+    eviction->has_other_holder = false;
+    image_records_visit(&eviction->site->records, RECORD_IMAGE_COPY, image->digest,
+                        eviction_note_holder, eviction, &(struct error){0});
+    if (eviction->has_other_holder) {
+        memcpy(eviction->digest, image->digest, sizeof(eviction->digest));
+        eviction->added = image->added;
+    }
+    return 0;
+}
+
+// Removes unused images, the oldest first, until `bytes` fit.
+static void image_task_make_space(struct image_site *site, uint64_t bytes)
+{
+    struct statvfs fs;
+    while (fstatvfs(site->store->fd, &fs) == 0 &&
+           fs.f_bavail < bytes / fs.f_frsize + fs.f_blocks / SPARE_PART) {
+        struct eviction eviction = {.site = site, .added = UINT64_MAX};
+        image_store_list(site->store, eviction_consider, &eviction, NULL);
+        if (!eviction.digest[0] || image_task_remove(site, eviction.digest, NULL))
+            return;
+    }
+}
+
+// ---- getting an image ----
+
+struct obtaining {
+    struct image_site *site;
+    const struct image_version *version;
+    const struct image_pull_options *options;
+    char id[IMAGE_DIGEST_SIZE];
+    struct record found; // the image's record; `mod` 0: there is none
+    uint64_t claim;      // the revision of this host's record that it downloads; 0: none
+    bool waits;          // another host prepares the image
+};
+
+static void obtaining_report_waiting(void *opaque)
+{
+    const struct obtaining *obtaining = opaque;
+    struct image_report report = {.options = obtaining->options};
+    image_report_begin(&report, IMAGE_STEP_WAIT, obtaining->version->name);
+}
+
+static int obtaining_match(void *opaque, const struct record *record, struct error *err)
+{
+    struct obtaining *obtaining = opaque;
+    bool has_digest = strcmp(record->key.name, obtaining->id) == 0;
+    if (has_digest || strcmp(record->value.image.checksum, obtaining->version->checksum) == 0)
+        obtaining->found = *record;
+    return has_digest;
+}
+
+// Of several hosts that want to download, the one with the oldest record does.
+static int obtaining_check_claim(void *opaque, const struct record *record, struct error *err)
+{
+    struct obtaining *obtaining = opaque;
+    const struct image_copy_record *copy = &record->value.image_copy;
+    const char *host = image_record_second(record);
+    if (copy->state != IMAGE_COPY_PREPARING || strcmp(host, obtaining->site->host) == 0 ||
+        (obtaining->claim && copy->mod > obtaining->claim))
+        return 0;
+    struct error why = {0};
+    json_auto_t *status = image_wire_ask_status(obtaining->site->credentials, host, copy->address,
+                                                obtaining->id, &why);
+    obtaining->waits = json_is_true(json_object_get(status, "preparing")) || error_is(&why, "busy");
+    return obtaining->waits;
+}
+
+static int obtaining_claim(struct obtaining *obtaining, struct error *err)
+{
+    struct image_copy_record copy = {.state = IMAGE_COPY_PREPARING};
+    int r = image_site_write_copy(obtaining->site, obtaining->id, &copy, err);
+    if (!r)
+        r = image_site_read_copy(obtaining->site, obtaining->id, &copy, err);
+    obtaining->claim = r ? 0 : copy.mod;
+    return r;
+}
+
+// Reads the claims before the image's record. A host writes that before it ends its claim, so one
+// of them is seen.
+static int obtaining_read(struct obtaining *obtaining, struct error *err)
+{
+    struct record_client *records = &obtaining->site->records;
+    obtaining->waits = false;
+    obtaining->found.value.mod = 0;
+    int r = image_records_visit(records, RECORD_IMAGE_COPY, obtaining->id, obtaining_check_claim,
+                                obtaining, err);
+    return r ? r
+             : record_client_visit(records, RECORD_IMAGE, "", "", 0, obtaining_match, obtaining,
+                                   err);
+}
+
+static int obtaining_fetch(struct obtaining *obtaining, struct image *image, struct error *err)
+{
+    const struct image_fetch_request request = {.digest = obtaining->found.key.name,
+                                                .about = &obtaining->found.value.image,
+                                                .has_other_source = obtaining->version->url[0],
+                                                .options = obtaining->options};
+    // Hosts that wait for this one can receive, too.
+    if (obtaining->claim)
+        image_records_write(&obtaining->site->records, RECORD_IMAGE_COPY, obtaining->id,
+                            obtaining->site->host, NULL, obtaining->claim, err);
+    obtaining->claim = 0;
+    image_task_make_space(obtaining->site, (uint64_t)request.about->pieces * PIECE_SIZE);
+    int r = image_fetch(obtaining->site, &request, image, err);
+    if (r)
+        image_site_remove_copy(obtaining->site, request.digest, &(struct error){0});
+    return r;
+}
+
+// Returns 0 with the image, 1 if this host has to find it alone, or an error.
+static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image, struct error *err)
+{
+    const bool has_address = obtaining->version->url[0];
+    bool has_failed = false; // since the last wait
+    for (unsigned seconds = 0; seconds < WAIT_SECONDS;) {
+        if (obtaining_read(obtaining, err)) {
+            err->code = EAGAIN;
+            return has_address ? 1 : -EAGAIN;
+        }
+        const struct cluster_image_record *about = &obtaining->found.value.image;
+        if (about->mod && about->list[0] && !has_failed) {
+            int r = obtaining_fetch(obtaining, image, err);
+            if (r != -EHOSTUNREACH || !has_address)
+                return r;
+            has_failed = true;
+        } else if (obtaining->waits || (!has_address && seconds < IMPORT_SECONDS)) {
+            if (obtaining->waits)
+                obtaining_report_waiting(obtaining);
+            has_failed = false;
+            seconds++;
+            sleep(1);
+        } else if (!has_address || obtaining->claim || obtaining_claim(obtaining, err)) {
+            break;
+        }
+    }
+    return 1;
+}
+
+static int obtaining_run(struct obtaining *obtaining, struct image *image, struct error *err)
+{
+    const struct image_version *version = obtaining->version;
+    struct image_site *site = obtaining->site;
+    struct image_record wanted = {.checksum = version->checksum};
+    memcpy(wanted.image.digest, obtaining->id, sizeof(obtaining->id));
+    int r = image_store_adopt(site->store, &wanted, "", image, err);
+    if (r == -ENOENT)
+        r = obtaining_ask_hosts(obtaining, image, err);
+    if (r > 0) {
+        *err = (struct error){0};
+        image_task_make_space(site, 0);
+        r = image_store_pull_version(site->store, version, obtaining->options, image, err);
+    }
+    // If this fails, the next report of this host's images does it.
+    if (!r)
+        image_site_publish(site, image, version->url[0] ? version->name : "",
+                           strcmp(image->digest, obtaining->id) == 0, &(struct error){0});
+    if (obtaining->claim && (r || strcmp(image->digest, obtaining->id) != 0))
+        image_site_remove_copy(site, obtaining->id, &(struct error){0});
+    return r;
+}
+
+static int image_task_get(struct image_site *site, const struct image_version *version,
+                          const struct image_pull_options *options, struct image *image,
+                          struct error *err)
+{
+    struct obtaining obtaining = {.site = site, .version = version, .options = options};
+    char key[IMAGE_WORK_KEY_SIZE];
+    struct image_work work;
+    if (!image_name_is_valid(version->name) || !image_checksum_id(version->checksum, obtaining.id))
+        return image_store_pull_version(site->store, version, options, image, err); // says why not
+    image_site_work_key(obtaining.id, key);
+    int r = image_work_open(site->store, key, &work, obtaining_report_waiting, &obtaining, err);
+    if (r)
+        return r;
+    r = obtaining_run(&obtaining, image, err);
+    image_work_close(site->store, &work, true);
+    if (!r)
+        *err = (struct error){0};
+    return r;
+}
+
+int image_task_obtain(const json_t *cluster, const struct image_store *store,
+                      const struct image_version *version, const struct image_pull_options *options,
+                      struct image *image, struct error *err)
+{
+    struct image_site site;
+    int r = image_site_open(&site, cluster, store, err);
+    if (!r)
+        r = image_task_get(&site, version, options, image, err);
+    image_site_close(&site);
+    return r;
+}
+
+// ---- the report ----
+
+static int image_task_list_recorded(void *opaque, const struct record *record, struct error *err)
+{
+    const char *checksum = record->value.image.checksum;
+    return json_object_set_new(opaque, record->key.name, json_string(checksum)) ? -ENOMEM : 0;
+}
+
+static int image_task_list_stored(const struct image *image, void *opaque)
+{
+    if (!json_object_get(opaque, image->digest))
+        json_object_set_new(opaque, image->digest, json_string(""));
+    return 0;
+}
+
+// Removes the record of a copy that this host doesn't have.
+static int image_task_retract(struct image_site *site, const char *digest, const char *checksum,
+                              struct error *err)
+{
+    char id[IMAGE_DIGEST_SIZE], key[IMAGE_WORK_KEY_SIZE];
+    struct image_copy_record copy;
+    if (image_checksum_id(checksum, id) && strcmp(id, digest) != 0) {
+        image_site_work_key(id, key);
+        if (image_work_is_open(site->store->fd, key))
+            return 0;
+    }
+    int r = image_site_read_copy(site, digest, &copy, err);
+    return r || !copy.mod ? r : image_site_remove_copy(site, digest, err);
+}
+
+static int image_task_report_one(struct image_site *site, const char *digest, const char *checksum,
+                                 struct error *err)
+{
+    char key[IMAGE_WORK_KEY_SIZE];
+    struct image image;
+    if (!image_digest_is_valid(digest))
+        return 0;
+    image_site_work_key(digest, key);
+    if (image_store_find(site->store, digest, &image, NULL) != 0)
+        return image_work_is_open(site->store->fd, key)
+                   ? 0
+                   : image_task_retract(site, digest, checksum, err);
+    int r = image_site_publish(site, &image, "", false, err);
+    image_release(&image);
+    return r;
+}
+
+// One image that fails doesn't keep the others from being reported.
+static int image_task_report_all(struct image_site *site, struct error *err)
+{
+    json_auto_t *images = json_object();
+    const char *digest;
+    json_t *checksum;
+    int r = record_client_visit(&site->records, RECORD_IMAGE, "", "", 0, image_task_list_recorded,
+                                images, err);
+    if (!r && site->store->fd >= 0)
+        r = image_store_list(site->store, image_task_list_stored, images, err);
+    json_object_foreach(r ? NULL : images, digest, checksum)
+    {
+        struct error why = {0};
+        if (image_task_report_one(site, digest, json_string_value(checksum), &why))
+            *err = why;
+    }
+    return r ? r : -err->code;
+}
+
+// A host without images gets no directory for them.
+int image_task_report(json_t *cluster, struct error *err)
+{
+    struct image_store store = {.fd = -1};
+    struct image_site site;
+    image_task_begin();
+    int r = image_site_open(&site, cluster, &store, err);
+    if (!r && image_store_default_path(store.path, NULL) == 0 && access(store.path, F_OK) == 0)
+        r = image_store_open(&store, NULL, err);
+    if (!r)
+        r = image_task_report_all(&site, err);
+    image_site_close(&site);
+    image_store_close(&store);
+    return r;
+}
+
+// ---- orders ----
+
+static int image_task_take_order(void *opaque, const struct record *record, struct error *err)
+{
+    struct record *order = opaque;
+    if (record->value.image_order.reason[0])
+        return 0;
+    order->key = record->key;
+    return record_copy(RECORD_IMAGE_ORDER, &record->value, &order->value) ? -ENOMEM : 1;
+}
+
+static int image_task_carry_out(struct image_site *site, const struct record *order,
+                                struct error *err)
+{
+    const char *text = order->value.image_order.version, *digest = image_record_second(order);
+    struct image_version version;
+    struct image image;
+    if (!text) {
+        int r = image_digest_is_valid(digest) ? image_task_remove(site, digest, err) : 0;
+        return r && r != -ENOENT ? r : image_site_remove_copy(site, digest, err);
+    }
+    json_auto_t *object = json_loads(text, 0, NULL);
+    int r = cluster_machine_read_image(object, &version, err);
+    if (!r)
+        r = image_task_get(site, &version, NULL, &image, err);
+    if (!r)
+        image_release(&image);
+    return r;
+}
+
+// Returns 1 if there may be another order.
+static int image_task_follow_one(struct image_site *site, struct error *err)
+{
+    struct record order = {0};
+    struct error why = {0};
+    int r = image_records_visit(&site->records, RECORD_IMAGE_ORDER, site->host,
+                                image_task_take_order, &order, err);
+    if (r || !order.value.mod)
+        return r;
+    bool fails = image_task_carry_out(site, &order, &why);
+    snprintf(order.value.image_order.reason, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
+             why.message[0] ? why.message : "it has failed");
+    if (fails && why.code == EAGAIN) // the store doesn't answer, so the order is tried again
+        r = error_set(err, EAGAIN, "%s", why.message);
+    else
+        r = image_records_write(&site->records, RECORD_IMAGE_ORDER, order.key.name, NULL,
+                                fails ? &order.value : NULL, order.value.mod, err);
+    record_free(RECORD_IMAGE_ORDER, &order.value);
+    return r && r != -ESTALE ? r : 1;
+}
+
+int image_task_follow_orders(json_t *cluster, struct error *err)
+{
+    struct image_store store = {.fd = -1};
+    struct image_site site;
+    image_task_begin();
+    int r = image_site_open(&site, cluster, &store, err);
+    if (!r)
+        r = image_store_open(&store, NULL, err);
+    for (bool more = !r; more; more = r > 0)
+        r = image_task_follow_one(&site, err);
+    image_site_close(&site);
+    image_store_close(&store);
+    return r;
+}

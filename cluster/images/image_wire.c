@@ -1,0 +1,112 @@
+#include "cluster/images/image_wire.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/bytes.h"
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/net/host_port.h"
+#include "store/client/protocol.h"
+
+enum { HEADER_SIZE = 5, LINE_SIZE = 512, STATUS_LIMIT = 64 << 10 };
+#define DIAL_NS (5 * NSEC_PER_SEC)
+
+// A peer that is slower than this is given up: 15 s, and a second for each 64 KiB.
+static uint64_t image_wire_deadline(size_t length)
+{
+    return clock_monotonic_ns() + (15 + (length >> 16)) * NSEC_PER_SEC;
+}
+
+static int image_wire_greet(struct tls_stream *stream, const char *digest, uint64_t deadline,
+                            struct error *err)
+{
+    char line[LINE_SIZE];
+    size_t length = (size_t)snprintf(line, sizeof(line),
+                                     "{\"what\":\"image\",\"version\":%d,\"digest\":\"%.64s\"}\n",
+                                     IMAGE_WIRE_VERSION, digest);
+    int r = tls_stream_write(stream, line, length, deadline);
+    for (length = 0; !r && length < sizeof(line) && (!length || line[length - 1] != '\n'); length++)
+        r = tls_stream_read_all(stream, line + length, 1, deadline);
+    if (r)
+        return error_set_errno(err, -r, "it doesn't answer");
+    json_auto_t *answer = json_loadb(line, length, 0, NULL);
+    if (json_is_true(json_object_get(answer, "ok")))
+        return 0;
+    const json_t *refusal =
+        json_object_get(answer, json_object_get(answer, "error") ? "error" : "refused");
+    const char *message = json_string_value(json_object_get(refusal, "message"));
+    const char *code = json_string_value(json_object_get(refusal, "code"));
+    return error_refuse(err, code && strcmp(code, "busy") == 0 ? "busy" : "failed", ECONNREFUSED,
+                        "it refuses: %s", message ? message : "without a reason");
+}
+
+int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *credentials,
+                    const char *host, const char *address, const char *digest, struct error *err)
+{
+    const uint64_t deadline = clock_monotonic_ns() + DIAL_NS;
+    struct tls_subject subject;
+    struct host_port place;
+    if (!host_port_parse(address, &place))
+        return error_set(err, EINVAL, "it has no address for other hosts");
+    int r = tls_stream_dial(stream, place.host, place.port, credentials, PROTOCOL_STREAM, deadline,
+                            err);
+    if (r)
+        return r;
+    // Otherwise a host could be blamed for the pieces of another one.
+    if (!tls_session_subject((*stream)->session, &subject) || subject.client ||
+        strcmp(subject.name, host) != 0)
+        r = error_set(err, EPERM, "another computer answers at %s", address);
+    if (!r)
+        r = image_wire_greet(*stream, digest, deadline, err);
+    if (r) {
+        tls_stream_close(*stream);
+        *stream = NULL;
+    }
+    return r;
+}
+
+int image_wire_send(struct tls_stream *stream, enum image_message type, const void *bytes,
+                    size_t length)
+{
+    const uint64_t deadline = image_wire_deadline(length);
+    // A short message goes out in one write.
+    uint8_t first[1024] = {(uint8_t)type};
+    size_t part = length <= sizeof(first) - HEADER_SIZE ? length : 0;
+    bytes_put_u32(first + 1, (uint32_t)length);
+    if (part)
+        memcpy(first + HEADER_SIZE, bytes, part);
+    int r = tls_stream_write(stream, first, HEADER_SIZE + part, deadline);
+    return r || part ? r : tls_stream_write(stream, bytes, length, deadline);
+}
+
+int image_wire_receive(struct tls_stream *stream, void *bytes, size_t capacity, size_t *length)
+{
+    uint8_t header[HEADER_SIZE];
+    int r = tls_stream_read_all(stream, header, sizeof(header), image_wire_deadline(0));
+    if (r)
+        return r;
+    *length = bytes_get_u32(header + 1);
+    if (*length > capacity)
+        return -EMSGSIZE;
+    r = tls_stream_read_all(stream, bytes, *length, image_wire_deadline(*length));
+    return r ? r : header[0];
+}
+
+json_t *image_wire_ask_status(const struct tls_credentials *credentials, const char *host,
+                              const char *address, const char *digest, struct error *err)
+{
+    auto_free char *text = malloc(STATUS_LIMIT);
+    struct tls_stream *stream;
+    json_t *status = NULL;
+    size_t length;
+    if (image_wire_dial(&stream, credentials, host, address, digest, err))
+        return NULL;
+    if (text && image_wire_send(stream, IMAGE_STATUS, NULL, 0) == 0 &&
+        image_wire_receive(stream, text, STATUS_LIMIT, &length) == IMAGE_STATUS)
+        status = json_loadb(text, length, 0, NULL);
+    tls_stream_close(stream);
+    if (!status)
+        error_set(err, EBADMSG, "its answer is missing, or makes no sense");
+    return status;
+}

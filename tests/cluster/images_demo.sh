@@ -1,0 +1,62 @@
+#!/bin/sh
+# images_demo.sh [HOSTS [MIB [RATE]]]: an image spreads from one host to all others, over links of a limited rate.
+# It first goes to one host alone, to compare the times. Needs root, and no KVM.
+. "$(dirname "$0")/lib.sh"
+security=
+. "$(dirname "$0")/hosts.sh"
+. "$(dirname "$0")/images.sh"
+count=${1:-8} mib=${2:-24} rate=${3:-32mbit}
+lease_times="--lease 60s --deadline 50s --renew 10s"
+election_times="--heartbeat 500ms --election 5s-10s"
+
+echo "A cluster of $count hosts starts. Each one sends and receives $rate a second at most."
+echo "One more, h1, only has the store. Its link isn't limited, because the records don't shrink with the image."
+count=$((count + 1))
+for i in $(seq 2 "$count"); do
+    facts "$i" --host-label demo
+done
+image_hosts_start "$count" 1 || { show_logs && exit 1; }
+# All namespaces share the kernel's table of neighbours, which usually has 1,024 places. Permanent entries don't count.
+for i in $(seq "$count"); do
+    echo "neighbour replace $subnet.$i dev eth0 nud permanent lladdr $(ip -n "$net-$i" -json link show eth0 | jq -r '.[0].address')"
+done >"$work/neighbours"
+for i in $(seq "$count"); do
+    ip -n "$net-$i" -batch "$work/neighbours"
+done
+image_make "$work/disk" "$mib"
+image_import 2 "$work/disk" demo
+wait_until holders_are demo h2
+for i in $(seq 2 "$count"); do
+    link_limit "$i" "$rate"
+    link_limit_in "$i" "$rate"
+done
+
+# Prints the milliseconds until the hosts have the image.
+spread() {
+    begun=$(date +%s%N)
+    on 1 image spread demo --quiet "$@" >/dev/null && echo $((($(date +%s%N) - begun) / 1000000))
+}
+
+printf '\nHost h2 has an image with %s MiB of data.\n$ ferry image spread demo --host h3\n' "$mib"
+alone=$(spread --host h3) || exit 1
+echo "That took $alone ms."
+on 1 image rm demo --cluster --host h3 >/dev/null
+
+printf '\n$ ferry image spread demo --host-label demo\n'
+spread --host-label demo >"$work/time" &
+spreading=$!
+while [ -t 1 ] && kill -0 "$spreading" 2>/dev/null; do
+    sleep 2
+    printf '\n$ ferry image peers demo\n'
+    on 1 image peers demo
+done
+wait "$spreading" || exit 1
+for i in $(seq 2 "$count"); do
+    link_limit "$i" none
+    is_whole "$i" "$work/disk" || { echo "The image of host h$i is wrong." && exit 1; }
+done
+printf '\n$ ferry image peers demo\n'
+on 1 image peers demo
+copies=$(peers demo '([.peers[].sources[] | select(.host == "h2") | .bytes] | add) / (.pieces * .piece_size) * 10 | round / 10')
+printf '\nAll hosts had it after %s ms, which is %s times the time of one. Host h2 has sent %s copies.\n' \
+    "$(cat "$work/time")" "$(jq -n "$(cat "$work/time") / $alone * 100 | round / 100")" "$copies"
