@@ -10,6 +10,7 @@ import { Audit } from './views/audit.js';
 import { Cluster } from './views/cluster.js';
 import { Events } from './views/events.js';
 import { Host } from './views/host.js';
+import { Images } from './views/images.js';
 import { Login } from './views/login.js';
 import { Machine } from './views/machine.js';
 import { Machines } from './views/machines.js';
@@ -26,6 +27,7 @@ import { time } from './format.js';
 const PLACES = [
     { name: 'Overview', parts: [], view: Overview },
     { name: 'Machines', parts: ['machines'], view: Machines },
+    { name: 'Images', parts: ['images'], view: Images, whole: true },
     { name: 'Pools', parts: ['pools'], view: Pools, whole: true },
     { name: 'Networks', parts: ['networks'], view: Networks, whole: true },
     { name: 'Operations', parts: ['operations'], view: Operations },

@@ -233,6 +233,16 @@ await check('a backup arrives byte for byte', async () => {
     same(readFileSync(await download.path(), 'latin1'), 'FERRYBAK\x01\xff');
 });
 
+await check('an image is spread, watched and removed', async () => {
+    await place('Images');
+    same(await use('Get an image', 'Spread', { Image: 'debian:12', 'Only hosts': 'rack=1' }), 'ferry image spread debian:12 --host-label rack=1');
+    same(sent('image.spread'), '{"host_labels":["rack=1"]}');
+    await button('Peers of debian:12').click();
+    await page.getByText('(sent a wrong piece)').waitFor();
+    await page.getByText('100 MiB/s').waitFor();
+    same(await use('Remove debian:12', 'Remove'), 'ferry image rm debian:12 --cluster');
+});
+
 // ---- people ----
 
 await check('a colleague gets one tenant', async () => {

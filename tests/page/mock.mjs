@@ -330,6 +330,16 @@ const operations = () => [
     { id: 'old', method: 'vm.start', name: long('build'), state: 'failed', message: machineOf('build')?.reason, begun_ms: Date.now() - 3600e3 },
 ];
 
+const [seed, leecher, liar] = [0, 1, 2].map((i) => hosts[i % hosts.length].name);
+const IMAGE = { name: 'debian:12', digest: 'd12b'.repeat(16), size: 3 * GIB, holders: [seed, liar], pending: [leecher], faults: [{ host: leecher, kind: 'dropped', text: liar }] };
+const IMAGE_PEERS = {
+    pieces: 4000,
+    peers: [
+        { host: leecher, role: 'leecher', pieces: 1600, duration_ms: 4000, error: '', sources: [{ host: seed, state: 'sending', bytes: 400 * 2 ** 20 }, { host: liar, state: 'dropped', bytes: 0 }] },
+        ...[seed, liar].map((host) => ({ host, role: 'seed', pieces: 4000, duration_ms: 0, error: '', sources: [] })),
+    ],
+};
+
 // The page only waits for stops.
 const operationOf = (id) => ({ state: id.startsWith('stop-') && machineOf(id.slice(5)).state !== 'stopped' ? 'running' : 'done' });
 
@@ -342,6 +352,8 @@ function answer(method, [first, name, what], body, search) {
     if (first === 'hosts') return name ? ofHost(method, name, what, search) : { hosts: hosts.map(hostNow) };
     if (first === 'machines' && name) return ofMachine(method, name, what, body, search);
     if (first === 'machines') return method === 'POST' ? createMachine(body) : list(search);
+    if (first === 'image-copies') return { images: [IMAGE] };
+    if (first === 'images' && name) return what === 'peers' ? IMAGE_PEERS : { digest: IMAGE.digest, hosts: IMAGE.holders };
     if (first === 'images') return { images: ['debian:12', 'debian:13', 'ubuntu:24.04', 'fedora:42', 'alpine:3.22'].map((image) => ({ name: image, title: image.replace(/^./, (first) => first.toUpperCase()).replace(':', ' '), published: true, stored: 0 })) };
     if (first === 'operations') return name ? operationOf(name) : { operations: operations() };
     if (first === 'tokens') return ofTokens(method, name, body);
