@@ -353,10 +353,11 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->agent.local.certificate = daemon->options.certificate;
     daemon->agent.local.key = daemon->options.key;
     daemon->agent.local.ca = daemon->options.ca;
-    daemon_start_images(daemon);
     r = host_lease_start(&daemon->lease, err);
-    if (!r)
-        r = agent_driver_start(&daemon->agent, err);
+    if (r)
+        return r;
+    daemon_start_images(daemon);
+    r = agent_driver_start(&daemon->agent, err);
     if (!r && !daemon->api.client_host)
         r = manager_driver_start(&daemon->manager, err);
     if (!r && !daemon->api.client_host)
