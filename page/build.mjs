@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { constants, gzipSync } from 'node:zlib';
 
-const LIMIT = 200 * 1024; // bytes, compressed, of all files together
+const LIMIT = 250 * 1024; // bytes, compressed, of all files together
 const here = dirname(fileURLToPath(import.meta.url));
 const out = process.argv[2] || join(here, '../build/page');
 
@@ -35,7 +35,7 @@ mkdirSync(out, { recursive: true });
 await build({
     entryPoints: [join(here, 'src/main.js')],
     bundle: true,
-    splitting: true, // the console is loaded when it is needed
+    splitting: true, // the console and the screen are loaded when they are needed
     format: 'esm',
     target: ['chrome105', 'firefox110', 'safari16.4'],
     minify: true,

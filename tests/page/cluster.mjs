@@ -44,6 +44,7 @@ await check('a machine is created from an image', async () => {
     await page.getByText('More options').click();
     await page.getByLabel('Memory').fill('64M');
     await page.getByLabel('Network').selectOption('none');
+    await page.getByLabel('Screen').selectOption('yes');
     await page.getByLabel('Kernel', { exact: true }).fill(FERRY_GUEST);
     await page.getByLabel('Kernel options').fill('test=input');
     await button('Create').click();
@@ -72,6 +73,22 @@ await check('and what is pasted', async () => {
     await screen.getByText('line="two"').waitFor();
 });
 await picture('console');
+
+// ---- the screen ----
+
+// The test guest draws nothing, and takes no keys.
+await check('its screen is shown', async () => {
+    await page.getByRole('link', { name: 'Screen' }).click();
+    await page.waitForFunction(() => {
+        const canvas = document.querySelector('.display canvas');
+        return canvas?.width === 640 && String(canvas.getContext('2d').getImageData(639, 479, 1, 1).data) === '0,0,0,255';
+    });
+});
+await check('the clipboard is typed, as far as the guest takes it', async () => {
+    await button('Type the clipboard').click();
+    await page.getByText('The guest takes no keys.').waitFor();
+});
+await picture('screen');
 
 // ---- CPU time ----
 

@@ -135,7 +135,7 @@ const reset = (machine) => ({
 });
 
 // The machine types for two seconds at most, and returns the rest.
-async function typeAll(machine, text) {
+export async function typeAll(machine, text) {
     for (let idle = 0; text; ) {
         const { rest } = await request('POST', path('machines', machine.uuid, 'type'), { text });
         idle = rest === text ? idle + 1 : 0;

@@ -9,6 +9,7 @@ import { useTopic } from '../topic.js';
 import { Ask, Command, ferry } from '../parts/ask.js';
 import { Addresses, Devices, hasProcess } from '../parts/devices.js';
 import { fullName } from '../parts/names.js';
+import { Screen } from '../parts/screen.js';
 import { Action, Card, Empty, Facts, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
 import { CpuTime } from '../parts/cpu_time.js';
@@ -169,18 +170,25 @@ function LiveConsole({ machine }) {
     </section>`;
 }
 
+function ScreenView({ machine }) {
+    if (!machine.description?.screen) return html`<${Empty} title="This machine has no screen" />`;
+    if (!may('operator')) return html`<${Empty} title="Only operators may use screens" />`;
+    return LIVE.includes(machine.state) ? html`<${Screen} machine=${machine} />` : html`<${Empty} title="The machine doesn’t run" />`;
+}
+
 // ---- together ----
 
 const TABS = [
     ['Summary', ''],
     ['Console', 'console'],
+    ['Screen', 'screen'],
     ['Disks and networks', 'devices'],
     ['Events', 'events'],
 ];
 
-function Tabs({ name, now }) {
+function Tabs({ name, now, hasScreen }) {
     return html`<nav class="tabs" aria-label="About this machine">
-        ${TABS.map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
+        ${TABS.filter(([, part]) => hasScreen || part !== 'screen').map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
     </nav>`;
 }
 
@@ -196,10 +204,10 @@ export function Machine({ name }) {
         <//>`;
     if (error && !machine) return html`<${Page} title=${name}><${Problem} error=${error} again=${read} /><//>`;
     if (!machine) return html`<${Page} title=${name}><${Loading} /><//>`;
-    const view = { console: ConsoleView, devices: Devices, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
+    const view = { console: ConsoleView, screen: ScreenView, devices: Devices, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
     return html`<${Page} title=${machine.name} state=${machine.state} actions=${html`<${MachineActions} machine=${machine} />`}>
         <${Reason} machine=${machine} toOutput=${tab !== 'console' && to('machines', name, 'console')} />
-        <${Tabs} name=${name} now=${tab} />
+        <${Tabs} name=${name} now=${tab} hasScreen=${machine.description?.screen} />
         <${view} machine=${machine} />
     <//>`;
 }

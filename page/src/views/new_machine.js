@@ -72,6 +72,12 @@ function More({ form, change, errors }) {
                 <option value="none">none</option>
             </select>`}
         <//>
+        <${Field} label="Screen">
+            ${(field) => html`<select ...${field} value=${form.screen} onChange=${input('screen')}>
+                <option value="">none, only the console</option>
+                <option value="yes">with keyboard and pointer</option>
+            </select>`}
+        <//>
         <${Field} label="Kernel" hint="A file that all hosts have. Empty: the one on the disk.">
             ${(field) => html`<input ...${field} spellcheck="false" value=${form.kernel} onInput=${input('kernel')} />`}
         <//>
@@ -115,6 +121,7 @@ async function create(form) {
             cpus: Number(form.cpus),
             memory: parseSize(form.memory),
             ...(form.net && { nets: [{ kind: form.net }] }),
+            ...(form.screen && { screen: true }),
             ...(form.kernel && { kernel: form.kernel, append: form.append }),
         },
         ...(form.disk && { disk_size: parseSize(form.disk) }),
@@ -132,6 +139,7 @@ const commandOf = (form) =>
         form.key && ['--ssh-key', 'KEY.pub'],
         form.host && ['--host', form.host],
         form.net && ['--net', form.net],
+        form.screen && ['--screen'],
         form.kernel && ['--kernel', form.kernel],
         form.kernel && form.append && ['--append', form.append],
         form.ha === 'no' && '--no-ha',
@@ -140,7 +148,7 @@ const commandOf = (form) =>
 export function NewMachine() {
     const { answer: images, error, read } = useAnswer('/v1/images');
     const all = useTopic(machines) || [];
-    const [form, setForm] = useState({ ...size(SIZES[0]), image: '', name: null, disk: '', key: recentKey(), host: '', ha: 'yes', net: '', kernel: '', append: '', id: request_id() });
+    const [form, setForm] = useState({ ...size(SIZES[0]), image: '', name: null, disk: '', key: recentKey(), host: '', ha: 'yes', net: '', screen: '', kernel: '', append: '', id: request_id() });
     const [errors, setErrors] = useState({});
     const [busy, setBusy] = useState(false);
     const list = images?.images || [];

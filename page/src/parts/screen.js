@@ -1,0 +1,67 @@
+// The screen of a machine, by VNC. noVNC is loaded with the first screen.
+import { html, useEffect, useState } from '../html.js';
+import { path } from '../http.js';
+import { typeAll } from './machine_actions.js';
+import { Problem } from './ui.js';
+
+const RETRY_MS = 1500;
+
+// Connects again when the machine has migrated or restarted. Returns a function that ends it.
+function keepConnected(RFB, element, uuid, setViewer) {
+    const address = new URL(path('machines', uuid, 'screen'), location.href.replace(/^http/, 'ws')).href;
+    let viewer;
+    let timer;
+    const retry = () => {
+        viewer = null;
+        setViewer(null);
+        timer = setTimeout(connect, RETRY_MS);
+    };
+    const connect = () => {
+        viewer = new RFB(element, address);
+        Object.assign(viewer, { scaleViewport: true, resizeSession: true, showDotCursor: true, background: 'none' });
+        viewer.addEventListener('connect', () => setViewer(viewer));
+        viewer.addEventListener('disconnect', retry);
+    };
+    connect();
+    return () => {
+        clearTimeout(timer);
+        viewer?.removeEventListener('disconnect', retry);
+        viewer?.disconnect();
+    };
+}
+
+// The guest shares no clipboard, so the text is typed.
+async function typeClipboard(machine) {
+    const text = await navigator.clipboard.readText();
+    await typeAll(machine, text.replaceAll('\r', '').replaceAll('{', '{{'));
+}
+
+export function Screen({ machine }) {
+    const [element, setElement] = useState(null);
+    const [viewer, setViewer] = useState(null);
+    const [error, setError] = useState(null);
+    useEffect(() => {
+        if (!element) return;
+        const started = import('@novnc/novnc').then((module) => keepConnected(module.default, element, machine.uuid, setViewer));
+        started.catch(() => setError(new Error('The screen’s program could not be loaded. Load the page again.')));
+        return () => started.then((end) => end(), () => {});
+    }, [element, machine.uuid]);
+    // Tab belongs to the guest, so there is another way out.
+    const leave = (event) => event.ctrlKey && event.shiftKey && event.key === 'Escape' && viewer?.blur();
+    const paste = () => {
+        setError(null);
+        viewer.focus();
+        typeClipboard(machine).catch(setError);
+    };
+    return html`${error && html`<${Problem} error=${error} />`}
+        <section class="console" aria-label="Screen">
+            <header class="display-header">
+                <p role="status"><span class="state ${viewer ? 'ok' : 'warn'}"><i aria-hidden="true"></i>${viewer ? 'Connected' : 'Connecting'}</span></p>
+                <p class="muted keys">Leave with <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd></p>
+                <button type="button" disabled=${!viewer} onClick=${() => viewer.focus()}>Use the keyboard</button>
+                <button type="button" disabled=${!viewer} onClick=${paste}>Type the clipboard</button>
+                <button type="button" disabled=${!viewer} onClick=${() => viewer.sendCtrlAltDel()}>Ctrl+Alt+Del</button>
+            </header>
+            <div class="display" ref=${setElement} onKeyDownCapture=${leave}></div>
+        </section>`;
+}
