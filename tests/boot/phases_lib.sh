@@ -10,6 +10,10 @@ patiently() {
 }
 console() { tr -d '\r' <"$work/$1/$2/console.log"; }
 shows() { console "$1" "$2" | grep -q -- "$3"; }
+pixel_is() { # FILE WIDTH X Y RRGGBB: of a screenshot as a PPM, which must have this width
+    [ "$(head -n 2 "$1" | sed -n '2s/ .*//p')" = "$2" ] &&
+        [ "$(od -An -tx1 -j $(($(head -n 3 "$1" | wc -c) + 3 * ($4 * $2 + $3))) -N 3 "$1" | tr -d ' ')" = "$5" ]
+}
 exits() { at "$1" ferry stats "$2" --format json | jq '.vcpus[0].exits_total'; }
 exits_reach() { [ "$(exits "$1" "$2")" -gt "$3" ]; }
 ended() { ! at "$1" is_state "$2" running; }

@@ -11,8 +11,6 @@ if [ ! -e /usr/share/seabios/vgabios-ramfb.bin ] || [ ! -w /dev/kvm ] || ! comma
 fi
 FERRY_RUNTIME_DIR=$work/a
 viewer() { tests/devices/vnc_viewer.py "$work/vnc" "$@"; }
-# pixel FILE X Y: of a PPM with 1024 x 768 pixels, whose header has 16 bytes.
-pixel() { od -An -tx1 -j $((16 + 3 * ($3 * 1024 + $2))) -N 3 "$1" | tr -d ' '; }
 differs() { ferry screenshot pc "$work/now.ppm" && ! cmp -s "$1" "$work/now.ppm"; }
 is_same() { ferry screenshot "$1" "$work/now.ppm" && cmp "$2" "$work/now.ppm"; }
 
@@ -32,8 +30,8 @@ truncate -s 1M "$work/disk" # a BIOS reads no disk that is smaller than a cylind
 check "a machine with a screen" ferry run --name pc --detach --force --firmware bios --memory 32M --screen --disk "$work/disk,ro"
 check "its boot sector starts" patiently shows a pc '^>'
 check "a screenshot" ferry screenshot pc "$work/empty.ppm"
-check "it has the blue text area, and black beside it" \
-    [ "$(pixel "$work/empty.ppm" 639 399) $(pixel "$work/empty.ppm" 640 399)" = "0000aa 000000" ]
+check "it has the blue text area" pixel_is "$work/empty.ppm" 1024 639 399 0000aa
+check "and black beside it" pixel_is "$work/empty.ppm" 1024 640 399 000000
 check "a PNG of 1024 x 768 pixels" \
     [ "$(ferry screenshot pc - | od -An -tx1 -N 24 | tr -d ' \n')" = 89504e470d0a1a0a0000000d494844520000040000000300 ]
 says "a full disk is reported" 1 "*writing '/dev/full': No space*" ferry screenshot pc /dev/full
@@ -85,7 +83,7 @@ at b ferry kill pc >/dev/null
 at a ferry rm pc >/dev/null 2>&1
 check "the snapshot is restored" ferry restore --detach --allow-dir "$work" "$work/pc.snapshot" pc
 check "a viewer can connect again" viewer picture="$work/restored.ppm"
-check "the restored machine has its picture" [ "$(pixel "$work/restored.ppm" 639 399)" = 0000aa ]
+check "the restored machine has its picture" pixel_is "$work/restored.ppm" 1024 639 399 0000aa
 kill $screen
 wait $screen
 check "ferry screen removes its socket" [ ! -e "$work/vnc" ]
