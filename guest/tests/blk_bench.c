@@ -1,12 +1,13 @@
 // blk mode=bench measures a disk. Parameters: op=read, write or mix (reads=70 per cent), block=4k,
 // depth=32, order=random or sequential, flush=N (a flush after every N writes, 0: none), size= and
-// offset= of the range, queues= (one vCPU each), seconds=5.
+// offset= of the range, queues= (one vCPU each), rate= (MB/s of each; 0: no limit), seconds=5.
 #include "guest/lib/arithmetic.h"
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
 #include "guest/lib/histogram.h"
 #include "guest/lib/memory.h"
 #include "guest/lib/options.h"
+#include "guest/lib/pace.h"
 #include "guest/lib/pages.h"
 #include "guest/lib/random.h"
 #include "guest/lib/spinlock.h"
@@ -21,7 +22,7 @@ struct load {
     struct virtqueue queue;
     struct blk_request *requests; // an array of `depth` requests
     uint32_t depth, block, reads; // reads in per cent
-    uint64_t first, blocks, flush_every;
+    uint64_t first, blocks, flush_every, rate;
     bool sequential;
     uint64_t end; // TSC
     uint64_t position, random, writes;
@@ -51,6 +52,8 @@ static void load_job(void *argument)
 {
     struct load *load = argument;
     uint32_t in_flight = 0;
+    struct pace pace;
+    pace_start(&pace, load->rate);
     for (uint32_t i = 0; i < load->depth; i++) {
         load_fill(load, &load->requests[i]);
         in_flight += blk_submit(&load->queue, &load->requests[i]);
@@ -68,6 +71,8 @@ static void load_job(void *argument)
             in_flight--;
             if (now >= load->end)
                 continue;
+            if (load->rate)
+                pace_wait(&pace, load->block);
             load_fill(load, request);
             in_flight += blk_submit(&load->queue, request);
             added = true;
@@ -101,6 +106,7 @@ static bool load_prepare(struct load *load, struct blk *blk, uint64_t part, uint
                   : !strcmp(operation, "write") ? 0
                                                 : (uint32_t)option_number("reads", 70);
     load->flush_every = option_number("flush", 0);
+    load->rate = option_number("rate", 0) * 1000000;
     load->sequential = option_is("order", "sequential");
     load->random = part + 1;
     load->requests = pages_allocate_zeroed(depth * sizeof(*load->requests), 4096);
@@ -141,6 +147,7 @@ bool blk_bench(struct blk *blk)
             return false;
     virtio_ready(&blk->device);
 
+    console_line("blk bench ready");
     uint64_t start = time_tsc();
     for (uint64_t i = 0; i < queues; i++)
         loads[i].end = start + option_number("seconds", 5) * time_tsc_hz();

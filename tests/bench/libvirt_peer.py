@@ -14,6 +14,7 @@ from link import ADDRESSES
 CLIENT = os.path.join(BUILD, "tests/compare/libvirt_machine")
 SIDE = os.path.join(ROOT, "tests/compare/libvirt_side.sh")
 CONSOLE = "/var/log/libvirt/console"
+DISK = "/var/lib/libvirt/disk"
 DAEMON_LIMIT = 120  # seconds
 CLIENT_LIMIT = 600  # the first start asks QEMU what it can do, and a move of 4 GiB takes long
 
@@ -36,7 +37,7 @@ DOMAIN = """<domain type='kvm' xmlns:qemu='http://libvirt.org/schemas/domain/qem
       <source path='{console}'/>
       <target type='isa-serial' port='0'/>
     </serial>
-    <memballoon model='none'/>
+    <memballoon model='none'/>{disk}
   </devices>
   <qemu:commandline>
     <qemu:arg value='-machine'/><qemu:arg value='{machine_options}'/>
@@ -44,6 +45,13 @@ DOMAIN = """<domain type='kvm' xmlns:qemu='http://libvirt.org/schemas/domain/qem
   </qemu:commandline>
 </domain>
 """
+DISK_DEVICE = f"""
+    <disk type='file' device='disk'>
+      <driver name='qemu' type='raw' discard='unmap'/>
+      <source file='{DISK}'/>
+      <target dev='vda' bus='virtio'/>
+      <address type='virtio-mmio'/>
+    </disk>"""
 
 
 def bytes_of(size):
@@ -70,6 +78,7 @@ class Daemons:
         self.places = [os.path.join(hosts.folder, f"libvirt-{side}") for side in "ab"]
         # One path to both daemons, which see different folders there.
         self.consoles = [place + CONSOLE for place in self.places]
+        self.disks = [place + DISK for place in self.places]
         self.sockets = [os.path.join(place, "run/libvirt/libvirt-sock") for place in self.places]
         processes = []
         for index, (side, place) in enumerate(zip("ab", self.places)):
@@ -104,13 +113,13 @@ class Daemons:
     def connection(self, index):
         return f"qemu+unix:///system?socket={self.sockets[index]}"
 
-    def start(self, append, memory):
+    def start(self, append, memory, disk=False):
         path = os.path.join(self.hosts.folder, "domain.xml")
         machine, machine_options = peers.MICROVM.split(",", 1)
         assert machine == "microvm"
         with open(path, "w", encoding="utf-8") as file:
             file.write(DOMAIN.format(memory=bytes_of(memory) >> 10, kernel=GUEST, append=append, qemu=peers.QEMU,
-                                     console=CONSOLE, machine_options=machine_options))
+                                     console=CONSOLE, machine_options=machine_options, disk=DISK_DEVICE if disk else ""))
         self.client(0, "start", self.connection(0), path)
 
     def move(self, **options):

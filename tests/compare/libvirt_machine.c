@@ -8,8 +8,9 @@
 // `qemu_ms`, from QEMU's first to its last message of the migration: the call has the start of the
 // target's QEMU in it as well. Its options are streams=N (more than one: VIR_MIGRATE_PARALLEL),
 // downtime_ms=N, bandwidth_mib=N (MiB/s, 0: as much as goes), converge=1
-// (VIR_MIGRATE_AUTO_CONVERGE), tls=1 (QEMU's own TLS, certificates as the daemons have them) and
-// tls_name=NAME. The client talks to both daemons itself, so they need no way to each other.
+// (VIR_MIGRATE_AUTO_CONVERGE), copy_storage=1 (virsh's --copy-storage-all), tls=1 (QEMU's own TLS,
+// certificates as the daemons have them) and tls_name=NAME. The client talks to both daemons
+// itself, so they need no way to each other.
 #include <errno.h>
 #include <inttypes.h>
 #include <jansson.h>
@@ -28,7 +29,7 @@
 enum { XML_LIMIT = 64 << 10, LOOK_MS = 100 };
 
 struct move_options {
-    unsigned long long streams, converge, tls, downtime_ms, bandwidth_mib;
+    unsigned long long streams, converge, copy_storage, tls, downtime_ms, bandwidth_mib;
     const char *tls_name; // whom the target's certificate must name
 };
 
@@ -110,6 +111,7 @@ static int parse_option(struct move_options *options, const char *text)
     } numbers[] = {
         {"streams=", &options->streams},
         {"converge=", &options->converge},
+        {"copy_storage=", &options->copy_storage},
         {"downtime_ms=", &options->downtime_ms},
         {"bandwidth_mib=", &options->bandwidth_mib},
         {"tls=", &options->tls},
@@ -191,6 +193,8 @@ static virDomainPtr migrate(virDomainPtr domain, virConnectPtr target, const cha
                                       options->bandwidth_mib);
     if (options->converge)
         flags |= VIR_MIGRATE_AUTO_CONVERGE;
+    if (options->copy_storage)
+        flags |= VIR_MIGRATE_NON_SHARED_DISK;
     if (options->tls)
         flags |= VIR_MIGRATE_TLS;
     if (options->tls_name)
