@@ -97,7 +97,9 @@ finds_data_on() { # HOST
     on 1 vm start still >"$work/output" 2>&1 && wait_until ends still "$1" &&
         grep -q "result=pass" "$work/run${1#h}/$(machine_field still uuid)/console.log"
 }
-offline_to() { on 1 vm migrate still --offline --to "$1" --wait >"$work/output" 2>&1; }
+# The process of the last migration ends a moment after its outcome is known.
+is_at_rest() { [ -z "$(machine_field still leaves)" ]; }
+offline_to() { wait_until is_at_rest && on 1 vm migrate still --offline --to "$1" --wait >"$work/output" 2>&1; }
 on 1 vm create still --kernel "$guest" --append "test=blk mode=write size=1M" --memory 64M --restart never --host h2 \
     --disk near:still.img,base=near:base >"$work/output" 2>&1
 check "a machine has written to a disk with a base, and has ended" ends still h2
