@@ -55,6 +55,11 @@ struct failsafe_peer *host_lease_peers(struct host_lease *lease, size_t *count)
     return peers;
 }
 
+uint64_t host_lease_asks_from(struct host_lease *lease)
+{
+    return 0;
+}
+
 void host_lease_store(struct host_lease *lease, char store[STORE_ID_SIZE])
 {
     strcpy(store, "c/7");
