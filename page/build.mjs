@@ -5,7 +5,8 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { constants, gzipSync } from 'node:zlib';
 
-const LIMIT = 250 * 1024; // bytes, compressed, of all files together
+// In KiB, compressed. noVNC is only loaded for a screen, and has a limit of its own.
+const LIMITS = { page: 200, noVNC: 64 };
 const here = dirname(fileURLToPath(import.meta.url));
 const out = process.argv[2] || join(here, '../build/page');
 
@@ -55,14 +56,15 @@ const licences = Object.entries(dependencies).map(([name, version]) => {
 });
 writeFileSync(join(out, 'licences.txt'), `The page contains these libraries.\n\n${licences.join('\n---\n\n')}`);
 
-let total = 0;
+const totals = { page: 0, noVNC: 0 };
 for (const file of readdirSync(out)) {
     const small = gzipSync(readFileSync(join(out, file)), { level: constants.Z_BEST_COMPRESSION });
     writeFileSync(join(out, `${file}.gz`), small);
-    total += small.length;
+    totals[file.startsWith('rfb-') ? 'noVNC' : 'page'] += small.length / 1024;
 }
-console.log(`page: ${(total / 1024).toFixed(1)} KiB compressed, in ${out}`);
-if (total > LIMIT) {
-    console.error(`page: that is more than ${LIMIT / 1024} KiB`);
+console.log(`page: ${totals.page.toFixed(1)} KiB compressed, and ${totals.noVNC.toFixed(1)} KiB for screens, in ${out}`);
+for (const [part, limit] of Object.entries(LIMITS)) {
+    if (totals[part] <= limit) continue;
+    console.error(`page: ${part} has more than ${limit} KiB`);
     process.exit(1);
 }
