@@ -19,6 +19,7 @@
 #include "cli/text/migration_progress.h"
 #include "cli/text/output.h"
 #include "host/life/saved_machine.h"
+#include "host/life/snapshots.h"
 #include "host/make/login.h"
 #include "host/process/machine_launch.h"
 #include "migrate/channel.h"
@@ -194,6 +195,17 @@ static void warn_of_networks(const char *name, const json_t *status)
         "ferry: migrate: %s: connections through %s break at the migration: it is a network of "
         "kind 'user', whose passt is a process of this host\n",
         name, output_text(id));
+}
+
+static void warn_of_snapshots(const char *runtime_dir, const char *name)
+{
+    struct error ignored = {0};
+    json_auto_t *snapshots = snapshot_list(runtime_dir, name, &ignored);
+    if (json_array_size(snapshots))
+        fprintf(stderr,
+                "ferry: migrate: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
+                "them. `ferry snapshot export` takes one along\n",
+                name, name);
 }
 
 // In a process, because the migration may go on after this one has ended.
@@ -375,6 +387,8 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                                 err);
     if (r == 0)
         r = migrate_start_machine(*client, name, &way, o, err);
+    if (r == 0)
+        warn_of_snapshots(o->vm.common.runtime_dir, name);
     if (r && o->vm.offline && *client) {
         struct error ignored = {0};
         control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);

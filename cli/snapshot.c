@@ -105,13 +105,14 @@ static const struct option_spec options[] = {
 const struct subcommand command_snapshot = {
     .name = "snapshot",
     .arguments = "MACHINE SNAPSHOT|FILE",
-    .summary = "saves a machine with its disks, to which `ferry restore` brings it back",
+    .summary = "saves a machine's state, to which `ferry restore` brings it back",
     .details =
+        "A snapshot has the memory, the devices and the disks.\n"
         "The machine runs meanwhile, and pauses only for the last changes. A stopped machine "
         "has no memory to\n"
         "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
         "MACHINE SNAPSHOT`\n"
-        "removes one.\n"
+        "removes one. `ferry snapshot export` and `import` take its disks to another host.\n"
         "A name with a dot or a slash is a file here. It gets the memory and the devices, "
         "but not the disks:\n"
         "copy them while the machine is paused, or `ferry restore` refuses them once they "

@@ -87,7 +87,13 @@ static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_
     const char *machine = freeze->machine;
     struct control_client *client = NULL;
     int record = -1;
-    if (!saved_machine_exists(common->runtime_dir, machine))
+    bool is_saved = saved_machine_exists(common->runtime_dir, machine);
+    if (!is_saved && runtime_dir_is_alive(dir, machine) != 1)
+        return error_set(err, ENOENT,
+                         "there is no machine named '%s' (see `ferry ps -a`, and `ferry snapshot "
+                         "--help`)",
+                         machine);
+    if (!is_saved)
         return error_set(err, ENOENT,
                          "'%s' has no data directory for snapshots, because it was started without "
                          "a name, or belongs to a cluster: name a file (ferry snapshot %s ./%s)",

@@ -46,7 +46,7 @@ static int prepare(const struct subcommand *command, void *values, struct error 
 const struct subcommand vm_prepare = {
     .name = "vm prepare",
     .arguments = "FILE",
-    .summary = "makes the disks of a new machine: ferryd runs it before the start",
+    .summary = "makes the disks of a new machine: only ferryd 0.1 runs it",
     .details = "FILE is the machine's description. Each line of the output says what is happening.",
     .options = options,
     OPTION_VALUES(struct prepare_options),

@@ -67,7 +67,6 @@ void image_print(const struct image *image, const char *state, int format)
 static int image_run_anywhere(const struct subcommand *command, void *values, struct error *err)
 {
     struct image_options *o = values;
-    int status = 0;
     if (o->host && !o->in_cluster)
         return options_usage_error(command, "--host needs --cluster");
     if (!o->in_cluster)
@@ -76,10 +75,11 @@ static int image_run_anywhere(const struct subcommand *command, void *values, st
     o->common.certificates = getenv("FERRY_CERTIFICATES");
     if (!o->common.arguments[0])
         return cluster_image_list(&o->common, err);
-    for (char **name = o->common.arguments; *name; name++)
-        if (cluster_image_remove(&o->common, *name, o->host, err))
-            status = command_fail(command, err);
-    return status;
+    // In other commands, the word after --cluster names another cluster.
+    if (o->common.arguments[1])
+        return options_usage_error(command, "--cluster takes one image, and has no value here: "
+                                            "FERRY_CLUSTER names a cluster elsewhere");
+    return cluster_image_remove(&o->common, o->common.arguments[0], o->host, err);
 }
 
 // ---- ls ----
@@ -229,7 +229,7 @@ static int image_remove_one(const struct image_options *o, struct image_store *s
 }
 
 static const struct option_spec rm_options[] = {
-    IMAGE_OPTION_CLUSTER("from all hosts of the cluster (see FERRY_CLUSTER)"),
+    IMAGE_OPTION_CLUSTER("one image, from all hosts of the cluster (see FERRY_CLUSTER)"),
     {.name = "host",
      .kind = OPTION_TEXT,
      .offset = offsetof(struct image_options, host),

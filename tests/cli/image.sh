@@ -41,6 +41,7 @@ echo 1000000 >"$web/.cut"
 check "a connection that breaks" ferry image pull two
 check "continues where it broke" grep -qx "/two.qcow2 1000000" "$web/.requests"
 check "with a whole disk" is_image two "$web/two.qcow2"
+says "a cluster's name isn't taken for an image" 2 "*FERRY_CLUSTER*" ferry image rm two --cluster alice
 says "rm" 0 "two" ferry image rm two
 touch "$web/.whole"
 echo 1000000 >"$web/.cut"

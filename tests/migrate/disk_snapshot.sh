@@ -165,6 +165,7 @@ ferry rm sender receiver >/dev/null
 
 # ---- what can't be done ----
 says "a machine without the snapshot" 1 "*'web' has no snapshot 'nowhere'*" ferry restore web nowhere
+says "a machine that isn't there" 1 "*no machine named 'nope'*" ferry snapshot nope first
 says "a snapshot that isn't there" 1 "*'web' has no snapshot 'nowhere'*" ferry snapshot rm web nowhere
 ferry run --kernel "$GUEST" --append test=idle --memory 32M --detach >"$work/name"
 says "a machine without a name" 1 "*has no data directory for snapshots*" ferry snapshot "$(cat "$work/name")" first

@@ -47,6 +47,7 @@ check "a snapshot there has the disk" at b ferry snapshot web before --disks-onl
 says "the old copy doesn't start" 1 "*migrated to another host*" at a ferry start web
 take a --allow-images
 check "it migrates back" move b web --streams 3 --disks copy
+check "the user learns that its snapshot stays" grep -q "snapshots stay on this host" "$work/output"
 check "and finds all that it has written there" works_on a web
 check "what hasn't changed wasn't sent" [ "$(sent b web)" -lt 40 ]
 at a ferry kill web >/dev/null
