@@ -317,11 +317,30 @@ static bool memory_is_current(const struct step *s)
            (s->owner->stage == OWNER_STARTED && s->local->epoch == s->owner->epoch);
 }
 
+// The record names no holder, so the machine's last host counts as that, and it is another one.
+static bool holder_is_implied(const struct step *s)
+{
+    const struct owner_record *owner = s->owner;
+    return s->local->has_own_disks && owner->ran && !owner->holder.host[0] && owner->home[0] &&
+           strcmp(owner->home, s->self->host) != 0;
+}
+
+// The next change makes this host the last one. Then a copy that was given up here would count.
+static enum agent_action commit_implied_holder(struct step *s)
+{
+    struct owner_record *owner = agent_change_owner(s);
+    own_disks_set_holder(owner, record_view_host(s->view, owner->home));
+    memcpy(owner->holder.host, owner->home, sizeof(owner->home)); // also if it was removed
+    return agent_commit(s);
+}
+
 // The manager has assigned the machine to this host, which hasn't started it yet.
 static enum agent_action step_assigned(struct step *s)
 {
     if (s->local->process == LOCAL_STARTING)
         return AGENT_WAIT;
+    if (holder_is_implied(s))
+        return commit_implied_holder(s);
     if (!should_run(s->entry))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
     if (memory_is_current(s))
