@@ -67,7 +67,9 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     tombstone->epoch = entry->owner.epoch;
     snprintf(tombstone->name, sizeof(tombstone->name), "%s", entry->machine.name);
     snprintf(tombstone->tenant, sizeof(tombstone->tenant), "%s", entry->machine.tenant);
-    if (!keeps_disks) {
+    // The machine may have arrived after the backup. Then no other cluster has its disks.
+    bool may_have_arrived = entry->owner.restored && owner_is_arriving(&entry->owner);
+    if (!keeps_disks && !may_have_arrived) {
         find_own_files(entry->machine.description, entry->machine.ticket[0], tombstone->files);
         find_own_files(entry->machine.next, entry->machine.ticket[0], tombstone->files);
     }

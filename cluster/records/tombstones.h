@@ -4,6 +4,6 @@
 #include "cluster/records/view.h"
 
 // Adds the machine's tombstone to a change, and returns it. It names the files that the cluster has
-// made for the machine, unless `keeps_disks`.
+// made for the machine, unless `keeps_disks`, or the records are those of an offer from a backup.
 struct tombstone_record *change_add_tombstone(struct change *change,
                                               const struct machine_entry *entry, bool keeps_disks);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/tombstones.h"
 #include "tests/unit/run_suite.h"
 
 static struct store_bytes bytes_of(const char *text)
@@ -463,6 +464,25 @@ START_TEST(test_a_text_that_was_cut_within_a_character)
 }
 END_TEST
 
+// The machine may have arrived since, and the other cluster has removed its disks then.
+START_TEST(test_an_offer_from_a_backup_keeps_its_disks)
+{
+    char description[] = "{\"disks\":[{\"path\":\"far:shop-0123abcd/disk\"}]}";
+    struct machine_entry entry = {
+        .uuid = "u",
+        .machine = {.mod = 1, .ticket = "t", .description = description},
+        .owner = {.mod = 1, .host = "berlin:", .migration.stage = MIGRATION_INCOMING}};
+    struct change change;
+    change_clear(&change);
+    ck_assert_str_eq(change_add_tombstone(&change, &entry, false)->files,
+                     "far:shop-0123abcd\n" TOMBSTONE_DISK "far:shop-0123abcd/disk");
+    entry.owner.restored = true;
+    change_clear(&change);
+    ck_assert_str_eq(change_add_tombstone(&change, &entry, false)->files,
+                     TOMBSTONE_DISK "far:shop-0123abcd/disk");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("records");
@@ -476,6 +496,7 @@ int main(void)
     tcase_add_test(tc, test_keys);
     tcase_add_test(tc, test_names_of_tenants);
     tcase_add_test(tc, test_deletion_frees_the_tenants_name);
+    tcase_add_test(tc, test_an_offer_from_a_backup_keeps_its_disks);
     tcase_add_test(tc, test_view);
     tcase_add_test(tc, test_tombstone_of_before);
     tcase_add_test(tc, test_pending_cleanup);
