@@ -207,7 +207,8 @@ static struct owner_record *manager_change_owner(struct record_view *view,
     new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
     snprintf(new->home, sizeof(new->home), "%s", owner_last_host(old));
-    new->kept_epoch = old->stage == OWNER_STARTED ? old->epoch : old->kept_epoch;
+    if (!old->offline) // such a process has no guest that could continue, and no network
+        new->kept_epoch = old->stage == OWNER_STARTED ? old->epoch : old->kept_epoch;
     return new;
 }
 

@@ -161,12 +161,41 @@ START_TEST(test_confirmations_belong_to_one_incarnation_and_store)
 }
 END_TEST
 
+// The machine was started during its offline migration, and its host was fenced and is back.
+START_TEST(test_the_process_of_an_offline_migration_never_continues)
+{
+    static struct manager_changes changes;
+    for (int offline = 0; offline < 2; offline++) {
+        struct manager manager;
+        struct record_view view;
+        union record_value value = {.host_status = {.incarnation = 9}};
+        record_view_init(&view);
+        manager_init(&manager, place_at_home, NULL);
+        put_at(&view, 2, RECORD_MANAGER, "", (union record_value){0});
+        put_at(&view, 3, RECORD_HOST_STATUS, "a", value);
+        settings_default(&value.settings);
+        put_at(&view, 4, RECORD_SETTINGS, "", value);
+        put_at(&view, 5, RECORD_MACHINE, "u",
+               (union record_value){.machine = {.desired = DESIRED_RUNNING}});
+        value.owner = (struct owner_record){
+            .stage = OWNER_STARTED, .host = "a", .incarnation = 8, .epoch = 7, .offline = offline};
+        put_at(&view, 6, RECORD_OWNER, "u", value);
+        manager_step(&manager, &view, NSEC_PER_SEC, NULL, NULL, &changes);
+        ck_assert_uint_eq(changes.count, 1);
+        ck_assert_uint_eq(changes.changes[0].puts[0].value.owner.kept_epoch, offline ? 0 : 7);
+        manager_free(&manager);
+        record_view_free(&view);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("fences");
     TCase *tc = tcase_create("fences");
     tcase_add_test(tc, test_a_fence_compares_all_that_it_is_based_on);
     tcase_add_test(tc, test_a_placement_compares_all_that_it_is_based_on);
+    tcase_add_test(tc, test_the_process_of_an_offline_migration_never_continues);
     tcase_add_test(tc, test_confirmations_belong_to_one_incarnation_and_store);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
