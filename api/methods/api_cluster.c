@@ -583,6 +583,11 @@ static void refuse_certificate(struct api_call *call, const struct host_entry *h
 static int refuse_removal_with(struct api_call *call, const struct machine_entry *entry)
 {
     const char *host = entry->owner.host, *name = entry->machine.name;
+    if (owner_is_handed_over(&entry->owner))
+        return error_set(&call->err, EBUSY,
+                         "host '%s' may get '%s' back from '%s': decide that first (`ferry vm "
+                         "migrate %s --cancel` says how)",
+                         entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
         return error_set(&call->err, EBUSY,
                          "host '%s' may still run '%s', which has no deadline: `ferry vm "
@@ -632,7 +637,7 @@ static int fill_removal(struct api_call *call, struct change *change)
                          name);
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct owner_record *owner = &call->view.machines[i].owner;
-        if (call->view.machines[i].owner.mod && strcmp(owner->host, name) == 0)
+        if (call->view.machines[i].owner.mod && strcmp(owner_responsible_host(owner), name) == 0)
             return refuse_removal_with(call, &call->view.machines[i]);
     }
     int r = api_check_disks(call, host);

@@ -296,8 +296,7 @@ bool departure_follow(struct departure_slot *slot, const struct agent_driver *dr
     const struct owner_record *owner = entry ? &entry->owner : NULL;
     bool is_new = owner && host_is_cluster(owner->migration.target) &&
                   strcmp(owner->migration.id, slot->id) != 0 &&
-                  strcmp(owner_is_handed_over(owner) ? owner->migration.source : owner->host,
-                         driver->host) == 0;
+                  strcmp(owner_responsible_host(owner), driver->host) == 0;
     if (slot->running && (is_new || atomic_load(&slot->running->ended)))
         departure_stop(slot);
     if (!is_new)

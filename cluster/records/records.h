@@ -631,6 +631,12 @@ static inline bool owner_is_handed_over(const struct owner_record *owner)
     return host_is_cluster(owner->host) && owner->migration.stage == MIGRATION_DONE;
 }
 
+// Returns the owner's host or, after a handover, the host that may get the machine back.
+static inline const char *owner_responsible_host(const struct owner_record *owner)
+{
+    return owner_is_handed_over(owner) ? owner->migration.source : owner->host;
+}
+
 // Whether another cluster has offered the machine, and still owns it.
 static inline bool owner_is_arriving(const struct owner_record *owner)
 {

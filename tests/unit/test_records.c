@@ -483,6 +483,17 @@ START_TEST(test_an_offer_from_a_backup_keeps_its_disks)
 }
 END_TEST
 
+// That host can't be removed. No manager takes a machine from a host without a status record.
+START_TEST(test_a_machine_that_is_handed_over_needs_its_host)
+{
+    struct owner_record owner = {.host = "paris:",
+                                 .migration = {.stage = MIGRATION_DONE, .source = "h1"}};
+    ck_assert_str_eq(owner_responsible_host(&owner), "h1");
+    strcpy(owner.host, "h2");
+    ck_assert_str_eq(owner_responsible_host(&owner), "h2");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("records");
@@ -497,6 +508,7 @@ int main(void)
     tcase_add_test(tc, test_names_of_tenants);
     tcase_add_test(tc, test_deletion_frees_the_tenants_name);
     tcase_add_test(tc, test_an_offer_from_a_backup_keeps_its_disks);
+    tcase_add_test(tc, test_a_machine_that_is_handed_over_needs_its_host);
     tcase_add_test(tc, test_view);
     tcase_add_test(tc, test_tombstone_of_before);
     tcase_add_test(tc, test_pending_cleanup);
