@@ -365,7 +365,8 @@ static void fetch_write_copy(struct fetch *fetch)
     size_t used = 0;
     for (const struct fetch_peer *p = fetch->peers; p < fetch->peers + fetch->peer_count; p++)
         if (p->state == PEER_DROPPED && used + strlen(p->host) + 2 <= sizeof(copy.dropped))
-            used += (size_t)sprintf(copy.dropped + used, "%s%s", used ? " " : "", p->host);
+            used += (size_t)snprintf(copy.dropped + used, sizeof(copy.dropped) - used, "%s%s",
+                                     used ? " " : "", p->host);
     if (used || !fetch->ends)
         image_site_write_copy(fetch->site, fetch->request->digest, &copy, &(struct error){0});
 }
