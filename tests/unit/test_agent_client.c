@@ -113,6 +113,19 @@ START_TEST(wrong_answers)
 }
 END_TEST
 
+START_TEST(a_long_list_of_interfaces_is_refused)
+{
+    static const char end[] = "{\"return\": []}\n";
+    static char reply[1 << 20];
+    memset(reply, ' ', sizeof(reply));
+    memcpy(reply + sizeof(reply) - sizeof(end), end, sizeof(end));
+    start(NULL, reply);
+    ck_assert_ptr_null(agent_client_addresses(client, TIMEOUT_MS, &err));
+    ck_assert_msg(strstr(err.message, "too long") != NULL, "%s", err.message);
+    stop();
+}
+END_TEST
+
 START_TEST(silence_ends)
 {
     start(NULL, "{\"return\"");
@@ -167,6 +180,7 @@ static Suite *make_suite(void)
     tcase_add_test(t, answers);
     tcase_add_test(t, answers_for_earlier_clients_are_skipped);
     tcase_add_test(t, wrong_answers);
+    tcase_add_test(t, a_long_list_of_interfaces_is_refused);
     tcase_add_test(t, silence_ends);
     tcase_add_test(t, base64);
     tcase_add_test(t, control_characters_are_replaced);

@@ -13,6 +13,8 @@
 enum {
     // The agent keeps up to 16 MiB of each output of a command, and sends them as Base64.
     ANSWER_LIMIT = 48 << 20,
+    // ferryd asks for addresses, too. Parsed JSON can need 80 times the memory of its text.
+    INTERFACES_LIMIT = 384 << 10,
     READ_SIZE = 64 << 10,
     SYNC_MS = 10000,     // an agent that takes longer for this hangs
     MESSAGE_LIMIT = 300, // bytes of the agent's error message
@@ -23,6 +25,7 @@ struct agent_client {
     bool in_sync;
     char *buffer; // what was received and not used yet
     size_t length, capacity;
+    size_t limit; // of an answer
 };
 
 int agent_client_create(struct agent_client **client, int fd, struct error *err)
@@ -33,6 +36,7 @@ int agent_client_create(struct agent_client **client, int fd, struct error *err)
         return error_set(err, ENOMEM, "out of memory");
     }
     (*client)->fd = fd;
+    (*client)->limit = ANSWER_LIMIT;
     return 0;
 }
 
@@ -94,7 +98,7 @@ static int send_all(struct agent_client *c, const char *bytes, size_t length, ui
 
 static int agent_client_receive(struct agent_client *c, uint64_t deadline, struct error *err)
 {
-    if (c->length >= ANSWER_LIMIT)
+    if (c->length >= c->limit)
         return error_set(err, EPROTO, "the guest agent's answer is too long");
     if (c->capacity - c->length < READ_SIZE) {
         size_t capacity = 2 * c->capacity + READ_SIZE;
@@ -250,8 +254,11 @@ json_t *agent_client_addresses(struct agent_client *client, int timeout_ms, stru
 {
     enum { ADDRESSES_LIMIT = 32 };
     json_auto_t *interfaces = NULL;
-    if (agent_client_call(client, "guest-network-get-interfaces", NULL, timeout_ms, &interfaces,
-                          err))
+    client->limit = INTERFACES_LIMIT;
+    int r = agent_client_call(client, "guest-network-get-interfaces", NULL, timeout_ms, &interfaces,
+                              err);
+    client->limit = ANSWER_LIMIT;
+    if (r)
         return NULL;
     size_t i, j;
     json_t *interface, *address, *list = json_array();
