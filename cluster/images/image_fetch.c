@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "cluster/images/image_wire.h"
+#include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
 
 enum {
@@ -430,10 +431,22 @@ static void fetch_run(struct fetch *fetch)
     fetch_write_copy(fetch);
 }
 
+// Returns the record's checksum, or NULL. The store finds images by it, and any host can have
+// written it. So the SHA-256 of another image would put this one in its place.
+static const char *fetch_choose_checksum(const struct image_fetch_request *request)
+{
+    const char *checksum = request->about->checksum;
+    struct checksum parsed;
+    return checksum_parse(checksum, &parsed) == 0 &&
+                   (parsed.kind == CHECKSUM_SHA512 || strcmp(parsed.digits, request->digest) == 0)
+               ? checksum
+               : NULL;
+}
+
 static int fetch_finish(struct fetch *fetch, struct image *image, struct error *err)
 {
     const struct cluster_image_record *about = fetch->request->about;
-    struct image_record record = {.checksum = about->checksum[0] ? about->checksum : NULL,
+    struct image_record record = {.checksum = fetch_choose_checksum(fetch->request),
                                   .source = "other hosts",
                                   .image = {.size = about->size,
                                             .added = clock_realtime_ns() / NSEC_PER_SEC,

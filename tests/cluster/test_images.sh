@@ -75,6 +75,18 @@ report "and nothing is stored" test ! -e "$(image_path 3 "$work/own")"
 report "an image is removed from all hosts" quiet on 1 image rm own --cluster
 report "and from the list" test "$(on 1 image ls --cluster --format json | jq length)" = 0
 
+# ---- a client host that gives its image the checksum of another one ----
+image_make "$work/false" 1
+image_import 9 "$work/false" false # no host has this store
+false_path=$(image_path 9 "$work/false")
+false_digest=$(basename "$false_path")
+jq --arg sum "sha256:$(basename "$(image_path 1 "$work/own")")" '.checksum = $sum' "$false_path/image.json" >"$work/record"
+cp "$work/record" "$false_path/image.json"
+mv "$false_path" "$work/images3/images/"
+check "an image with the checksum of another one arrives" spread "$false_digest" --host h1
+report "but can't be found by that checksum" quiet jq -e '.checksum == null' "$(image_path 1 "$work/false")/image.json"
+on 1 image rm "$false_digest" --cluster >/dev/null
+
 # ---- one download ----
 image_make "$work/public" 8
 qemu-img convert -q -f raw -O qcow2 "$work/public" "$web/test.qcow2"
