@@ -88,7 +88,9 @@ int migration_queue_read(struct migration_queue *queue, const struct record_view
     queue->waiting_count = 0;
     for (size_t i = 0; i < view->machine_count && !r; i++) {
         const struct owner_record *owner = &view->machines[i].owner;
-        if (view->machines[i].owner.mod && migration_is_under_way(owner))
+        // Offers of another cluster don't wait in the queue, so they could keep it full for ever.
+        if (view->machines[i].owner.mod && migration_is_under_way(owner) &&
+            !owner_is_arriving(owner))
             migration_queue_begin(queue, view, owner->host, owner->migration.target);
         if (migration_is_waiting(view, &view->machines[i]))
             r = add_waiting(queue, i);

@@ -653,6 +653,34 @@ START_TEST(test_manager_moves_the_oldest_first)
 }
 END_TEST
 
+START_TEST(test_offers_of_another_cluster_leave_the_queue_free)
+{
+    struct migration_queue queue = {0};
+    struct record_view view;
+    struct change change;
+    char name[16], reason[RECORD_TEXT_SIZE];
+    record_view_init(&view);
+    change_clear(&change);
+    change_put(&change, RECORD_HOST_STATUS, "a")->host_status.incarnation = 1;
+    change_put(&change, RECORD_HOST_STATUS, "b")->host_status.incarnation = 1;
+    ck_assert_int_eq(record_view_apply(&view, &change, 1), 0);
+    for (int i = 0; i < MIGRATIONS_PER_CLUSTER; i++) {
+        snprintf(name, sizeof(name), "u%d", i);
+        change_clear(&change);
+        change_put(&change, RECORD_MACHINE, name)->machine.desired = DESIRED_RUNNING;
+        change_put(&change, RECORD_OWNER, name)->owner =
+            (struct owner_record){.stage = OWNER_STARTED,
+                                  .host = "berlin:",
+                                  .migration = {.stage = MIGRATION_INCOMING, .target = "b"}};
+        ck_assert_int_eq(record_view_apply(&view, &change, 2), 0);
+    }
+    ck_assert_int_eq(migration_queue_read(&queue, &view), 0);
+    ck_assert(migration_may_begin(&queue, &view, "a", "b", reason));
+    migration_queue_free(&queue);
+    record_view_free(&view);
+}
+END_TEST
+
 static const struct change *step_of(struct manager *manager, struct record_view *view, uint64_t now)
 {
     static struct manager_changes changes;
@@ -748,6 +776,7 @@ int main(void)
     tcase_add_test(tc, test_failsafe);
     tcase_add_test(tc, test_manager_leaves_unbounded);
     tcase_add_test(tc, test_manager_moves_the_oldest_first);
+    tcase_add_test(tc, test_offers_of_another_cluster_leave_the_queue_free);
     tcase_add_test(tc, test_manager_after_restore);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
