@@ -1,9 +1,11 @@
 #include "base/sandbox/refused_calls.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <linux/audit.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
+#include <linux/sockios.h>
 #include <sched.h>
 #include <stddef.h>
 #include <sys/syscall.h>
@@ -51,7 +53,15 @@ static const int other_calls[] = {
 enum {
     NETWORK_CALLS = sizeof(network_calls) / sizeof(network_calls[0]),
     OTHER_CALLS = sizeof(other_calls) / sizeof(other_calls[0]),
-    FILTER_SIZE = 2 * (NETWORK_CALLS + OTHER_CALLS) + 16,
+    ARGUMENT_RULES = 7,
+    FILTER_SIZE = 2 * (NETWORK_CALLS + OTHER_CALLS) + 5 * ARGUMENT_RULES + 16,
+};
+
+// The call is refused if the lower 32 bits of the argument are the value. With `is_needed`, it is
+// refused if they aren't.
+struct refused_argument {
+    unsigned call, argument, value;
+    bool is_needed;
 };
 
 #define X32_BIT 0x40000000
@@ -63,6 +73,31 @@ static void refused_calls_refuse(struct sock_fprog *filter, const int *calls, un
             (struct sock_filter)BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, (unsigned)calls[i], 0, 1);
         filter->filter[filter->len++] =
             (struct sock_filter)BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM);
+    }
+}
+
+// Refuses the other ways to end a process of the same user: signals to its threads, new limits, and
+// signals of a descriptor.
+static void refused_calls_spare_others(struct sock_fprog *filter)
+{
+    const unsigned self = (unsigned)getpid();
+    const struct refused_argument rules[ARGUMENT_RULES] = {
+        {SYS_tgkill, 0, self, true},        {SYS_rt_tgsigqueueinfo, 0, self, true},
+        {SYS_prlimit64, 0, 0, true},        {SYS_fcntl, 1, F_SETOWN, false},
+        {SYS_fcntl, 1, F_SETOWN_EX, false}, {SYS_ioctl, 1, FIOSETOWN, false},
+        {SYS_ioctl, 1, SIOCSPGRP, false},
+    };
+    for (const struct refused_argument *rule = rules; rule < rules + ARGUMENT_RULES; rule++) {
+        const struct sock_filter code[] = {
+            BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, rule->call, 0, 4),
+            BPF_STMT(BPF_LD | BPF_W | BPF_ABS,
+                     offsetof(struct seccomp_data, args) + 8 * rule->argument),
+            BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, rule->value, rule->is_needed, !rule->is_needed),
+            BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM),
+            BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        };
+        for (size_t i = 0; i < sizeof(code) / sizeof(code[0]); i++)
+            filter->filter[filter->len++] = code[i];
     }
 }
 
@@ -87,6 +122,7 @@ int refused_calls_enter(bool keeps_network)
     };
     struct sock_fprog filter = {.len = 13, .filter = code};
     refused_calls_refuse(&filter, other_calls, OTHER_CALLS);
+    refused_calls_spare_others(&filter);
     if (!keeps_network)
         refused_calls_refuse(&filter, network_calls, NETWORK_CALLS);
     code[filter.len++] = (struct sock_filter)BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW);

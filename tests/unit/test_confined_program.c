@@ -1,13 +1,19 @@
 // Programs that read hostile files: what they can still do, seen from inside by a shell.
 #include <check.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/sandbox/confined_program.h"
+#include "base/sandbox/refused_calls.h"
 #include "tests/unit/run_suite.h"
 
 static char work[64];
@@ -98,6 +104,29 @@ START_TEST(it_starts_no_processes)
 }
 END_TEST
 
+// The filter alone, as for a VNC server that has the user of ferryd.
+static bool spares_process(pid_t other)
+{
+    struct rlimit limit;
+    return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && refused_calls_enter(false) == 0 &&
+           syscall(SYS_tgkill, other, other, 0) < 0 && errno == EPERM &&
+           prlimit(other, RLIMIT_CPU, NULL, &limit) < 0 && errno == EPERM &&
+           fcntl(directory, F_SETOWN, other) < 0 && errno == EPERM &&
+           syscall(SYS_tgkill, getpid(), getpid(), 0) == 0 && getrlimit(RLIMIT_CPU, &limit) == 0 &&
+           fcntl(directory, F_GETFD) >= 0;
+}
+
+START_TEST(it_ends_no_other_processes)
+{
+    int status;
+    pid_t parent = getpid(), child = fork();
+    if (child == 0)
+        _exit(!spares_process(parent));
+    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(status, 0);
+}
+END_TEST
+
 START_TEST(its_output_is_limited)
 {
     struct stat st;
@@ -136,6 +165,7 @@ int main(void)
     tcase_add_test(tests, it_works_on_its_files);
     tcase_add_test(tests, it_sees_no_other_files);
     tcase_add_test(tests, it_starts_no_processes);
+    tcase_add_test(tests, it_ends_no_other_processes);
     tcase_add_test(tests, its_output_is_limited);
     tcase_add_test(tests, its_time_is_limited);
     tcase_add_test(tests, it_must_be_installed);
