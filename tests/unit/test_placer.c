@@ -226,8 +226,11 @@ START_TEST(test_a_running_machine_takes_its_disks_along)
     static char description[] =
         "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, {\"path\":\"more:f\"}]}";
     static char overlay[] = "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\"}]}";
+    static char read_only[] =
+        "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\",\"read_only\":true}]}";
     const struct machine_record disks = {.description = description},
                                 based = {.description = overlay},
+                                fixed = {.description = read_only},
                                 pinned = {.description = description, .host = "b"};
     struct owner_record runs = {STARTED, .incarnation = 2, .ran = true, .usage.disks = "2 3 9000"};
     struct owner_record stopped = {.home = "a", .ran = true};
@@ -237,6 +240,8 @@ START_TEST(test_a_running_machine_takes_its_disks_along)
     set_machine("new", &disks, &runs);
     ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "bc");
     set_machine("new", &based, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "bc");
+    set_machine("new", &fixed, &runs);
     ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
     set_machine("new", &disks, &stopped);
     ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
