@@ -64,15 +64,15 @@ says "renew of none" 1 "*there is no such lease*" ferry store lease renew "$leas
 
 # ---- snapshots of a large store ----
 status() { ferry store status --format json | jq "$1"; }
-fill() { # puts 20 MB
-    for i in $(seq 20); do
+fill() { # MB
+    for i in $(seq "$1"); do
         python3 -c 'import json, sys; print(json.dumps({"then": [{"put": "large" + sys.argv[1], "value": "x" * 1000000}]}))' "$i" |
             ferry store txn >/dev/null
     done
 }
 puts() { for i in $(seq "$1"); do ferry store put small "$i" >/dev/null; done; }
 has_snapshot() { [ "$(status .snapshot)" -gt "$1" ]; }
-fill
+fill 20
 filled=$(status .applied)
 member_ends
 member
@@ -82,7 +82,7 @@ check "a store has a snapshot" await has_snapshot "$filled"
 snapshot=$(status .snapshot)
 puts 60
 says "it isn't written again for a few small changes" 0 "$snapshot" status .snapshot
-fill
+fill 21 # the snapshot is a little larger than its values
 check "but when the log has grown by its size" await has_snapshot "$snapshot"
 
 says "check of a running member" 1 "*a member uses it*" ferry store check "$work/data"
