@@ -193,6 +193,8 @@ own=$(directory data)
 on "$ask" vm delete data >/dev/null
 is_gone() { [ ! -e "$own" ]; }
 check "also of a machine that is stopped" is_gone
+# The drain may have migrated this machine from the lost host. Then its tombstone stays until that host confirms it.
+host_boot "${lost#h}"
 own=$(directory kept)
 on "$ask" vm delete kept --keep-disks --wait >/dev/null
 was_deleted() { ! on "$ask" vm ls --all --format json | grep -q '"kept"'; }
