@@ -736,9 +736,12 @@ static void agent_poll(struct agent_driver *driver)
     host_report_prepare(driver);
     driver->busy = driver->pools.pid;
     host_report_commit(driver, &self);
-    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
+    bool asks_all = atomic_exchange(&driver->lease->misses_socket, false);
+    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
+        slot->report.settled = slot->report.settled && !asks_all;
         if (slot->seen && !atomic_load(&driver->stop))
             agent_driver_step_machine(driver, slot);
+    }
     host_lease_self(driver->lease, &self, trouble);
     publish_targets(driver, &self);
     forget_unseen(driver);

@@ -101,6 +101,16 @@ static void drop_unwanted_links(struct host_lease *lease)
     }
 }
 
+// An idle agent would notice it only after the machine's deadline.
+static void host_lease_report_missing_socket(struct host_lease *lease)
+{
+    atomic_store(&lease->misses_socket, true);
+    pthread_mutex_lock(&lease->lock);
+    if (lease->agent)
+        sleeper_wake(lease->agent);
+    pthread_mutex_unlock(&lease->lock);
+}
+
 static void forward(struct host_lease *lease)
 {
     pthread_mutex_lock(&lease->lock);
@@ -112,9 +122,13 @@ static void forward(struct host_lease *lease)
         link->wanted = true;
     }
     pthread_mutex_unlock(&lease->lock);
-    for (struct lease_link *link = lease->links; link; link = link->next)
-        if (link->wanted)
-            send_deadline(lease, link);
+    for (struct lease_link *link = lease->links; link; link = link->next) {
+        if (!link->wanted)
+            continue;
+        send_deadline(lease, link);
+        if (link->fd == -ENOENT)
+            host_lease_report_missing_socket(lease);
+    }
     drop_unwanted_links(lease);
 }
 

@@ -39,6 +39,8 @@ struct host_lease {
     bool running;
     atomic_bool stop;
     atomic_int leaves; // enum host_leaves
+    // A machine's socket is missing. The agent clears this, and looks for another way to it.
+    atomic_bool misses_socket;
     struct sleeper sleeper;
     pthread_mutex_t lock;
     // Guarded by the lock.
