@@ -130,8 +130,10 @@ try_proxy() { # NAME
 }
 
 for proxy in ${PROXIES:-nginx haproxy apache2}; do
-    if ! command -v $proxy >/dev/null; then
-        echo "ok - behind $proxy # SKIP $proxy isn't installed"
+    # The packages of nginx and HAProxy would start a service, so they are only unpacked.
+    command -v $proxy >/dev/null || PATH=$PATH:$("$root/scripts/debian-package" $proxy 2>/dev/null)/usr/sbin
+    if ! $proxy -v >/dev/null 2>&1; then
+        echo "ok - behind $proxy # SKIP $proxy isn't installed, and can't be downloaded"
         continue
     fi
     start_$proxy >>"$work/proxy-log" 2>&1 &
