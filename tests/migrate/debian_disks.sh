@@ -30,17 +30,8 @@ extract "$work/lab2" /results new
 image=$(find "$work/old/images" -type f -size +500M)
 old=$work/old/results new=$work/new/results
 
-# Lays an overlay over its base, as docs/reference/disk-map.md describes it.
-cp --sparse=always "$image" "$old/whole"
-python3 - "$old/disk" "$old/whole" <<'END'
-import os, sys
-with open(sys.argv[1], "rb") as overlay, open(sys.argv[1] + ".map", "rb") as marks, open(sys.argv[2], "r+b") as whole:
-    whole.truncate(os.path.getsize(sys.argv[1]))
-    for number, byte in enumerate(marks.read()[4096:]):
-        for offset in ((number * 8 + bit) * 4096 for bit in range(8) if byte >> bit & 1):
-            os.pwrite(whole.fileno(), os.pread(overlay.fileno(), 4096, offset), offset)
-END
-check "at the last switch, both hosts had the same disk" cmp "$old/whole" "$new/switched"
+# The disk has come back from a host without the image, so it is one file without a base.
+check "at the last switch, both hosts had the same disk" cmp "$old/disk" "$new/switched"
 
 root=$(tests/boot/image_root "$new/disk")
 check "fsck finds nothing in the end" e2fsck -fn "$root"
