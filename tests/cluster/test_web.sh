@@ -257,11 +257,12 @@ long_body() { # needs 1 MiB of the buffers
 }
 report "unfinished bodies of a tenant leave buffers for others" long_body
 crowd_end
+# One more guess is allowed each second, so no single request is sure to be refused.
 guesses() {
-    for _ in $(seq 40); do
-        request none /v1/session -o /dev/null -H "$bearer $unknown"
+    for _ in $(seq 41); do
+        answers 429 none /v1/session -H "$bearer $unknown" >/dev/null && return
     done
-    answers 429 none /v1/session -H "$bearer $unknown" >/dev/null
+    return 1
 }
 unknown=ferry_$(printf '%016d_%064d' 0 0)
 report "an address with many wrong tokens has to wait" guesses
