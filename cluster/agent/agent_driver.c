@@ -1,12 +1,9 @@
 #include "cluster/agent/agent_driver.h"
-#include "cluster/agent/arbiter_listener.h"
-#include "cluster/agent/departure.h"
-#include "cluster/agent/end_reason.h"
+#include "cluster/agent/agent_slot.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
-#include "cluster/agent/preparation.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -24,25 +21,6 @@ enum { STEPS_IN_A_ROW = 4 };                   // for one machine, before the ne
 #define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // else, because events can get lost
 #define PRESS_AGAIN_NS   (5 * NSEC_PER_SEC)
 
-struct agent_slot {
-    struct agent_slot *next;
-    char uuid[UUID_TEXT_SIZE];
-    struct agent_machine machine;
-    struct local_report report;
-    struct preparation preparation, removal, leftovers; // of its files
-    uint64_t records; // sum of the revisions of its records in the last step
-    bool seen;        // in this poll: a record names this host, or a process is alive here
-    bool known;       // it had a record
-    char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
-    char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
-    struct arbiter_listener listener;
-    struct departure_slot departure;
-    uint64_t asked_to_end; // when the power button was first pressed, or 0
-    uint64_t pressed;      // when it was last pressed
-    bool orphan_logged, has_own_disks;
-    bool out_of_sight; // agent_machine_is_out_of_sight()
-};
-
 static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
 {
     struct agent_slot *slot = driver->slots;
@@ -57,112 +35,6 @@ static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
     slot->next = driver->slots;
     driver->slots = slot;
     return slot;
-}
-
-// ---- reporting states ----
-
-static const char *state_text(const struct agent_slot *slot, const struct owner_record *owner)
-{
-    if (owner->offline)
-        return "stopped";
-    switch (slot->report.view.process) {
-    case LOCAL_LIVE:
-        return slot->report.view.ran ? slot->report.state : "starting";
-    case LOCAL_LOST:
-        return "lease-lost";
-    case LOCAL_STARTING:
-        return "starting";
-    default:
-        if (slot->out_of_sight && owner->unbounded)
-            return "lost";
-        return slot->machine.failures && !slot->preparation.pid &&
-                       (owner->stage == OWNER_STARTED || slot->report.view.unprepared)
-                   ? "failed"
-                   : "starting";
-    }
-}
-
-static void fill_state(struct state_record *state, const struct agent_slot *slot, const char *text,
-                       const char *host)
-{
-    *state = (struct state_record){.since_ms = clock_realtime_ns() / NSEC_PER_MSEC,
-                                   .restarts = slot->machine.failures};
-    snprintf(state->state, sizeof(state->state), "%s", text);
-    snprintf(state->host, sizeof(state->host), "%s", host);
-    snprintf(state->reason, sizeof(state->reason), "%s", slot->report.reason);
-}
-
-static void agent_report_state(struct agent_driver *driver, const struct machine_entry *entry,
-                               const struct agent_slot *slot)
-{
-    const struct state_record *old = &entry->state;
-    const char *text = state_text(slot, &entry->owner);
-    if (entry->state.mod && strcmp(old->state, text) == 0 && strcmp(old->host, driver->host) == 0 &&
-        strcmp(old->reason, slot->report.reason) == 0)
-        return;
-    struct change change;
-    struct error err;
-    uint64_t revision;
-    driver->busy = true; // until that has succeeded
-    change_clear(&change);
-    change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    fill_state(&change_put(&change, RECORD_STATE, entry->uuid)->state, slot, text, driver->host);
-    if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
-        record_view_apply(&driver->view, &change, revision);
-}
-
-// Adds the machine's last state to the transaction that gives it up.
-static void add_end(struct change *change, const struct agent_slot *slot, bool offline)
-{
-    const struct change_put *first = &change->puts[0];
-    if (change->put_count == CHANGE_PUTS || first->key.kind != RECORD_OWNER || first->remove ||
-        first->value.owner.stage != OWNER_NONE)
-        return;
-    bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end;
-    const char *text = failed && !offline ? "failed" : "stopped";
-    struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
-    fill_state(state, slot, text, "");
-    if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
-        state->reason[0] = 0;
-    else if (offline && !failed)
-        memcpy(state->reason, slot->migration_failure, sizeof(state->reason));
-    else if (!failed)
-        end_reason_describe(state->reason, slot->report.view.end, slot->asked_to_end);
-    if (slot->report.view.unprepared)
-        state->reason[0] = 0; // the progress of a download that has been stopped
-}
-
-// Keeps the reason for people: the machine's state has it until it migrates or starts again.
-static void note_migration_failure(struct agent_slot *slot, const struct owner_record *owner,
-                                   const char *reason)
-{
-    char text[RECORD_TEXT_SIZE];
-    snprintf(text, sizeof(text), "its migration to '%s' failed: %.*s", owner->migration.target,
-             RECORD_TEXT_SIZE - NAME_LIMIT - 40, reason);
-    if (strcmp(text, slot->migration_failure) != 0)
-        log_warning("machine %s: %s", slot->uuid, text);
-    snprintf(slot->migration_failure, sizeof(slot->migration_failure), "%s", text);
-}
-
-// Adds why this host can't receive the machine to the transaction that aborts its migration.
-static void add_refusal(const struct agent_driver *driver, const struct agent_slot *slot,
-                        struct change *change)
-{
-    struct change_put *first = &change->puts[0];
-    struct migration_record *migration = &first->value.owner.migration;
-    if (first->key.kind == RECORD_OWNER && !first->remove &&
-        migration->stage == MIGRATION_ABORTED && strcmp(migration->target, driver->host) == 0)
-        memcpy(migration->reason, slot->report.reason, sizeof(migration->reason));
-}
-
-// Takes over the reason from the host that couldn't receive the machine.
-static void take_refusal(const struct agent_driver *driver, struct agent_slot *slot,
-                         const struct machine_entry *entry)
-{
-    const struct owner_record *owner = entry ? &entry->owner : NULL;
-    if (owner && owner->migration.stage == MIGRATION_ABORTED && owner->migration.reason[0] &&
-        strcmp(owner->host, driver->host) == 0)
-        note_migration_failure(slot, owner, owner->migration.reason);
 }
 
 // ---- actions ----
@@ -188,10 +60,10 @@ static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry)
 {
     struct error err = {0};
-    if (slot->preparation.pid)
+    if (slot->workers[WORKER_PREPARES].pid)
         return;
     log_info("machine %s (%s): preparing its disk", entry->machine.name, slot->uuid);
-    if (preparation_start(&slot->preparation, &driver->local, entry, &err))
+    if (preparation_start(&slot->workers[WORKER_PREPARES], &driver->local, entry, &err))
         agent_machine_failed(&slot->machine, clock_boottime_ns());
 }
 
@@ -199,13 +71,13 @@ static void agent_remove_files(struct agent_driver *driver, struct agent_slot *s
                                const struct machine_entry *entry)
 {
     struct error err = {0};
-    if (slot->removal.pid)
+    if (slot->workers[WORKER_REMOVES].pid)
         return;
     log_info("machine %s (%s): removing its files, and giving up its disks", entry->tombstone.name,
              slot->uuid);
-    if (preparation_undo(&slot->removal, &driver->local, entry, &err)) {
+    if (preparation_undo(&slot->workers[WORKER_REMOVES], &driver->local, entry, &err)) {
         log_warning("machine %s: its files stay: %s", slot->uuid, err.message);
-        slot->removal.done = true;
+        slot->workers[WORKER_REMOVES].done = true;
     }
 }
 
@@ -325,7 +197,7 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     slot->migration_failure[0] = 0;
     if (local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration,
                       certificate_of(driver, owner->migration.target), &err))
-        note_migration_failure(slot, owner, err.message);
+        agent_slot_note_failure(slot, owner, err.message);
 }
 
 static void cancel_migration(struct agent_driver *driver, struct agent_slot *slot)
@@ -351,7 +223,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
 {
     // For example, the machine was stopped meanwhile.
     if (action != AGENT_PREPARE)
-        preparation_stop(&slot->preparation);
+        preparation_stop(&slot->workers[WORKER_PREPARES]);
     switch (action) {
     case AGENT_PREPARE:
         agent_prepare(driver, slot, entry);
@@ -402,8 +274,8 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     bool removes = change->puts[0].remove || change->puts[0].key.kind == RECORD_TOMBSTONE;
     driver->busy = true;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
-    add_end(change, slot, entry && entry->owner.offline);
-    add_refusal(driver, slot, change);
+    agent_slot_add_end(change, slot, entry && entry->owner.offline);
+    agent_slot_add_refusal(driver, slot, change);
     enum change_outcome outcome = record_client_commit(&driver->records, change, &revision, &err);
     agent_machine_outcome(&slot->machine, outcome);
     if (outcome != CHANGE_COMMITTED || record_view_apply(&driver->view, change, revision))
@@ -412,8 +284,8 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
         change->puts[0].value.owner.migration.stage == MIGRATION_ABORTED) {
         atomic_fetch_add(&driver->counters.migrations_aborted, 1);
         if (!slot->migrating_id[0] && strcmp(change->puts[0].value.owner.host, driver->host) == 0)
-            note_migration_failure(slot, &change->puts[0].value.owner,
-                                   "it was cancelled, or the target was lost, before it began");
+            agent_slot_note_failure(slot, &change->puts[0].value.owner,
+                                    "it was cancelled, or the target was lost, before it began");
     }
     if (change->puts[0].key.kind == RECORD_OWNER && !removes && change->puts[0].value.owner.copied)
         driver->pools.is_stale = true; // placement counts a copy only while it is under way
@@ -442,7 +314,7 @@ static void agent_check_migration(struct agent_driver *driver, struct agent_slot
     else if (strcmp(phase, "failed") != 0 && strcmp(phase, "none") != 0)
         view->migrating = true;
     else if (reason[0] && entry)
-        note_migration_failure(slot, &entry->owner, reason);
+        agent_slot_note_failure(slot, &entry->owner, reason);
     if (view->migrating)
         memcpy(slot->report.reason, reason, sizeof(reason));
 }
@@ -450,7 +322,7 @@ static void agent_check_migration(struct agent_driver *driver, struct agent_slot
 // Completes the report of a machine that has never run.
 static void check_preparation(struct agent_driver *driver, struct agent_slot *slot)
 {
-    struct preparation *preparation = &slot->preparation;
+    struct preparation *preparation = &slot->workers[WORKER_PREPARES];
     if (slot->report.view.process != LOCAL_NONE ||
         !preparation_is_needed(preparation, &driver->local,
                                record_view_machine(&driver->view, slot->uuid)))
@@ -473,11 +345,12 @@ static void check_removal(struct agent_driver *driver, struct agent_slot *slot)
     if (!entry || !entry->tombstone.mod || !entry->tombstone.files[0] ||
         slot->report.view.process != LOCAL_NONE)
         return;
-    if (preparation_poll(&slot->removal) == -EIO) {
-        log_warning("machine %s: its files stay: %s", slot->uuid, slot->removal.text);
-        slot->removal.done = true;
+    struct preparation *removal = &slot->workers[WORKER_REMOVES];
+    if (preparation_poll(removal) == -EIO) {
+        log_warning("machine %s: its files stay: %s", slot->uuid, removal->text);
+        removal->done = true;
     }
-    slot->report.view.has_files = !slot->removal.done;
+    slot->report.view.has_files = !removal->done;
 }
 
 // Completes the report of a machine that was started where this agent can't see processes.
@@ -497,9 +370,8 @@ static void check_sight(struct agent_slot *slot, const struct machine_entry *ent
 static bool is_settled(const struct agent_driver *driver, const struct agent_slot *slot,
                        const struct machine_entry *entry, enum agent_action action)
 {
-    if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || slot->preparation.pid ||
-        slot->removal.pid || slot->leftovers.pid || slot->migrating_id[0] ||
-        slot->listener.running || slot->departure.running)
+    if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || agent_slot_is_working(slot) ||
+        slot->migrating_id[0] || slot->listener.running || slot->departure.running)
         return false;
     if (slot->report.view.process != LOCAL_NONE)
         return slot->report.settled;
@@ -522,9 +394,9 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
         slot->has_own_disks = own_disks_exist(driver->local.facts, entry->machine.description);
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
-    leftovers_poll(&slot->leftovers, driver, entry, slot->report.view.process);
+    leftovers_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
-    slot->report.view.is_tidying = slot->leftovers.pid;
+    slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].pid;
     if (departure_follow(&slot->departure, driver, entry)) {
         memcpy(slot->migrating_id, entry->owner.migration.id, sizeof(slot->migrating_id));
         start_listener(driver, slot);
@@ -532,7 +404,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     agent_check_migration(driver, slot, entry);
     check_preparation(driver, slot);
     check_removal(driver, slot);
-    take_refusal(driver, slot, entry);
+    agent_slot_take_refusal(driver, slot, entry);
     if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran &&
         slot->migration_failure[0])
         snprintf(slot->report.reason, sizeof(slot->report.reason), "%s", slot->migration_failure);
@@ -557,7 +429,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     if (entry && entry->owner.mod && !entry->tombstone.mod && entry->owner.stage != OWNER_NONE &&
         strcmp(entry->owner.host, driver->host) == 0 &&
         entry->owner.incarnation == self.incarnation && !self.over)
-        agent_report_state(driver, entry, slot);
+        agent_slot_report_state(driver, entry, slot);
     driver->busy = driver->busy || !is_settled(driver, slot, entry, action);
 }
 
@@ -588,12 +460,9 @@ static void forget_unseen(struct agent_driver *driver)
 {
     for (struct agent_slot **at = &driver->slots; *at;) {
         struct agent_slot *slot = *at;
-        if (!slot->seen) {
-            preparation_stop(&slot->preparation);
-            preparation_stop(&slot->removal);
-            preparation_stop(&slot->leftovers);
-        }
-        if (slot->seen || slot->preparation.pid || slot->removal.pid || slot->leftovers.pid) {
+        for (int i = 0; i < SLOT_WORKERS && !slot->seen; i++)
+            preparation_stop(&slot->workers[i]);
+        if (slot->seen || agent_slot_is_working(slot)) {
             slot->seen = false;
             at = &slot->next;
             continue;

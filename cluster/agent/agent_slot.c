@@ -1,0 +1,116 @@
+#include "cluster/agent/agent_slot.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/log.h"
+#include "cluster/agent/end_reason.h"
+
+bool agent_slot_is_working(const struct agent_slot *slot)
+{
+    for (int i = 0; i < SLOT_WORKERS; i++)
+        if (slot->workers[i].pid)
+            return true;
+    return false;
+}
+
+static const char *state_text(const struct agent_slot *slot, const struct owner_record *owner)
+{
+    if (owner->offline)
+        return "stopped";
+    switch (slot->report.view.process) {
+    case LOCAL_LIVE:
+        return slot->report.view.ran ? slot->report.state : "starting";
+    case LOCAL_LOST:
+        return "lease-lost";
+    case LOCAL_STARTING:
+        return "starting";
+    default:
+        if (slot->out_of_sight && owner->unbounded)
+            return "lost";
+        return slot->machine.failures && !slot->workers[WORKER_PREPARES].pid &&
+                       (owner->stage == OWNER_STARTED || slot->report.view.unprepared)
+                   ? "failed"
+                   : "starting";
+    }
+}
+
+static void fill_state(struct state_record *state, const struct agent_slot *slot, const char *text,
+                       const char *host)
+{
+    *state = (struct state_record){.since_ms = clock_realtime_ns() / NSEC_PER_MSEC,
+                                   .restarts = slot->machine.failures};
+    snprintf(state->state, sizeof(state->state), "%s", text);
+    snprintf(state->host, sizeof(state->host), "%s", host);
+    snprintf(state->reason, sizeof(state->reason), "%s", slot->report.reason);
+}
+
+void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
+                             const struct agent_slot *slot)
+{
+    const struct state_record *old = &entry->state;
+    const char *text = state_text(slot, &entry->owner);
+    if (entry->state.mod && strcmp(old->state, text) == 0 && strcmp(old->host, driver->host) == 0 &&
+        strcmp(old->reason, slot->report.reason) == 0)
+        return;
+    struct change change;
+    struct error err;
+    uint64_t revision;
+    driver->busy = true; // until that has succeeded
+    change_clear(&change);
+    change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    fill_state(&change_put(&change, RECORD_STATE, entry->uuid)->state, slot, text, driver->host);
+    if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
+        record_view_apply(&driver->view, &change, revision);
+}
+
+void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bool offline)
+{
+    const struct change_put *first = &change->puts[0];
+    if (change->put_count == CHANGE_PUTS || first->key.kind != RECORD_OWNER || first->remove ||
+        first->value.owner.stage != OWNER_NONE)
+        return;
+    bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end;
+    const char *text = failed && !offline ? "failed" : "stopped";
+    struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
+    fill_state(state, slot, text, "");
+    if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
+        state->reason[0] = 0;
+    else if (offline && !failed)
+        memcpy(state->reason, slot->migration_failure, sizeof(state->reason));
+    else if (!failed)
+        end_reason_describe(state->reason, slot->report.view.end, slot->asked_to_end);
+    if (slot->report.view.unprepared)
+        state->reason[0] = 0; // the progress of a download that has been stopped
+}
+
+void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
+                             const char *reason)
+{
+    char text[RECORD_TEXT_SIZE];
+    snprintf(text, sizeof(text), "its migration to '%s' failed: %.*s", owner->migration.target,
+             RECORD_TEXT_SIZE - NAME_LIMIT - 40, reason);
+    if (strcmp(text, slot->migration_failure) != 0)
+        log_warning("machine %s: %s", slot->uuid, text);
+    snprintf(slot->migration_failure, sizeof(slot->migration_failure), "%s", text);
+}
+
+void agent_slot_add_refusal(const struct agent_driver *driver, const struct agent_slot *slot,
+                            struct change *change)
+{
+    struct change_put *first = &change->puts[0];
+    struct migration_record *migration = &first->value.owner.migration;
+    if (first->key.kind == RECORD_OWNER && !first->remove &&
+        migration->stage == MIGRATION_ABORTED && strcmp(migration->target, driver->host) == 0)
+        memcpy(migration->reason, slot->report.reason, sizeof(migration->reason));
+}
+
+void agent_slot_take_refusal(const struct agent_driver *driver, struct agent_slot *slot,
+                             const struct machine_entry *entry)
+{
+    const struct owner_record *owner = entry ? &entry->owner : NULL;
+    if (owner && owner->migration.stage == MIGRATION_ABORTED && owner->migration.reason[0] &&
+        strcmp(owner->host, driver->host) == 0)
+        agent_slot_note_failure(slot, owner, owner->migration.reason);
+}

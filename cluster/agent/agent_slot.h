@@ -1,0 +1,51 @@
+// What the agent's thread keeps about one machine, and what it reports about it for people.
+#pragma once
+
+#include "cluster/agent/agent_driver.h"
+#include "cluster/agent/arbiter_listener.h"
+#include "cluster/agent/departure.h"
+#include "cluster/agent/preparation.h"
+
+// The processes that work on a machine's files.
+enum {
+    WORKER_PREPARES, // makes its disks
+    WORKER_REMOVES,  // removes those of a deleted machine
+    WORKER_TIDIES,   // removes copies that are left here (leftovers.h)
+    SLOT_WORKERS
+};
+
+struct agent_slot {
+    struct agent_slot *next;
+    char uuid[UUID_TEXT_SIZE];
+    struct agent_machine machine;
+    struct local_report report;
+    struct preparation workers[SLOT_WORKERS];
+    uint64_t records; // sum of the revisions of its records in the last step
+    bool seen;        // in this poll: a record names this host, or a process is alive here
+    bool known;       // it had a record
+    char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
+    char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
+    struct arbiter_listener listener;
+    struct departure_slot departure;
+    uint64_t asked_to_end; // when the power button was first pressed, or 0
+    uint64_t pressed;      // when it was last pressed
+    bool orphan_logged, has_own_disks;
+    bool out_of_sight; // agent_machine_is_out_of_sight()
+};
+
+// Whether one of its workers runs.
+bool agent_slot_is_working(const struct agent_slot *slot);
+// Writes the machine's state to the store, if it has changed.
+void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
+                             const struct agent_slot *slot);
+// Adds the machine's last state to the transaction that gives it up.
+void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bool offline);
+// Keeps the reason for people: the machine's state has it until it migrates or starts again.
+void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
+                             const char *reason);
+// Adds why this host can't receive the machine to the transaction that aborts its migration.
+void agent_slot_add_refusal(const struct agent_driver *driver, const struct agent_slot *slot,
+                            struct change *change);
+// Takes over the reason from the host that couldn't receive the machine.
+void agent_slot_take_refusal(const struct agent_driver *driver, struct agent_slot *slot,
+                             const struct machine_entry *entry);

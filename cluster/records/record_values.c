@@ -1,0 +1,698 @@
+// The values of records, as JSON. The names of fields and of their values are those of the stored
+// format. They stay as they are, so that different versions can share a store.
+#include "cluster/records/records.h"
+
+#include <jansson.h>
+#include <stdlib.h>
+#include <string.h>
+
+static const char *const owner_stages[] = {"none", "assigned", "started", NULL};
+static const char *const migration_stages[] = {"none", "reserved", "incoming", "switching",
+                                               "done", "aborted",  NULL};
+static const char *const desired_states[] = {"stopped", "running", NULL};
+static const char *const policies[] = {"always", "on-failure", "never", NULL};
+static const char *const operation_states[] = {"running", "done", "failed", "cancelled", NULL};
+static const char *const image_copy_states[] = {"preparing", "receiving", "complete", NULL};
+static const char *const failsafe_modes[] = {"never", "on", "off", NULL};
+
+const char *owner_stage_name(enum owner_stage stage)
+{
+    return owner_stages[stage];
+}
+
+const char *migration_stage_name(enum migration_stage stage)
+{
+    return migration_stages[stage];
+}
+
+const char *desired_state_name(enum desired_state state)
+{
+    return desired_states[state];
+}
+
+const char *cluster_restart_name(enum cluster_restart policy)
+{
+    return policies[policy];
+}
+
+const char *operation_state_name(enum operation_state state)
+{
+    return operation_states[state];
+}
+
+static int find_name(const char *const *names, const char *text)
+{
+    for (int i = 0; names[i]; i++)
+        if (strcmp(names[i], text) == 0)
+            return i;
+    return -EINVAL;
+}
+
+int cluster_restart_parse(const char *text, enum cluster_restart *policy)
+{
+    int found = find_name(policies, text);
+    if (found >= 0)
+        *policy = (enum cluster_restart)found;
+    return found < 0 ? found : 0;
+}
+
+// ---- fields of values ----
+
+enum field_kind { FIELD_TEXT, FIELD_NUMBER, FIELD_SMALL, FIELD_BOOL, FIELD_NAME };
+
+struct field {
+    const char *name;
+    enum field_kind kind;
+    size_t offset, size;
+    bool optional;
+    const char *const *names; // FIELD_NAME: an enum
+};
+
+// A type and a field name can't be in parentheses.
+// NOLINTBEGIN(bugprone-macro-parentheses)
+#define FIELD(what, type, member, how, may)                                                        \
+    {                                                                                              \
+        .name = (what), .kind = (how), .offset = offsetof(struct type, member),                    \
+        .size = sizeof(((struct type *)0)->member), .optional = (may)                              \
+    }
+#define CHOICE(what, type, member, list)                                                           \
+    {                                                                                              \
+        .name = (what), .kind = FIELD_NAME, .offset = offsetof(struct type, member),               \
+        .size = sizeof(((struct type *)0)->member), .names = (list)                                \
+    }
+// NOLINTEND(bugprone-macro-parentheses)
+
+static const struct field settings_fields[] = {
+    FIELD("cluster", settings_record, cluster, FIELD_TEXT, false),
+    FIELD("generation", settings_record, generation, FIELD_SMALL, false),
+    FIELD("lease_ns", settings_record, lease_ns, FIELD_NUMBER, false),
+    FIELD("deadline_ns", settings_record, deadline_ns, FIELD_NUMBER, false),
+    FIELD("renew_ns", settings_record, renew_ns, FIELD_NUMBER, false),
+    FIELD("stop_ns", settings_record, stop_ns, FIELD_NUMBER, false),
+    FIELD("drift_ppm", settings_record, drift_ppm, FIELD_SMALL, false),
+    FIELD("held", settings_record, held, FIELD_BOOL, true),
+    {"failsafe", FIELD_NAME, offsetof(struct settings_record, failsafe), sizeof(enum failsafe_mode),
+     .optional = true, .names = failsafe_modes},
+    {0},
+};
+
+static const struct field manager_fields[] = {
+    FIELD("host", manager_record, host, FIELD_TEXT, false),
+    FIELD("instance", manager_record, instance, FIELD_TEXT, false),
+    FIELD("count", manager_record, count, FIELD_NUMBER, true),
+    FIELD("time_ms", manager_record, time_ms, FIELD_NUMBER, true),
+    {0},
+};
+
+static const struct field host_fields[] = {
+    FIELD("address", host_record, address, FIELD_TEXT, true),
+    FIELD("version", host_record, version, FIELD_TEXT, true),
+    FIELD("cpus", host_record, cpus, FIELD_SMALL, false),
+    FIELD("memory", host_record, memory, FIELD_NUMBER, false),
+    FIELD("draining", host_record, draining, FIELD_BOOL, true),
+    FIELD("drain_incarnation", host_record, drain_incarnation, FIELD_NUMBER, true),
+    FIELD("stop_incarnation", host_record, stop_incarnation, FIELD_NUMBER, true),
+    FIELD("client", host_record, client, FIELD_BOOL, true),
+    FIELD("certificate", host_record, certificate, FIELD_TEXT, true),
+    FIELD("format", host_record, format, FIELD_SMALL, true),
+    FIELD("problems", host_record, problems, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field host_status_fields[] = {
+    FIELD("incarnation", host_status_record, incarnation, FIELD_NUMBER, false),
+    FIELD("identity", host_status_record, identity, FIELD_TEXT, false),
+    FIELD("boot_id", host_status_record, boot_id, FIELD_TEXT, false),
+    FIELD("fenced", host_status_record, fenced, FIELD_BOOL, false),
+    FIELD("declared_dead", host_status_record, declared_dead, FIELD_BOOL, true),
+    FIELD("unreported", host_status_record, unreported, FIELD_BOOL, true),
+    FIELD("since", host_status_record, since, FIELD_NUMBER, true),
+    FIELD("stopped_ms", host_status_record, stopped_ms, FIELD_NUMBER, true),
+    FIELD("first", host_status_record, first, FIELD_NUMBER, true),
+    {0},
+};
+
+static const struct field renewal_fields[] = {
+    FIELD("incarnation", renewal_record, incarnation, FIELD_NUMBER, false),
+    FIELD("count", renewal_record, count, FIELD_NUMBER, false),
+    FIELD("time_ms", renewal_record, time_ms, FIELD_NUMBER, true),
+    FIELD("common_ms", renewal_record, common_ms, FIELD_NUMBER, true),
+    FIELD("seen", renewal_record, seen, FIELD_NUMBER, true),
+    FIELD("start", renewal_record, start, FIELD_NUMBER, true),
+    {0},
+};
+
+static const struct field machine_fields[] = {
+    FIELD("name", machine_record, name, FIELD_TEXT, false),
+    FIELD("tenant", machine_record, tenant, FIELD_TEXT, true),
+    CHOICE("wish", machine_record, desired, desired_states),
+    CHOICE("restart", machine_record, restart, policies),
+    FIELD("no_ha", machine_record, no_ha, FIELD_BOOL, true),
+    FIELD("cpus", machine_record, cpus, FIELD_SMALL, false),
+    FIELD("memory", machine_record, memory, FIELD_NUMBER, false),
+    FIELD("wish_number", machine_record, desired_version, FIELD_NUMBER, false),
+    FIELD("host", machine_record, host, FIELD_TEXT, true),
+    FIELD("move_to", machine_record, migrate_to, FIELD_TEXT, true),
+    FIELD("move_asked", machine_record, migrate_revision, FIELD_NUMBER, true),
+    FIELD("cancel", machine_record, cancel_migration, FIELD_TEXT, true),
+    FIELD("restore", machine_record, restore, FIELD_TEXT, true),
+    FIELD("restore_force", machine_record, restore_force, FIELD_BOOL, true),
+    FIELD("next_cpus", machine_record, next_cpus, FIELD_SMALL, true),
+    FIELD("next_memory", machine_record, next_memory, FIELD_NUMBER, true),
+    FIELD("ticket", machine_record, ticket, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field migration_fields[] = {
+    CHOICE("stage", migration_record, stage, migration_stages),
+    FIELD("id", migration_record, id, FIELD_TEXT, false),
+    FIELD("target", migration_record, target, FIELD_TEXT, false),
+    FIELD("target_incarnation", migration_record, target_incarnation, FIELD_NUMBER, false),
+    FIELD("source", migration_record, source, FIELD_TEXT, true),
+    FIELD("source_incarnation", migration_record, source_incarnation, FIELD_NUMBER, true),
+    FIELD("address", migration_record, address, FIELD_TEXT, true),
+    FIELD("token", migration_record, token, FIELD_TEXT, true),
+    FIELD("tries", migration_record, tries, FIELD_SMALL, true),
+    FIELD("reason", migration_record, reason, FIELD_TEXT, true),
+    FIELD("place", migration_record, place, FIELD_TEXT, true),
+    FIELD("copies", migration_record, copies, FIELD_BOOL, true),
+    FIELD("awaits_source", migration_record, awaits_source, FIELD_BOOL, true),
+    FIELD("ticket", migration_record, ticket, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field owner_fields[] = {
+    CHOICE("stage", owner_record, stage, owner_stages),
+    FIELD("host", owner_record, host, FIELD_TEXT, false),
+    FIELD("incarnation", owner_record, incarnation, FIELD_NUMBER, false),
+    FIELD("epoch", owner_record, epoch, FIELD_NUMBER, false),
+    FIELD("kept_epoch", owner_record, kept_epoch, FIELD_NUMBER, true),
+    FIELD("unbounded", owner_record, unbounded, FIELD_BOOL, true),
+    FIELD("ran", owner_record, ran, FIELD_BOOL, true),
+    FIELD("new_disks", owner_record, new_disks, FIELD_SMALL, true),
+    FIELD("home", owner_record, home, FIELD_TEXT, true),
+    FIELD("offline", owner_record, offline, FIELD_BOOL, true),
+    FIELD("holder", owner_record, holder.host, FIELD_TEXT, true),
+    FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
+    FIELD("copied", owner_record, copied, FIELD_BOOL, true),
+    FIELD("restored", owner_record, restored, FIELD_BOOL, true),
+    FIELD("place", owner_record, place, FIELD_TEXT, true),
+    FIELD("unseen", owner_record, unseen, FIELD_BOOL, true),
+    {0},
+};
+
+static const struct field usage_fields[] = {
+    FIELD("since_ms", usage, since_ms, FIELD_NUMBER, false),
+    FIELD("stopped_ms", usage, stopped_ms, FIELD_NUMBER, false),
+    FIELD("epoch", usage, epoch, FIELD_NUMBER, false),
+    FIELD("cpus", usage, cpus, FIELD_SMALL, false),
+    FIELD("memory_mib", usage, memory_mib, FIELD_NUMBER, false),
+    FIELD("disk_mib", usage, disk_mib, FIELD_NUMBER, false),
+    FIELD("disks", usage, disks, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field usage_record_fields[] = {
+    FIELD("name", usage_record, name, FIELD_TEXT, false),
+    FIELD("tenant", usage_record, tenant, FIELD_TEXT, true),
+    FIELD("host", usage_record, host, FIELD_TEXT, false),
+    FIELD("end_ms", usage_record, end_ms, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field usage_month_fields[] = {
+    FIELD("name", usage_month_record, name, FIELD_TEXT, false),
+    FIELD("tenant", usage_month_record, tenant, FIELD_TEXT, true),
+    FIELD("machine", usage_month_record, machine, FIELD_NUMBER, false),
+    FIELD("cpus", usage_month_record, cpus, FIELD_NUMBER, false),
+    FIELD("memory", usage_month_record, memory, FIELD_NUMBER, false),
+    FIELD("disk", usage_month_record, disk, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field state_fields[] = {
+    FIELD("state", state_record, state, FIELD_TEXT, false),
+    FIELD("host", state_record, host, FIELD_TEXT, true),
+    FIELD("reason", state_record, reason, FIELD_TEXT, true),
+    FIELD("since_ms", state_record, since_ms, FIELD_NUMBER, true),
+    FIELD("restarts", state_record, restarts, FIELD_SMALL, true),
+    {0},
+};
+
+static const struct field uuid_fields[] = {
+    FIELD("uuid", uuid_record, uuid, FIELD_TEXT, false),
+    {0},
+};
+
+static const struct field operation_fields[] = {
+    FIELD("uuid", operation_record, uuid, FIELD_TEXT, false),
+    FIELD("method", operation_record, method, FIELD_TEXT, true),
+    FIELD("name", operation_record, name, FIELD_TEXT, true),
+    FIELD("host", operation_record, host, FIELD_TEXT, true),
+    FIELD("before", operation_record, before, FIELD_TEXT, true),
+    FIELD("desired_version", operation_record, desired_version, FIELD_NUMBER, true),
+    FIELD("machines", operation_record, machines, FIELD_SMALL, true),
+    {"state", FIELD_NAME, offsetof(struct operation_record, state), sizeof(enum operation_state),
+     .optional = true, .names = operation_states},
+    FIELD("begun_ms", operation_record, begun_ms, FIELD_NUMBER, true),
+    FIELD("ended_ms", operation_record, ended_ms, FIELD_NUMBER, true),
+    FIELD("reason", operation_record, reason, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field tombstone_fields[] = {
+    FIELD("epoch", tombstone_record, epoch, FIELD_NUMBER, false),
+    FIELD("name", tombstone_record, name, FIELD_TEXT, false),
+    FIELD("tenant", tombstone_record, tenant, FIELD_TEXT, true),
+    FIELD("reason", tombstone_record, reason, FIELD_TEXT, true),
+    FIELD("files", tombstone_record, files, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field refused_fields[] = {
+    FIELD("host", refused_record, host, FIELD_TEXT, false),
+    {0},
+};
+
+static const struct field host_copy_fields[] = {
+    FIELD("address", host_copy_record, address, FIELD_TEXT, true),
+    FIELD("time_ms", host_copy_record, time_ms, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field image_fields[] = {
+    FIELD("name", cluster_image_record, name, FIELD_TEXT, false),
+    FIELD("checksum", cluster_image_record, checksum, FIELD_TEXT, false),
+    FIELD("distribution", cluster_image_record, distribution, FIELD_TEXT, false),
+    FIELD("user", cluster_image_record, user, FIELD_TEXT, false),
+    FIELD("firmware", cluster_image_record, firmware, FIELD_TEXT, false),
+    FIELD("size", cluster_image_record, size, FIELD_NUMBER, false),
+    FIELD("list", cluster_image_record, list, FIELD_TEXT, false),
+    FIELD("pieces", cluster_image_record, pieces, FIELD_SMALL, false),
+    {0},
+};
+
+static const struct field image_copy_fields[] = {
+    CHOICE("state", image_copy_record, state, image_copy_states),
+    FIELD("address", image_copy_record, address, FIELD_TEXT, false),
+    FIELD("name", image_copy_record, name, FIELD_TEXT, true),
+    FIELD("dropped", image_copy_record, dropped, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field image_order_fields[] = {
+    FIELD("reason", image_order_record, reason, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field tenant_fields[] = {
+    FIELD("changes", tenant_record, changes, FIELD_NUMBER, true),
+    {0},
+};
+
+static const struct field token_fields[] = {
+    FIELD("name", token_record, name, FIELD_TEXT, false),
+    FIELD("role", token_record, role, FIELD_TEXT, false),
+    FIELD("tenant", token_record, tenant, FIELD_TEXT, false),
+    FIELD("digest", token_record, digest, FIELD_TEXT, false),
+    FIELD("made", token_record, made, FIELD_NUMBER, false),
+    FIELD("ends", token_record, ends, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field audit_fields[] = {
+    FIELD("who", audit_record, who, FIELD_TEXT, false),
+    FIELD("origin", audit_record, origin, FIELD_TEXT, false),
+    FIELD("tenant", audit_record, tenant, FIELD_TEXT, false),
+    FIELD("host", audit_record, host, FIELD_TEXT, false),
+    FIELD("method", audit_record, method, FIELD_TEXT, false),
+    FIELD("target", audit_record, target, FIELD_TEXT, false),
+    FIELD("result", audit_record, result, FIELD_TEXT, false),
+    FIELD("reason", audit_record, reason, FIELD_TEXT, true),
+    FIELD("begun_ms", audit_record, begun_ms, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field cleanup_host_fields[] = {
+    FIELD("host", cleanup_host, host, FIELD_TEXT, false),
+    FIELD("incarnation", cleanup_host, incarnation, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field *const kind_fields[RECORD_KINDS] = {
+    [RECORD_SETTINGS] = settings_fields,
+    [RECORD_MANAGER] = manager_fields,
+    [RECORD_HOST] = host_fields,
+    [RECORD_HOST_STATUS] = host_status_fields,
+    [RECORD_RENEWAL] = renewal_fields,
+    [RECORD_MACHINE] = machine_fields,
+    [RECORD_OWNER] = owner_fields,
+    [RECORD_STATE] = state_fields,
+    [RECORD_NAME] = uuid_fields,
+    [RECORD_TOMBSTONE] = tombstone_fields,
+    [RECORD_OPERATION] = operation_fields,
+    [RECORD_REFUSED] = refused_fields,
+    [RECORD_USAGE] = usage_record_fields,
+    [RECORD_USAGE_MONTH] = usage_month_fields,
+    [RECORD_TENANT] = tenant_fields,
+    [RECORD_TOKEN] = token_fields,
+    [RECORD_AUDIT] = audit_fields,
+    [RECORD_REFUSAL] = audit_fields,
+    [RECORD_HOST_COPY] = host_copy_fields,
+    [RECORD_IMAGE] = image_fields,
+    [RECORD_IMAGE_COPY] = image_copy_fields,
+    [RECORD_IMAGE_ORDER] = image_order_fields,
+};
+
+// Reads an enum field. All these enums have the size of an int.
+static int get_enum(const void *at)
+{
+    int value;
+    memcpy(&value, at, sizeof(value));
+    return value;
+}
+
+// JSON has only valid UTF-8. A message can be cut within a character, or name a file in another
+// encoding.
+static json_t *encode_text(const char *text)
+{
+    json_t *json = json_string(text);
+    char *ascii = json ? NULL : strdup(text);
+    for (char *at = ascii; at && *at; at++)
+        if (*at & 0x80)
+            *at = '?';
+    if (ascii)
+        json = json_string(ascii);
+    free(ascii);
+    return json;
+}
+
+static json_t *encode_field(const struct field *field, const void *at)
+{
+    switch (field->kind) {
+    case FIELD_TEXT:
+        return encode_text(at);
+    case FIELD_NUMBER:
+        return json_integer((json_int_t) * (const uint64_t *)at);
+    case FIELD_SMALL:
+        return json_integer(*(const uint32_t *)at);
+    case FIELD_BOOL:
+        return json_boolean(*(const bool *)at);
+    case FIELD_NAME:
+        return json_string(field->names[get_enum(at)]);
+    }
+    return NULL;
+}
+
+static json_t *encode_fields(const struct field *fields, const void *base)
+{
+    json_t *object = json_object();
+    for (const struct field *field = fields; field->name; field++) {
+        json_t *value = encode_field(field, (const char *)base + field->offset);
+        if (!object || json_object_set_new(object, field->name, value) != 0) {
+            json_decref(object);
+            return NULL;
+        }
+    }
+    return object;
+}
+
+static int invalid_field(const struct field *field, struct error *err)
+{
+    return error_set(err, EBADMSG, "the field '%s' is missing or invalid", field->name);
+}
+
+static int decode_text(const struct field *field, const char *text, char *at, struct error *err)
+{
+    if (!text || strlen(text) >= field->size)
+        return invalid_field(field, err);
+    memcpy(at, text, strlen(text) + 1);
+    return 0;
+}
+
+static int decode_field(const struct field *field, const json_t *value, void *at, struct error *err)
+{
+    json_int_t number = json_integer_value(value);
+    int found;
+    switch (field->kind) {
+    case FIELD_TEXT:
+        return decode_text(field, json_string_value(value), at, err);
+    case FIELD_NUMBER:
+        if (!json_is_integer(value) || number < 0)
+            return invalid_field(field, err);
+        *(uint64_t *)at = (uint64_t)number;
+        return 0;
+    case FIELD_SMALL:
+        if (!json_is_integer(value) || number < 0 || number > UINT32_MAX)
+            return invalid_field(field, err);
+        *(uint32_t *)at = (uint32_t)number;
+        return 0;
+    case FIELD_BOOL:
+        if (!json_is_boolean(value))
+            return invalid_field(field, err);
+        *(bool *)at = json_is_true(value);
+        return 0;
+    case FIELD_NAME:
+        found = json_is_string(value) ? find_name(field->names, json_string_value(value)) : -1;
+        if (found < 0)
+            return invalid_field(field, err);
+        memcpy(at, &found, sizeof(found));
+        return 0;
+    }
+    return invalid_field(field, err);
+}
+
+static int decode_fields(const struct field *fields, const json_t *object, void *base,
+                         struct error *err)
+{
+    for (const struct field *field = fields; field->name; field++) {
+        const json_t *value = json_object_get(object, field->name);
+        if (!value && field->optional)
+            continue;
+        int r = decode_field(field, value, (char *)base + field->offset, err);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+// ---- values ----
+
+// Fields that are JSON objects. A value owns their text.
+static const struct owned {
+    enum record_kind kind;
+    const char *field;
+    size_t offset; // of the char * in the value
+} owned_texts[] = {
+    {RECORD_HOST, "facts", offsetof(union record_value, host.facts)},
+    {RECORD_MACHINE, "description", offsetof(union record_value, machine.description)},
+    {RECORD_MACHINE, "placement", offsetof(union record_value, machine.placement)},
+    {RECORD_MACHINE, "next", offsetof(union record_value, machine.next)},
+    {RECORD_MACHINE, "origins", offsetof(union record_value, machine.origins)},
+    {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
+    {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
+    {RECORD_IMAGE_ORDER, "version", offsetof(union record_value, image_order.version)},
+};
+enum { OWNED_TEXTS = sizeof(owned_texts) / sizeof(owned_texts[0]) };
+
+static char **owned_text(const struct owned *owned, const void *value)
+{
+    return (char **)((char *)value + owned->offset);
+}
+
+static struct cleanup_hosts *pending_cleanup_of(enum record_kind kind, union record_value *value)
+{
+    return kind == RECORD_OWNER       ? &value->owner.pending_cleanup
+           : kind == RECORD_TOMBSTONE ? &value->tombstone.pending_cleanup
+                                      : NULL;
+}
+
+static struct usage *usage_of(enum record_kind kind, union record_value *value)
+{
+    return kind == RECORD_OWNER   ? &value->owner.usage
+           : kind == RECORD_USAGE ? &value->usage.usage
+                                  : NULL;
+}
+
+static int encode_pending_cleanup(const struct cleanup_hosts *pending_cleanup, json_t *object)
+{
+    json_t *list = json_array();
+    int r = list ? 0 : -ENOMEM;
+    for (unsigned i = 0; i < pending_cleanup->count && !r; i++)
+        r = json_array_append_new(list,
+                                  encode_fields(cleanup_host_fields, &pending_cleanup->hosts[i]));
+    if (!r)
+        return json_object_set_new(object, "left", list);
+    json_decref(list);
+    return r;
+}
+
+static int decode_pending_cleanup(const json_t *list, struct cleanup_hosts *pending_cleanup,
+                                  struct error *err)
+{
+    const json_t *one;
+    size_t i;
+    if (!json_is_array(list) || json_array_size(list) > CLEANUP_HOSTS_LIMIT)
+        return error_set(err, EBADMSG, "the field 'left' is invalid");
+    json_array_foreach(list, i, one)
+    {
+        int r = decode_fields(cleanup_host_fields, one,
+                              &pending_cleanup->hosts[pending_cleanup->count], err);
+        if (r)
+            return r;
+        pending_cleanup->count++;
+    }
+    return 0;
+}
+
+// Adds what the tables of fields can't describe: the migration, the list of hosts, and owned texts.
+static int encode_rest(enum record_kind kind, const union record_value *value, json_t *object)
+{
+    int r = 0;
+    if (kind == RECORD_OWNER && value->owner.migration.stage != MIGRATION_NONE)
+        r = json_object_set_new(object, "migration",
+                                encode_fields(migration_fields, &value->owner.migration));
+    const struct cleanup_hosts *pending_cleanup =
+        pending_cleanup_of(kind, (union record_value *)(uintptr_t)value);
+    if (!r && pending_cleanup && pending_cleanup->count)
+        r = encode_pending_cleanup(pending_cleanup, object);
+    const struct usage *usage = usage_of(kind, (union record_value *)(uintptr_t)value);
+    if (!r && usage && usage->since_ms)
+        r = json_object_set_new(object, "usage", encode_fields(usage_fields, usage));
+    for (int i = 0; i < OWNED_TEXTS && !r; i++) {
+        const char *text = owned_texts[i].kind == kind ? *owned_text(&owned_texts[i], value) : NULL;
+        if (text)
+            r = json_object_set_new(object, owned_texts[i].field, json_loads(text, 0, NULL));
+    }
+    return r;
+}
+
+static int decode_rest(enum record_kind kind, const json_t *object, union record_value *value,
+                       struct error *err)
+{
+    const json_t *part = json_object_get(object, "left");
+    struct cleanup_hosts *pending_cleanup = pending_cleanup_of(kind, value);
+    int r = pending_cleanup && part ? decode_pending_cleanup(part, pending_cleanup, err) : 0;
+    part = json_object_get(object, "migration");
+    if (!r && kind == RECORD_OWNER && part)
+        r = decode_fields(migration_fields, part, &value->owner.migration, err);
+    part = json_object_get(object, "usage");
+    struct usage *usage = usage_of(kind, value);
+    if (!r && usage && part)
+        r = decode_fields(usage_fields, part, usage, err);
+    if (r)
+        return r;
+    for (int i = 0; i < OWNED_TEXTS; i++) {
+        part = owned_texts[i].kind == kind ? json_object_get(object, owned_texts[i].field) : NULL;
+        if (!part)
+            continue;
+        char **text = owned_text(&owned_texts[i], value);
+        *text = json_dumps(part, JSON_COMPACT | JSON_SORT_KEYS);
+        if (!*text) {
+            record_free(kind, value);
+            return error_set(err, EBADMSG, "'%s' can't be read", owned_texts[i].field);
+        }
+    }
+    return 0;
+}
+
+int record_copy_texts(enum record_kind kind, void *value)
+{
+    bool complete = true;
+    for (int i = 0; i < OWNED_TEXTS; i++) {
+        char **text = owned_texts[i].kind == kind ? owned_text(&owned_texts[i], value) : NULL;
+        if (!text || !*text)
+            continue;
+        *text = strdup(*text);
+        complete = complete && *text;
+    }
+    if (complete)
+        return 0;
+    record_free(kind, value);
+    return -ENOMEM;
+}
+
+int record_copy(enum record_kind kind, const union record_value *from, union record_value *to)
+{
+    *to = *from;
+    return record_copy_texts(kind, to);
+}
+
+static int newest_format(enum record_kind kind)
+{
+    return kind == RECORD_SETTINGS                              ? FORMAT_FAILSAFE
+           : kind == RECORD_MACHINE || kind == RECORD_TOMBSTONE ? FORMAT_TENANT
+           : kind == RECORD_OWNER                               ? FORMAT_UNBOUNDED
+                                                                : FORMAT_VERSION;
+}
+
+static int format_of(enum record_kind kind, const union record_value *value)
+{
+    if ((kind == RECORD_MACHINE && value->machine.tenant[0]) ||
+        (kind == RECORD_TOMBSTONE && value->tombstone.tenant[0]))
+        return FORMAT_TENANT;
+    if (kind == RECORD_SETTINGS && value->settings.failsafe != FAILSAFE_NEVER)
+        return FORMAT_FAILSAFE;
+    bool unbounded = (kind == RECORD_OWNER && value->owner.unbounded) ||
+                     (kind == RECORD_MACHINE && value->machine.no_ha);
+    return unbounded ? FORMAT_UNBOUNDED : FORMAT_VERSION;
+}
+
+char *record_encode(enum record_kind kind, const union record_value *value, uint64_t written_ms)
+{
+    json_t *object = encode_fields(kind_fields[kind], value);
+    if (!object)
+        return NULL;
+    char *text = NULL;
+    if (written_ms)
+        json_object_set_new(object, "written_ms", json_integer((json_int_t)written_ms));
+    if (json_object_set_new(object, "v", json_integer(format_of(kind, value))) == 0 &&
+        encode_rest(kind, value, object) == 0)
+        text = json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS);
+    json_decref(object);
+    return text;
+}
+
+uint64_t record_written_ms(struct store_bytes bytes)
+{
+    json_t *object =
+        bytes.length ? json_loadb((const char *)bytes.data, bytes.length, 0, NULL) : NULL;
+    json_int_t time = json_integer_value(json_object_get(object, "written_ms"));
+    json_decref(object);
+    return time > 0 ? (uint64_t)time : 0;
+}
+
+int record_decode(enum record_kind kind, struct store_bytes bytes, union record_value *value,
+                  struct error *err)
+{
+    json_error_t why;
+    memset(value, 0, sizeof(*value));
+    json_t *object = json_loadb(bytes.length ? (const char *)bytes.data : "", bytes.length,
+                                JSON_REJECT_DUPLICATES, &why);
+    if (!json_is_object(object)) {
+        json_decref(object);
+        return error_set(err, EBADMSG, "not a JSON object");
+    }
+    int r = 0;
+    const json_t *version = json_object_get(object, "v");
+    if (!json_is_integer(version) || json_integer_value(version) < FORMAT_VERSION ||
+        json_integer_value(version) > newest_format(kind))
+        r = error_set(err, EPROTONOSUPPORT,
+                      "this version of ferry doesn't know its format: upgrade this host");
+    if (!r)
+        r = decode_fields(kind_fields[kind], object, value, err);
+    if (!r)
+        r = decode_rest(kind, object, value, err);
+    json_decref(object);
+    return r;
+}
+
+void record_free(enum record_kind kind, void *value)
+{
+    for (int i = 0; i < OWNED_TEXTS; i++) {
+        if (owned_texts[i].kind != kind)
+            continue;
+        free(*owned_text(&owned_texts[i], value));
+        *owned_text(&owned_texts[i], value) = NULL;
+    }
+}

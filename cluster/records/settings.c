@@ -1,0 +1,78 @@
+// The cluster's timeouts: their defaults, and which ones are safe together.
+#include "cluster/records/records.h"
+
+void settings_default(struct settings_record *settings)
+{
+    *settings = (struct settings_record){
+        .generation = 1,
+        .lease_ns = 10 * UINT64_C(1000000000),
+        .deadline_ns = 8 * UINT64_C(1000000000),
+        .renew_ns = 1 * UINT64_C(1000000000),
+        .stop_ns = 1 * UINT64_C(1000000000),
+        .drift_ppm = 1000,
+    };
+}
+
+int settings_check(const struct settings_record *s, uint64_t election_max_ns, struct error *err)
+{
+    const uint64_t million = 1000000, limit = UINT64_C(1000000000) * 3600 * 24;
+    if (s->drift_ppm >= million || s->lease_ns > limit || s->deadline_ns > limit ||
+        s->stop_ns > limit || s->renew_ns == 0)
+        return error_set(err, EINVAL, "a timeout of the cluster is out of range");
+    // In nanoseconds, rounded to the safe side. A day fits into 64 bits.
+    uint64_t stopped =
+        s->deadline_ns / (million - s->drift_ppm) * million + 2 * million + s->stop_ns;
+    uint64_t fenced = s->lease_ns / (million + s->drift_ppm) * million;
+    if (stopped >= fenced)
+        return error_set(err, EINVAL,
+                         "a machine could still run when its host is declared dead: the lease "
+                         "(%lu ms) must be longer than deadline (%lu ms) and stop time (%lu ms) "
+                         "together, with clocks %u ppm apart",
+                         s->lease_ns / million, s->deadline_ns / million, s->stop_ns / million,
+                         s->drift_ppm);
+    if (s->renew_ns > s->deadline_ns / 2)
+        return error_set(err, EINVAL,
+                         "one lost renewal would already stop machines: the renewal "
+                         "interval must be at most half the deadline");
+    if (s->lease_ns < 4 * election_max_ns)
+        return error_set(err, EINVAL,
+                         "an election could take as long as a lease: the lease must be at least "
+                         "four times the longest election timeout (%lu ms)",
+                         election_max_ns / million);
+    return 0;
+}
+
+// A host's last renewal began at s, so its machines stop at s + D. R is the renewal interval, and
+// also the longest time that an attempt takes.
+//   s + 2 R: the host asks the others, because two renewals are missing
+//   (renewal_needs_confirmation)
+//   + FAILSAFE_ASK_MS: the first question is sent, and a working network answers in the time below
+//   + R: the lease's thread takes the answers, after the attempt that is under way
+// This must be before s + D.
+int settings_check_failsafe(const struct settings_record *s, struct error *err)
+{
+    const uint64_t million = 1000000, answers = FAILSAFE_ASK_MS + 100;
+    uint64_t deadline = s->deadline_ns / million, renew = s->renew_ns / million;
+    if (3 * renew + answers <= deadline)
+        return 0;
+    return error_set(err, EINVAL,
+                     "machines would stop before other hosts can confirm theirs (failsafe mode): "
+                     "with a deadline of %lu ms the renewal interval can be at most %lu ms, and "
+                     "with an interval of %lu ms the deadline must be at least %lu ms",
+                     deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew,
+                     3 * renew + answers);
+}
+
+int settings_check_new(const struct settings_record *s, uint64_t election_max_ns, struct error *err)
+{
+    const uint64_t least = 100 * UINT64_C(1000000);
+    int r = settings_check(s, election_max_ns, err);
+    if (r)
+        return r;
+    if (s->stop_ns < least || s->renew_ns < least)
+        return error_set(
+            err, EINVAL,
+            "a machine can need 100 ms to stop, and so can a renewal: the stop time and "
+            "the renewal interval must be at least that long");
+    return settings_check_failsafe(s, err);
+}
