@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/clock.h"
 #include "base/log.h"
@@ -573,6 +574,12 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 
+static bool agent_finds_socket(struct agent_driver *driver, const struct agent_slot *slot)
+{
+    char path[PATH_MAX];
+    return local_control_path(&driver->local, slot->uuid, path) == 0 && access(path, F_OK) == 0;
+}
+
 static void agent_poll(struct agent_driver *driver)
 {
     struct agent_self self;
@@ -605,9 +612,10 @@ static void agent_poll(struct agent_driver *driver)
     host_report_prepare(driver);
     driver->busy = driver->pools.pid;
     host_report_commit(driver, &self);
-    bool asks_all = atomic_exchange(&driver->lease->misses_socket, false);
+    bool misses_socket = atomic_exchange(&driver->lease->misses_socket, false);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
-        slot->report.settled = slot->report.settled && !asks_all;
+        if (misses_socket && !agent_finds_socket(driver, slot))
+            slot->report.settled = false;
         if (slot->seen && !atomic_load(&driver->stop))
             agent_driver_step_machine(driver, slot);
     }
