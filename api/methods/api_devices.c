@@ -8,28 +8,23 @@
 #include "api/reach.h"
 #include "api/streams/record_device.h"
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "host/access/device_calls.h"
 #include "host/make/machine_options.h"
 #include "host/pools/volumes.h"
+#include "vmm/config/machine_limits.h"
 #include "vmm/machine_hotplug.h"
 
 enum { TRIES = 20 };
 
 struct device_change {
     char id[MACHINE_ID_SIZE];
-    const json_t *limits; // that the running machine has adopted
-    bool running;         // as the last change of the record has found it
+    bool running; // as the last change of the record has found it
 };
 
 // Fills in `now` and `next` of vm.set. `machine` is the result of vm.show.
 typedef int device_edit(struct api_call *call, struct device_change *change, const json_t *machine,
                         json_t *now, json_t *next);
-
-static const char *device_text(const json_t *object, const char *key)
-{
-    const char *text = json_string_value(json_object_get(object, key));
-    return text ? text : "";
-}
 
 // ---- the record ----
 
@@ -43,7 +38,7 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
         r = edit(call, change, machine, now, next);
     if (!r)
         r = api_step(call, "vm.set",
-                     json_pack("{s:s, s:O, s:O, s:O}", "name", device_text(machine, "uuid"),
+                     json_pack("{s:s, s:O, s:O, s:O}", "name", json_field_text(machine, "uuid"),
                                "revision", json_object_get(machine, "revision"), "now", now, "next",
                                next),
                      &result);
@@ -81,14 +76,14 @@ static int device_add_to(struct api_call *call, struct device_change *change, co
         machine_config_remove_net(config, 0);
     int r = disk ? machine_config_add_disk_json(config, device, &call->err)
                  : machine_config_add_net_json(config, device, &call->err);
-    if (!r && strcmp(device_text(device, "kind"), "none") == 0)
+    if (!r && strcmp(json_field_text(device, "kind"), "none") == 0)
         r = error_set(&call->err, EINVAL, "'none' is no network that can be added");
     if (r)
         return r;
     snprintf(change->id, sizeof(change->id), "%s%u", disk ? "disk" : "net",
              disk ? config->disks[config->disk_count - 1].number
                   : config->nets[config->net_count - 1].number);
-    return volumes_choose_names(config, device_text(machine, "name"), &call->err);
+    return volumes_choose_names(config, json_field_text(machine, "name"), &call->err);
 }
 
 static int device_edit_next(struct api_call *call, struct device_change *change,
@@ -139,8 +134,8 @@ static int device_edit_follow(struct api_call *call, struct device_change *chang
     size_t i;
     json_array_foreach(json_object_get(json_object_get(machine, "description"), kind), i, device)
     {
-        if (strcmp(device_text(device, "id"), change->id) != 0 &&
-            strcmp(device_text(device, "kind"), "none") != 0)
+        if (strcmp(json_field_text(device, "id"), change->id) != 0 &&
+            strcmp(json_field_text(device, "kind"), "none") != 0)
             json_array_append(devices, device);
     }
     if (added)
@@ -149,22 +144,32 @@ static int device_edit_follow(struct api_call *call, struct device_change *chang
     return 0;
 }
 
-static void device_copy_limited(const struct device_change *change, const json_t *description,
-                                json_t *to)
+static void device_copy_limited(const char *id, const struct rate_limits *limits,
+                                const json_t *description, json_t *to)
 {
-    const char *kind = record_device_kind(change->id);
+    const char *kind = record_device_kind(id);
     json_object_set_new(to, kind, json_deep_copy(json_object_get(description, kind)));
-    json_t *device = record_device_find(to, change->id);
+    json_t *device = record_device_find(to, id);
     json_object_del(device, "limits");
-    if (json_object_size(change->limits))
-        json_object_set_new(device, "limits", json_deep_copy(change->limits));
+    if (!machine_limits_are_none(limits))
+        json_object_set_new(device, "limits", machine_limits_to_json(limits));
 }
 
+// Applies the request to the limits of the record. The machine's answer doesn't count: a guest that
+// has taken over its process could lift its own limits for good.
 static int device_edit_limits(struct api_call *call, struct device_change *change,
                               const json_t *machine, json_t *now, json_t *next)
 {
-    device_copy_limited(change, json_object_get(machine, "description"), now);
-    device_copy_limited(change, record_next_description(machine), next);
+    const json_t *description = json_object_get(machine, "description");
+    const json_t *stored = json_object_get(record_device_find(description, change->id), "limits");
+    struct rate_limits limits = {0};
+    int r = stored ? machine_limits_from_json(&limits, stored, &call->err) : 0;
+    if (!r)
+        r = machine_limits_from_json(&limits, json_object_get(call->params, "limits"), &call->err);
+    if (r)
+        return r;
+    device_copy_limited(change->id, &limits, description, now);
+    device_copy_limited(change->id, &limits, record_next_description(machine), next);
     return 0;
 }
 
@@ -254,7 +259,7 @@ int api_vm_device_set(struct api_call *call)
     int r = api_vm_forward(call);
     if (r || !json_object_get(call->params, "limits"))
         return r;
-    struct device_change change = {.limits = json_object_get(call->result, "limits")};
+    struct device_change change = {0};
     snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
     if (device_edit_record(call, &change, device_edit_limits) == 0)
         return 0;

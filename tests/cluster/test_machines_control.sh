@@ -78,6 +78,11 @@ report "for its epoch" test -s "$disk.epoch"
 report "it is limited" answers "^disk1: .* operations a second 5000" on "$there" device set web disk1 iops=5000
 report "also after a migration or a new start" test "$(on 1 vm show web --format json |
     jq -c '[.description, .next | .disks[] | select(.id == "disk1").limits.operations_per_second]')" = "[5000,5000]"
+# On its host the machine's UUID leads to its process, which now has a limit that the record hasn't.
+on "$here" device set "$(machine_field web uuid)" disk1 bps=1G >/dev/null
+report "the machine answers with all its limits" answers "^disk1: bytes a second 1 GiB" on "$there" device set web disk1 burst=1s
+report "but the record gets only those that were requested" test "$(on 1 vm show web --format json |
+    jq -c '.description.disks[] | select(.id == "disk1").limits | [.bytes_per_second, .operations_per_second, .burst_ns]')" = "[0,5000,1000000000]"
 echo "{\"kernel\": \"$guest\", \"append\": \"test=idle\", \"memory\": \"64M\", \"balloon\": true}" >"$work/other.json"
 other=$(on 1 vm create other --file "$work/other.json" --host "h$there" --wait)
 report "another machine doesn't get it" says "hot.img" on "$there" vm device add other --disk "$disk"
