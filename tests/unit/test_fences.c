@@ -72,7 +72,9 @@ START_TEST(test_a_fence_compares_all_that_it_is_based_on)
 }
 END_TEST
 
-START_TEST(test_a_placement_compares_all_that_it_is_based_on)
+// Returns the only change that a manager makes for a machine with this owner, which shall run. Its
+// host "a" is in incarnation 9.
+static const struct change *change_for_owner(struct owner_record owner)
 {
     static struct manager_changes changes;
     struct manager manager;
@@ -86,17 +88,22 @@ START_TEST(test_a_placement_compares_all_that_it_is_based_on)
     put_at(&view, 3, RECORD_SETTINGS, "", value);
     put_at(&view, 5, RECORD_MACHINE, "u",
            (union record_value){.machine = {.desired = DESIRED_RUNNING}});
-    put_at(&view, 6, RECORD_OWNER, "u", (union record_value){.owner = {.epoch = 7}});
+    put_at(&view, 6, RECORD_OWNER, "u", (union record_value){.owner = owner});
     manager_step(&manager, &view, NSEC_PER_SEC, NULL, NULL, &changes);
     ck_assert_uint_eq(changes.count, 1);
-    const struct change *made = &changes.changes[0];
+    manager_free(&manager);
+    record_view_free(&view);
+    return &changes.changes[0];
+}
+
+START_TEST(test_a_placement_compares_all_that_it_is_based_on)
+{
+    const struct change *made = change_for_owner((struct owner_record){.epoch = 7});
     ck_assert(compares(made, RECORD_MANAGER, "", 2));
     ck_assert(compares(made, RECORD_HOST_STATUS, "a", 4));
     ck_assert(compares(made, RECORD_OWNER, "u", 6));
     ck_assert_uint_eq(made->puts[0].value.owner.epoch, 8);
     ck_assert_uint_eq(made->puts[0].value.owner.incarnation, 9);
-    manager_free(&manager);
-    record_view_free(&view);
 }
 END_TEST
 
@@ -164,27 +171,10 @@ END_TEST
 // The machine was started during its offline migration, and its host was fenced and is back.
 START_TEST(test_the_process_of_an_offline_migration_never_continues)
 {
-    static struct manager_changes changes;
     for (int offline = 0; offline < 2; offline++) {
-        struct manager manager;
-        struct record_view view;
-        union record_value value = {.host_status = {.incarnation = 9}};
-        record_view_init(&view);
-        manager_init(&manager, place_at_home, NULL);
-        put_at(&view, 2, RECORD_MANAGER, "", (union record_value){0});
-        put_at(&view, 3, RECORD_HOST_STATUS, "a", value);
-        settings_default(&value.settings);
-        put_at(&view, 4, RECORD_SETTINGS, "", value);
-        put_at(&view, 5, RECORD_MACHINE, "u",
-               (union record_value){.machine = {.desired = DESIRED_RUNNING}});
-        value.owner = (struct owner_record){
-            .stage = OWNER_STARTED, .host = "a", .incarnation = 8, .epoch = 7, .offline = offline};
-        put_at(&view, 6, RECORD_OWNER, "u", value);
-        manager_step(&manager, &view, NSEC_PER_SEC, NULL, NULL, &changes);
-        ck_assert_uint_eq(changes.count, 1);
-        ck_assert_uint_eq(changes.changes[0].puts[0].value.owner.kept_epoch, offline ? 0 : 7);
-        manager_free(&manager);
-        record_view_free(&view);
+        const struct change *made = change_for_owner((struct owner_record){
+            .stage = OWNER_STARTED, .host = "a", .incarnation = 8, .epoch = 7, .offline = offline});
+        ck_assert_uint_eq(made->puts[0].value.owner.kept_epoch, offline ? 0 : 7);
     }
 }
 END_TEST
