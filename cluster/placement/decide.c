@@ -8,7 +8,7 @@
 #include "base/units.h"
 #include "cluster/placement/placement_internal.h"
 
-enum { SCORE_UNIT = 1000, MARGIN_DEFAULT = 50 };
+enum { SCORE_UNIT = 1000 };
 
 static bool decide_is_usable(const struct known_host *h)
 {
@@ -381,92 +381,6 @@ int placement_decide(struct placement *p, const char *id, struct placement_decis
         return -ENOENT;
     decide_prepare(p, m, &q);
     decide_choose(p, &q, m->at, decision);
-    return 0;
-}
-
-// ---- migrating for a better place ----
-
-// The cost of a host's load is the sum of the squares of its shares, so that an even load costs
-// less. With packing the sign is reversed.
-static int64_t cost(const struct known_host *h, uint64_t cpu_used, uint64_t memory_used)
-{
-    int64_t cpus = share(cpu_used, h->cpu_capacity),
-            memory = share(memory_used, h->memory_capacity);
-    return cpus * cpus + memory * memory;
-}
-
-// The gain of a migration for the whole cluster: the change of a sum over the rules of all pairs of
-// machines and the load of all hosts. Each migration increases this sum, so machines can't chase
-// each other forever.
-static int64_t gain(const struct placement *p, const struct known_machine *m,
-                    const struct known_host *from, const struct known_host *to)
-{
-    struct score here, there;
-    uint64_t cpus = (uint64_t)m->cpus * 1000;
-    int64_t load = cost(from, from->cpu_used, from->memory_used) +
-                   cost(to, to->cpu_used, to->memory_used) -
-                   cost(from, from->cpu_used - cpus, from->memory_used - m->memory) -
-                   cost(to, to->cpu_used + cpus, to->memory_used + m->memory);
-    add_up(p, from, m, &here);
-    add_up(p, to, m, &there);
-    load *= (int64_t)weight(p->policy.load_weight) * (p->policy.pack ? -1 : 1);
-    return (there.rules - here.rules + there.near - here.near) * SCORE_UNIT + load;
-}
-
-// A migration is only justified if it meets a rule better, or improves the load by the margin.
-static bool is_worth_it(const struct placement *p, const struct known_machine *m,
-                        const struct known_host *from, const struct known_host *to)
-{
-    struct score here, there;
-    int64_t margin = p->policy.margin ? p->policy.margin : MARGIN_DEFAULT;
-    add_up(p, from, m, &here);
-    add_up(p, to, m, &there);
-    return there.rules > here.rules ||
-           there.load - here.load >= margin * weight(p->policy.load_weight);
-}
-
-static void choose_better(struct placement *p, const struct question *q,
-                          struct placement_decision *d)
-{
-    struct placement_decision better = {0};
-    const struct known_machine *m = q->machine;
-    word lacking;
-    for (unsigned i = 0; i < p->host_count; i++) {
-        const struct known_host *h = p->hosts[i];
-        if (h == m->at || filter(h, q, &lacking) != PLACEMENT_FITS || !is_worth_it(p, m, m->at, h))
-            continue;
-        int64_t worth = gain(p, m, m->at, h);
-        if (worth <= 0 || (better.host && worth <= better.score))
-            continue;
-        better.host = h->name;
-        better.score = worth;
-    }
-    d->host = better.host;
-    d->score = better.score;
-    d->reservation.host = better.host;
-}
-
-int placement_reconsider(struct placement *p, const char *id, struct placement_decision *decision,
-                         bool *must_go)
-{
-    struct question q;
-    word lacking;
-    struct known_machine *m = placement_find_machine(p, id);
-    *decision = (struct placement_decision){0};
-    *must_go = false;
-    if (!m)
-        return -ENOENT;
-    if (!m->at || m->to) // it runs nowhere, or migrates already
-        return 0;
-    decide_prepare(p, m, &q);
-    enum placement_reason reason = filter(m->at, &q, &lacking);
-    // A full host is no reason to leave, because its share was promised. Nor are companions
-    // elsewhere.
-    *must_go = reason != PLACEMENT_FITS && reason != PLACEMENT_CPUS && reason != PLACEMENT_MEMORY &&
-               reason != PLACEMENT_COMPANIONS;
-    decide_choose(p, &q, m->at, decision);
-    if (!*must_go)
-        choose_better(p, &q, decision);
     return 0;
 }
 

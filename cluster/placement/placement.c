@@ -304,19 +304,6 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
     return 0;
 }
 
-int placement_remove_host(struct placement *p, const char *name)
-{
-    bool found;
-    unsigned at = placement_search((void *const *)p->hosts, p->host_count, name, &found);
-    if (!found)
-        return -ENOENT;
-    struct known_host *h = p->hosts[at];
-    take_out((void **)p->hosts, &p->host_count, at);
-    settle_all(p, h->word); // it must still exist for this
-    free_host(h);
-    return 0;
-}
-
 // ---- machines ----
 
 static void free_machine(struct known_machine *m)

@@ -10,8 +10,7 @@
 // whole thousandths, so that rounding is the same on all processors.
 //
 // Rules bind both sides: if a machine must not run beside another one, neither is placed beside the
-// other. So each pair of machines has a single worth. A machine only migrates if the sum of them
-// grows, so that machines with contradictory rules come to rest.
+// other.
 //
 // All arguments are copied.
 #pragma once
@@ -85,7 +84,6 @@ struct placement_policy {
     uint32_t cpu_ratio, memory_ratio;               // overcommit in thousandths; 0: 1000
     bool pack;                                      // fill hosts instead of spreading the load
     uint32_t load_weight, rule_weight, near_weight; // 0: 1 each
-    uint32_t margin; // gain in thousandths that justifies a migration; 0: 50
 };
 
 struct placement;
@@ -97,8 +95,7 @@ void placement_destroy(struct placement *placement);
 // -ENOMEM, and change nothing on an error. A machine's host needn't be known yet.
 int placement_set_host(struct placement *placement, const struct placement_host *host);
 int placement_set_machine(struct placement *placement, const struct placement_machine *machine);
-// These return -ENOENT if there is none.
-int placement_remove_host(struct placement *placement, const char *name);
+// Returns -ENOENT if there is none.
 int placement_remove_machine(struct placement *placement, const char *id);
 // Changes only the host of a machine, and the target of its migration.
 int placement_set_machine_host(struct placement *placement, const char *id, const char *host,
@@ -141,11 +138,6 @@ struct placement_decision {
 // its present host is excluded. Returns 0 or -ENOENT.
 int placement_decide(struct placement *placement, const char *id,
                      struct placement_decision *decision);
-// Decides whether a machine should migrate: because it may not stay, or because another host is
-// better by the margin. decision->host is NULL if it should stay, or if it must go and no host
-// fits. Then `must_go` is true, and `rejected` has the reasons. Returns 0 or -ENOENT.
-int placement_reconsider(struct placement *placement, const char *id,
-                         struct placement_decision *decision, bool *must_go);
 // Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 

@@ -1,5 +1,4 @@
-// Placement: filters with their reasons, scores, rules both ways, order of arrival, and machines
-// that come to rest.
+// Placement: filters with their reasons, scores, rules both ways, and order of arrival.
 #include <check.h>
 #include <errno.h>
 #include <stdio.h>
@@ -199,10 +198,10 @@ START_TEST(test_room_and_reservations)
     ck_assert_int_eq(placement_host_load(p, "a", &cpus, &memory), 0);
     ck_assert_uint_eq(cpus, 15 * 1000 / 16);
     // A host that comes after its machines has given already.
-    ck_assert_int_eq(placement_remove_host(p, "b"), 0);
-    ck_assert_int_eq(placement_host_load(p, "b", &cpus, &memory), -ENOENT);
-    add_host("b");
-    ck_assert_int_eq(placement_host_load(p, "b", &cpus, &memory), 0);
+    ck_assert_int_eq(placement_set_machine_host(p, "big", "d", NULL), 0);
+    ck_assert_int_eq(placement_host_load(p, "d", &cpus, &memory), -ENOENT);
+    add_host("d");
+    ck_assert_int_eq(placement_host_load(p, "d", &cpus, &memory), 0);
     ck_assert_uint_eq(cpus, 1000);
 }
 END_TEST
@@ -328,133 +327,15 @@ START_TEST(test_companions)
     x.rules = &with_y, x.rule_count = 1;
     placement_set_machine(p, &x);
     placement_set_machine(p, &y);
-    struct placement_decision d;
-    bool must_go;
-    placement_reconsider(p, "x", &d, &must_go);
-    ck_assert(!must_go && !d.host);
+    ck_assert_str_eq(decide("x"), "");
     ck_assert_str_eq(decide("y"), ""); // x is here and may stay
     h = host("a");
     h.draining = true;
     placement_set_host(p, &h);
     check_reason("y", "b", PLACEMENT_COMPANIONS, "4 GiB in all");
-    placement_reconsider(p, "y", &d, &must_go);
-    ck_assert(must_go);
-    ck_assert_str_eq(d.host, "c");
+    ck_assert_str_eq(decide("y"), "c");
     placement_set_machine_host(p, "y", "c", NULL);
-    placement_reconsider(p, "x", &d, &must_go);
-    ck_assert(must_go);
-    ck_assert_str_eq(d.host, "c");
-    placement_set_machine_host(p, "x", "c", NULL);
-    for (int i = 0; i < 2; i++) {
-        placement_reconsider(p, i ? "x" : "y", &d, &must_go);
-        ck_assert(!must_go && !d.host);
-    }
-}
-END_TEST
-
-// Runs reconsider over all machines until no machine migrates; the number of migrations, or -1 when
-// there is no end.
-static int come_to_rest(const char *const *ids, unsigned count)
-{
-    int queue = 0;
-    for (int round = 0; round < 200; round++) {
-        bool migrated = false;
-        for (unsigned i = 0; i < count; i++) {
-            struct placement_decision d;
-            bool must_go;
-            placement_reconsider(p, ids[i], &d, &must_go);
-            if (!d.host)
-                continue;
-            placement_set_machine_host(p, ids[i], d.host, NULL);
-            migrated = true;
-            queue++;
-        }
-        if (!migrated)
-            return queue;
-    }
-    return -1;
-}
-
-START_TEST(test_pairs_do_not_bounce)
-{
-    static const struct {
-        bool first_away, second_away;
-        unsigned first_weight, second_weight;
-    } pairs[] = {{false, true, 1, 1}, {true, false, 1, 1}, {false, true, 1, 2},
-                 {false, true, 2, 1}, {true, true, 1, 1},  {false, false, 1, 1},
-                 {true, false, 5, 4}};
-    static const char *const ids[] = {"x", "y"};
-    for (unsigned i = 0; i < sizeof(pairs) / sizeof(pairs[0]); i++) {
-        for (int apart = 0; apart < 2; apart++) {
-            placement_destroy(p);
-            p = placement_create(&policy);
-            add_host("a");
-            add_host("b");
-            add_host("c");
-            const struct placement_rule first = {PLACEMENT_MACHINE, "y",
-                                                 .away = pairs[i].first_away,
-                                                 .weight = pairs[i].first_weight};
-            const struct placement_rule second = {PLACEMENT_MACHINE, "x",
-                                                  .away = pairs[i].second_away,
-                                                  .weight = pairs[i].second_weight};
-            add_ruled("x", "a", &first, 1);
-            add_ruled("y", apart ? "b" : "a", &second, 1);
-            int queue = come_to_rest(ids, 2);
-            ck_assert_msg(queue >= 0 && queue <= 2, "pair %u: %d migrations", i, queue);
-        }
-    }
-}
-END_TEST
-
-static uint32_t state;
-static uint32_t draw(uint32_t below)
-{
-    state = state * 1664525u + 1013904223u;
-    return (uint32_t)((uint64_t)(state >> 8) * below >> 24);
-}
-
-// Random worlds with rules of all kinds: they come to rest, and then every strict rule holds for
-// who isn't stuck.
-START_TEST(test_worlds_come_to_rest)
-{
-    enum { HOSTS = 8, MACHINES = 30 };
-    static char ids[MACHINES][16], hosts[HOSTS][16];
-    static const char *list[MACHINES];
-    static const char *const labels[3][2] = {{"l0", NULL}, {"l1", NULL}, {"l2", NULL}};
-    state = (uint32_t)_i + 1;
-    struct placement_policy random_policy = {.pack = draw(2), .rule_weight = draw(3)};
-    placement_destroy(p);
-    p = placement_create(&random_policy);
-    for (int i = 0; i < HOSTS; i++) {
-        snprintf(hosts[i], sizeof(hosts[i]), "h%d", i);
-        struct placement_host h = host(hosts[i]);
-        h.cpus = 8 + draw(16), h.memory = (16 + draw(32)) * GIB;
-        placement_set_host(p, &h);
-    }
-    for (int i = 0; i < MACHINES; i++) {
-        snprintf(ids[i], sizeof(ids[i]), "m%d", i);
-        list[i] = ids[i];
-    }
-    for (int i = 0; i < MACHINES; i++) {
-        struct placement_rule rules[3];
-        struct placement_machine m = machine(ids[i]);
-        m.cpus = 1 + draw(3), m.memory = (1 + draw(4)) * GIB;
-        m.labels = labels[draw(3)];
-        m.host = hosts[draw(HOSTS)];
-        m.rules = rules, m.rule_count = draw(4);
-        for (unsigned r = 0; r < m.rule_count; r++)
-            rules[r] = (struct placement_rule){
-                .scope = draw(2) ? PLACEMENT_MACHINE : PLACEMENT_LABEL,
-                .value = "",
-                .away = draw(2),
-                .weight = 1 + draw(3),
-            };
-        for (unsigned r = 0; r < m.rule_count; r++)
-            rules[r].value =
-                rules[r].scope == PLACEMENT_MACHINE ? ids[draw(MACHINES)] : labels[draw(3)][0];
-        ck_assert_int_eq(placement_set_machine(p, &m), 0);
-    }
-    ck_assert_int_ge(come_to_rest(list, MACHINES), 0);
+    ck_assert_str_eq(decide("x"), "c");
 }
 END_TEST
 
@@ -469,13 +350,14 @@ START_TEST(test_evacuation_says_why_it_stops)
     add_machine("x", "a");
     add_machine("y", "a");
     add_machine("z", "a");
-    static const char *const ids[] = {"x", "y", "z"};
-    ck_assert_int_eq(come_to_rest(ids, 3), 2);
+    for (char id[2] = "x"; id[0] <= 'y'; id[0]++) {
+        ck_assert_str_eq(decide(id), "b");
+        placement_set_machine_host(p, id, "b", NULL);
+    }
     struct placement_decision d;
-    bool must_go;
     char text[300];
-    placement_reconsider(p, "z", &d, &must_go);
-    ck_assert(must_go && !d.host);
+    ck_assert_int_eq(placement_decide(p, "z", &d), 0);
+    ck_assert_ptr_null(d.host);
     ck_assert_ptr_nonnull(strstr(placement_summary(&d, text, sizeof(text)), "1 lack CPUs"));
 }
 END_TEST
@@ -491,7 +373,6 @@ START_TEST(test_what_cannot_be)
     ck_assert_int_eq(placement_set_machine(p, &m), -EINVAL);
     struct placement_decision d;
     ck_assert_int_eq(placement_decide(p, "nobody", &d), -ENOENT);
-    ck_assert_int_eq(placement_remove_host(p, "nobody"), -ENOENT);
     ck_assert_int_eq(placement_remove_machine(p, "nobody"), -ENOENT);
     add_machine("m", "unknown");
     ck_assert_str_eq(decide("m"), "");
@@ -519,11 +400,7 @@ static enum placement_reason reason_at(const char *id, const char *where)
 // What a machine uses is free for the machine itself, also at the target of its migration.
 START_TEST(test_own_share_is_free)
 {
-    const struct placement_rule away = {
-        .scope = PLACEMENT_HOST, .value = "a", .away = true, .strict = true};
     struct placement_machine m = machine("m");
-    struct placement_decision d;
-    bool must_go;
     add_host("a");
     add_host("b");
     m.cpus = 5;
@@ -532,14 +409,6 @@ START_TEST(test_own_share_is_free)
     m.migrating_to = "b";
     ck_assert_int_eq(placement_set_machine(p, &m), 0);
     ck_assert_int_eq(reason_at("m", "b"), PLACEMENT_FITS);
-    // So the rule is the reason to leave, and not the lack of memory, which would be none.
-    m.migrating_to = NULL;
-    m.rules = &away;
-    m.rule_count = 1;
-    ck_assert_int_eq(placement_set_machine(p, &m), 0);
-    ck_assert_int_eq(placement_reconsider(p, "m", &d, &must_go), 0);
-    ck_assert(must_go);
-    ck_assert_str_eq(d.host, "b");
 }
 END_TEST
 
@@ -778,8 +647,6 @@ int main(void)
     tcase_add_test(tc, test_rules);
     tcase_add_test(tc, test_rules_of_others);
     tcase_add_test(tc, test_companions);
-    tcase_add_test(tc, test_pairs_do_not_bounce);
-    tcase_add_loop_test(tc, test_worlds_come_to_rest, 0, 100);
     tcase_add_test(tc, test_evacuation_says_why_it_stops);
     tcase_add_test(tc, test_what_cannot_be);
     tcase_add_test(tc, test_own_share_is_free);

@@ -1,5 +1,4 @@
-// Placement (cluster/placement/placement.h): the scores of hosts, and when a machine leaves its
-// host for a better one.
+// Placement (cluster/placement/placement.h): the scores of hosts.
 #include <check.h>
 #include <stdio.h>
 
@@ -23,15 +22,6 @@ static void add_host(const char *name)
 {
     struct placement_host h = host(name);
     ck_assert_int_eq(placement_set_host(p, &h), 0);
-}
-
-static void add_sized(const char *id, const char *where, uint32_t cpus, uint64_t gib)
-{
-    struct placement_machine m = machine(id);
-    m.host = where;
-    m.cpus = cpus;
-    m.memory = gib * GIB;
-    ck_assert_int_eq(placement_set_machine(p, &m), 0);
 }
 
 // The parts of each host's score. They are the same if the machine is on its way there.
@@ -90,136 +80,12 @@ START_TEST(test_scores)
 }
 END_TEST
 
-// Where a machine that may stay migrates for a better place, and the gain for the cluster.
-START_TEST(test_gains)
-{
-    static const struct {
-        struct placement_policy policy;
-        const char *near;
-        const char *host; // NULL: it stays
-        int gain;
-    } cases[] = {
-        {{0}, NULL, "c", 156250}, // "d" is as good, and "b" is better than "a"
-        {{.margin = 250}, NULL, "c", 156250},
-        {{.margin = 251}, NULL, NULL, 0},
-        {{.margin = 250, .load_weight = 3}, NULL, "c", 468750},
-        {{.margin = 251, .load_weight = 3}, NULL, NULL, 0},
-        {{0}, "d", "d", 406250},
-        {{.near_weight = 2}, "d", "d", 656250},
-        {{0}, "a", NULL, 0},
-        {{.pack = true}, NULL, NULL, 0},
-    };
-    for (unsigned i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const char *const near[] = {cases[i].near, NULL};
-        struct placement_machine m = machine("m");
-        struct placement_decision d;
-        bool must_go;
-        placement_destroy(p);
-        p = placement_create(&cases[i].policy);
-        for (char name[2] = "a"; name[0] <= 'd'; name[0]++)
-            add_host(name);
-        add_sized("x", "a", 1, 12);
-        add_sized("y", "b", 1, 8);
-        m.cpus = 2, m.memory = 4 * GIB, m.host = "a", m.near = near;
-        ck_assert_int_eq(placement_set_machine(p, &m), 0);
-        ck_assert_int_eq(placement_reconsider(p, "m", &d, &must_go), 0);
-        ck_assert(!must_go);
-        ck_assert_msg(!d.host == !cases[i].host && d.score == cases[i].gain, "case %u: %s, %ld", i,
-                      d.host ? d.host : "stays", (long)d.score);
-        if (d.host)
-            ck_assert_str_eq(d.host, cases[i].host);
-    }
-}
-END_TEST
-
-// A rule against the load of the hosts.
-START_TEST(test_gains_of_rules)
-{
-    static const struct {
-        struct placement_policy policy;
-        unsigned weight; // of the rule
-        int gain;        // 0: it stays
-    } cases[] = {{{0}, 1, 0},
-                 {{.rule_weight = 2}, 1, 1000000},
-                 {{0}, 3, 2000000},
-                 {{.load_weight = 2}, 3, 1000000},
-                 {{.pack = true}, 1, 2000000},
-                 {{.pack = true, .load_weight = 2}, 1, 3000000}};
-    for (unsigned i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const struct placement_rule with = {
-            .scope = PLACEMENT_MACHINE, .value = "y", .weight = cases[i].weight};
-        struct placement_machine m = machine("m");
-        struct placement_decision d;
-        bool must_go;
-        placement_destroy(p);
-        p = placement_create(&cases[i].policy);
-        add_host("a");
-        add_host("b");
-        add_sized("y", "b", 4, 16);
-        m.cpus = 4, m.memory = 16 * GIB, m.host = "a", m.rules = &with, m.rule_count = 1;
-        ck_assert_int_eq(placement_set_machine(p, &m), 0);
-        ck_assert_int_eq(placement_reconsider(p, "m", &d, &must_go), 0);
-        ck_assert_msg(!d.host == !cases[i].gain && d.score == cases[i].gain, "case %u: %ld", i,
-                      (long)d.score);
-    }
-}
-END_TEST
-
-// Only some changes of its host make a machine leave.
-START_TEST(test_who_must_go)
-{
-    static const char *const labels[] = {"l", NULL};
-    static const struct {
-        bool unhealthy, draining, unlabelled, migrates;
-        uint32_t cpus;
-        uint64_t memory;
-        bool must_go;
-    } cases[] = {
-        {.must_go = false},
-        {.unhealthy = true, .must_go = true},
-        {.draining = true, .must_go = true},
-        {.unlabelled = true, .must_go = true},
-        {.draining = true, .migrates = true, .must_go = false}, // it goes already
-        {.cpus = 1, .must_go = false},
-        {.memory = GIB, .must_go = false},
-        {.memory = 5 * GIB, .must_go = false}, // no place for the other one
-    };
-    const struct placement_rule with = {.scope = PLACEMENT_MACHINE, .value = "m", .strict = true};
-    struct placement_host b = host("b");
-    b.draining = true;
-    ck_assert_int_eq(placement_set_host(p, &b), 0);
-    for (unsigned i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct placement_host a = host("a");
-        struct placement_machine m = machine("m"), other = machine("other");
-        struct placement_decision d;
-        bool must_go;
-        a.healthy = !cases[i].unhealthy;
-        a.draining = cases[i].draining;
-        a.labels = cases[i].unlabelled ? NULL : labels;
-        a.cpus = cases[i].cpus ? cases[i].cpus : a.cpus;
-        a.memory = cases[i].memory ? cases[i].memory : a.memory;
-        ck_assert_int_eq(placement_set_host(p, &a), 0);
-        m.cpus = 2, m.memory = 5 * GIB, m.host = "a", m.host_labels = labels;
-        m.migrating_to = cases[i].migrates ? "b" : NULL;
-        ck_assert_int_eq(placement_set_machine(p, &m), 0);
-        other.rules = &with, other.rule_count = 1;
-        ck_assert_int_eq(placement_set_machine(p, &other), 0);
-        ck_assert_int_eq(placement_reconsider(p, "m", &d, &must_go), 0);
-        ck_assert_msg(must_go == cases[i].must_go, "case %u", i);
-        ck_assert_ptr_null(d.host);
-    }
-}
-END_TEST
-
 int main(void)
 {
     Suite *suite = suite_create("placement scores");
     TCase *tc = tcase_create("placement scores");
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_test(tc, test_scores);
-    tcase_add_test(tc, test_gains);
-    tcase_add_test(tc, test_gains_of_rules);
-    tcase_add_test(tc, test_who_must_go);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }
