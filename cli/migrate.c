@@ -18,6 +18,7 @@
 #include "cli/commands.h"
 #include "cli/text/migration_progress.h"
 #include "cli/text/output.h"
+#include "cluster/records/records.h"
 #include "host/life/saved_machine.h"
 #include "host/life/snapshots.h"
 #include "host/make/login.h"
@@ -58,7 +59,7 @@ static const struct option_spec options[] = {
      .kind = OPTION_TIMEOUT,
      .offset = offsetof(struct vm_options, timeout),
      .argument = "TIME",
-     .help = "apply --on-timeout after this time (no limit). In a cluster, how long to wait (60s)"},
+     .help = "how long it may take (no limit). In a cluster only the wait ends then (60s)"},
     {.name = "on-timeout",
      .kind = OPTION_CHOICE,
      .scope = OPTION_HERE,
@@ -68,6 +69,7 @@ static const struct option_spec options[] = {
      .choices = on_timeout_names},
     {.name = "disks",
      .kind = OPTION_CHOICE,
+     .scope = OPTION_HERE,
      .offset = offsetof(struct migrate_options, disks),
      .argument = "auto|shared|copy",
      .help = "copy the disks that the target doesn't reach, none, or all (auto)",
@@ -475,9 +477,16 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
     int r = migrate_open(dir, name, o, &client, err);
     if (r)
         return r;
-    r = o->vm.cancel ? control_client_call(client, "migrate.cancel", NULL, NULL, 0,
-                                           ACCESS_TIMEOUT_MS, NULL, err)
-                     : migrate_start(dir, name, o, &client, err);
+    if (o->vm.cancel)
+        r = control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
+                                err);
+    else if (host_is_cluster(o->to) && ssh_target_is_meant(o->to))
+        r = error_set(err, EINVAL,
+                      "'%s' means another cluster, but '%s' is a machine of this host: name a host "
+                      "that SSH reaches, without the colon",
+                      o->to, name);
+    else
+        r = migrate_start(dir, name, o, &client, err);
     control_client_close(client);
     return r;
 }
@@ -544,6 +553,17 @@ const struct subcommand command_migrate = {
         "such as paris:, is another cluster that accepts machines from this one.\n\n"
         "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
         "fails before the switch, the machine continues to run here.",
+    .options = options,
+    .run = migrate,
+};
+
+const struct subcommand vm_migrate_command = {
+    .name = "vm migrate",
+    .arguments = "NAME [HOST|CLUSTER:]",
+    .summary = "migrates a machine to another host, or to another cluster",
+    .details = "Without HOST the cluster chooses the best one. A name with a colon at its end, "
+               "such as paris:, is another cluster that accepts machines from this one. If "
+               "anything fails before the switch, the machine continues where it is.",
     .options = options,
     .run = migrate,
 };

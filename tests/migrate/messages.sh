@@ -5,6 +5,7 @@
 
 at a run web "pattern size=1M" >/dev/null
 await grep -q 'pattern ready' "$work/a/web/console.log"
+says "another cluster is no target" 1 "*'paris:' means another cluster, but 'web' is a machine of this host*" at a ferry migrate web paris:
 says "no receiver" 1 "*nothing listens at tcp://127.0.0.1:1: start \`ferry receive\` there*" at a ferry migrate web tcp://127.0.0.1:1
 says "the status has the reason" 0 "web: migration to tcp://127.0.0.1:1 failed: nothing listens*" at a ferry migrate web --status
 
