@@ -93,6 +93,9 @@ static int options_check_limits(const struct option_spec *option, uint64_t value
     char min[32], max[32];
     if (value >= option->min && (!option->max || value <= option->max))
         return 0;
+    if (option->kind == OPTION_DURATION)
+        return error_set(err, EINVAL, "'%s' is too %s", text,
+                         value < option->min ? "short" : "long");
     if (option->kind != OPTION_NUMBER)
         return error_set(err, EINVAL, "'%s' is not a size from %s to %s", text,
                          units_format_size(option->min, min, sizeof(min)),
@@ -126,7 +129,7 @@ int options_set(void *values, const struct option_spec *option, const char *text
         if (units_parse_duration(text, value) != 0)
             return error_set(err, EINVAL, "'%s' is not a time (examples: 500ms, 10s, 2m, 7d)",
                              text);
-        return 0;
+        return options_check_limits(option, *(uint64_t *)value, text, err);
     case OPTION_NUMBER:
         if (units_parse_number(text, UINT64_MAX, value) != 0)
             return error_set(err, EINVAL, "'%s' is not a number", text);
@@ -258,11 +261,9 @@ static int complain(const struct subcommand *command, char **argv, int code)
                                hint ? hint : "");
 }
 
-// Counts the arguments that the forms in command->arguments allow. Words in brackets may be
-// missing,
-// "..." repeats one, and options aren't arguments. The arguments of a group are its commands.
-static void options_count_arguments(const struct subcommand *command, unsigned *least,
-                                    unsigned *most)
+// Words in brackets may be missing, "..." repeats one, and options aren't arguments. The arguments
+// of a group are its commands.
+void options_count_arguments(const struct subcommand *command, unsigned *least, unsigned *most)
 {
     unsigned needed = 0, all = 0, brackets = 0;
     const char *word = command->arguments;

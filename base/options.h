@@ -42,7 +42,7 @@ struct option_spec {
     const char *argument;       // the name of the value in the help; NULL for a flag
     const char *help;           // NULL: users neither see nor need it
     const char *const *choices; // ends with NULL
-    uint64_t min, max;          // of a number or a size; max 0: no limit
+    uint64_t min, max;          // of a number, a size or a duration; max 0: no limit
     // `value` is at `offset`: the whole struct if that isn't set.
     int (*call)(void *value, const char *text, struct error *err);
     const char *environment; // for OPTION_TEXT: the environment variable that is used if the option
@@ -104,6 +104,8 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
 // Sets the value of one option. `text` must exist as long as `values`.
 int options_set(void *values, const struct option_spec *option, const char *text,
                 struct error *err);
+// Counts how many arguments the forms in command->arguments allow.
+void options_count_arguments(const struct subcommand *command, unsigned *least, unsigned *most);
 // Prints an error about the options as options_parse() does. Returns STATUS_USAGE.
 int options_usage_error(const struct subcommand *command, const char *format, ...)
     __attribute__((format(printf, 2, 3)));

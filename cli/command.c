@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/methods.h"
 #include "cli/access/daemon_access.h"
 #include "cli/command_group.h"
+#include "cli/method_options.h"
 #include "cli/text/output.h"
 
 int command_run_on_machines(const struct subcommand *command, struct common_options *options)
@@ -36,11 +36,8 @@ static int command_call_method(const struct subcommand *command, struct common_o
                                struct error *err)
 {
     const struct method_command *calls = command->calls;
-    const struct api_field *param = api_find_method(calls->method)->params;
-    json_t *result = NULL, *params = json_object();
-    for (char **argument = options->arguments; *argument; argument++, param++)
-        json_object_set_new(params, param->name, json_string(*argument));
-    int r = daemon_call(options, calls->method, params, &result, err);
+    json_t *result = NULL;
+    int r = daemon_call(options, calls->method, json_incref(options->params), &result, err);
     if (r)
         return r;
     const json_t *list = calls->list ? json_object_get(result, calls->list) : NULL;
@@ -74,6 +71,8 @@ int command_execute(const struct subcommand *command, int argc, char **argv)
     if (command->run)
         return command->run(command, argc, argv);
     struct error err = {0};
+    struct method_options made;
+    command = method_options_add(&made, command);
     const size_t size = command->values ? command->size : sizeof(struct common_options);
     struct common_options *options = calloc(1, size);
     if (!options) {
@@ -82,12 +81,16 @@ int command_execute(const struct subcommand *command, int argc, char **argv)
     }
     if (command->values)
         memcpy(options, command->values, size);
+    options->params = json_object();
     int status =
         options_parse_given(command, argc, argv, options, &options->arguments, options->given);
+    if (status == OPTIONS_GO && command->calls)
+        status = method_options_read(&made, options);
     if (status == OPTIONS_GO)
         status = command->act        ? command->act(command, options, &err)
                  : command->machines ? command_run_on_machines(command, options)
                                      : command_call_method(command, options, &err);
+    json_decref(options->params);
     free(options);
     if (status >= 0)
         return status;

@@ -5,8 +5,9 @@
 //   .calls     the method of the cluster's API that it calls, and how to print the answer
 //   .act       anything else: a function that gets the parsed options
 //
-// command_execute() parses the options and prints the errors. The table of methods
-// (api/method_table.h) knows the parameters of the methods.
+// command_execute() parses the options and prints the errors. With .calls, the options come from
+// the table of methods (method_options.h). With .act as well, that function makes the call: it
+// finds the parameters in common_options.params.
 #pragma once
 
 #include <jansson.h>
@@ -23,7 +24,6 @@ struct machine_command {
     int (*on_link)(struct machine_link *link, void *opaque, struct error *err);
 };
 
-// The arguments are the method's first parameters.
 struct method_command {
     const char *method;
     // What --format json calls the state of the argument afterwards, such as "removed". NULL: the

@@ -72,11 +72,7 @@ static int help(int argc, char **argv)
     const struct subcommand *command = command_group_find("", commands, argv[1]);
     if (!command)
         return STATUS_USAGE;
-    // A group of subcommands prints its own help.
-    if (!command->options)
-        return command_execute(command, 2, (char *[]){argv[1], (char *)"--help", NULL});
-    options_print_help(command);
-    return STATUS_OK;
+    return command_execute(command, 2, (char *[]){argv[1], (char *)"--help", NULL});
 }
 
 static int main_run_command(int argc, char **argv)

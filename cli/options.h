@@ -3,6 +3,15 @@
 
 #include "base/options.h"
 
+// The value of an option that the table of methods describes (cli/method_options.h).
+union option_value {
+    bool flag;
+    int choice;
+    const char *text;
+    uint64_t number;
+};
+enum { PARAM_OPTIONS_LIMIT = 16 };
+
 // The first member of a subcommand's values.
 struct common_options {
     const char *runtime_dir; // NULL: the default
@@ -14,6 +23,10 @@ struct common_options {
     bool in_cluster;           // the machine is one of the cluster (machine_access_find())
     char **arguments;          // what isn't an option; ends with NULL
     bool given[OPTIONS_LIMIT]; // options_parse_given()
+    // Of a command that calls a method: the values of its options, and the parameters that they
+    // make.
+    union option_value values[PARAM_OPTIONS_LIMIT];
+    struct json_t *params;
 };
 enum output_format { OUTPUT_TEXT, OUTPUT_JSON };
 extern const char *const output_format_names[];

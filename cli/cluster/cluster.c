@@ -393,7 +393,6 @@ static const struct subcommand cluster_undrain = {
     .name = "cluster undrain",
     .arguments = "HOST",
     .summary = "allows machines to start on a host again",
-    .options = options_common,
     .calls = &(const struct method_command){.method = "cluster.undrain"},
 };
 
@@ -404,7 +403,6 @@ static const struct subcommand cluster_remove = {
     .details =
         "Remove hosts that don't come back. A new host with the same name takes the place of a "
         "dead one\nby itself.",
-    .options = options_common,
     .calls = &(const struct method_command){.method = "cluster.remove"},
 };
 
@@ -420,41 +418,8 @@ static const struct subcommand cluster_leave = {
     .details =
         "Drain the host first. Its ferryd ends. When it is started again, the host can join a "
         "cluster,\nalso the same one under another name.",
-    .options = options_here,
     .calls = &(const struct method_command){"cluster.leave", .print = cluster_print_left},
 };
-
-// ---- settings ----
-
-struct set_options {
-    struct common_options common;
-    int failsafe;
-};
-
-enum { FAILSAFE_NOT_GIVEN, FAILSAFE_GIVEN_ON };
-static const char *const switch_values[] = {"", "on", "off", NULL};
-
-static const struct option_spec set_options[] = {
-    {.name = "failsafe",
-     .kind = OPTION_CHOICE,
-     .offset = offsetof(struct set_options, failsafe),
-     .argument = "on|off",
-     .help = "whether machines continue without the store while all hosts confirm each other (off)",
-     .choices = switch_values},
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
-    {0},
-};
-
-static int set(const struct subcommand *command, void *values, struct error *err)
-{
-    const struct set_options *o = values;
-    return o->failsafe == FAILSAFE_NOT_GIVEN
-               ? options_usage_error(command, "nothing to change: give an option")
-               : daemon_call(&o->common, "cluster.set",
-                             json_pack("{s:b}", "failsafe", o->failsafe == FAILSAFE_GIVEN_ON), NULL,
-                             err);
-}
 
 static const struct subcommand cluster_set = {
     .name = "cluster set",
@@ -465,9 +430,7 @@ static const struct subcommand cluster_set = {
         "long as\nevery other host that could take them over confirms their host. The price: while "
         "the store is down,\none unreachable host stops the machines of all others "
         "(docs/internals/failsafe.md).",
-    .options = set_options,
-    OPTION_VALUES(struct set_options),
-    .act = set,
+    .calls = &(const struct method_command){.method = "cluster.set"},
 };
 
 static const struct subcommand *const subcommands[] = {

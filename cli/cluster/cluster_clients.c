@@ -9,7 +9,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/clock.h"
 #include "base/files/whole_file.h"
 #include "base/text/utc.h"
 #include "cli/access/daemon_access.h"
@@ -19,9 +18,7 @@
 
 struct client_options {
     struct common_options common;
-    const char *out, *tenant;
-    uint64_t ttl;
-    bool read_only;
+    const char *out;
 };
 
 // ---- client-certificate ----
@@ -33,20 +30,6 @@ static const struct option_spec make_options[] = {
      .offset = offsetof(struct client_options, out),
      .argument = "DIR",
      .help = "the directory to create (NAME)"},
-    {.name = "ttl",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct client_options, ttl),
-     .argument = "TIME",
-     .help = "how long it is valid (8760h, a year)"},
-    {.name = "read-only",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct client_options, read_only),
-     .help = "it can read, and changes nothing"},
-    {.name = "tenant",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct client_options, tenant),
-     .argument = "TENANT",
-     .help = "it sees only this tenant's machines"},
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -99,14 +82,12 @@ static int cluster_clients_write_directory(const char *directory, const json_t *
 static int cluster_clients_make(const struct subcommand *command, void *values, struct error *err)
 {
     const struct client_options *o = values;
-    const char *name = o->common.arguments[0], *directory = o->out ? o->out : name;
+    const char *directory = o->out ? o->out : o->common.arguments[0];
     json_auto_t *result = NULL;
     // The directory comes first, because a certificate that can't be stored would be useless.
     if (mkdir(directory, 0700) != 0)
         return error_set_errno(err, errno, "directory '%s' can't be made", directory);
-    int r = daemon_call(&o->common, "cluster.client_certificate",
-                        json_pack("{s:s, s:b, s:I, s:s*}", "name", name, "read_only", o->read_only,
-                                  "ttl_ns", (json_int_t)o->ttl, "tenant", o->tenant),
+    int r = daemon_call(&o->common, "cluster.client_certificate", json_incref(o->common.params),
                         &result, err);
     if (!r)
         r = cluster_clients_write_directory(directory, result, err);
@@ -127,7 +108,8 @@ const struct subcommand cluster_client_certificate = {
         "FERRY_CLUSTER=DIR. Hosts can't\nuse this certificate. `ferry cluster client-revoke "
         "NAME` revokes it.",
     .options = make_options,
-    OPTION_VALUES(struct client_options, .ttl = 365 * 24 * 3600 * NSEC_PER_SEC),
+    OPTION_VALUES(struct client_options),
+    .calls = &(const struct method_command){.method = "cluster.client_certificate"},
     .act = cluster_clients_make,
 };
 
@@ -162,7 +144,6 @@ const struct subcommand cluster_clients = {
     .name = "cluster clients",
     .arguments = "",
     .summary = "lists the certificates of clients",
-    .options = options_here,
     .calls = &(const struct method_command){.method = "cluster.clients",
                                             .list = "clients",
                                             .columns = columns,
@@ -178,6 +159,5 @@ const struct subcommand cluster_client_revoke = {
     .details =
         "All with that name, or the one with that ID. Hosts then refuse them, and end connections "
         "that use them.",
-    .options = options_here,
     .calls = &(const struct method_command){.method = "cluster.client_revoke", .done = "revoked"},
 };

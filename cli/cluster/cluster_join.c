@@ -8,12 +8,12 @@
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/cluster/etcd_options.h"
+#include "cli/command.h"
 #include "cli/text/output.h"
 
 struct join_options {
     struct common_options common;
-    uint64_t lease, deadline, renew, stop, timeout;
-    const char *role;
+    uint64_t timeout;
     struct etcd_place etcd;
 };
 
@@ -92,34 +92,12 @@ static void cluster_print_restored(const json_t *status)
 // ---- init ----
 
 static const struct option_spec init_options[] = {
-    TIME_OPTION("lease", OPTION_DURATION, lease,
-                "a host that is silent for longer is fenced (10s)"),
-    TIME_OPTION("deadline", OPTION_DURATION, deadline,
-                "how long machines run after a renewal (8s)"),
-    TIME_OPTION("renew", OPTION_DURATION, renew, "time between two renewals (1s)"),
-    TIME_OPTION("stop", OPTION_DURATION, stop, "how long a machine may take to stop (1s)"),
     TIME_OPTION("timeout", OPTION_TIMEOUT, timeout, "how long to wait for the first leader (60s)"),
     ETCD_OPTIONS(struct join_options, etcd),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
 };
-
-static json_t *times_of(const struct join_options *o)
-{
-    json_t *params = json_object();
-    const struct {
-        const char *name;
-        uint64_t value;
-    } times[] = {{"lease_ns", o->lease},
-                 {"deadline_ns", o->deadline},
-                 {"renew_ns", o->renew},
-                 {"stop_ns", o->stop}};
-    for (size_t i = 0; i < sizeof(times) / sizeof(times[0]); i++)
-        if (times[i].value)
-            json_object_set_new(params, times[i].name, json_integer((json_int_t)times[i].value));
-    return params;
-}
 
 // Adds where the new cluster keeps its data. Takes ownership of `given`.
 static int init_params(const struct join_options *o, json_t *given, json_t **params,
@@ -156,14 +134,14 @@ static int init(const struct subcommand *command, void *values, struct error *er
 {
     const struct join_options *o = values;
     json_t *params, *result = NULL, *there = NULL;
-    int r = init_params(o, times_of(o), &params, err);
+    int r = init_params(o, json_copy(o->common.params), &params, err);
     if (!r)
         r = daemon_call(&o->common, "cluster.init", params, &result, err);
     if (!r && json_object_get(result, "prepared")) {
         // The store exists now. Write the cluster's settings into it.
         json_decref(result);
         result = NULL;
-        r = call_until(o, "cluster.init", times_of(o), &result, err);
+        r = call_until(o, "cluster.init", json_copy(o->common.params), &result, err);
     }
     if (!r)
         r = await_here(o, &there, err);
@@ -186,17 +164,13 @@ const struct subcommand cluster_init = {
         "twice are refused.",
     .options = init_options,
     OPTION_VALUES(struct join_options),
+    .calls = &(const struct method_command){.method = "cluster.init"},
     .act = init,
 };
 
 // ---- join ----
 
 static const struct option_spec join_options[] = {
-    {.name = "role",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct join_options, role),
-     .argument = "ROLE",
-     .help = "auto, member, learner, client or witness (that of ferryd, or auto)"},
     TIME_OPTION("timeout", OPTION_TIMEOUT, timeout,
                 "how long to wait until the cluster knows this host (60s)"),
     OPTIONS_FORMAT,
@@ -208,9 +182,7 @@ static int join(const struct subcommand *command, void *values, struct error *er
 {
     const struct join_options *o = values;
     json_t *status = NULL;
-    int r = daemon_call(&o->common, "cluster.join",
-                        json_pack("{s:s, s:s*}", "token", o->common.arguments[0], "role", o->role),
-                        NULL, err);
+    int r = daemon_call(&o->common, "cluster.join", json_incref(o->common.params), NULL, err);
     if (!r)
         r = await_here(o, &status, err);
     if (!r)
@@ -236,6 +208,7 @@ const struct subcommand cluster_join = {
         "auto     a member while there are fewer than nine, then a client",
     .options = join_options,
     OPTION_VALUES(struct join_options),
+    .calls = &(const struct method_command){.method = "cluster.join"},
     .act = join,
 };
 
@@ -281,11 +254,6 @@ const struct subcommand cluster_restore = {
     .act = cluster_join_restore,
 };
 
-static int cluster_join_release(const struct subcommand *command, void *values, struct error *err)
-{
-    return daemon_call(values, "cluster.release", NULL, NULL, err);
-}
-
 const struct subcommand cluster_release = {
     .name = "cluster release",
     .arguments = "",
@@ -294,6 +262,5 @@ const struct subcommand cluster_release = {
         "Then machines start. Use it only when each host of the old cluster is off, has joined "
         "this one, or is\nlost for good. `ferry cluster status` lists those that haven't "
         "joined.",
-    .options = options_here,
-    .act = cluster_join_release,
+    .calls = &(const struct method_command){.method = "cluster.release"},
 };

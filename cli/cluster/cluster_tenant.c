@@ -79,7 +79,6 @@ static const struct subcommand tenant_ls = {
     .name = "cluster tenant ls",
     .arguments = "",
     .summary = "lists tenants, with what their machines use and may use",
-    .options = options_common,
     .calls = &list_tenants,
 };
 
@@ -87,7 +86,6 @@ static const struct subcommand tenant_show = {
     .name = "cluster tenant show",
     .arguments = "TENANT",
     .summary = "shows what the machines of a tenant use and may use",
-    .options = options_common,
     .calls = &list_tenants,
 };
 
@@ -261,7 +259,6 @@ static const struct subcommand tenant_remove = {
     .name = "cluster tenant remove",
     .arguments = "TENANT",
     .summary = "removes a tenant without machines, tokens and certificates",
-    .options = options_common,
     .calls = &(const struct method_command){.method = "cluster.tenant_remove", .done = "removed"},
 };
 

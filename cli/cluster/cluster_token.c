@@ -4,7 +4,6 @@
 #include <string.h>
 #include <time.h>
 
-#include "base/clock.h"
 #include "base/text/utc.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
@@ -13,74 +12,23 @@
 
 struct token_options {
     struct common_options common;
-    uint64_t ttl;
     bool quiet;
-    int role;
-    const char *tenant, *name;
 };
 
 // ---- create ----
 
-enum { ROLE_NONE };
-static const char *const roles[] = {"", "viewer", "operator", "admin", NULL};
-
-static const struct option_spec create_options[] = {
-    {.name = "role",
-     .kind = OPTION_CHOICE,
-     .offset = offsetof(struct token_options, role),
-     .argument = "viewer|operator|admin",
-     .help = "a viewer reads, an operator also changes machines and hosts, and an admin also "
-             "gives access",
-     .choices = roles},
-    {.name = "tenant",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct token_options, tenant),
-     .argument = "TENANT",
-     .help = "it sees only this tenant's machines"},
-    {.name = "ttl",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct token_options, ttl),
-     .argument = "TIME",
-     .help = "how long it is valid (90d)"},
-    {.name = "name",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct token_options, name),
-     .argument = "NAME",
-     .help = "whom or what the token is for, as the audit shows it"},
-    OPTIONS_COMMON,
-    {0},
-};
 static void cluster_print_token(const json_t *result)
 {
     puts(output_text_of(result, "token"));
-}
-
-static int cluster_token_create(const struct subcommand *command, void *values, struct error *err)
-{
-    const struct token_options *o = values;
-    json_t *result = NULL;
-    if (o->role == ROLE_NONE)
-        return options_usage_error(command,
-                                   "say what it may do: --role viewer, operator or admin (`ferry "
-                                   "cluster token` makes one for a host that joins)");
-    json_t *params = json_pack("{s:s, s:s*, s:s*}", "role", roles[o->role], "tenant", o->tenant,
-                               "name", o->name);
-    if (o->ttl)
-        json_object_set_new(params, "ttl_ns", json_integer((json_int_t)o->ttl));
-    int r = daemon_call(&o->common, "cluster.token_create", params, &result, err);
-    if (!r)
-        output_answer(result, o->common.format, cluster_print_token);
-    return r;
 }
 
 static const struct subcommand token_create = {
     .name = "cluster token create",
     .arguments = "",
     .summary = "makes a token for the HTTPS API and the web page",
-    .details = "The token is shown only once, because the cluster keeps just a digest of it.",
-    .options = create_options,
-    OPTION_VALUES(struct token_options),
-    .act = cluster_token_create,
+    .details = "The token is shown only once, because the cluster keeps just a digest of it. "
+               "`ferry cluster token` makes one for a host that joins.",
+    .calls = &(const struct method_command){"cluster.token_create", .print = cluster_print_token},
 };
 
 // ---- ls, revoke ----
@@ -105,7 +53,6 @@ static const struct subcommand token_ls = {
     .name = "cluster token ls",
     .arguments = "",
     .summary = "lists the tokens for the HTTPS API",
-    .options = options_common,
     .calls = &(const struct method_command){.method = "cluster.tokens",
                                             .list = "tokens",
                                             .columns = columns,
@@ -119,7 +66,6 @@ static const struct subcommand token_revoke = {
     .details =
         "Revokes all tokens with this name, or the one with this ID. They stop working within "
         "seconds. Open\nconsoles and event streams end, too.",
-    .options = options_common,
     .calls = &(const struct method_command){.method = "cluster.token_revoke", .done = "revoked"},
 };
 
@@ -128,11 +74,6 @@ static const struct subcommand token_revoke = {
 static const struct subcommand *const commands[] = {&token_create, &token_ls, &token_revoke, NULL};
 
 static const struct option_spec join_options[] = {
-    {.name = "ttl",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct token_options, ttl),
-     .argument = "TIME",
-     .help = "how long it can be used (1h)"},
     {.name = "quiet",
      .letter = 'q',
      .kind = OPTION_FLAG,
@@ -154,10 +95,7 @@ static int token(const struct subcommand *command, void *values, struct error *e
 {
     const struct token_options *o = values;
     json_t *result = NULL;
-    if (!o->ttl)
-        return options_usage_error(command, "--ttl 0: no host could join with such a token");
-    int r = daemon_call(&o->common, "cluster.token",
-                        json_pack("{s:I}", "ttl_ns", (json_int_t)o->ttl), &result, err);
+    int r = daemon_call(&o->common, "cluster.token", json_incref(o->common.params), &result, err);
     if (!r)
         output_answer(result, o->common.format,
                       o->quiet ? cluster_print_token : cluster_print_join);
@@ -175,6 +113,7 @@ const struct subcommand cluster_token = {
                "which people and\nprograms use the HTTPS API and the web page.",
     .options = join_options,
     .group = commands,
-    OPTION_VALUES(struct token_options, .ttl = 3600 * NSEC_PER_SEC),
+    OPTION_VALUES(struct token_options),
+    .calls = &(const struct method_command){.method = "cluster.token"},
     .act = token,
 };

@@ -180,7 +180,6 @@ static const struct subcommand vm_show = {
     .name = "vm show",
     .arguments = "NAME",
     .summary = "shows everything about a machine",
-    .options = options_common,
     .calls = &(const struct method_command){.method = "vm.show"},
 };
 
@@ -357,7 +356,6 @@ static const struct subcommand vm_explain = {
     .name = "vm explain",
     .arguments = "NAME",
     .summary = "explains for each host why a machine fits there or not",
-    .options = options_common,
     .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
 };
 

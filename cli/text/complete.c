@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "api/methods.h"
+#include "cli/method_options.h"
 #include "ferryd/command_line.h"
 
 enum { PATIENCE_SECONDS = 5, TEXT_SIZE = 160 };
@@ -141,6 +142,22 @@ static void offer_form(const char *form, const struct subcommand *command, char 
         offer_values(given[index], part, command);
 }
 
+// Offers the parameters of `ferry api METHOD` as "NAME=", or as "NAME=VALUE" if the table lists the
+// values.
+static void offer_params(const char *word, const struct api_method_entry *method)
+{
+    for (const struct api_field *param = method ? method->params : NULL; param && param->name;
+         param++) {
+        char text[TEXT_SIZE], values[TEXT_SIZE];
+        const char *known = param->type == API_BOOLEAN ? "true|false" : param->values;
+        snprintf(values, sizeof(values), "%s", known ? known : "");
+        for (char *rest = values, *value; (value = strsep(&rest, "|"));) {
+            snprintf(text, sizeof(text), "%s=%s", param->name, value);
+            complete_offer(word, text, param->help);
+        }
+    }
+}
+
 static void offer_arguments(const struct subcommand *command, char **given, unsigned index)
 {
     char forms[TEXT_SIZE], *form = forms, *bar;
@@ -181,6 +198,8 @@ static void complete_command(const struct subcommand *command, int count, char *
         offer_joined(last, command);
     else if (!ended && last[0] == '-')
         offer_options(last, command);
+    else if (arguments && strcmp(command->name, "api") == 0)
+        offer_params(last, api_find_method(given[0]));
     else
         offer_arguments(command, given, arguments);
 }
@@ -190,6 +209,7 @@ static void complete_command(const struct subcommand *command, int count, char *
 int complete(const struct subcommand *const *commands, int count, char **words)
 {
     const struct subcommand *command = NULL;
+    struct method_options made;
     // A ferryd that doesn't answer must not block the shell.
     alarm(PATIENCE_SECONDS);
     if (count < 2)
@@ -213,7 +233,7 @@ int complete(const struct subcommand *const *commands, int count, char **words)
             return STATUS_OK;
         commands = command->group;
         if (!commands)
-            complete_command(command, count - i - 1, words + i + 1);
+            complete_command(method_options_add(&made, command), count - i - 1, words + i + 1);
     }
     return STATUS_OK;
 }

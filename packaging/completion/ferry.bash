@@ -12,6 +12,7 @@ _ferry() {
             compopt -o filenames
             mapfile -t -O ${#COMPREPLY[@]} COMPREPLY < <(compgen -f -- "${current##*=}")
         else
+            [[ $value == *= ]] && compopt -o nospace # the value follows
             COMPREPLY+=("${value#"$before"}")
         fi
     done < <(ferry __complete "${words[@]}" 2>/dev/null)

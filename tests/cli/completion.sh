@@ -35,6 +35,10 @@ offers "ferry run --name " ""
 offers "ferry run -d debian:1" debian:12 debian:13 :files
 offers "ferry cluster voter re" remove replace
 offers "ferry api vm.res" vm.reset vm.restore vm.resume
+offers "ferry api vm.log " name= tail= vmm=true vmm=false
+offers "ferry api vm.history name=web period=w" period=week
+offers "ferry cluster token create --t" --tenant --ttl
+offers "ferry cluster token create --role " viewer operator admin
 offers "ferry store lease g" grant
 offers "ferryd --host-m" --host-memory --host-memory-ratio
 offers "/usr/bin/ferryd --log-level w" warning

@@ -112,6 +112,12 @@ says "a command that a group hasn't" 2 "ferry: vm: there is no command 'nonsense
 says "no ferryd" 1 "ferry: vm ls: no ferryd runs for *" ferry vm ls
 says "a choice that has no default" 2 "*'boss' isn't one of: viewer, operator, admin*" \
     ferry cluster token create --role boss
+says "options come from the table of methods" 0 "*--ttl TIME*--read-only *--tenant TENANT*--out DIR*" \
+    ferry cluster client-certificate --help
+says "and so do their limits" 2 "*--ttl: '4000d' is too long*" ferry cluster token create --role admin --ttl 4000d
+says "and which ones are needed" 2 "*--failsafe on|off is missing*" ferry cluster set
+says "a method for users of a host has no --cluster" 2 "*unknown option --cluster*" ferry cluster release --cluster x
+says "a name that isn't UTF-8" 2 "*isn't valid UTF-8*" ferry cluster tenant show "$(printf '\377')"
 check "a cluster's machine takes the --restart of ferry run" sh -c \
     '[ "$(ferry vm create m --kernel /x --restart no --dry-run | jq -r .restart)" = never ]'
 says "a tenant's machine" 1 "*'acme/m': to create a tenant's machine, use \`m --tenant acme\`" \

@@ -77,7 +77,7 @@ check "three of them" status_says "store     3 voters"
 report "a host can't be replaced by itself" says "can't be replaced by itself" on "$ask" cluster voter replace "h$ask" "h$ask"
 report "a host that isn't there can't be removed" says "there is no host 'h9'" on "$ask" cluster remove h9
 report "a cluster is restored elsewhere" says "this host belongs to a cluster" on "$ask" cluster restore "$0"
-report "a token is good for some time" says "no host could join with such a token" on "$ask" cluster token --ttl 0s
+report "a token is good for some time" says "'0s' is too short" on "$ask" cluster token --ttl 0s
 report "all of them are up" status_says "): any one may fail"
 # shellcheck disable=SC2086
 set -- $rest

@@ -114,7 +114,7 @@ web() { # TOKEN VERB PATH [BODY]: the answer, and then its status
     hub curl -sk --max-time 20 -X "$2" -H "Authorization: Bearer $1" ${4:+-H "Content-Type: application/json" -d "$4"} \
         -w '%{http_code}' "https://10.77.0.1:8443$3"
 }
-report "a token needs a role" says "say what it may do" on 1 cluster token create
+report "a token needs a role" says "role viewer.operator.admin is missing" on 1 cluster token create
 report "a token for hosts is still made without a subcommand" answers "^ferry cluster join " on 1 cluster token
 viewer=$(on 1 cluster token create --role viewer --tenant acme --name eva)
 operator=$(on 2 cluster token create --role operator --tenant acme --name otto)
