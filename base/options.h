@@ -55,6 +55,45 @@ struct option_spec {
     bool live;              // a running program adopts a new value when it reads the file again
 };
 
+// Rows of a table. They begin as the help does, with the option's name and that of its value.
+// `member` of the struct `type` gets the value, and the compiler checks that it has the type for
+// it. Further members of the row can follow the help:
+//
+//   NUMBER_OPTION("tail", "N", struct logs_options, tail, "only the last N lines", .letter = 'n')
+//
+// A type can't be in parentheses.
+// NOLINTBEGIN(bugprone-macro-parentheses)
+// clang-format off
+#define OPTION_ROW(option, value, how, ...) \
+    {.name = (option), .argument = (value), .kind = (how), __VA_ARGS__}
+#define OPTION_AT(type, member, held) \
+    .offset = _Generic(((type *)0)->member, held: offsetof(type, member))
+#define OPTION_AT_INT_OR_ENUM(type, member) \
+    .offset = _Generic(((type *)0)->member, int: offsetof(type, member), \
+                       unsigned: offsetof(type, member))
+// clang-format on
+#define FLAG_OPTION(option, type, member, ...)                                                     \
+    OPTION_ROW(option, NULL, OPTION_FLAG, OPTION_AT(type, member, bool), .help = __VA_ARGS__)
+#define TEXT_OPTION(option, value, type, member, ...)                                              \
+    OPTION_ROW(option, value, OPTION_TEXT, OPTION_AT(type, member, const char *),                  \
+               .help = __VA_ARGS__)
+#define CHOICE_OPTION(option, value, names, type, member, ...)                                     \
+    OPTION_ROW(option, value, OPTION_CHOICE, OPTION_AT_INT_OR_ENUM(type, member),                  \
+               .choices = (names), .help = __VA_ARGS__)
+#define OPTION_U64(how, option, value, type, member, ...)                                          \
+    OPTION_ROW(option, value, how, OPTION_AT(type, member, uint64_t), .help = __VA_ARGS__)
+#define NUMBER_OPTION(...)   OPTION_U64(OPTION_NUMBER, __VA_ARGS__)
+#define SIZE_OPTION(...)     OPTION_U64(OPTION_SIZE, __VA_ARGS__)
+#define MEMORY_OPTION(...)   OPTION_U64(OPTION_MEMORY, __VA_ARGS__)
+#define DURATION_OPTION(...) OPTION_U64(OPTION_DURATION, __VA_ARGS__)
+#define TIMEOUT_OPTION(...)  OPTION_U64(OPTION_TIMEOUT, __VA_ARGS__)
+// The function gets the whole struct, or its member.
+#define CALL_OPTION(option, value, function, ...)                                                  \
+    OPTION_ROW(option, value, OPTION_CALL, .call = (function), .help = __VA_ARGS__)
+#define MEMBER_CALL_OPTION(option, value, function, type, member, ...)                             \
+    CALL_OPTION(option, value, function, __VA_ARGS__, .offset = offsetof(type, member))
+// NOLINTEND(bugprone-macro-parentheses)
+
 enum { OPTIONS_LIMIT = 48 }; // rows of a table
 
 // An option of similar tools, such as "--rm", and what to do here instead.

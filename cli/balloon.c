@@ -101,12 +101,8 @@ static int balloon_run(const struct subcommand *command, void *values, struct er
 }
 
 static const struct option_spec options[] = {
-    {.name = "wait",
-     .letter = 'w',
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct balloon_options, wait_ns),
-     .argument = "TIME",
-     .help = "wait until the guest has shrunk to SIZE, at most this long"},
+    DURATION_OPTION("wait", "TIME", struct balloon_options, wait_ns,
+                    "wait until the guest has shrunk to SIZE, at most this long", .letter = 'w'),
     OPTIONS_COMMON,
     {0},
 };

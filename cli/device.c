@@ -108,17 +108,10 @@ static int device_add_run(const struct subcommand *command, int argc, char **arg
 }
 
 static const struct option_spec add_options[] = {
-    {.name = "disk",
-     .kind = OPTION_CALL,
-     .argument = "FILE[,ro][,size=SIZE][,base=IMAGE][,cache=C][,LIMIT]...",
-     .call = device_set_disk,
-     .help = "a disk, as for `ferry run` or `ferry vm create`"},
-    {.name = "net",
-     .letter = 'n',
-     .kind = OPTION_CALL,
-     .argument = "KIND[,...][,LIMIT]...",
-     .call = set_net,
-     .help = "a network, as for `ferry run` or `ferry vm create`"},
+    CALL_OPTION("disk", "FILE[,ro][,size=SIZE][,base=IMAGE][,cache=C][,LIMIT]...", device_set_disk,
+                "a disk, as for `ferry run` or `ferry vm create`"),
+    CALL_OPTION("net", "KIND[,...][,LIMIT]...", set_net,
+                "a network, as for `ferry run` or `ferry vm create`", .letter = 'n'),
     OPTIONS_COMMON,
     {0},
 };
@@ -178,17 +171,11 @@ static int device_remove_in_cluster(const char *name, void *opaque, struct error
 }
 
 static const struct option_spec remove_options[] = {
-    {.name = "timeout",
-     .letter = 't',
-     .kind = OPTION_TIMEOUT,
-     .offset = offsetof(struct device_options, timeout_ns),
-     .argument = "TIME",
-     .help = "how long to wait for the guest to release it (30s; in a cluster at most 60s)"},
-    {.name = "force",
-     .letter = 'f',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct device_options, force),
-     .help = "don't ask the guest: data that it hasn't written yet is lost"},
+    TIMEOUT_OPTION("timeout", "TIME", struct device_options, timeout_ns,
+                   "how long to wait for the guest to release it (30s; in a cluster at most 60s)",
+                   .letter = 't'),
+    FLAG_OPTION("force", struct device_options, force,
+                "don't ask the guest: data that it hasn't written yet is lost", .letter = 'f'),
     OPTIONS_COMMON,
     {0},
 };

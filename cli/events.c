@@ -168,18 +168,12 @@ static int events(const struct subcommand *command, void *values, struct error *
 }
 
 static const struct option_spec options[] = {
-    {.name = "since",
-     .kind = OPTION_CALL,
-     .scope = OPTION_IN_CLUSTER,
-     .argument = "TIME|REVISION",
-     .call = set_since,
-     .help = "also events of this last time, such as 1h, or after a revision of the store (from "
-             "now on)"},
-    {.name = "once",
-     .kind = OPTION_FLAG,
-     .scope = OPTION_IN_CLUSTER,
-     .offset = offsetof(struct events_options, once),
-     .help = "print the events so far and end (needs --since)"},
+    CALL_OPTION(
+        "since", "TIME|REVISION", set_since,
+        "also events of this last time, such as 1h, or after a revision of the store (from now on)",
+        .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION("once", struct events_options, once,
+                "print the events so far and end (needs --since)", .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
 };

@@ -246,11 +246,9 @@ static const struct option_hint hints[] = {
 };
 
 static const struct option_spec options[] = {
-    {.name = "interactive",
-     .letter = 'i',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct exec_options, interactive),
-     .help = "pass standard input to the command: all of it, up to 16 MiB, before it starts"},
+    FLAG_OPTION("interactive", struct exec_options, interactive,
+                "pass standard input to the command: all of it, up to 16 MiB, before it starts",
+                .letter = 'i'),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},

@@ -14,10 +14,8 @@ struct inspect_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "next",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct inspect_options, next),
-     .help = "what a running machine will be from its next start on"},
+    FLAG_OPTION("next", struct inspect_options, next,
+                "what a running machine will be from its next start on"),
     OPTIONS_COMMON,
     {0},
 };

@@ -32,37 +32,23 @@ enum output_format { OUTPUT_TEXT, OUTPUT_JSON };
 extern const char *const output_format_names[];
 
 #define OPTIONS_RUNTIME_DIR                                                                        \
-    {                                                                                              \
-        .name = "runtime-dir", .kind = OPTION_TEXT,                                                \
-        .offset = offsetof(struct common_options, runtime_dir), .argument = "DIR",                 \
-        .help = "the directory of this host's running machines (or FERRY_RUNTIME_DIR)"             \
-    }
+    TEXT_OPTION("runtime-dir", "DIR", struct common_options, runtime_dir,                          \
+                "the directory of this host's running machines (or FERRY_RUNTIME_DIR)")
 // For commands that also work with a cluster elsewhere (cli/cluster/cluster_access.h).
 #define OPTIONS_CLUSTER                                                                            \
-    {.name = "cluster",                                                                            \
-     .kind = OPTION_TEXT,                                                                          \
-     .offset = offsetof(struct common_options, cluster),                                           \
-     .argument = "DIR|tls://A,B|none",                                                             \
-     .help = "a cluster elsewhere, or none: only machines of this host (or FERRY_CLUSTER)",        \
-     .environment = "FERRY_CLUSTER"},                                                              \
-    {                                                                                              \
-        .name = "certificates", .kind = OPTION_TEXT,                                               \
-        .offset = offsetof(struct common_options, certificates), .argument = "DIR",                \
-        .help = "with tls://: where cert.pem, key.pem and ca.pem are (or FERRY_CERTIFICATES)",     \
-        .environment = "FERRY_CERTIFICATES"                                                        \
-    }
+    TEXT_OPTION("cluster", "DIR|tls://A,B|none", struct common_options, cluster,                   \
+                "a cluster elsewhere, or none: only machines of this host (or FERRY_CLUSTER)",     \
+                .environment = "FERRY_CLUSTER"),                                                   \
+        TEXT_OPTION("certificates", "DIR", struct common_options, certificates,                    \
+                    "with tls://: where cert.pem, key.pem and ca.pem are (or FERRY_CERTIFICATES)", \
+                    .environment = "FERRY_CERTIFICATES")
 #define OPTIONS_COMMON OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER
 #define OPTIONS_WIDE                                                                               \
-    {                                                                                              \
-        .name = "wide", .kind = OPTION_FLAG, .offset = offsetof(struct common_options, wide),      \
-        .help = "more columns, and nothing is cut to fit the terminal"                             \
-    }
+    FLAG_OPTION("wide", struct common_options, wide,                                               \
+                "more columns, and nothing is cut to fit the terminal")
 #define OPTIONS_FORMAT                                                                             \
-    {                                                                                              \
-        .name = "format", .kind = OPTION_CHOICE,                                                   \
-        .offset = offsetof(struct common_options, format), .argument = "text|json",                \
-        .help = "output format (text)", .choices = output_format_names                             \
-    }
+    CHOICE_OPTION("format", "text|json", output_format_names, struct common_options, format,       \
+                  "output format (text)")
 // For commands without options of their own; `options_here` only reach this host.
 extern const struct option_spec options_common[], options_here[];
 

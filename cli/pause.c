@@ -54,11 +54,9 @@ const struct subcommand command_reset = {
 };
 
 static const struct option_spec resume_options[] = {
-    {.name = "force",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct state_options, force),
-     .help = "resume after a migration whose outcome is unknown. Check first that the machine "
-             "doesn't run on the target"},
+    FLAG_OPTION("force", struct state_options, force,
+                "resume after a migration whose outcome is unknown. Check first that the machine "
+                "doesn't run on the target"),
     OPTIONS_COMMON,
     {0},
 };

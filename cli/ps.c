@@ -28,17 +28,10 @@ struct ps_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "all",
-     .letter = 'a',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct ps_options, all),
-     .help = "also machines that have ended"},
-    {.name = "quiet",
-     .letter = 'q',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct ps_options, quiet),
-     .help = "print only names, for `ferry stop $(ferry ps -q)`; without machines of a "
-             "cluster"},
+    FLAG_OPTION("all", struct ps_options, all, "also machines that have ended", .letter = 'a'),
+    FLAG_OPTION("quiet", struct ps_options, quiet,
+                "print only names, for `ferry stop $(ferry ps -q)`; without machines of a cluster",
+                .letter = 'q'),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},

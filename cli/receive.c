@@ -24,8 +24,6 @@ struct receive_options {
     int sandbox;
 };
 
-#define IN_RECEIVER(member) offsetof(struct receive_options, receiver.member)
-
 static int receive_set_new_disks(void *values, const char *text, struct error *err)
 {
     struct receiver *receiver = &((struct receive_options *)values)->receiver;
@@ -44,73 +42,38 @@ static int receive_set_new_disks(void *values, const char *text, struct error *e
 }
 
 static const struct option_spec options[] = {
-    {.name = "listen",
-     .letter = 'l',
-     .kind = OPTION_TEXT,
-     .offset = IN_RECEIVER(listen),
-     .argument = "tcp://ADDRESS:PORT|tls://...",
-     .help =
-         "the address to listen at; port 0 or a range such as 7100-7163 chooses a free port and "
-         "prints it"},
-    {.name = "tls-cert",
-     .kind = OPTION_TEXT,
-     .offset = IN_RECEIVER(tls_certificate),
-     .argument = "FILE",
-     .help = "for tls://: this host's certificate (PEM)"},
-    {.name = "tls-key",
-     .kind = OPTION_TEXT,
-     .offset = IN_RECEIVER(tls_key),
-     .argument = "FILE",
-     .help = "its key"},
-    {.name = "tls-ca",
-     .kind = OPTION_TEXT,
-     .offset = IN_RECEIVER(tls_ca),
-     .argument = "FILE",
-     .help = "the CA that must have signed the source's certificate"},
-    {.name = "tls-peer",
-     .kind = OPTION_TEXT,
-     .offset = IN_RECEIVER(tls_peer),
-     .argument = "sha256:DIGEST|id:ID",
-     .help = "for tls://: accept only this certificate, or this host of a cluster"},
-    {.name = "token",
-     .kind = OPTION_TEXT,
-     .offset = IN_RECEIVER(token),
-     .argument = "TEXT|auto",
-     .help =
-         "a secret that the source must give; it admits one machine. auto makes one and prints it"},
-    {.name = "insecure",
-     .kind = OPTION_FLAG,
-     .offset = IN_RECEIVER(insecure),
-     .help = "listen without token or TLS: everyone who reaches the address can send a machine"},
-    {.name = "new-disks",
-     .kind = OPTION_CALL,
-     .call = receive_set_new_disks,
-     .argument = "DIR[,size=SIZE]|off",
-     .help = "where to make the disks that only the source has, and how large all of a machine's "
-             "may be together (the machine's data directory, no limit; off with --insecure)"},
-    {.name = "allow-images",
-     .kind = OPTION_FLAG,
-     .offset = IN_RECEIVER(allow_images),
-     .help = "make new disks from this host's images and from old copies of the machine's disks, "
-             "so that less is sent. The source can then read both"},
-    {.name = "keep",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct receive_options, keep),
-     .help = "receive any number of machines; each runs in the background"},
-    {.name = "detach",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct receive_options, detach),
-     .help = "run in the background: return once it listens"},
-    {.name = "stdio",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct receive_options, stdio),
-     .help = "for `ferry migrate NAME HOST`, which starts this by SSH: read certificates from "
-             "standard input, and "
-             "print the address"},
-    {.name = "offline",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct receive_options, offline),
-     .help = "with --stdio, for `ferry migrate --offline`: the machine doesn't run here"},
+    TEXT_OPTION("listen", "tcp://ADDRESS:PORT|tls://...", struct receive_options, receiver.listen,
+                "the address to listen at; port 0 or a range such as 7100-7163 chooses a free port "
+                "and prints it",
+                .letter = 'l'),
+    TEXT_OPTION("tls-cert", "FILE", struct receive_options, receiver.tls_certificate,
+                "for tls://: this host's certificate (PEM)"),
+    TEXT_OPTION("tls-key", "FILE", struct receive_options, receiver.tls_key, "its key"),
+    TEXT_OPTION("tls-ca", "FILE", struct receive_options, receiver.tls_ca,
+                "the CA that must have signed the source's certificate"),
+    TEXT_OPTION("tls-peer", "sha256:DIGEST|id:ID", struct receive_options, receiver.tls_peer,
+                "for tls://: accept only this certificate, or this host of a cluster"),
+    TEXT_OPTION(
+        "token", "TEXT|auto", struct receive_options, receiver.token,
+        "a secret that the source must give; it admits one machine. auto makes one and prints it"),
+    FLAG_OPTION("insecure", struct receive_options, receiver.insecure,
+                "listen without token or TLS: everyone who reaches the address can send a machine"),
+    CALL_OPTION(
+        "new-disks", "DIR[,size=SIZE]|off", receive_set_new_disks,
+        "where to make the disks that only the source has, and how large all of a machine's may be "
+        "together (the machine's data directory, no limit; off with --insecure)"),
+    FLAG_OPTION("allow-images", struct receive_options, receiver.allow_images,
+                "make new disks from this host's images and from old copies of the machine's "
+                "disks, so that less is sent. The source can then read both"),
+    FLAG_OPTION("keep", struct receive_options, keep,
+                "receive any number of machines; each runs in the background"),
+    FLAG_OPTION("detach", struct receive_options, detach,
+                "run in the background: return once it listens"),
+    FLAG_OPTION("stdio", struct receive_options, stdio,
+                "for `ferry migrate NAME HOST`, which starts this by SSH: read certificates from "
+                "standard input, and print the address"),
+    FLAG_OPTION("offline", struct receive_options, offline,
+                "with --stdio, for `ferry migrate --offline`: the machine doesn't run here"),
     OPTION_LEASE(struct receive_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct receive_options, sandbox),

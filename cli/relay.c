@@ -18,10 +18,8 @@ static int relay_here(const struct runtime_dir *dir, const char *name, void *opa
 }
 
 static const struct option_spec options[] = {
-    {.name = "read-only",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct relay_options, caller.read_only),
-     .help = "refuse what changes the machine"},
+    FLAG_OPTION("read-only", struct relay_options, caller.read_only,
+                "refuse what changes the machine"),
     OPTIONS_RUNTIME_DIR,
     {0},
 };

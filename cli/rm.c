@@ -17,18 +17,12 @@ struct rm_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "all",
-     .letter = 'a',
-     .kind = OPTION_FLAG,
-     .scope = OPTION_HERE,
-     .offset = offsetof(struct rm_options, all),
-     .help = "every machine that isn't running and has no disk of its own, except those of a "
-             "cluster"},
-    {.name = "keep-disks",
-     .kind = OPTION_FLAG,
-     .scope = OPTION_IN_CLUSTER,
-     .offset = offsetof(struct vm_options, keep_disks),
-     .help = "keep the disks that were made from images, too"},
+    FLAG_OPTION(
+        "all", struct rm_options, all,
+        "every machine that isn't running and has no disk of its own, except those of a cluster",
+        .letter = 'a', .scope = OPTION_HERE),
+    FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
+                "keep the disks that were made from images, too", .scope = OPTION_IN_CLUSTER),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,

@@ -185,25 +185,17 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
 }
 
 #define OPTION_USER                                                                                \
-    {                                                                                              \
-        .name = "user", .letter = 'u', .kind = OPTION_TEXT,                                        \
-        .offset = offsetof(struct ssh_options, user), .argument = "NAME",                          \
-        .help = "who logs in (the user that the machine was made for)"                             \
-    }
+    TEXT_OPTION("user", "NAME", struct ssh_options, user,                                          \
+                "who logs in (the user that the machine was made for)", .letter = 'u')
 
 static const struct option_spec ssh_options[] = {
     OPTION_USER,
-    {.name = "tty",
-     .letter = 't',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct ssh_options, terminal),
-     .help = "give the command a terminal, as full-screen programs need"},
-    {.name = "stdio",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct ssh_options, stdio),
-     .scope = OPTION_IN_CLUSTER,
-     .help = "connect standard input and output to the machine's SSH server, as a ProxyCommand "
-             "of ssh"},
+    FLAG_OPTION("tty", struct ssh_options, terminal,
+                "give the command a terminal, as full-screen programs need", .letter = 't'),
+    FLAG_OPTION(
+        "stdio", struct ssh_options, stdio,
+        "connect standard input and output to the machine's SSH server, as a ProxyCommand of ssh",
+        .scope = OPTION_IN_CLUSTER),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},

@@ -138,16 +138,10 @@ static int stats_one(struct machine_link *link, void *opaque, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    {.name = "watch",
-     .letter = 'w',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct stats_options, watch),
-     .help = "print every second until the machine ends"},
-    {.name = "all",
-     .letter = 'a',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct stats_options, all),
-     .help = "all counters, as --format json has them, instead of a summary"},
+    FLAG_OPTION("watch", struct stats_options, watch, "print every second until the machine ends",
+                .letter = 'w'),
+    FLAG_OPTION("all", struct stats_options, all,
+                "all counters, as --format json has them, instead of a summary", .letter = 'a'),
     OPTIONS_COMMON,
     {0},
 };

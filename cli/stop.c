@@ -20,12 +20,10 @@ struct stop_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "at-shutdown",
-     .kind = OPTION_FLAG,
-     .scope = OPTION_HERE,
-     .offset = offsetof(struct stop_options, at_shutdown),
-     .help = "shut all machines down, except those of a cluster, and let them start again at boot: "
-             "for a service that ends with the host"},
+    FLAG_OPTION("at-shutdown", struct stop_options, at_shutdown,
+                "shut all machines down, except those of a cluster, and let them start again at "
+                "boot: for a service that ends with the host",
+                .scope = OPTION_HERE),
     VM_OPTION_WAIT,
     OPTION_STOP_TIMEOUT,
     OPTIONS_COMMON,

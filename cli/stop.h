@@ -7,12 +7,10 @@
 
 // For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
 #define OPTION_STOP_TIMEOUT                                                                        \
-    {                                                                                              \
-        .name = "timeout", .letter = 't', .kind = OPTION_TIMEOUT,                                  \
-        .offset = offsetof(struct vm_options, timeout), .argument = "TIME",                        \
-        .help = "how long the guest may take before it is killed (30s). In a cluster, how long "   \
-                "to wait (60s)"                                                                    \
-    }
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,                                  \
+                   "how long the guest may take before it is killed (30s). In a cluster, how "     \
+                   "long to wait (60s)",                                                           \
+                   .letter = 't')
 
 // Returns how long the guest may take.
 uint64_t stop_timeout(const struct vm_options *o);

@@ -18,11 +18,8 @@ struct why_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "interval",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct why_options, interval_ns),
-     .argument = "TIME",
-     .help = "how long to measure (3s)"},
+    DURATION_OPTION("interval", "TIME", struct why_options, interval_ns,
+                    "how long to measure (3s)"),
     OPTIONS_COMMON,
     {0},
 };

@@ -269,16 +269,9 @@ static const struct subcommand cluster_hosts = {
 // ---- drain, undrain ----
 
 static const struct option_spec drain_options[] = {
-    {.name = "wait",
-     .letter = 'w',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct drain_options, wait),
-     .help = "return when no machine is left, or none that can migrate"},
-    {.name = "timeout",
-     .kind = OPTION_TIMEOUT,
-     .offset = offsetof(struct drain_options, timeout),
-     .argument = "TIME",
-     .help = "how long to wait (no limit)"},
+    FLAG_OPTION("wait", struct drain_options, wait,
+                "return when no machine is left, or none that can migrate", .letter = 'w'),
+    TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout, "how long to wait (no limit)"),
     OPTIONS_COMMON,
     {0},
 };

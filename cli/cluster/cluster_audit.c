@@ -17,11 +17,8 @@ struct audit_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "since",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct audit_options, since),
-     .argument = "TIME",
-     .help = "only what has happened in this time, such as 1h or 7d (24h)"},
+    DURATION_OPTION("since", "TIME", struct audit_options, since,
+                    "only what has happened in this time, such as 1h or 7d (24h)"),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},

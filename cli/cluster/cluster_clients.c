@@ -24,12 +24,8 @@ struct client_options {
 // ---- client-certificate ----
 
 static const struct option_spec make_options[] = {
-    {.name = "out",
-     .letter = 'o',
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct client_options, out),
-     .argument = "DIR",
-     .help = "the directory to create (NAME)"},
+    TEXT_OPTION("out", "DIR", struct client_options, out, "the directory to create (NAME)",
+                .letter = 'o'),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},

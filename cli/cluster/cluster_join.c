@@ -17,12 +17,6 @@ struct join_options {
     struct etcd_place etcd;
 };
 
-#define TIME_OPTION(option, type, member, text)                                                    \
-    {                                                                                              \
-        .name = (option), .kind = (type), .offset = offsetof(struct join_options, member),         \
-        .argument = "TIME", .help = (text)                                                         \
-    }
-
 static int cluster_join_take_answer(void *opaque, const json_t *answer, struct error *err)
 {
     (void)err; // daemon_await() reports the last error
@@ -92,7 +86,8 @@ static void cluster_print_restored(const json_t *status)
 // ---- init ----
 
 static const struct option_spec init_options[] = {
-    TIME_OPTION("timeout", OPTION_TIMEOUT, timeout, "how long to wait for the first leader (60s)"),
+    TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
+                   "how long to wait for the first leader (60s)"),
     ETCD_OPTIONS(struct join_options, etcd),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -171,8 +166,8 @@ const struct subcommand cluster_init = {
 // ---- join ----
 
 static const struct option_spec join_options[] = {
-    TIME_OPTION("timeout", OPTION_TIMEOUT, timeout,
-                "how long to wait until the cluster knows this host (60s)"),
+    TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
+                   "how long to wait until the cluster knows this host (60s)"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -215,7 +210,8 @@ const struct subcommand cluster_join = {
 // ---- restore, release ----
 
 static const struct option_spec restore_options[] = {
-    TIME_OPTION("timeout", OPTION_TIMEOUT, timeout, "how long to wait for the new cluster (60s)"),
+    TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
+                   "how long to wait for the new cluster (60s)"),
     ETCD_OPTIONS(struct join_options, etcd),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,

@@ -74,11 +74,7 @@ static const struct subcommand token_revoke = {
 static const struct subcommand *const commands[] = {&token_create, &token_ls, &token_revoke, NULL};
 
 static const struct option_spec join_options[] = {
-    {.name = "quiet",
-     .letter = 'q',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct token_options, quiet),
-     .help = "print only the token"},
+    FLAG_OPTION("quiet", struct token_options, quiet, "print only the token", .letter = 'q'),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},

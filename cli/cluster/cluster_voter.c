@@ -14,15 +14,9 @@ struct voter_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "timeout",
-     .kind = OPTION_TIMEOUT,
-     .offset = offsetof(struct voter_options, timeout),
-     .argument = "TIME",
-     .help = "how long to wait (60s); the change continues afterwards"},
-    {.name = "detach",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct voter_options, detach),
-     .help = "don't wait"},
+    TIMEOUT_OPTION("timeout", "TIME", struct voter_options, timeout,
+                   "how long to wait (60s); the change continues afterwards"),
+    FLAG_OPTION("detach", struct voter_options, detach, "don't wait"),
     OPTIONS_COMMON,
     {0},
 };

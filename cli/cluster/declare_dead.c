@@ -16,11 +16,7 @@ struct declare_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "yes",
-     .letter = 'y',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct declare_options, yes),
-     .help = "don't ask"},
+    FLAG_OPTION("yes", struct declare_options, yes, "don't ask", .letter = 'y'),
     OPTIONS_COMMON,
     {0},
 };

@@ -10,20 +10,14 @@ struct etcd_place {
     const char *ca, *certificate, *key, *user, *password;
 };
 
-#define ETCD_OPTION(option, type, base, member, value, text)                                       \
-    {                                                                                              \
-        .name = (option), .kind = OPTION_TEXT,                                                     \
-        .offset = offsetof(type, base) + offsetof(struct etcd_place, member), .argument = (value), \
-        .help = (text)                                                                             \
-    }
 #define ETCD_OPTIONS(type, base)                                                                   \
-    ETCD_OPTION("store", type, base, url, "etcd://HOST:PORT,.../PREFIX",                           \
+    TEXT_OPTION("store", "etcd://HOST:PORT,.../PREFIX", type, base.url,                            \
                 "keep the cluster's data in this etcd, instead of on the hosts"),                  \
-        ETCD_OPTION("store-ca", type, base, ca, "FILE", "CA of etcd's certificates"),              \
-        ETCD_OPTION("store-cert", type, base, certificate, "FILE", "certificate for etcd"),        \
-        ETCD_OPTION("store-key", type, base, key, "FILE", "its key"),                              \
-        ETCD_OPTION("store-user", type, base, user, "NAME", "user of etcd"),                       \
-        ETCD_OPTION("store-password", type, base, password, "FILE",                                \
+        TEXT_OPTION("store-ca", "FILE", type, base.ca, "CA of etcd's certificates"),               \
+        TEXT_OPTION("store-cert", "FILE", type, base.certificate, "certificate for etcd"),         \
+        TEXT_OPTION("store-key", "FILE", type, base.key, "its key"),                               \
+        TEXT_OPTION("store-user", "NAME", type, base.user, "user of etcd"),                        \
+        TEXT_OPTION("store-password", "FILE", type, base.password,                                 \
                     "file with the user's password")
 
 // Sets `place` to the parameter `etcd` of `cluster.init`, or to NULL without --store. Reads the

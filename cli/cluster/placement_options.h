@@ -18,28 +18,23 @@ int placement_add_net(void *values, const char *text, struct error *err);
 int placement_add_with(void *values, const char *text, struct error *err);
 int placement_add_away(void *values, const char *text, struct error *err);
 
-#define PLACEMENT_OPTION(type, member, option, whom, function, text)                               \
-    {                                                                                              \
-        .name = (option), .kind = OPTION_CALL, .scope = OPTION_IN_CLUSTER,                         \
-        .offset = offsetof(type, member), .argument = (whom), .call = (function), .help = (text)   \
-    }
-
 #define OPTIONS_PLACEMENT(type, member)                                                            \
-    PLACEMENT_OPTION(type, member, "label", "LABEL", placement_add_label,                          \
-                     "a label of the machine, for --with and --away; can be repeated"),            \
-        PLACEMENT_OPTION(type, member, "host-label", "LABEL", placement_add_host_label,            \
-                         "only on hosts with this label"),                                         \
-        PLACEMENT_OPTION(type, member, "need-pool", "POOL", placement_add_pool,                    \
-                         "only on hosts with this pool (those of its files are known)"),           \
-        PLACEMENT_OPTION(type, member, "need-net", "NET", placement_add_net,                       \
-                         "only on hosts with this net"),                                           \
-        PLACEMENT_OPTION(                                                                          \
-            type, member, "with", "WHOM[,soft[=WEIGHT]]", placement_add_with,                      \
-            "on the host of machine:NAME, label:LABEL, host:NAME or host-label:LABEL"),            \
-        PLACEMENT_OPTION(type, member, "away", "WHOM[,soft[=WEIGHT]]", placement_add_away,         \
-                         "never on the host of these; with soft: rather not"),                     \
-    {                                                                                              \
-        .name = "host", .kind = OPTION_TEXT, .scope = OPTION_IN_CLUSTER,                           \
-        .offset = offsetof(type, member.host), .argument = "HOST",                                 \
-        .help = "the only host it may run on"                                                      \
-    }
+    MEMBER_CALL_OPTION("label", "LABEL", placement_add_label, type, member,                        \
+                       "a label of the machine, for --with and --away; can be repeated",           \
+                       .scope = OPTION_IN_CLUSTER),                                                \
+        MEMBER_CALL_OPTION("host-label", "LABEL", placement_add_host_label, type, member,          \
+                           "only on hosts with this label", .scope = OPTION_IN_CLUSTER),           \
+        MEMBER_CALL_OPTION("need-pool", "POOL", placement_add_pool, type, member,                  \
+                           "only on hosts with this pool (those of its files are known)",          \
+                           .scope = OPTION_IN_CLUSTER),                                            \
+        MEMBER_CALL_OPTION("need-net", "NET", placement_add_net, type, member,                     \
+                           "only on hosts with this net", .scope = OPTION_IN_CLUSTER),             \
+        MEMBER_CALL_OPTION(                                                                        \
+            "with", "WHOM[,soft[=WEIGHT]]", placement_add_with, type, member,                      \
+            "on the host of machine:NAME, label:LABEL, host:NAME or host-label:LABEL",             \
+            .scope = OPTION_IN_CLUSTER),                                                           \
+        MEMBER_CALL_OPTION("away", "WHOM[,soft[=WEIGHT]]", placement_add_away, type, member,       \
+                           "never on the host of these; with soft: rather not",                    \
+                           .scope = OPTION_IN_CLUSTER),                                            \
+        TEXT_OPTION("host", "HOST", type, member.host, "the only host it may run on",              \
+                    .scope = OPTION_IN_CLUSTER)

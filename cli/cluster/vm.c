@@ -96,11 +96,8 @@ int vm_await_state(const struct vm_options *o, const char *name, const char *sta
 enum { PAGE = 1000 }; // machines in one answer
 
 static const struct option_spec list_options[] = {
-    {.name = "all",
-     .letter = 'a',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct vm_options, all),
-     .help = "also deleted ones that a lost host hasn't cleaned up yet"},
+    FLAG_OPTION("all", struct vm_options, all,
+                "also deleted ones that a lost host hasn't cleaned up yet", .letter = 'a'),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},

@@ -18,25 +18,15 @@ struct vm_options {
 
 // For commands that always wait, unless they are called as `ferry vm ...`.
 #define VM_OPTION_WAIT                                                                             \
-    {                                                                                              \
-        .name = "wait", .letter = 'w', .kind = OPTION_FLAG,                                        \
-        .offset = offsetof(struct vm_options, wait),                                               \
-        .help = "return when that has happened. Only `ferry vm` needs this: without `vm`, ferry "  \
-                "always waits"                                                                     \
-    }
+    FLAG_OPTION("wait", struct vm_options, wait,                                                   \
+                "return when that has happened. Only `ferry vm` needs this: without `vm`, ferry "  \
+                "always waits",                                                                    \
+                .letter = 'w')
 // --wait and --timeout, for commands with vm_options.
 #define VM_OPTIONS_WAIT(until)                                                                     \
-    {.name = "wait",                                                                               \
-     .letter = 'w',                                                                                \
-     .kind = OPTION_FLAG,                                                                          \
-     .offset = offsetof(struct vm_options, wait),                                                  \
-     .help = (until)},                                                                             \
-        VM_OPTION_TIMEOUT
+    FLAG_OPTION("wait", struct vm_options, wait, until, .letter = 'w'), VM_OPTION_TIMEOUT
 #define VM_OPTION_TIMEOUT                                                                          \
-    {                                                                                              \
-        .name = "timeout", .kind = OPTION_TIMEOUT, .offset = offsetof(struct vm_options, timeout), \
-        .argument = "TIME", .help = "how long to wait (60s)"                                       \
-    }
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)")
 
 // Waits until the machine has that state, or, with `gone`, until it is deleted.
 int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,

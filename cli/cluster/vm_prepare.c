@@ -13,15 +13,11 @@ struct prepare_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "undo",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct prepare_options, undo),
-     .argument = "UUID",
-     .help = "remove what was made for this machine: FILE has the \"directory\" and the \"pools\""},
-    {.name = "space",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct prepare_options, space),
-     .help = "print the free space of the \"pools\" in FILE"},
+    TEXT_OPTION(
+        "undo", "UUID", struct prepare_options, undo,
+        "remove what was made for this machine: FILE has the \"directory\" and the \"pools\""),
+    FLAG_OPTION("space", struct prepare_options, space,
+                "print the free space of the \"pools\" in FILE"),
     {0},
 };
 

@@ -11,54 +11,27 @@ struct grant_options {
     struct grants grants;
 };
 #define OPTIONS_GRANTS                                                                             \
-    {.name = "disk",                                                                               \
-     .kind = OPTION_CALL,                                                                          \
-     .offset = offsetof(struct grant_options, grants),                                             \
-     .argument = "ID=FILE",                                                                        \
-     .call = grants_add_disk,                                                                      \
-     .help = "the file to use for a disk of the machine, such as disk0=/srv/web.img, or "          \
-             "nbd://...; can be "                                                                  \
-             "repeated"},                                                                          \
-        {.name = "net",                                                                            \
-         .letter = 'n',                                                                            \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(struct grant_options, grants),                                         \
-         .argument = "ID=KIND[,...]",                                                              \
-         .call = grants_add_net,                                                                   \
-         .help = "what to connect a network card of the machine to, such as net0=tap=tap3 or "     \
-                 "net0=user,tcp=8080:80 (see ferry run); can be repeated"},                        \
-        {.name = "vsock",                                                                          \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(struct grant_options, grants),                                         \
-         .argument = "cid=N,socket=PATH",                                                          \
-         .call = grants_set_vsock,                                                                 \
-         .help = "the socket of this host for the machine's vsock device"},                        \
-        {.name = "firmware-vars",                                                                  \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(struct grant_options, grants),                                         \
-         .argument = "FILE",                                                                       \
-         .call = grants_set_firmware_vars,                                                         \
-         .help = "the file of this host for the machine's UEFI variables"},                        \
-        {.name = "config",                                                                         \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(struct grant_options, grants),                                         \
-         .argument = "FILE",                                                                       \
-         .call = grants_read_config,                                                               \
-         .help =                                                                                   \
-             "a description that `ferry inspect` printed: use its files, networks and kernel. "    \
-             "Its CPUs and memory must be those of the machine"},                                  \
-        {.name = "allow-dir",                                                                      \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(struct grant_options, grants),                                         \
-         .argument = "DIR",                                                                        \
-         .call = grants_add_directory,                                                             \
-         .help = "allow the disk images and sockets below DIR that the machine names, but "        \
-                 "none through a symbolic link; can be repeated"},                                 \
-    {                                                                                              \
-        .name = "allow-net", .kind = OPTION_CALL,                                                  \
-        .offset = offsetof(struct grant_options, grants), .argument = "PATTERN|tap=PATTERN|user",  \
-        .call = grants_add_net_pattern,                                                            \
-        .help = "allow the networks, or with tap= the taps, that the machine names and that "      \
-                "match, such as tap=web*; or networks of kind user with their forwarded ports; "   \
-                "can be repeated"                                                                  \
-    }
+    MEMBER_CALL_OPTION("disk", "ID=FILE", grants_add_disk, struct grant_options, grants,           \
+                       "the file to use for a disk of the machine, such as disk0=/srv/web.img, "   \
+                       "or nbd://...; can be repeated"),                                           \
+        MEMBER_CALL_OPTION(                                                                        \
+            "net", "ID=KIND[,...]", grants_add_net, struct grant_options, grants,                  \
+            "what to connect a network card of the machine to, such as net0=tap=tap3 or "          \
+            "net0=user,tcp=8080:80 (see ferry run); can be repeated",                              \
+            .letter = 'n'),                                                                        \
+        MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", grants_set_vsock, struct grant_options,   \
+                           grants, "the socket of this host for the machine's vsock device"),      \
+        MEMBER_CALL_OPTION("firmware-vars", "FILE", grants_set_firmware_vars,                      \
+                           struct grant_options, grants,                                           \
+                           "the file of this host for the machine's UEFI variables"),              \
+        MEMBER_CALL_OPTION("config", "FILE", grants_read_config, struct grant_options, grants,     \
+                           "a description that `ferry inspect` printed: use its files, networks "  \
+                           "and kernel. Its CPUs and memory must be those of the machine"),        \
+        MEMBER_CALL_OPTION("allow-dir", "DIR", grants_add_directory, struct grant_options, grants, \
+                           "allow the disk images and sockets below DIR that the machine names, "  \
+                           "but none through a symbolic link; can be repeated"),                   \
+        MEMBER_CALL_OPTION("allow-net", "PATTERN|tap=PATTERN|user", grants_add_net_pattern,        \
+                           struct grant_options, grants,                                           \
+                           "allow the networks, or with tap= the taps, that the machine names "    \
+                           "and that match, such as tap=web*; or networks of kind user with "      \
+                           "their forwarded ports; can be repeated")

@@ -13,10 +13,7 @@ int lease_option_parse(void *lease, const char *text, struct error *err);
 // `member` of the command's values is a struct machine_lease_params. Its epoch is 0 without the
 // option.
 #define OPTION_LEASE(type, member)                                                                 \
-    {                                                                                              \
-        .name = "lease", .kind = OPTION_CALL, .offset = offsetof(type, member),                    \
-        .argument = "LEASE", .call = lease_option_parse                                            \
-    }
+    MEMBER_CALL_OPTION("lease", "LEASE", lease_option_parse, type, member, NULL)
 static inline const struct machine_lease_params *
 lease_option_params(const struct machine_lease_params *lease)
 {

@@ -24,52 +24,25 @@ struct store_options {
     OPTION_VALUES(struct store_options, .use = (function), __VA_ARGS__), .act = store_use
 
 #define STORE_OPTIONS                                                                              \
-    {.name = "store",                                                                              \
-     .kind = OPTION_TEXT,                                                                          \
-     .offset = offsetof(struct store_options, addresses),                                          \
-     .argument = "ADDRESS,...",                                                                    \
-     .help = "members: HOST:PORT or unix:PATH (or FERRY_STORE)",                                   \
-     .environment = "FERRY_STORE"},                                                                \
-        {.name = "timeout",                                                                        \
-         .kind = OPTION_TIMEOUT,                                                                   \
-         .offset = offsetof(struct store_options, timeout),                                        \
-         .argument = "TIME",                                                                       \
-         .help = "how long to try (5s)"},                                                          \
-        {.name = "tls-cert",                                                                       \
-         .kind = OPTION_TEXT,                                                                      \
-         .offset = offsetof(struct store_options, certificate),                                    \
-         .argument = "FILE",                                                                       \
-         .help = "certificate, with --tls-key and --tls-ca"},                                      \
-        {.name = "tls-key",                                                                        \
-         .kind = OPTION_TEXT,                                                                      \
-         .offset = offsetof(struct store_options, key),                                            \
-         .argument = "FILE",                                                                       \
-         .help = "its key"},                                                                       \
-        {.name = "tls-ca",                                                                         \
-         .kind = OPTION_TEXT,                                                                      \
-         .offset = offsetof(struct store_options, ca),                                             \
-         .argument = "FILE",                                                                       \
-         .help = "who must have signed"},                                                          \
-        {.name = "tls-name",                                                                       \
-         .kind = OPTION_TEXT,                                                                      \
-         .offset = offsetof(struct store_options, tls_name),                                       \
-         .argument = "NAME",                                                                       \
-         .help = "what the member's certificate must be for (else any of the CA will do)"},        \
+    TEXT_OPTION("store", "ADDRESS,...", struct store_options, addresses,                           \
+                "members: HOST:PORT or unix:PATH (or FERRY_STORE)", .environment = "FERRY_STORE"), \
+        TIMEOUT_OPTION("timeout", "TIME", struct store_options, timeout, "how long to try (5s)"),  \
+        TEXT_OPTION("tls-cert", "FILE", struct store_options, certificate,                         \
+                    "certificate, with --tls-key and --tls-ca"),                                   \
+        TEXT_OPTION("tls-key", "FILE", struct store_options, key, "its key"),                      \
+        TEXT_OPTION("tls-ca", "FILE", struct store_options, ca, "who must have signed"),           \
+        TEXT_OPTION("tls-name", "NAME", struct store_options, tls_name,                            \
+                    "what the member's certificate must be for (else any of the CA will do)"),     \
         OPTIONS_FORMAT,                                                                            \
     {                                                                                              \
         0                                                                                          \
     }
 
 #define STORE_OPTION_PREFIX                                                                        \
-    {                                                                                              \
-        .name = "prefix", .letter = 'p', .kind = OPTION_FLAG,                                      \
-        .offset = offsetof(struct store_options, prefix), .help = "all keys that begin with KEY"   \
-    }
+    FLAG_OPTION("prefix", struct store_options, prefix, "all keys that begin with KEY",            \
+                .letter = 'p')
 #define STORE_OPTION_END                                                                           \
-    {                                                                                              \
-        .name = "end", .kind = OPTION_TEXT, .offset = offsetof(struct store_options, end),         \
-        .argument = "KEY", .help = "all keys from KEY to before this one"                          \
-    }
+    TEXT_OPTION("end", "KEY", struct store_options, end, "all keys from KEY to before this one")
 
 extern const struct option_spec store_plain_options[];
 extern const struct subcommand store_get, store_put, store_del, store_txn_command, store_compact,

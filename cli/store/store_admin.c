@@ -156,11 +156,8 @@ static int members_main(const struct subcommand *command, struct store_options *
 }
 
 static const struct option_spec members_options[] = {
-    {.name = "ttl",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct store_options, ttl),
-     .argument = "TIME",
-     .help = "token: how long it can be used (1h)"},
+    DURATION_OPTION("ttl", "TIME", struct store_options, ttl,
+                    "token: how long it can be used (1h)"),
     STORE_OPTIONS,
 };
 
@@ -271,26 +268,11 @@ static int restore_main(const struct subcommand *command, void *values, struct e
 }
 
 static const struct option_spec restore_options[] = {
-    {.name = "data",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct store_options, data),
-     .argument = "DIR",
-     .help = "the new member's directory"},
-    {.name = "name",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct store_options, name),
-     .argument = "NAME",
-     .help = "the new member's name"},
-    {.name = "peer",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct store_options, peer),
-     .argument = "HOST:PORT",
-     .help = "where other members will reach it"},
-    {.name = "client",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct store_options, client),
-     .argument = "ADDRESS",
-     .help = "where clients will"},
+    TEXT_OPTION("data", "DIR", struct store_options, data, "the new member's directory"),
+    TEXT_OPTION("name", "NAME", struct store_options, name, "the new member's name"),
+    TEXT_OPTION("peer", "HOST:PORT", struct store_options, peer,
+                "where other members will reach it"),
+    TEXT_OPTION("client", "ADDRESS", struct store_options, client, "where clients will"),
     {0},
 };
 

@@ -100,28 +100,12 @@ static int get(const struct subcommand *command, struct store_options *o,
 static const struct option_spec get_options[] = {
     STORE_OPTION_PREFIX,
     STORE_OPTION_END,
-    {.name = "limit",
-     .kind = OPTION_NUMBER,
-     .offset = offsetof(struct store_options, limit),
-     .argument = "N",
-     .help = "at most so many keys"},
-    {.name = "revision",
-     .kind = OPTION_NUMBER,
-     .offset = offsetof(struct store_options, revision),
-     .argument = "N",
-     .help = "as it was then"},
-    {.name = "stale",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct store_options, stale),
-     .help = "what this member has, without asking the others"},
-    {.name = "keys-only",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct store_options, keys_only),
-     .help = "no values"},
-    {.name = "count",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct store_options, count_only),
-     .help = "only how many"},
+    NUMBER_OPTION("limit", "N", struct store_options, limit, "at most so many keys"),
+    NUMBER_OPTION("revision", "N", struct store_options, revision, "as it was then"),
+    FLAG_OPTION("stale", struct store_options, stale,
+                "what this member has, without asking the others"),
+    FLAG_OPTION("keys-only", struct store_options, keys_only, "no values"),
+    FLAG_OPTION("count", struct store_options, count_only, "only how many"),
     STORE_OPTIONS,
 };
 
@@ -160,11 +144,8 @@ static int store_data_put(const struct subcommand *command, struct store_options
 }
 
 static const struct option_spec put_options[] = {
-    {.name = "lease",
-     .kind = OPTION_NUMBER,
-     .offset = offsetof(struct store_options, lease),
-     .argument = "ID",
-     .help = "goes when that lease ends (decimal)"},
+    NUMBER_OPTION("lease", "ID", struct store_options, lease,
+                  "goes when that lease ends (decimal)"),
     STORE_OPTIONS,
 };
 

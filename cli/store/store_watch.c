@@ -117,11 +117,8 @@ static int watch(const struct subcommand *command, struct store_options *o,
 static const struct option_spec watch_options[] = {
     STORE_OPTION_PREFIX,
     STORE_OPTION_END,
-    {.name = "revision",
-     .kind = OPTION_NUMBER,
-     .offset = offsetof(struct store_options, revision),
-     .argument = "N",
-     .help = "from that one on, also if it is past (else from now on)"},
+    NUMBER_OPTION("revision", "N", struct store_options, revision,
+                  "from that one on, also if it is past (else from now on)"),
     STORE_OPTIONS,
 };
 
@@ -209,11 +206,8 @@ static int store_watch_lease_main(const struct subcommand *command, struct store
 }
 
 static const struct option_spec lease_options[] = {
-    {.name = "ttl",
-     .kind = OPTION_DURATION,
-     .offset = offsetof(struct store_options, ttl),
-     .argument = "TIME",
-     .help = "grant: how long it lives without renewal (60s; whole seconds)"},
+    DURATION_OPTION("ttl", "TIME", struct store_options, ttl,
+                    "grant: how long it lives without renewal (60s; whole seconds)"),
     STORE_OPTIONS,
 };
 

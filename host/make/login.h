@@ -29,24 +29,13 @@ struct login_options {
 
 // `type` is the struct with the command's values, and `login` its member of struct login_options.
 #define OPTIONS_LOGIN(type, login)                                                                 \
-    {.name = "user",                                                                               \
-     .letter = 'u',                                                                                \
-     .kind = OPTION_TEXT,                                                                          \
-     .offset = offsetof(type, login.user),                                                         \
-     .argument = "NAME",                                                                           \
-     .help = "with an image: who logs in, and may use sudo (your own name)"},                      \
-        {.name = "ssh-key",                                                                        \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, login.keys),                                                     \
-         .argument = "FILE",                                                                       \
-         .call = login_option_add_key,                                                             \
-         .help = "with an image: a public SSH key that may also log in, besides ~/.ssh/*.pub; "    \
-                 "can be repeated"},                                                               \
-    {                                                                                              \
-        .name = "user-data", .kind = OPTION_TEXT, .offset = offsetof(type, login.user_data),       \
-        .argument = "FILE",                                                                        \
-        .help = "with an image: a file that cloud-init applies at the first boot"                  \
-    }
+    TEXT_OPTION("user", "NAME", type, login.user,                                                  \
+                "with an image: who logs in, and may use sudo (your own name)", .letter = 'u'),    \
+        MEMBER_CALL_OPTION("ssh-key", "FILE", login_option_add_key, type, login.keys,              \
+                           "with an image: a public SSH key that may also log in, besides "        \
+                           "~/.ssh/*.pub; can be repeated"),                                       \
+        TEXT_OPTION("user-data", "FILE", type, login.user_data,                                    \
+                    "with an image: a file that cloud-init applies at the first boot")
 int login_option_add_key(void *keys, const char *text, struct error *err);
 
 // Whether an option says who may log in, or how.

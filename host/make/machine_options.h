@@ -32,78 +32,41 @@ int machine_option_set_text(char **member, const char *text, struct error *err);
 
 // `type` is the struct with the command's values, and `config` its member of struct machine_config.
 #define OPTIONS_MACHINE(type, config)                                                              \
-    {.name = "kernel",                                                                             \
-     .letter = 'k',                                                                                \
-     .kind = OPTION_CALL,                                                                          \
-     .offset = offsetof(type, config),                                                             \
-     .argument = "FILE",                                                                           \
-     .call = machine_option_set_kernel,                                                            \
-     .help = "start this kernel, not what the disk has: bzImage, or ELF with a PVH note, or "      \
-             "multiboot"},                                                                         \
-        {.name = "initrd",                                                                         \
-         .letter = 'i',                                                                            \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "FILE",                                                                       \
-         .call = machine_option_set_initrd,                                                        \
-         .help = "initial RAM disk (the module of a multiboot kernel)"},                           \
-        {.name = "append",                                                                         \
-         .letter = 'a',                                                                            \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "TEXT",                                                                       \
-         .call = machine_option_set_append,                                                        \
-         .help = "the kernel's command line (console=ttyS0 for Linux)"},                           \
-        {.name = "cpus",                                                                           \
-         .letter = 'c',                                                                            \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "N",                                                                          \
-         .call = machine_option_set_cpus,                                                          \
-         .help = "virtual CPUs, 1 to 64 (1)"},                                                     \
-        {.name = "memory",                                                                         \
-         .letter = 'm',                                                                            \
-         .kind = OPTION_MEMORY,                                                                    \
-         .offset = offsetof(type, config.memory),                                                  \
-         .argument = "SIZE",                                                                       \
-         .help = "RAM; 1024 means 1024M (512M)"},                                                  \
-        {.name = "cpu",                                                                            \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "MODEL",                                                                      \
-         .call = machine_option_set_cpu,                                                           \
-         .help = "CPU model: host, x86-64-v2, x86-64-v3 or x86-64-v4; add ,+FEATURE or ,-FEATURE " \
-                 "to change it (host)"},                                                           \
-        {.name = "disk",                                                                           \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "FILE[,OPTION]...",                                                           \
-         .call = machine_option_add_disk,                                                          \
-         .help = "a raw disk image, a block device, nbd://HOST[:PORT][/EXPORT] or "                \
-                 "rbd:POOL/IMAGE. Options: ro; size=SIZE: creates a missing image, and enlarges "  \
-                 "a smaller one; base=IMAGE: the raw image that a new disk begins as; "            \
-                 "cache=writeback, none (past the host's page cache) or unsafe (flushes do "       \
-                 "nothing); sector=512 or 4096, as the guest sees it; reconnect-delay=TIME: how "  \
-                 "long requests wait for an NBD server before they fail (until it is back); and "  \
-                 "LIMIT: bps=SIZE, iops=N (each a second), burst=TIME (of both, that may be "      \
-                 "saved up: 100ms). Can be repeated"},                                             \
-    {                                                                                              \
-        .name = "net", .letter = 'n', .kind = OPTION_CALL, .offset = offsetof(type, config),       \
-        .argument = "KIND[,...][,LIMIT]...", .call = machine_option_add_net,                       \
-        .help = "a network card: NAME[,queues=N], a network that `ferry net create` has made; "    \
-                "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] through "     \
-                "passt, without rights; socket=PATH[,listen] to another machine; or none. Each "   \
-                "may have "                                                                        \
-                "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none)"  \
-    }
+    MEMBER_CALL_OPTION(                                                                            \
+        "kernel", "FILE", machine_option_set_kernel, type, config,                                 \
+        "start this kernel, not what the disk has: bzImage, or ELF with a PVH note, or multiboot", \
+        .letter = 'k'),                                                                            \
+        MEMBER_CALL_OPTION("initrd", "FILE", machine_option_set_initrd, type, config,              \
+                           "initial RAM disk (the module of a multiboot kernel)", .letter = 'i'),  \
+        MEMBER_CALL_OPTION("append", "TEXT", machine_option_set_append, type, config,              \
+                           "the kernel's command line (console=ttyS0 for Linux)", .letter = 'a'),  \
+        MEMBER_CALL_OPTION("cpus", "N", machine_option_set_cpus, type, config,                     \
+                           "virtual CPUs, 1 to 64 (1)", .letter = 'c'),                            \
+        MEMORY_OPTION("memory", "SIZE", type, config.memory, "RAM; 1024 means 1024M (512M)",       \
+                      .letter = 'm'),                                                              \
+        MEMBER_CALL_OPTION("cpu", "MODEL", machine_option_set_cpu, type, config,                   \
+                           "CPU model: host, x86-64-v2, x86-64-v3 or x86-64-v4; add ,+FEATURE or " \
+                           ",-FEATURE to change it (host)"),                                       \
+        MEMBER_CALL_OPTION(                                                                        \
+            "disk", "FILE[,OPTION]...", machine_option_add_disk, type, config,                     \
+            "a raw disk image, a block device, nbd://HOST[:PORT][/EXPORT] or rbd:POOL/IMAGE. "     \
+            "Options: ro; size=SIZE: creates a missing image, and enlarges a smaller one; "        \
+            "base=IMAGE: the raw image that a new disk begins as; cache=writeback, none (past "    \
+            "the host's page cache) or unsafe (flushes do nothing); sector=512 or 4096, as the "   \
+            "guest sees it; reconnect-delay=TIME: how long requests wait for an NBD server "       \
+            "before they fail (until it is back); and LIMIT: bps=SIZE, iops=N (each a second), "   \
+            "burst=TIME (of both, that may be saved up: 100ms). Can be repeated"),                 \
+        MEMBER_CALL_OPTION(                                                                        \
+            "net", "KIND[,...][,LIMIT]...", machine_option_add_net, type, config,                  \
+            "a network card: NAME[,queues=N], a network that `ferry net create` has made; "        \
+            "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] through passt, "  \
+            "without rights; socket=PATH[,listen] to another machine; or none. Each may have "     \
+            "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none)",     \
+            .letter = 'n')
 
 // For tests of ferry, and for hosts that can't run ordinary kernels.
 #define OPTIONS_MACHINE_SPECIAL(type, config)                                                      \
-    {.name = "debug-exit",                                                                         \
-     .kind = OPTION_FLAG,                                                                          \
-     .offset = offsetof(type, config.debug_exit),                                                  \
-     .help = "add test devices; the guest ends the run through port 0xf4"},                        \
-    {                                                                                              \
-        .name = "force", .kind = OPTION_FLAG, .offset = offsetof(type, config.force),              \
-        .help = "start a stock kernel although the host's KVM emulates ring 0"                     \
-    }
+    FLAG_OPTION("debug-exit", type, config.debug_exit,                                             \
+                "add test devices; the guest ends the run through port 0xf4"),                     \
+        FLAG_OPTION("force", type, config.force,                                                   \
+                    "start a stock kernel although the host's KVM emulates ring 0")

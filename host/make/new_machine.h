@@ -36,51 +36,28 @@ struct new_machine_options {
 // `type` is the struct with the command's values, `config` its member of struct machine_config, and
 // `options` that of struct new_machine_options.
 #define OPTIONS_NEW_MACHINE(type, config, options)                                                 \
-    {.name = "publish",                                                                            \
-     .letter = 'p',                                                                                \
-     .kind = OPTION_CALL,                                                                          \
-     .offset = offsetof(type, options),                                                            \
-     .argument = "[ADDRESS:]PORT[:GUESTPORT][/udp]",                                               \
-     .call = new_machine_option_publish,                                                           \
-     .help = "connections to this port of the host reach the guest, through --net user; can be "   \
-             "repeated"},                                                                          \
-        {.name = "disk-size",                                                                      \
-         .kind = OPTION_SIZE,                                                                      \
-         .offset = offsetof(type, options.disk_size),                                              \
-         .argument = "SIZE",                                                                       \
-         .help = "size of the disk of a machine from an image (10G)"},                             \
-        {.name = "screen",                                                                         \
-         .kind = OPTION_FLAG,                                                                      \
-         .offset = offsetof(type, config.screen),                                                  \
-         .help = "add a screen, a keyboard and a pointer, for `ferry screen`, `screenshot` and "   \
-                 "`type`"},                                                                        \
+    MEMBER_CALL_OPTION("publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish,  \
+                       type, options,                                                              \
+                       "connections to this port of the host reach the guest, through --net "      \
+                       "user; can be repeated",                                                    \
+                       .letter = 'p'),                                                             \
+        SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                  \
+                    "size of the disk of a machine from an image (10G)"),                          \
+        FLAG_OPTION("screen", type, config.screen,                                                 \
+                    "add a screen, a keyboard and a pointer, for `ferry screen`, `screenshot` "    \
+                    "and `type`"),                                                                 \
         OPTIONS_LOGIN(type, options.login),                                                        \
-        {.name = "firmware",                                                                       \
-         .kind = OPTION_CHOICE,                                                                    \
-         .offset = offsetof(type, config.firmware),                                                \
-         .argument = "uefi|bios",                                                                  \
-         .choices = firmware_names,                                                                \
-         .help = "what starts a machine without a kernel (by its disks: uefi if one can boot "     \
-                 "that way)"},                                                                     \
-        {.name = "firmware-vars",                                                                  \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "FILE",                                                                       \
-         .call = new_machine_option_vars,                                                          \
-         .help = "keep the UEFI variables in this file, which is created if it is missing (lost "  \
-                 "when the machine ends)"},                                                        \
-        {.name = "boot",                                                                           \
-         .kind = OPTION_CALL,                                                                      \
-         .offset = offsetof(type, config),                                                         \
-         .argument = "DISK[,DISK]...",                                                             \
-         .call = new_machine_option_boot,                                                          \
-         .help = "disks that firmware tries first, as disk1,disk0 (in their order)"},              \
-    {                                                                                              \
-        .name = "agent", .kind = OPTION_CHOICE, .offset = offsetof(type, options.agent),           \
-        .argument = "auto|on|off", .choices = new_machine_agent_names,                             \
-        .help = "a port for the QEMU guest agent, for `ferry exec` and others (auto: on if the "   \
-                "machine starts from a disk)"                                                      \
-    }
+        CHOICE_OPTION("firmware", "uefi|bios", firmware_names, type, config.firmware,              \
+                      "what starts a machine without a kernel (by its disks: uefi if one can "     \
+                      "boot that way)"),                                                           \
+        MEMBER_CALL_OPTION("firmware-vars", "FILE", new_machine_option_vars, type, config,         \
+                           "keep the UEFI variables in this file, which is created if it is "      \
+                           "missing (lost when the machine ends)"),                                \
+        MEMBER_CALL_OPTION("boot", "DISK[,DISK]...", new_machine_option_boot, type, config,        \
+                           "disks that firmware tries first, as disk1,disk0 (in their order)"),    \
+        CHOICE_OPTION("agent", "auto|on|off", new_machine_agent_names, type, options.agent,        \
+                      "a port for the QEMU guest agent, for `ferry exec` and others (auto: on if " \
+                      "the machine starts from a disk)")
 int new_machine_option_publish(void *options, const char *text, struct error *err);
 int new_machine_option_vars(void *config, const char *text, struct error *err);
 int new_machine_option_boot(void *config, const char *text, struct error *err);

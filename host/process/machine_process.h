@@ -8,11 +8,8 @@
 enum sandbox_choice { SANDBOX_ON, SANDBOX_OFF };
 extern const char *const sandbox_choice_names[];
 #define OPTION_SANDBOX(type, member)                                                               \
-    {                                                                                              \
-        .name = "sandbox", .kind = OPTION_CHOICE, .offset = offsetof(type, member),                \
-        .argument = "on|off", .choices = sandbox_choice_names,                                     \
-        .help = "off: no sandbox for the process, for debugging (on)"                              \
-    }
+    CHOICE_OPTION("sandbox", "on|off", sandbox_choice_names, type, member,                         \
+                  "off: no sandbox for the process, for debugging (on)")
 
 // Runs the machine and returns its exit status: one of enum exit_status, or the guest's own with
 // debug_exit. If ferry itself fails, `err` has the message, and the status is
