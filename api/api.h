@@ -143,9 +143,6 @@ json_t *api_store_status(struct api_call *call);
 // Whether the leader has contact with one of its `members`.
 bool api_member_is_alive(const json_t *member);
 bool api_member_votes(const json_t *member);
-// Finds the object with that "name" in a list of members or client hosts. Returns NULL if there is
-// none, or if `name` is NULL.
-const json_t *api_find_name(const json_t *list, const char *name);
 
 // What the machines on a host need together.
 struct host_sums {

@@ -1,6 +1,6 @@
 #include "base/json_fields.h"
 
-#include <stdbool.h>
+#include <string.h>
 
 json_t *json_from_fields(const struct json_field *fields)
 {
@@ -18,4 +18,31 @@ const char *json_field_text(const json_t *object, const char *name)
 {
     const char *text = json_string_value(json_object_get(object, name));
     return text ? text : "";
+}
+
+uint64_t json_field_number(const json_t *object, const char *name)
+{
+    json_int_t number = json_integer_value(json_object_get(object, name));
+    return number > 0 ? (uint64_t)number : 0;
+}
+
+static bool json_is_text(const json_t *value, const char *text)
+{
+    return json_is_string(value) && strcmp(json_string_value(value), text) == 0;
+}
+
+bool json_list_has(const json_t *list, const char *text)
+{
+    for (size_t i = 0; i < json_array_size(list); i++)
+        if (json_is_text(json_array_get(list, i), text))
+            return true;
+    return false;
+}
+
+json_t *json_list_find(const json_t *list, const char *name, const char *text)
+{
+    for (size_t i = 0; i < json_array_size(list); i++)
+        if (json_is_text(json_object_get(json_array_get(list, i), name), text))
+            return json_array_get(list, i);
+    return NULL;
 }

@@ -3,6 +3,8 @@
 #pragma once
 
 #include <jansson.h>
+#include <stdbool.h>
+#include <stdint.h>
 
 // For json_dumps(): numbers with a fraction as people write them. By default Jansson prints 0.1 as
 // 0.10000000000000001.
@@ -19,3 +21,10 @@ json_t *json_from_fields(const struct json_field *fields);
 // Returns the string in a field, or "" if it is missing or something else. For text that is
 // printed, see cli/text/output.h.
 const char *json_field_text(const json_t *object, const char *name);
+// Returns the whole number in a field, or 0 if it is missing, negative or something else.
+uint64_t json_field_number(const json_t *object, const char *name);
+
+// Whether a list has this string. Other values in it don't count.
+bool json_list_has(const json_t *list, const char *text);
+// Returns the first object of a list whose field `name` is this string, or NULL.
+json_t *json_list_find(const json_t *list, const char *name, const char *text);

@@ -15,11 +15,6 @@ struct balloon_options {
     uint64_t size;
 };
 
-static uint64_t balloon_bytes_of(const json_t *status, const char *key)
-{
-    return (uint64_t)json_integer_value(json_object_get(status, key));
-}
-
 static void balloon_print_status(const struct balloon_options *o, const char *name,
                                  const json_t *status)
 {
@@ -29,9 +24,9 @@ static void balloon_print_status(const struct balloon_options *o, const char *na
         return;
     }
     printf("%s: %s of %s (wanted: %s)%s\n", name,
-           units_format_size(balloon_bytes_of(status, "current_bytes"), current, sizeof(current)),
-           units_format_size(balloon_bytes_of(status, "size_bytes"), size, sizeof(size)),
-           units_format_size(balloon_bytes_of(status, "target_bytes"), target, sizeof(target)),
+           units_format_size(output_number_of(status, "current_bytes"), current, sizeof(current)),
+           units_format_size(output_number_of(status, "size_bytes"), size, sizeof(size)),
+           units_format_size(output_number_of(status, "target_bytes"), target, sizeof(target)),
            json_is_true(json_object_get(status, "driver"))
                ? ""
                : "; the guest has no driver for it yet");
@@ -49,12 +44,12 @@ static int await_size(struct control_client *client, uint64_t wait_ns, json_t **
     uint64_t limit = clock_monotonic_ns() + wait_ns;
     int r = 0;
     while (r == 0 &&
-           balloon_bytes_of(*status, "current_bytes") > balloon_bytes_of(*status, "target_bytes")) {
+           output_number_of(*status, "current_bytes") > output_number_of(*status, "target_bytes")) {
         uint64_t now = clock_monotonic_ns();
         if (now >= limit) {
             char current[32];
             return error_set(err, ETIMEDOUT, "the guest is still at %s",
-                             units_format_size(balloon_bytes_of(*status, "current_bytes"), current,
+                             units_format_size(output_number_of(*status, "current_bytes"), current,
                                                sizeof(current)));
         }
         json_t *event = NULL;

@@ -193,8 +193,6 @@ static const struct subcommand remove_command = {
 
 // ---- list ----
 
-static const struct option_spec plain_options[] = {OPTIONS_COMMON, {0}};
-
 static const struct table_column columns[] = {
     {.title = "ID"},
     {.title = "KIND"},
@@ -256,7 +254,7 @@ static const struct subcommand list_command = {
     .name = "device list",
     .arguments = "NAME",
     .summary = "prints a machine's devices on the PCI bus",
-    .options = plain_options,
+    .options = options_common,
     OPTION_VALUES(struct device_options),
     .machines = &(const struct machine_command){.on_link = device_list_on_link},
 };
@@ -291,7 +289,7 @@ static const struct subcommand resize_command = {
     .name = "device resize",
     .arguments = "NAME ID [SIZE]",
     .summary = "enlarges a disk, or checks its new size without SIZE; the guest sees the change",
-    .options = plain_options,
+    .options = options_common,
     OPTION_VALUES(struct device_options),
     .machines = &(const struct machine_command){.on_link = resize_device},
 };
@@ -363,7 +361,7 @@ static const struct subcommand set_command = {
     .arguments = "NAME ID bps=SIZE|iops=N|burst=TIME|link=up|down...",
     .summary = "limits a disk or a network (0 removes a limit), or connects and disconnects a "
                "network's link",
-    .options = plain_options,
+    .options = options_common,
     OPTION_VALUES(struct device_options),
     .machines = &(const struct machine_command){.on_link = set_device},
 };

@@ -30,8 +30,6 @@ static int change_state(struct machine_link *link, void *opaque, struct error *e
     return r;
 }
 
-static const struct option_spec options[] = {OPTIONS_COMMON, {0}};
-
 const struct subcommand command_pause = {
     .name = "pause",
     .arguments = "NAME...",
@@ -39,7 +37,7 @@ const struct subcommand command_pause = {
     .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
                "migrates. If its host\n"
                "fails, it starts again on another one, and isn't paused there.",
-    .options = options,
+    .options = options_common,
     OPTION_VALUES(struct state_options, .method = "pause"),
     .machines = &(const struct machine_command){.on_link = change_state},
 };
@@ -48,7 +46,7 @@ const struct subcommand command_reset = {
     .name = "reset",
     .arguments = "NAME...",
     .summary = "resets machines, as a reset button does",
-    .options = options,
+    .options = options_common,
     OPTION_VALUES(struct state_options, .method = "reset"),
     .machines = &(const struct machine_command){.on_link = change_state},
 };

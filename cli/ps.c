@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "cli/access/agent_access.h"
 #include "cli/access/daemon_access.h"
@@ -181,18 +182,6 @@ static void ps_add_row(struct table *table, const json_t *machine)
 
 static const struct method_command ps_table = {.columns = columns, .add_row = ps_add_row};
 
-static bool has_uuid(const json_t *list, const char *uuid)
-{
-    const json_t *machine;
-    size_t i;
-    json_array_foreach(list, i, machine)
-    {
-        if (strcmp(output_text_of(machine, "uuid"), uuid) == 0)
-            return true;
-    }
-    return false;
-}
-
 // People may look for a machine that is on another host. Scripts list those with `ferry vm ls`.
 static void mention_cluster(const struct common_options *common, const json_t *list)
 {
@@ -203,8 +192,8 @@ static void mention_cluster(const struct common_options *common, const json_t *l
     size_t i, others = 0;
     json_array_foreach(json_object_get(cluster, "machines"), i, machine)
     {
-        others +=
-            output_text_of(machine, "host")[0] && !has_uuid(list, output_text_of(machine, "uuid"));
+        others += output_text_of(machine, "host")[0] &&
+                  !json_list_find(list, "uuid", output_text_of(machine, "uuid"));
     }
     if (others)
         printf("\nOther hosts of the cluster run %zu more: `ferry vm ls` lists them.\n", others);

@@ -69,11 +69,6 @@ static struct row *top_add_row(struct sample *sample)
     return row;
 }
 
-static uint64_t top_number(const json_t *object, const char *key)
-{
-    return (uint64_t)json_integer_value(json_object_get(object, key));
-}
-
 static void top_copy_text(char *to, size_t size, const json_t *value)
 {
     snprintf(to, size, "%s", output_text(value));
@@ -97,11 +92,12 @@ static int top_add_machine(struct sample *sample, const char *name, const json_t
             return -ENOMEM;
         *row = sum;
         row->vcpu = (int)i;
-        row->cpu_ns = top_number(vcpu, "cpu_ns");
-        row->steal_ns = top_number(vcpu, "run_delay_ns") + top_number(vcpu, "ferry_steal_ns");
-        row->exits = top_number(vcpu, "exits_total");
-        row->share = (unsigned)top_number(vcpu, "share");
-        row->wake_p99_us = top_number(vcpu, "wake_p99_us");
+        row->cpu_ns = output_number_of(vcpu, "cpu_ns");
+        row->steal_ns =
+            output_number_of(vcpu, "run_delay_ns") + output_number_of(vcpu, "ferry_steal_ns");
+        row->exits = output_number_of(vcpu, "exits_total");
+        row->share = (unsigned)output_number_of(vcpu, "share");
+        row->wake_p99_us = output_number_of(vcpu, "wake_p99_us");
     }
     for (size_t n = at + 1; n < sample->count; n++) {
         const struct row *row = &sample->rows[n];

@@ -12,8 +12,6 @@ struct wait_options {
     int status; // exit status of the last machine that ended
 };
 
-static const struct option_spec options[] = {OPTIONS_COMMON, {0}};
-
 static int wait_report(const struct runtime_dir *dir, const char *name, struct wait_options *o,
                        struct error *err)
 {
@@ -90,7 +88,7 @@ const struct subcommand command_wait = {
     .details =
         "Exit status: that of the (last) machine's run, or 1 when it isn't known. For a machine "
         "of a cluster:\n1 if its start has failed.",
-    .options = options,
+    .options = options_common,
     OPTION_VALUES(struct wait_options),
     .machines = &(const struct machine_command){.here = wait_one, .in_cluster = wait_in_cluster},
     .act = wait_for_machines,

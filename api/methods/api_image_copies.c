@@ -65,18 +65,6 @@ static json_t *image_listing_find(const struct image_listing *listing, const cha
     return image ? image : json_object_get(listing->ids, id);
 }
 
-static bool image_list_has(const json_t *list, const char *text)
-{
-    const json_t *one;
-    size_t i;
-    json_array_foreach(list, i, one)
-    {
-        if (json_is_string(one) && strcmp(json_string_value(one), text) == 0)
-            return true;
-    }
-    return false;
-}
-
 static void image_add_fault(json_t *image, const char *host, const char *kind, const char *text)
 {
     json_array_append_new(json_object_get(image, "faults"),
@@ -115,7 +103,7 @@ static int image_listing_take_order(void *opaque, const struct record *record, s
     }
     if (order->reason[0])
         image_add_fault(image, host, "failed", order->reason);
-    else if (!image_list_has(json_object_get(image, "pending"), host))
+    else if (!json_list_has(json_object_get(image, "pending"), host))
         json_array_append_new(json_object_get(image, "pending"), json_string(host));
     return 0;
 }
@@ -256,7 +244,7 @@ static bool api_image_host_has_labels(const struct host_entry *host, const json_
     size_t i;
     json_array_foreach(labels, i, label)
     {
-        if (!image_list_has(json_object_get(facts, "labels"), json_string_value(label)))
+        if (!json_list_has(json_object_get(facts, "labels"), json_string_value(label)))
             return false;
     }
     return true;
@@ -279,7 +267,7 @@ static int api_image_choose_hosts(struct api_call *call, json_t *chosen)
     for (i = 0; i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         if (host->host.format >= FORMAT_IMAGES &&
-            (json_array_size(named) ? image_list_has(named, host->name) : !host->status.fenced) &&
+            (json_array_size(named) ? json_list_has(named, host->name) : !host->status.fenced) &&
             api_image_host_has_labels(host, json_object_get(call->params, "host_labels")))
             json_array_append_new(chosen, json_string(host->name));
     }
@@ -324,7 +312,7 @@ static void api_image_list_hosts(const json_t *image, json_t *hosts)
         {
             const char *host =
                 json_string_value(json_is_object(one) ? json_object_get(one, "host") : one);
-            if (!image_list_has(hosts, host))
+            if (!json_list_has(hosts, host))
                 json_array_append_new(hosts, json_string(host));
         }
     }
@@ -342,7 +330,7 @@ int api_image_remove(struct api_call *call)
     api_image_list_hosts(image, all);
     json_array_foreach(named, i, host)
     {
-        if (!image_list_has(all, json_string_value(host)))
+        if (!json_list_has(all, json_string_value(host)))
             return error_refuse(&call->err, "not-found", ENOENT, "host '%s' doesn't have the image",
                                 json_string_value(host));
     }
@@ -351,7 +339,7 @@ int api_image_remove(struct api_call *call)
     bool has_id = id[0] && strcmp(id, digest) != 0;
     json_array_foreach(all, i, host)
     {
-        if (r || (json_array_size(named) && !image_list_has(named, json_string_value(host))))
+        if (r || (json_array_size(named) && !json_list_has(named, json_string_value(host))))
             continue;
         json_array_append(hosts, (json_t *)(uintptr_t)host);
         if (has_id)
@@ -387,7 +375,7 @@ static json_t *api_image_ask_peer(const struct api_call *call, const struct tls_
                                   const json_t *image, const char *name)
 {
     const struct host_entry *host = record_view_host(&call->view, name);
-    const bool is_seed = image_list_has(json_object_get(image, "holders"), name);
+    const bool is_seed = json_list_has(json_object_get(image, "holders"), name);
     struct error err = {0};
     json_auto_t *status = NULL;
     if (!host || host->status.fenced)

@@ -25,48 +25,22 @@ bool api_member_votes(const json_t *member)
     return strcmp(role, "voter") == 0 || strcmp(role, "leader") == 0;
 }
 
-static bool names(const json_t *list, const char *name)
-{
-    size_t i;
-    const json_t *value;
-    json_array_foreach(list, i, value)
-    {
-        if (json_is_string(value) && strcmp(json_string_value(value), name) == 0)
-            return true;
-    }
-    return false;
-}
-
-const json_t *api_find_name(const json_t *list, const char *name)
-{
-    const json_t *one;
-    size_t i;
-    json_array_foreach(list, i, one)
-    {
-        if (name && strcmp(json_field_text(one, "name"), name) == 0)
-            return one;
-    }
-    return NULL;
-}
-
 static int check_names(struct api_call *call, const char *what, const json_t *answer)
 {
     const json_t *members = json_object_get(answer, "members");
     const json_t *list = json_object_get(call->params, what);
     size_t i;
     const json_t *value;
-    if (list && !json_is_array(list))
-        return error_set(&call->err, EINVAL, "\"%s\" must be a list of hosts", what);
     json_array_foreach(list, i, value)
     {
         const char *name = json_string_value(value);
-        if (api_find_name(members, name))
+        if (json_list_find(members, "name", name))
             continue;
-        if (!api_find_name(json_object_get(answer, "client_hosts"), name))
+        if (!json_list_find(json_object_get(answer, "client_hosts"), "name", name))
             return error_refuse(&call->err, "not-found", ENOENT,
                                 "there is no host '%s' with a member of the store (`ferry cluster "
                                 "hosts`)",
-                                name ? name : "");
+                                name);
         if (strcmp(what, "remove") == 0)
             return error_set(&call->err, EBUSY, "'%s' is a client host, and no voter", name);
         return error_set(&call->err, EBUSY,
@@ -93,7 +67,7 @@ static unsigned api_members_plan(const struct api_call *call, const json_t *memb
         const char *name = json_field_text(member, "name"),
                    *desired = json_field_text(member, "desired_role");
         bool stays = api_member_votes(member) && strcmp(desired, "learner") != 0;
-        bool added = names(add, name), removed = names(remove, name);
+        bool added = json_list_has(add, name), removed = json_list_has(remove, name);
         bool votes = !removed && (added || stays || strcmp(desired, "voter") == 0);
         *voters += votes;
         *alive += votes && api_member_is_alive(member);
@@ -152,9 +126,9 @@ int api_cluster_voter(struct api_call *call)
     int r = check_names(call, "add", answer);
     if (!r)
         r = check_names(call, "remove", answer);
-    unsigned count = r ? 0 : api_members_plan(call, members, roles, &voters, &alive);
     if (r)
         return r;
+    unsigned count = api_members_plan(call, members, roles, &voters, &alive);
     if (count == 0)
         return error_set(&call->err, EINVAL, "no host is named");
     if (voters == 0)

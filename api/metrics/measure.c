@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 
 enum { SECTOR = 512 }; // the unit of diskstats, whatever the disk's sectors are
 
@@ -152,12 +153,6 @@ const struct series_column measure_machine_columns[] = {
     {NULL, SERIES_VALUE},
 };
 
-static uint64_t measure_number(const json_t *object, const char *key)
-{
-    json_int_t value = json_integer_value(json_object_get(object, key));
-    return value > 0 ? (uint64_t)value : 0;
-}
-
 void measure_machine(const json_t *stats, struct measurement *measurement)
 {
     uint64_t *values = measurement->values;
@@ -166,11 +161,12 @@ void measure_machine(const json_t *stats, struct measurement *measurement)
     now(measurement);
     json_array_foreach(json_object_get(stats, "vcpus"), i, vcpu)
     {
-        values[CPU] += measure_number(vcpu, "cpu_ns");
+        values[CPU] += json_field_number(vcpu, "cpu_ns");
         values[WAITED] +=
-            measure_number(vcpu, "run_delay_ns") + measure_number(vcpu, "ferry_steal_ns");
+            json_field_number(vcpu, "run_delay_ns") + json_field_number(vcpu, "ferry_steal_ns");
     }
-    values[RESIDENT] = measure_number(json_object_get(stats, "memory"), "process_resident_bytes");
+    values[RESIDENT] =
+        json_field_number(json_object_get(stats, "memory"), "process_resident_bytes");
     json_array_foreach(json_object_get(stats, "devices"), i, device)
     {
         const char *kind = json_string_value(json_object_get(device, "kind"));
@@ -180,6 +176,6 @@ void measure_machine(const json_t *stats, struct measurement *measurement)
         json_array_foreach(json_object_get(device, "queues"), q, queue) if (is_disk || is_net)
             values[is_disk ? DISK
                    : q % 2 ? NET_SENT
-                           : NET_RECEIVED] += measure_number(queue, "bytes");
+                           : NET_RECEIVED] += json_field_number(queue, "bytes");
     }
 }

@@ -27,14 +27,7 @@ const json_t *record_next_description(const json_t *machine)
 
 json_t *record_device_find(const json_t *description, const char *id)
 {
-    json_t *device;
-    size_t i;
-    json_array_foreach(json_object_get(description, record_device_kind(id)), i, device)
-    {
-        if (strcmp(json_field_text(device, "id"), id) == 0)
-            return device;
-    }
-    return NULL;
+    return json_list_find(json_object_get(description, record_device_kind(id)), "id", id);
 }
 
 // ---- on the machine's host ----
@@ -67,17 +60,12 @@ static int limit_networks(const struct runtime_dir *dir, const char *tenant, jso
 static int record_device_prepare(const struct runtime_dir *dir, const json_t *machine,
                                  json_t *device, const char *kind, struct error *err)
 {
-    json_t *result = NULL, *one;
-    const json_t *facts = NULL;
-    size_t i;
+    json_auto_t *result = NULL;
     int r = daemon_client_call(dir, "cluster.hosts", NULL, &result, err);
     if (r)
         return r;
-    json_array_foreach(json_object_get(result, "hosts"), i, one)
-    {
-        if (strcmp(json_field_text(one, "name"), json_field_text(machine, "host")) == 0)
-            facts = one;
-    }
+    const json_t *facts =
+        json_list_find(json_object_get(result, "hosts"), "name", json_field_text(machine, "host"));
     struct uuid uuid = {0};
     uuid_parse(json_field_text(machine, "uuid"), &uuid);
     bool is_disk = strcmp(kind, "disks") == 0;
@@ -95,7 +83,6 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     if (!r && is_disk)
         r = pool_activate(json_field_text(device, "path"), err);
     free(origins_text);
-    json_decref(result);
     return r;
 }
 

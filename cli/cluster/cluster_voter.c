@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/text/output.h"
@@ -21,18 +22,6 @@ static const struct option_spec options[] = {
     {0},
 };
 
-static bool is_among(const json_t *list, const char *name)
-{
-    size_t i;
-    const json_t *value;
-    json_array_foreach(list, i, value)
-    {
-        if (strcmp(json_string_value(value), name) == 0)
-            return true;
-    }
-    return false;
-}
-
 struct awaited {
     const json_t *add, *remove;
 };
@@ -50,8 +39,8 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
         const char *name = output_text_of(member, "name"), *role = output_text_of(member, "role");
         bool now = strcmp(role, "voter") == 0 || strcmp(role, "leader") == 0;
         bool leaving = strcmp(role, "leaving") == 0;
-        if ((!is_among(awaited->add, name) || now) &&
-            (!is_among(awaited->remove, name) || (!now && !leaving)))
+        if ((!json_list_has(awaited->add, name) || now) &&
+            (!json_list_has(awaited->remove, name) || (!now && !leaving)))
             continue;
         error_set(err, EAGAIN,
                   "'%s' isn't what was asked for yet: a host that is added must be up, to copy "

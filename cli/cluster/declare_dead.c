@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/json_fields.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/cluster/vm.h"
@@ -93,16 +94,10 @@ const struct subcommand vm_declare_dead = {
 // Returns the host as `ferry cluster hosts` shows it, or NULL with a message.
 static json_t *request_host(const struct declare_options *o, const char *name, struct error *err)
 {
-    json_t *result = NULL, *host, *found = NULL;
-    size_t i;
+    json_auto_t *result = NULL;
     if (daemon_call(&o->common, "cluster.hosts", NULL, &result, err))
         return NULL;
-    json_array_foreach(json_object_get(result, "hosts"), i, host)
-    {
-        if (strcmp(output_text_of(host, "name"), name) == 0)
-            found = json_incref(host);
-    }
-    json_decref(result);
+    json_t *found = json_incref(json_list_find(json_object_get(result, "hosts"), "name", name));
     if (!found)
         error_set(err, ENOENT, "there is no host '%s' (`ferry cluster hosts`)", name);
     return found;

@@ -13,6 +13,7 @@
 
 #include "base/clock.h"
 #include "base/files/data_dir.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "devices/net/net_mac.h"
 
@@ -44,14 +45,8 @@ static void visit_networks(void (*visit)(int directory, const char *name, void *
 static void add_name(int directory, const char *name, void *opaque)
 {
     json_t *names = opaque;
-    const json_t *other;
-    size_t i;
-    json_array_foreach(names, i, other)
-    {
-        if (strcmp(json_string_value(other), name) == 0)
-            return;
-    }
-    json_array_append_new(names, json_string(name));
+    if (!json_list_has(names, name))
+        json_array_append_new(names, json_string(name));
 }
 
 char *host_networks_add(const json_t *facts)

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "host/pools/pools.h"
 
 // ---- words ----
@@ -131,18 +132,6 @@ int facts_set_ratio(json_t *facts, const char *key, const char *text, struct err
 
 // ---- the processor ----
 
-static bool has_flag(const json_t *features, const char *name)
-{
-    const json_t *one;
-    size_t i;
-    json_array_foreach(features, i, one)
-    {
-        if (strcmp(json_string_value(one), name) == 0)
-            return true;
-    }
-    return false;
-}
-
 // The levels of the x86-64 psABI, with Linux's names. Each x86-64 CPU has level 1.
 static unsigned level_of(const json_t *features)
 {
@@ -154,7 +143,7 @@ static unsigned level_of(const json_t *features)
     unsigned level = 1;
     for (; level < 4; level++)
         for (const char *const *name = levels[level - 1]; *name; name++)
-            if (!has_flag(features, *name))
+            if (!json_list_has(features, *name))
                 return level;
     return level;
 }
@@ -166,9 +155,9 @@ static json_t *split_flags(char *text)
     while (list && (word = strtok_r(rest, " \t\n", &rest)) != NULL)
         json_array_append_new(list, json_string(word));
     // Some features have two names, and `--cpu` takes both.
-    if (list && has_flag(list, "pni"))
+    if (list && json_list_has(list, "pni"))
         json_array_append_new(list, json_string("sse3"));
-    if (list && has_flag(list, "abm"))
+    if (list && json_list_has(list, "abm"))
         json_array_append_new(list, json_string("lzcnt"));
     return list;
 }

@@ -163,17 +163,6 @@ void catalogue_free(struct catalogue *catalogue)
 
 // ---- finding images ----
 
-static bool has_alias(const json_t *entry, const char *reference)
-{
-    const json_t *aliases = json_object_get(entry, "aliases");
-    for (size_t i = 0; i < json_array_size(aliases); i++) {
-        const char *alias = json_string_value(json_array_get(aliases, i));
-        if (alias && strcmp(alias, reference) == 0)
-            return true;
-    }
-    return false;
-}
-
 // Returns the name in the catalogue, or NULL. A name counts before an alias.
 static const char *find_name(const struct catalogue *catalogue, const char *reference)
 {
@@ -186,7 +175,7 @@ static const char *find_name(const struct catalogue *catalogue, const char *refe
     }
     json_object_foreach(catalogue->images, name, entry)
     {
-        if (has_alias(entry, reference))
+        if (json_list_has(json_object_get(entry, "aliases"), reference))
             return name;
     }
     return NULL;

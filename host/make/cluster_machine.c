@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/text/base64.h"
 #include "host/images/catalogue.h"
 #include "host/make/machine_options.h"
@@ -86,18 +87,6 @@ int cluster_machine_find_version(const char *reference, const json_t *images,
 
 // ---- the directory for the machine's files ----
 
-static bool cluster_machine_is_in(const json_t *names, const char *name)
-{
-    const json_t *one;
-    size_t i;
-    json_array_foreach(names, i, one)
-    {
-        if (strcmp(json_string_value(one), name) == 0)
-            return true;
-    }
-    return false;
-}
-
 // Collects the names of the shared or the local pools that are directories, which disks from images
 // need. Fails if `wanted` is another pool (NULL: none is wanted).
 static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, struct error *err)
@@ -117,7 +106,7 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
                           "needs a directory (other disks can be there: --disk %s:20G)",
                           name, type, name);
             if (name && !type && json_is_true(json_object_get(pool, "shared")) == shared &&
-                !cluster_machine_is_in(names, name))
+                !json_list_has(names, name))
                 json_array_append_new(names, json_string(name));
         }
     }

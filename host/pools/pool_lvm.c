@@ -96,18 +96,6 @@ static bool has_tag(const json_t *volume, const char *tag)
     return false;
 }
 
-static const json_t *find_volume(const json_t *volumes, const char *name)
-{
-    const json_t *volume;
-    size_t i;
-    json_array_foreach(volumes, i, volume)
-    {
-        if (strcmp(json_field_text(volume, "lv_name"), name) == 0)
-            return volume;
-    }
-    return NULL;
-}
-
 static json_t *list_volumes(const struct pool *pool, struct error *err)
 {
     return pool_lvm_report("lvs", "lv_name,lv_size,lv_tags", group_of(pool), err);
@@ -255,11 +243,11 @@ static int create_one(const struct pool *pool, const char *name, uint64_t size,
                       const struct uuid *machine, bool is_lease, struct error *err)
 {
     json_t *volumes = list_volumes(pool, err);
-    const json_t *volume = find_volume(volumes, name);
+    const json_t *volume = json_list_find(volumes, "lv_name", name);
     if (volumes && !volume) {
         json_decref(volumes);
         volumes = pool_lvm_make(pool, name, size, machine, err) ? NULL : list_volumes(pool, err);
-        volume = find_volume(volumes, name);
+        volume = json_list_find(volumes, "lv_name", name);
     }
     int r = !volumes  ? -err->code
             : !volume ? error_set(err, EIO, "the new volume '%s/%s' is missing", pool->path, name)

@@ -6,6 +6,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "base/json_fields.h"
 #include "base/options.h"
 #include "host/process/image_check.h"
 #include "host/process/machine_launch.h"
@@ -23,21 +24,15 @@ static bool machine_program_copy_text(const json_t *object, const char *key, cha
     return snprintf(out, size, "%s", text ? text : "") < (int)size;
 }
 
-static uint64_t machine_program_number_of(const json_t *object, const char *key)
-{
-    json_int_t number = json_integer_value(json_object_get(object, key));
-    return number > 0 ? (uint64_t)number : 0;
-}
-
 static int machine_program_read_lease(const json_t *object, struct machine_lease_params *lease,
                                       struct error *err)
 {
     const char *uuid = text_of(object, "uuid");
-    *lease = (struct machine_lease_params){
-        .epoch = machine_program_number_of(object, "epoch"),
-        .deadline_ns = machine_program_number_of(object, "deadline_ns"),
-        .keep_ns = LEASE_KEEP_DEFAULT,
-        .new_disks = (unsigned)machine_program_number_of(object, "new_disks")};
+    *lease = (struct machine_lease_params){.epoch = json_field_number(object, "epoch"),
+                                           .deadline_ns = json_field_number(object, "deadline_ns"),
+                                           .keep_ns = LEASE_KEEP_DEFAULT,
+                                           .new_disks =
+                                               (unsigned)json_field_number(object, "new_disks")};
     bool complete =
         uuid && uuid_parse(uuid, &lease->uuid) == 0 && lease->epoch && lease->deadline_ns &&
         text_of(object, "boot_id") &&
@@ -75,7 +70,7 @@ static int start_receiver(const json_t *place, const struct start_request *reque
                                 .tls_key = text_of(place, "key"),
                                 .tls_ca = text_of(place, "ca"),
                                 .tls_peer = text_of(place, "peer"),
-                                .new_disks_size = machine_program_number_of(place, "disk_bytes"),
+                                .new_disks_size = json_field_number(place, "disk_bytes"),
                                 .request = *request};
     char address[sizeof(receiver.params.listen.text)];
     int status = receiver_open(&receiver, err);
