@@ -12,6 +12,8 @@
 #include "cli/commands.h"
 #include "cli/console.h"
 
+#include "base/files/file_range.h"
+
 static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
 
 struct console {
@@ -21,27 +23,9 @@ struct console {
     bool left; // the user chose to leave in the menu
 };
 
-static int console_write_all(int fd, const char *bytes, size_t length)
-{
-    while (length) {
-        ssize_t n = write(fd, bytes, length);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n < 0 && errno == EAGAIN) {
-            poll(&(struct pollfd){.fd = fd, .events = POLLOUT}, 1, -1);
-            continue;
-        }
-        if (n < 0)
-            return -errno;
-        bytes += n;
-        length -= (size_t)n;
-    }
-    return 0;
-}
-
 static int console_say(const char *text)
 {
-    return console_write_all(STDERR_FILENO, text, strlen(text));
+    return file_stream_write(STDERR_FILENO, text, strlen(text));
 }
 
 // Handles the key after Ctrl-]. Returns false if the key is for the guest.
@@ -68,7 +52,7 @@ static int send_typed(struct console *c, const char *bytes, size_t length)
                 "\r\n[ferry] q leaves the console, Ctrl-] sends it, any other key goes back: ");
             continue;
         }
-        r = console_write_all(c->socket_fd, bytes + i, 1);
+        r = file_stream_write(c->socket_fd, bytes + i, 1);
     }
     return r;
 }
@@ -91,7 +75,7 @@ static int converse(struct console *c, struct error *err)
             ssize_t n = read(c->socket_fd, bytes, sizeof(bytes));
             if (n <= 0)
                 return 0; // the machine has ended
-            if (console_write_all(STDOUT_FILENO, bytes, (size_t)n) != 0)
+            if (file_stream_write(STDOUT_FILENO, bytes, (size_t)n) != 0)
                 return 0; // standard output is closed
         }
         if (states[0].revents) {

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/files/file_range.h"
 
 enum { HEADER = 16, CHUNK = 1 << 18, SILENCE_MS = 60000 };
 
@@ -46,21 +47,6 @@ int snapshot_stream_send(int fd, FILE *out)
     return fflush(out) && !r ? -EPIPE : r;
 }
 
-static int snapshot_stream_write_all(int fd, const char *bytes, size_t length, uint64_t offset)
-{
-    while (length) {
-        ssize_t n = pwrite(fd, bytes, length, (off_t)offset);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n <= 0)
-            return n ? -errno : -EIO;
-        bytes += n;
-        length -= (size_t)n;
-        offset += (uint64_t)n;
-    }
-    return 0;
-}
-
 static int snapshot_stream_receive_parts(struct control_client *client, int fd, char *buffer,
                                          struct error *err)
 {
@@ -78,7 +64,7 @@ static int snapshot_stream_receive_parts(struct control_client *client, int fd, 
         while (!r && length) {
             size_t n = length < CHUNK ? (size_t)length : CHUNK;
             r = control_client_read(client, buffer, n, SILENCE_MS);
-            int w = r ? 0 : snapshot_stream_write_all(fd, buffer, n, offset);
+            int w = r ? 0 : file_range_write(fd, buffer, n, offset);
             if (w)
                 return error_set_errno(err, -w, "writing the snapshot");
             offset += n;

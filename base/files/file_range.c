@@ -1,6 +1,7 @@
 #include "base/files/file_range.h"
 
 #include <errno.h>
+#include <poll.h>
 #include <unistd.h>
 
 ssize_t file_range_read(int fd, void *bytes, size_t length, uint64_t offset)
@@ -30,6 +31,20 @@ int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset)
         if (n == 0 || (n < 0 && errno != EINTR))
             return n < 0 ? -errno : -EIO;
         done += n > 0 ? (size_t)n : 0;
+    }
+    return 0;
+}
+
+int file_stream_write(int fd, const void *bytes, size_t length)
+{
+    for (size_t done = 0; done < length;) {
+        ssize_t n = write(fd, (const char *)bytes + done, length - done);
+        if (n >= 0)
+            done += (size_t)n;
+        else if (errno == EAGAIN)
+            poll(&(struct pollfd){.fd = fd, .events = POLLOUT}, 1, -1);
+        else if (errno != EINTR)
+            return -errno;
     }
     return 0;
 }

@@ -1,4 +1,4 @@
-// Reads and writes ranges of files completely, also if signals interrupt that.
+// Reads and writes ranges of files, and streams, completely, also if signals interrupt that.
 #pragma once
 
 #include <stddef.h>
@@ -12,3 +12,6 @@ ssize_t file_range_read(int fd, void *bytes, size_t length, uint64_t offset);
 int file_range_read_all(int fd, void *bytes, size_t length, uint64_t offset);
 // Returns 0 or -errno.
 int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset);
+// The same for a pipe, terminal or socket. It also waits if another process has made the descriptor
+// non-blocking.
+int file_stream_write(int fd, const void *bytes, size_t length);

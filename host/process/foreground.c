@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/fatal_signal.h"
+#include "base/files/file_range.h"
 #include "base/log.h"
 #include "base/terminal.h"
 
@@ -73,27 +74,6 @@ static void *read_input(void *opaque)
     }
 }
 
-static bool foreground_write_all(const uint8_t *bytes, size_t length)
-{
-    while (length) {
-        ssize_t n = write(STDOUT_FILENO, bytes, length);
-        if (n < 0 && errno == EAGAIN) { // another process made the descriptor non-blocking
-            poll(&(struct pollfd){.fd = STDOUT_FILENO, .events = POLLOUT}, 1, -1);
-            continue;
-        }
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n < 0) {
-            log_warning("the foreground's output can't be written (%s): it is dropped from here on",
-                        strerror(errno));
-            return false;
-        }
-        bytes += n;
-        length -= (size_t)n;
-    }
-    return true;
-}
-
 static void *write_output(void *opaque)
 {
     struct foreground *f = opaque;
@@ -105,10 +85,13 @@ static void *write_output(void *opaque)
             break; // stopping, and all output is written
         size_t length = f->output_length;
         pthread_mutex_unlock(&f->lock);
-        bool written = foreground_write_all(f->output, length);
+        int r = file_stream_write(STDOUT_FILENO, f->output, length);
+        if (r)
+            log_warning("the foreground's output can't be written (%s): it is dropped from here on",
+                        strerror(-r));
         pthread_mutex_lock(&f->lock);
         f->output_length = 0;
-        f->output_broken = f->output_broken || !written;
+        f->output_broken = f->output_broken || r;
         if (!f->stopping)
             uv_async_send(&f->wake);
     }
