@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/array.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cli/access/agent_access.h"
@@ -90,7 +91,7 @@ static int stop_in_cluster(const char *name, void *opaque, struct error *err)
 
 struct names {
     char (*list)[NAME_LIMIT + 1];
-    unsigned count;
+    size_t count, capacity;
 };
 
 // Machines of a cluster have their UUIDs as names. The cluster decides about them.
@@ -100,10 +101,8 @@ static int add_running(const char *name, bool alive, void *opaque)
     struct uuid uuid;
     if (!alive || uuid_parse(name, &uuid) == 0)
         return 0;
-    void *grown = realloc(names->list, (names->count + 1) * sizeof(*names->list));
-    if (!grown)
+    if (array_reserve(names->list, names->count, names->capacity))
         return -ENOMEM;
-    names->list = grown;
     snprintf(names->list[names->count++], sizeof(*names->list), "%s", name);
     return 0;
 }

@@ -6,6 +6,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
+#include "base/array.h"
 #include "base/clock.h"
 #include "base/terminal.h"
 #include "cli/access/machine_access.h"
@@ -56,14 +57,8 @@ struct sample {
 
 static struct row *top_add_row(struct sample *sample)
 {
-    if (sample->count == sample->capacity) {
-        size_t capacity = sample->capacity ? 2 * sample->capacity : 64;
-        struct row *rows = realloc(sample->rows, capacity * sizeof(*rows));
-        if (!rows)
-            return NULL;
-        sample->rows = rows;
-        sample->capacity = capacity;
-    }
+    if (array_reserve(sample->rows, sample->count, sample->capacity))
+        return NULL;
     struct row *row = &sample->rows[sample->count++];
     *row = (struct row){.vcpu = -1};
     return row;

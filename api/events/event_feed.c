@@ -7,6 +7,7 @@
 #include <time.h>
 
 #include "api/events/events.h"
+#include "base/array.h"
 #include "base/background.h"
 #include "base/bytes.h"
 #include "base/clock.h"
@@ -41,14 +42,8 @@ static size_t event_feed_place_of(const struct event_feed *feed, const char *uui
 
 static struct known_machine *insert_machine(struct event_feed *feed, size_t at, const char *uuid)
 {
-    if (feed->machine_count == feed->machine_capacity) {
-        size_t capacity = feed->machine_capacity ? 2 * feed->machine_capacity : 64;
-        struct known_machine *machines = reallocarray(feed->machines, capacity, sizeof(*machines));
-        if (!machines)
-            return NULL;
-        feed->machines = machines;
-        feed->machine_capacity = capacity;
-    }
+    if (array_reserve(feed->machines, feed->machine_count, feed->machine_capacity))
+        return NULL;
     struct known_machine *machine = &feed->machines[at];
     memmove(machine + 1, machine, (feed->machine_count - at) * sizeof(*machine));
     feed->machine_count++;
@@ -109,15 +104,9 @@ static int event_feed_add_event(struct event_feed *feed, struct events *events,
         event_describe(change, machine ? machine->name : "", machine ? machine->tenant : "");
     if (!event)
         return 0;
-    if (events->count == events->capacity) {
-        size_t capacity = events->capacity ? 2 * events->capacity : 8;
-        struct logged_event *list = reallocarray(events->list, capacity, sizeof(*list));
-        if (!list) {
-            json_decref(event);
-            return -ENOMEM;
-        }
-        events->list = list;
-        events->capacity = capacity;
+    if (array_reserve(events->list, events->count, events->capacity)) {
+        json_decref(event);
+        return -ENOMEM;
     }
     struct logged_event *logged = &events->list[events->count];
     *logged = (struct logged_event){.text = json_dumps(event, JSON_COMPACT)};

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "base/array.h"
 #include "cluster/records/usage.h"
 
 enum { ROWS_LIMIT = 1000 }; // of one answer, which is a line
@@ -34,14 +35,8 @@ static int api_usage_add_row(struct page *page, const char *uuid, const char *na
 {
     if ((!sum->machine && !sum->disk) || (page->tenant && strcmp(page->tenant, tenant) != 0))
         return 0;
-    if (page->count == page->capacity) {
-        size_t capacity = page->capacity ? 2 * page->capacity : 64;
-        struct row *grown = realloc(page->rows, capacity * sizeof(*grown));
-        if (!grown)
-            return error_set(err, ENOMEM, "out of memory");
-        page->rows = grown;
-        page->capacity = capacity;
-    }
+    if (array_reserve(page->rows, page->count, page->capacity))
+        return error_set(err, ENOMEM, "out of memory");
     struct row *row = &page->rows[page->count++];
     row->sum = *sum;
     snprintf(row->uuid, sizeof(row->uuid), "%.36s", uuid);

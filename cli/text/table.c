@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/text/printable.h"
 #include "cli/text/style.h"
 
@@ -36,14 +37,8 @@ void table_add(struct table *table, const char *format, ...)
     char *text = NULL;
     if (!table)
         return;
-    if (table->used == table->capacity) {
-        size_t capacity = table->capacity ? 2 * table->capacity : 64;
-        char **cells = realloc(table->cells, capacity * sizeof(*cells));
-        if (!cells)
-            return;
-        table->cells = cells;
-        table->capacity = capacity;
-    }
+    if (array_reserve(table->cells, table->used, table->capacity))
+        return;
     va_start(args, format);
     if (vasprintf(&text, format, args) < 0)
         text = NULL;

@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/array.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/records/facts.h"
@@ -491,13 +492,8 @@ static void publish_targets(struct agent_driver *driver, const struct agent_self
             slot->report.view.process == LOCAL_NONE ||
             local_control_path(&driver->local, slot->uuid, path))
             continue;
-        if (count == capacity) {
-            capacity = capacity ? 2 * capacity : 16;
-            struct lease_target *grown = realloc(targets, capacity * sizeof(*grown));
-            if (!grown)
-                break;
-            targets = grown;
-        }
+        if (array_reserve(targets, count, capacity))
+            break;
         snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);
         snprintf(targets[count].path, sizeof(targets[count].path), "%.*s",
                  LOCAL_SOCKET_PATH_LIMIT - 1, path);

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/array.h"
 #include "base/sandbox/sandbox_user.h"
 #include "vmm/machine_lock.h"
 
@@ -91,14 +92,8 @@ static bool process_search_read_machine(const struct process_search *search, pid
 
 static int process_search_add(struct process_search *search, pid_t pid, const char *uuid)
 {
-    if (search->count == search->capacity) {
-        size_t capacity = search->capacity ? 2 * search->capacity : 64;
-        struct found_process *grown = realloc(search->found, capacity * sizeof(*grown));
-        if (!grown)
-            return -ENOMEM;
-        search->found = grown;
-        search->capacity = capacity;
-    }
+    if (array_reserve(search->found, search->count, search->capacity))
+        return -ENOMEM;
     struct found_process *process = &search->found[search->count++];
     process->pid = pid;
     memcpy(process->uuid, uuid, UUID_TEXT_SIZE);

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
@@ -34,14 +35,8 @@ static struct manager_watch *find_watch(struct manager *manager, const char *hos
                                    host, &found);
     if (found)
         return &manager->watches[at];
-    if (manager->count == manager->capacity) {
-        size_t capacity = manager->capacity ? 2 * manager->capacity : 16;
-        struct manager_watch *grown = realloc(manager->watches, capacity * sizeof(*grown));
-        if (!grown)
-            return NULL;
-        manager->watches = grown;
-        manager->capacity = capacity;
-    }
+    if (array_reserve(manager->watches, manager->count, manager->capacity))
+        return NULL;
     struct manager_watch *watch = &manager->watches[at];
     memmove(watch + 1, watch, (manager->count++ - at) * sizeof(*watch));
     *watch = (struct manager_watch){0};

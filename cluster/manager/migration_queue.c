@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "cluster/records/own_disks.h"
 
 static unsigned *migration_queue_count_of(const struct migration_queue *queue,
@@ -49,14 +50,8 @@ static int compare_requests(const void *a, const void *b, void *opaque)
 
 static int add_waiting(struct migration_queue *queue, size_t at)
 {
-    if (queue->waiting_count == queue->waiting_capacity) {
-        size_t capacity = queue->waiting_capacity ? 2 * queue->waiting_capacity : 16;
-        size_t *grown = realloc(queue->waiting, capacity * sizeof(*grown));
-        if (!grown)
-            return -ENOMEM;
-        queue->waiting = grown;
-        queue->waiting_capacity = capacity;
-    }
+    if (array_reserve(queue->waiting, queue->waiting_count, queue->waiting_capacity))
+        return -ENOMEM;
     queue->waiting[queue->waiting_count++] = at;
     return 0;
 }

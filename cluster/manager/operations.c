@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "base/clock.h"
 #include "cluster/records/own_disks.h"
 
@@ -194,14 +195,8 @@ static void operations_take(struct open_operations *operations, const struct rec
         operations_forget(operations, index);
     if (!record->value.mod || record->value.operation.state != OPERATION_RUNNING)
         return;
-    if (operations->count == operations->capacity) {
-        size_t capacity = operations->capacity ? 2 * operations->capacity : 16;
-        struct open_operation *open = reallocarray(operations->open, capacity, sizeof(*open));
-        if (!open)
-            return; // it is found again when all are read
-        operations->open = open;
-        operations->capacity = capacity;
-    }
+    if (array_reserve(operations->open, operations->count, operations->capacity))
+        return; // it is found again when all are read
     struct open_operation *one = &operations->open[operations->count];
     *one = (struct open_operation){.record = *record};
     if (record_copy(RECORD_OPERATION, &record->value, &one->record.value) == 0)

@@ -3,6 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
+
 void record_view_init(struct record_view *view)
 {
     memset(view, 0, sizeof(*view));
@@ -57,14 +59,8 @@ static void *view_obtain(void **entries, size_t *count, size_t *capacity, size_t
     size_t index = record_view_search(*entries, *count, size, name, &found);
     if (found)
         return (char *)*entries + index * size;
-    if (*count == *capacity) {
-        size_t wanted = *capacity ? *capacity * 2 : 16;
-        void *grown = realloc(*entries, wanted * size);
-        if (!grown)
-            return NULL;
-        *entries = grown;
-        *capacity = wanted;
-    }
+    if (array_reserve_sized(entries, *count, capacity, size))
+        return NULL;
     char *at = (char *)*entries + index * size;
     memmove(at + size, at, (*count - index) * size);
     memset(at, 0, size);
