@@ -5,6 +5,7 @@
 #include "api/audit.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/text/text_list.h"
 #include "cluster/agent/host_lease.h"
 
 // Logs changes that are requested from elsewhere.
@@ -49,20 +50,6 @@ static int check_caller(const struct api_caller *caller, const struct api_method
     return refuse_on_client_host(caller->api, method, params, err);
 }
 
-static const char *methods_list_names(const json_t *names, char *out, size_t size)
-{
-    size_t i, used = 0;
-    const json_t *name;
-    out[0] = 0;
-    json_array_foreach(names, i, name)
-    {
-        if (used < size)
-            used += (size_t)snprintf(out + used, size - used, "%s%s", i ? ", " : "",
-                                     json_string_value(name));
-    }
-    return out;
-}
-
 // The store didn't answer, or has no leader. Adds to the error what this host's own member knows
 // about the reason.
 static void explain_silence(struct api_call *call)
@@ -76,8 +63,11 @@ static void explain_silence(struct api_call *call)
     call->err = why;
     if (silent && fault)
         error_set(&call->err, why.code, "etcd, which has this cluster's data: %s", fault);
-    char names[200];
-    methods_list_names(json_object_get(status, "silent_voters"), names, sizeof(names));
+    char names[200] = "";
+    const json_t *name;
+    size_t i;
+    json_array_foreach(json_object_get(status, "silent_voters"), i, name)
+        text_list_add(names, sizeof(names), ", ", "%s", json_string_value(name));
     silent = silent && !fault;
     if (!silent)
         return;

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "base/text/text_list.h"
 
 const struct api_method_entry *api_find_method(const char *name)
 {
@@ -137,11 +138,8 @@ static const struct api_field *find_param(const struct api_method_entry *method,
 static int unknown_param(const struct api_method_entry *method, const char *name, struct error *err)
 {
     char known[300] = "";
-    size_t length = 0;
     for (const struct api_field *field = method->params; field && field->name; field++)
-        if (length < sizeof(known))
-            length += (size_t)snprintf(known + length, sizeof(known) - length, "%s%s",
-                                       length ? ", " : "", field->name);
+        text_list_add(known, sizeof(known), ", ", "%s", field->name);
     return error_set(err, EINVAL, "%s has no parameter \"%.64s\" (%s%s)", method->name, name,
                      known[0] ? "it has " : "it has none", known);
 }
@@ -194,16 +192,14 @@ const struct api_method_entry *api_find_route(const char *verb, const char *path
                                               char allowed[API_ALLOWED_SIZE])
 {
     const char *part;
-    size_t used = 0, length;
+    size_t length;
     allowed[0] = 0;
     for (const struct api_method_entry *method = api_methods; method->name; method++) {
         if (!method->path || !api_match_path(method->path, path, &part, &length))
             continue;
         if (strcmp(method->verb, verb) == 0)
             return params_add_part(method->path, part, length, params) ? method : NULL;
-        if (used < API_ALLOWED_SIZE)
-            used += (size_t)snprintf(allowed + used, API_ALLOWED_SIZE - used, "%s%s",
-                                     used ? ", " : "", method->verb);
+        text_list_add(allowed, API_ALLOWED_SIZE, ", ", "%s", method->verb);
     }
     return NULL;
 }

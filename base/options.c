@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/text/text_list.h"
 #include "base/text/wrapped_text.h"
 #include "base/units.h"
 
@@ -81,8 +82,7 @@ static int set_choice(int *value, const struct option_spec *option, const char *
             *value = i;
             return 0;
         }
-        size_t used = strlen(known);
-        snprintf(known + used, sizeof(known) - used, "%s%s", used ? ", " : "", option->choices[i]);
+        text_list_add(known, sizeof(known), ", ", "%s", option->choices[i]);
     }
     return error_set(err, EINVAL, "'%s' isn't one of: %s", text, known);
 }

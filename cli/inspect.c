@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text/text_list.h"
 #include "cli/access/daemon_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -65,8 +66,7 @@ static void note_changes(const struct common_options *common, const char *name,
                        : machine_config_to_json(&config);
     for (size_t i = 0; next && i < sizeof(keys) / sizeof(keys[0]); i++)
         if (!inspect_is_same(json_object_get(present, keys[i]), json_object_get(next, keys[i])))
-            snprintf(text + strlen(text), sizeof(text) - strlen(text), "%s%s", *text ? ", " : "",
-                     keys[i]);
+            text_list_add(text, sizeof(text), ", ", "%s", keys[i]);
     if (*text)
         fprintf(
             stderr,

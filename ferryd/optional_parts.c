@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/text/text_list.h"
 
 enum { RETRY_MS = 3000 };
 
@@ -57,11 +58,9 @@ void optional_parts_stop(struct optional_parts *parts)
 
 void optional_parts_describe(const struct optional_parts *parts, char *out, size_t size)
 {
-    size_t used = 0;
     out[0] = 0;
     for (unsigned i = 0; parts->parts && parts->parts[i].name; i++)
-        if (parts->faults[i].code && used < size)
-            used +=
-                (size_t)snprintf(out + used, size - used, "%s%s doesn't run: %s", used ? "; " : "",
-                                 parts->parts[i].name, parts->faults[i].message);
+        if (parts->faults[i].code)
+            text_list_add(out, size, "; ", "%s doesn't run: %s", parts->parts[i].name,
+                          parts->faults[i].message);
 }

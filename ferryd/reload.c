@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/text/text_list.h"
 
 static void log_lines(char *text)
 {
@@ -40,12 +41,11 @@ static struct command_line *read_again(const struct reload *reload)
 static const char *list_changes(const struct command_line *before, const struct command_line *now,
                                 bool live, char *out, size_t size)
 {
-    size_t used = 0;
     out[0] = 0;
     for (const struct option_spec *o = command_line_options; o->name; o++)
-        if (o->live == live && !now->given[o - command_line_options] && used < size &&
+        if (o->live == live && !now->given[o - command_line_options] &&
             options_file_differs(&before->file, &now->file, o))
-            used += (size_t)snprintf(out + used, size - used, "%s%s", used ? ", " : "", o->name);
+            text_list_add(out, size, ", ", "%s", o->name);
     return out;
 }
 

@@ -7,6 +7,7 @@
 #include "api/methods.h"
 #include "api/methods/api_waits.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
@@ -160,13 +161,10 @@ static json_t *deleted_json(const struct machine_entry *entry)
     const struct tombstone_record *tombstone = &entry->tombstone;
     json_t *pending_cleanup = json_array();
     char hosts[RECORD_TEXT_SIZE] = "";
-    size_t length = 0;
     for (unsigned i = 0; i < tombstone->pending_cleanup.count; i++) {
-        json_array_append_new(pending_cleanup,
-                              json_string(tombstone->pending_cleanup.hosts[i].host));
-        if (length < sizeof(hosts))
-            length += (size_t)snprintf(hosts + length, sizeof(hosts) - length, "%s'%s'",
-                                       i ? ", " : "", tombstone->pending_cleanup.hosts[i].host);
+        const char *host = tombstone->pending_cleanup.hosts[i].host;
+        json_array_append_new(pending_cleanup, json_string(host));
+        text_list_add(hosts, sizeof(hosts), ", ", "'%s'", host);
     }
     char text[2 * RECORD_TEXT_SIZE];
     snprintf(text, sizeof(text), "for host %s to confirm the cleanup", hosts);

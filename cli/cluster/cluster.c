@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
@@ -178,15 +179,14 @@ static const struct subcommand cluster_status = {
 static const struct option_spec hosts_options[] = {OPTIONS_WIDE, OPTIONS_COMMON, {0}};
 
 // Adds the free space of a pool, or that it can't be used.
-static size_t format_space(const json_t *pool, char *out, size_t size)
+static void format_space(const json_t *pool, char *out, size_t size)
 {
     char free[32];
     if (json_object_get(pool, "error"))
-        return (size_t)snprintf(out, size, " (fails)");
-    if (!json_object_get(pool, "free"))
-        return 0;
-    return (size_t)snprintf(out, size, " (%s free)",
-                            units_format_size(output_number_of(pool, "free"), free, sizeof(free)));
+        text_list_add(out, size, " ", "(fails)");
+    else if (json_object_get(pool, "free"))
+        text_list_add(out, size, " ", "(%s free)",
+                      units_format_size(output_number_of(pool, "free"), free, sizeof(free)));
 }
 
 // Writes what machines can require of a host: labels, pools, networks and the CPU level.
@@ -194,20 +194,19 @@ static const char *format_has(const json_t *host, char *out, size_t size)
 {
     static const char *const lists[] = {"labels", "pools", "nets"};
     const json_t *one;
-    size_t k, used = 0;
+    size_t k;
     out[0] = 0;
     if (output_number_of(host, "cpu_level"))
-        used = (size_t)snprintf(out, size, "cpu=x86-64-v%" PRIu64,
-                                output_number_of(host, "cpu_level"));
+        snprintf(out, size, "cpu=x86-64-v%" PRIu64, output_number_of(host, "cpu_level"));
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
         json_array_foreach(json_object_get(host, lists[i]), k, one)
         {
             const char *name = json_is_string(one) ? output_text(one) : output_text_of(one, "name");
-            if (used < size)
-                used += (size_t)snprintf(out + used, size - used, k ? ",%s%s%s" : "%s%s=%s",
-                                         k || !used ? "" : " ", k ? "" : lists[i], name);
-            if (used < size)
-                used += format_space(one, out + used, size - used);
+            if (k)
+                text_list_add(out, size, ",", "%s", name);
+            else
+                text_list_add(out, size, " ", "%s=%s", lists[i], name);
+            format_space(one, out, size);
         }
     return out;
 }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "cluster/placement/placement_internal.h"
 
@@ -414,21 +415,14 @@ const char *placement_reason_name(enum placement_reason reason)
 
 char *placement_summary(const struct placement_decision *d, char *out, size_t size)
 {
-    size_t at = (size_t)snprintf(out, size, "%s", d->host ? "goes to " : "no host fits");
-    if (d->host) {
-        snprintf(out + at, size - at, "%s", d->host);
-        return out;
-    }
-    const char *between = ": ";
-    for (unsigned i = PLACEMENT_UNHEALTHY; i < PLACEMENT_REASONS && at < size; i++) {
-        if (!d->rejected[i])
-            continue;
-        at += (size_t)snprintf(out + at, size - at, "%s%u %s", between, d->rejected[i],
-                               reasons[i].summary);
-        between = ", ";
-    }
-    if (d->hosts == 0 && at < size)
-        snprintf(out + at, size - at, ": there is none");
+    char why[PLACEMENT_REASON_SIZE] = "";
+    for (unsigned i = PLACEMENT_UNHEALTHY; i < PLACEMENT_REASONS; i++)
+        if (d->rejected[i])
+            text_list_add(why, sizeof(why), ", ", "%u %s", d->rejected[i], reasons[i].summary);
+    if (d->host)
+        snprintf(out, size, "goes to %s", d->host);
+    else
+        snprintf(out, size, "no host fits: %s", d->hosts ? why : "there is none");
     return out;
 }
 

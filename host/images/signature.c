@@ -10,6 +10,7 @@
 
 #include "base/cleanup.h"
 #include "base/sandbox/confined_program.h"
+#include "base/text/text_list.h"
 #include "host/images/armour.h"
 #include "host/images/work_files.h"
 
@@ -45,10 +46,8 @@ static int add_key(int ring, const char *name, struct error *err)
 static int refuse_without_key(const struct published_image *image, struct error *err)
 {
     char missing[300] = "";
-    for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++) {
-        size_t used = strlen(missing);
-        snprintf(missing + used, sizeof(missing) - used, "%s'%s'", i ? " or " : "", image->keys[i]);
-    }
+    for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++)
+        text_list_add(missing, sizeof(missing), " or ", "'%s'", image->keys[i]);
     return error_set(
         err, ENOKEY,
         "the key that signs the checksums of '%s' is not installed: there is no %s%s%s",
