@@ -6,7 +6,7 @@
 
 #include "cli/access/daemon_access.h"
 #include "cli/command_group.h"
-#include "cli/method_options.h"
+#include "cli/options/method_options.h"
 #include "cli/text/output.h"
 
 int command_run_on_machines(const struct subcommand *command, struct common_options *options)

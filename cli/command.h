@@ -6,8 +6,8 @@
 //   .act       anything else: a function that gets the parsed options
 //
 // command_execute() parses the options and prints the errors. With .calls, the options come from
-// the table of methods (method_options.h). With .act as well, that function makes the call: it
-// finds the parameters in common_options.params.
+// the table of methods (options/method_options.h). With .act as well, that function makes the call:
+// it finds the parameters in common_options.params.
 #pragma once
 
 #include <jansson.h>

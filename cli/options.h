@@ -3,7 +3,7 @@
 
 #include "base/options.h"
 
-// The value of an option that the table of methods describes (cli/method_options.h).
+// The value of an option that the table of methods describes (cli/options/method_options.h).
 union option_value {
     bool flag;
     int choice;

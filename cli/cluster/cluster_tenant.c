@@ -4,16 +4,10 @@
 #include <string.h>
 
 #include "base/units.h"
-#include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/command.h"
 #include "cli/text/output.h"
 #include "vmm/net_reach.h"
-
-struct tenant_options {
-    struct common_options common;
-    json_t *limits;
-};
 
 // ---- ls, show ----
 
@@ -91,6 +85,20 @@ static const struct subcommand tenant_show = {
 
 // ---- set, remove ----
 
+// Returns a member that is an object, and adds it if it is missing.
+static json_t *tenant_object_in(json_t *parent, const char *key)
+{
+    if (!json_object_get(parent, key))
+        json_object_set_new(parent, key, json_object());
+    return json_object_get(parent, key);
+}
+
+// The options collect the method's parameter `limits`.
+static json_t *tenant_limits(void *values)
+{
+    return tenant_object_in(((struct common_options *)values)->params, "limits");
+}
+
 // "none" removes the limit.
 static int take_limit(json_t *limits, const char *key, bool size, const char *text,
                       struct error *err)
@@ -109,45 +117,40 @@ static int take_limit(json_t *limits, const char *key, bool size, const char *te
 
 static int set_machines(void *values, const char *text, struct error *err)
 {
-    return take_limit(((struct tenant_options *)values)->limits, "machines", false, text, err);
+    return take_limit(tenant_limits(values), "machines", false, text, err);
 }
 
 static int cluster_tenant_set_cpus(void *values, const char *text, struct error *err)
 {
-    return take_limit(((struct tenant_options *)values)->limits, "cpus", false, text, err);
+    return take_limit(tenant_limits(values), "cpus", false, text, err);
 }
 
 static int set_memory(void *values, const char *text, struct error *err)
 {
-    return take_limit(((struct tenant_options *)values)->limits, "memory", true, text, err);
+    return take_limit(tenant_limits(values), "memory", true, text, err);
 }
 
 static int cluster_tenant_set_disk(void *values, const char *text, struct error *err)
 {
-    return take_limit(((struct tenant_options *)values)->limits, "disk", true, text, err);
+    return take_limit(tenant_limits(values), "disk", true, text, err);
 }
 
 // The label can contain '=' itself, so the last one counts.
 static int set_label(void *values, const char *text, struct error *err)
 {
-    json_t *limits = ((struct tenant_options *)values)->limits;
-    json_t *labels = json_object_get(limits, "labels");
     const char *equals = strrchr(text, '=');
     char label[128];
     if (!equals || equals == text || (size_t)(equals - text) >= sizeof(label))
         return error_set(err, EINVAL, "'%s': a limit for a label is LABEL=NUMBER", text);
     snprintf(label, sizeof(label), "%.*s", (int)(equals - text), text);
-    if (!labels) {
-        labels = json_object();
-        json_object_set_new(limits, "labels", labels);
-    }
-    return take_limit(labels, label, false, equals + 1, err);
+    return take_limit(tenant_object_in(tenant_limits(values), "labels"), label, false, equals + 1,
+                      err);
 }
 
 static int set_networks(void *values, const char *text, struct error *err)
 {
     struct net_reach reach;
-    json_t *limits = ((struct tenant_options *)values)->limits;
+    json_t *limits = tenant_limits(values);
     bool none = strcmp(text, "default") == 0;
     json_object_set_new(limits, "networks", none ? json_null() : json_string(text));
     return none ? 0 : net_reach_parse(&reach, text, err);
@@ -155,7 +158,7 @@ static int set_networks(void *values, const char *text, struct error *err)
 
 static int set_agreement(void *values, const char *key, const char *text)
 {
-    json_object_set_new(((struct tenant_options *)values)->limits, key,
+    json_object_set_new(tenant_limits(values), key,
                         strcmp(text, "none") == 0 ? json_null() : json_string(text));
     return 0;
 }
@@ -175,7 +178,6 @@ static int set_accept_kernels(void *values, const char *text, struct error *err)
     return set_agreement(values, "accept_kernels", text);
 }
 
-static int cluster_tenant_set(const struct subcommand *command, int argc, char **argv);
 static const struct option_spec set_options[] = {
     CALL_OPTION("machines", "NUMBER", set_machines, "how many machines it may have"),
     CALL_OPTION("cpus", "NUMBER", cluster_tenant_set_cpus,
@@ -207,25 +209,8 @@ static const struct subcommand tenant_set = {
     .details = "\"none\" instead of a number removes a limit. Other limits stay. Machines that "
                "exist are never stopped.",
     .options = set_options,
-    .run = cluster_tenant_set,
+    .calls = &(const struct method_command){.method = "cluster.tenant_set", .done = "set"},
 };
-
-static int cluster_tenant_set(const struct subcommand *command, int argc, char **argv)
-{
-    struct tenant_options o = {.limits = json_object()};
-    struct error err = {0};
-    char **arguments;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO) {
-        json_decref(o.limits);
-        return status;
-    }
-    json_t *params = json_pack("{s:s, s:o}", "tenant", arguments[0], "limits", o.limits);
-    if (daemon_call(&o.common, "cluster.tenant_set", params, NULL, &err))
-        return command_fail(command, &err);
-    output_name(arguments[0], "set", o.common.format);
-    return STATUS_OK;
-}
 
 static const struct subcommand tenant_remove = {
     .name = "cluster tenant remove",

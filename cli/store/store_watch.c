@@ -106,8 +106,8 @@ static int store_watch_follow(const struct store_options *o, struct store_client
     }
 }
 
-static int watch(const struct subcommand *command, struct store_options *o,
-                 struct store_client *client)
+static int store_watch_run(const struct subcommand *command, struct store_options *o,
+                           struct store_client *client)
 {
     uint8_t end[STORE_KEY_MAX];
     struct store_op op = store_span_op(STORE_RANGE, o, o->common.arguments[0], end);
@@ -129,7 +129,7 @@ const struct subcommand store_watch = {
     .details =
         "A line an event: revision, put or del, key, value. Each change comes once, in order.",
     .options = watch_options,
-    STORE_COMMAND(watch),
+    STORE_COMMAND(store_watch_run),
 };
 
 // ---- Leases ----

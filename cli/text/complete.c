@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "api/methods.h"
-#include "cli/method_options.h"
+#include "cli/options/method_options.h"
 #include "ferryd/command_line.h"
 
 enum { PATIENCE_SECONDS = 5, TEXT_SIZE = 160 };

@@ -40,7 +40,7 @@ const char *operation_state_name(enum operation_state state)
     return operation_states[state];
 }
 
-static int find_name(const char *const *names, const char *text)
+static int record_find_choice(const char *const *names, const char *text)
 {
     for (int i = 0; names[i]; i++)
         if (strcmp(names[i], text) == 0)
@@ -50,7 +50,7 @@ static int find_name(const char *const *names, const char *text)
 
 int cluster_restart_parse(const char *text, enum cluster_restart *policy)
 {
-    int found = find_name(policies, text);
+    int found = record_find_choice(policies, text);
     if (found >= 0)
         *policy = (enum cluster_restart)found;
     return found < 0 ? found : 0;
@@ -453,7 +453,8 @@ static int decode_field(const struct field *field, const json_t *value, void *at
         *(bool *)at = json_is_true(value);
         return 0;
     case FIELD_NAME:
-        found = json_is_string(value) ? find_name(field->names, json_string_value(value)) : -1;
+        found =
+            json_is_string(value) ? record_find_choice(field->names, json_string_value(value)) : -1;
         if (found < 0)
             return invalid_field(field, err);
         memcpy(at, &found, sizeof(found));
