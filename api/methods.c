@@ -66,7 +66,7 @@ static void explain_silence(struct api_call *call)
     char names[200] = "";
     const json_t *name;
     size_t i;
-    json_array_foreach(json_object_get(status, "silent_voters"), i, name)
+    json_array_foreach (json_object_get(status, "silent_voters"), i, name)
         text_list_add(names, sizeof(names), ", ", "%s", json_string_value(name));
     silent = silent && !fault;
     if (!silent)

@@ -40,8 +40,7 @@ static bool is_list_of(const json_t *list, json_type type)
 {
     const json_t *value;
     size_t i;
-    json_array_foreach(list, i, value)
-    {
+    json_array_foreach (list, i, value) {
         if (json_typeof(value) != type)
             return false;
     }
@@ -151,8 +150,7 @@ int api_check_params(const struct api_method_entry *method, const json_t *params
     for (const struct api_field *field = method->params; field && field->name; field++)
         if (!field->optional && !json_object_get(params, field->name))
             return error_set(err, EINVAL, "\"%s\" is missing", field->name);
-    json_object_foreach((json_t *)(uintptr_t)params, name, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)params, name, value) {
         const struct api_field *field = find_param(method, name);
         int r = field ? check_value(field, value, err) : unknown_param(method, name, err);
         if (r)

@@ -32,7 +32,7 @@ static void balloon_print_status(const struct balloon_options *o, const char *na
                : "; the guest has no driver for it yet");
     const char *key;
     json_t *value;
-    json_object_foreach(json_object_get(status, "statistics"), key, value)
+    json_object_foreach (json_object_get(status, "statistics"), key, value)
         printf("  %s %lld\n", key, (long long)json_integer_value(value));
 }
 

@@ -28,7 +28,8 @@ void command_print_table(const struct method_command *calls, const json_t *list,
     struct table *table = table_create(calls->columns, wide);
     const json_t *row;
     size_t i;
-    json_array_foreach(list, i, row) calls->add_row(table, row);
+    json_array_foreach (list, i, row)
+        calls->add_row(table, row);
     table_print(table);
 }
 

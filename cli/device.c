@@ -243,7 +243,8 @@ static int device_list_on_link(struct machine_link *link, void *opaque, struct e
         output_json(devices);
     } else if (r == 0) {
         struct table *table = table_create(columns, false);
-        json_array_foreach(devices, i, device) device_add_row(table, device);
+        json_array_foreach (devices, i, device)
+            device_add_row(table, device);
         table_print(table);
     }
     json_decref(result);

@@ -94,14 +94,12 @@ static void events_print_all(const json_t *events, struct event_text *text)
     const json_t *event;
     size_t i;
     // Only some events of a deleted machine have its name, perhaps the last ones.
-    json_array_foreach(events, i, event)
-    {
+    json_array_foreach (events, i, event) {
         if (output_text_of(event, "name")[0])
             event_text_set_name(text, output_text_of(event, "uuid"),
                                 daemon_name_of(NULL, event, name));
     }
-    json_array_foreach(events, i, event)
-    {
+    json_array_foreach (events, i, event) {
         if (!event_text_write(text, event, sentence))
             continue;
         print_time(output_text_of(event, "time"));
@@ -129,7 +127,8 @@ static int poll_events(struct events_options *o, const char *name, uint64_t *sin
     if (o->common.format != OUTPUT_JSON)
         events_print_all(events, &o->text);
     else
-        json_array_foreach(events, i, event) output_json_line(event);
+        json_array_foreach (events, i, event)
+            output_json_line(event);
     fflush(stdout);
     *since = output_number_of(result, "revision");
     *more = json_is_true(json_object_get(result, "more"));

@@ -28,8 +28,7 @@ static bool inspect_is_same(const json_t *a, const json_t *b)
     json_t *copies[] = {json_deep_copy(a), json_deep_copy(b)}, *device;
     size_t i;
     for (int n = 0; n < 2; n++)
-        json_array_foreach(copies[n], i, device)
-        {
+        json_array_foreach (copies[n], i, device) {
             json_object_del(device, "slot");
             json_object_del(device, "size");
         }

@@ -171,11 +171,12 @@ static void warn_of_networks(const char *name, const json_t *status)
 {
     size_t i;
     json_t *id;
-    json_array_foreach(json_object_get(status, "breaks_connections_of"), i, id) fprintf(
-        stderr,
-        "ferry: migrate: %s: connections through %s break at the migration: it is a network of "
-        "kind 'user', whose passt is a process of this host\n",
-        name, output_text(id));
+    json_array_foreach (json_object_get(status, "breaks_connections_of"), i, id)
+        fprintf(
+            stderr,
+            "ferry: migrate: %s: connections through %s break at the migration: it is a network of "
+            "kind 'user', whose passt is a process of this host\n",
+            name, output_text(id));
 }
 
 static void warn_of_snapshots(const char *runtime_dir, const char *name)

@@ -190,8 +190,7 @@ static void mention_cluster(const struct common_options *common, const json_t *l
     json_auto_t *cluster = daemon_call_briefly(common, "vm.list", NULL);
     const json_t *machine;
     size_t i, others = 0;
-    json_array_foreach(json_object_get(cluster, "machines"), i, machine)
-    {
+    json_array_foreach (json_object_get(cluster, "machines"), i, machine) {
         others += output_text_of(machine, "host")[0] &&
                   !json_list_find(list, "uuid", output_text_of(machine, "uuid"));
     }
@@ -205,8 +204,7 @@ static void ps_print_names(const json_t *list)
     size_t i;
     json_t *machine;
     struct uuid uuid;
-    json_array_foreach(list, i, machine)
-    {
+    json_array_foreach (list, i, machine) {
         const char *name = output_text_of(machine, "name");
         if (uuid_parse(name, &uuid) != 0)
             printf("%s\n", name);

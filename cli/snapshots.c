@@ -250,8 +250,7 @@ static void print_snapshots(const json_t *list)
     struct table *table = table_create(columns, false);
     const json_t *snapshot;
     size_t i;
-    json_array_foreach(list, i, snapshot)
-    {
+    json_array_foreach (list, i, snapshot) {
         char date[24], size[32];
         time_t created = (time_t)output_number_of(snapshot, "created");
         struct tm local;

@@ -21,7 +21,8 @@ static uint64_t sum_of(const json_t *list, const char *key)
     const json_t *element;
     uint64_t sum = 0;
     size_t i;
-    json_array_foreach(list, i, element) sum += output_number_of(element, key);
+    json_array_foreach (list, i, element)
+        sum += output_number_of(element, key);
     return sum;
 }
 
@@ -92,9 +93,9 @@ static void print_summary(const json_t *stats)
     printf("%-9s %s%s%s\n", "state", style_begin(style, stdout), state, style_end(style, stdout));
     print_cpus(stats);
     print_memory(stats);
-    json_array_foreach(json_object_get(stats, "devices"), i,
-                       device) if (json_object_get(device, "latency") ||
-                                   json_object_get(device, "drops")) print_device(device);
+    json_array_foreach (json_object_get(stats, "devices"), i, device)
+        if (json_object_get(device, "latency") || json_object_get(device, "drops"))
+            print_device(device);
     fflush(stdout);
 }
 

@@ -80,8 +80,7 @@ static int top_add_machine(struct sample *sample, const char *name, const json_t
     top_copy_text(sum.state, sizeof(sum.state), json_object_get(stats, "state"));
     top_copy_text(sum.backend, sizeof(sum.backend),
                   json_object_get(json_object_get(stats, "cpu"), "backend"));
-    json_array_foreach(json_object_get(stats, "vcpus"), i, vcpu)
-    {
+    json_array_foreach (json_object_get(stats, "vcpus"), i, vcpu) {
         struct row *row = top_add_row(sample);
         if (!row)
             return -ENOMEM;

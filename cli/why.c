@@ -28,8 +28,7 @@ static void print_answer(const json_t *answer)
 {
     const json_t *finding;
     size_t i;
-    json_array_foreach(json_object_get(answer, "findings"), i, finding)
-    {
+    json_array_foreach (json_object_get(answer, "findings"), i, finding) {
         double weight = json_number_value(json_object_get(finding, "weight"));
         enum style style = weight >= 0.3 ? STYLE_BAD : weight > 0 ? STYLE_WARNING : STYLE_GOOD;
         const char *action = output_text_of(finding, "action");

@@ -33,8 +33,7 @@ static int cpuid_from_json(struct cpuid_table *table, const json_t *list, struct
     if (!json_is_array(list) || json_array_size(list) > CPUID_ENTRIES_LIMIT)
         return error_set(err, EPROTO, "the description of the machine has no usable CPUID");
     table->count = 0;
-    json_array_foreach(list, i, entry)
-    {
+    json_array_foreach (list, i, entry) {
         uint32_t numbers[CPUID_NUMBERS];
         if (!json_is_array(entry) || json_array_size(entry) != CPUID_NUMBERS)
             return error_set(err, EPROTO, "the CPUID entry %zu is malformed", i);
@@ -72,8 +71,7 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
 {
     size_t i;
     json_t *disk;
-    json_array_foreach(list, i, disk)
-    {
+    json_array_foreach (list, i, disk) {
         json_int_t size = json_integer_value(json_object_get(disk, "size"));
         json_int_t data = json_integer_value(json_object_get(disk, "data"));
         if (i >= d->config.disk_count || size < 0 || size % 512 || data < 0 || data > size)

@@ -338,8 +338,7 @@ static int read_files(struct control_request *request, const json_t *files,
 {
     const json_t *file;
     size_t i;
-    json_array_foreach(files, i, file)
-    {
+    json_array_foreach (files, i, file) {
         const char *path = json_string_value(json_object_get(file, "path"));
         if (!path || disks->count == SNAPSHOT_FILES_LIMIT)
             return error_set(err, EINVAL, "\"files\" must have a \"path\" for each, and %d at most",

@@ -381,7 +381,8 @@ uint64_t machine_disk_bytes(const struct machine *m)
     const json_t *size;
     size_t i;
     uint64_t bytes = 0;
-    json_array_foreach(sizes, i, size) bytes += (uint64_t)json_integer_value(size);
+    json_array_foreach (sizes, i, size)
+        bytes += (uint64_t)json_integer_value(size);
     json_decref(sizes);
     return bytes;
 }

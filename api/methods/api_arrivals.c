@@ -74,8 +74,7 @@ static int arrival_take_disks(struct api_call *call, const json_t *offered, cons
     unsigned writable = 0, read_only = 0;
     size_t i;
     json_object_set_new(description, "disks", disks);
-    json_array_foreach(json_object_get(offered, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(offered, "disks"), i, disk) {
         json_t *own = arrival_pick(disk, kept);
         json_int_t size = json_integer_value(json_object_get(disk, "size"));
         json_array_append_new(disks, own);
@@ -107,8 +106,7 @@ static int arrival_take_nets(struct api_call *call, const json_t *offered, json_
     json_t *nets = json_array(), *net;
     size_t i;
     json_object_set_new(description, "nets", nets);
-    json_array_foreach(json_object_get(offered, "nets"), i, net)
-    {
+    json_array_foreach (json_object_get(offered, "nets"), i, net) {
         const char *kind = json_string_value(json_object_get(net, "kind"));
         if (!kind || (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
             return arrival_refuse(call, "other networks than `user`");

@@ -124,8 +124,7 @@ static json_t *roles_json(const json_t *members)
     const json_t *one;
     size_t i;
     for (int k = 0; k < 2; k++)
-        json_array_foreach(json_object_get(members, lists[k]), i, one)
-        {
+        json_array_foreach (json_object_get(members, lists[k]), i, one) {
             const char *name = json_string_value(json_object_get(one, "name"));
             if (!json_object_get(roles, name))
                 json_object_set_new(roles, name,
@@ -198,8 +197,7 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
 {
     const json_t *member;
     size_t i;
-    json_array_foreach(json_object_get(members, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(members, "members"), i, member) {
         const char *name = json_string_value(json_object_get(member, "name"));
         const char *desired = json_string_value(json_object_get(member, "desired_role"));
         if (!name || !desired || strcmp(desired, "voter") != 0 || record_view_host(view, name))
@@ -220,9 +218,11 @@ static json_t *host_for_tenants(const struct host_entry *host)
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     json_t *pools = json_array(), *pool;
     size_t i;
-    json_array_foreach(json_object_get(facts, "pools"), i, pool) json_array_append_new(
-        pools, json_pack("{s:O, s:O, s:O*}", "name", json_object_get(pool, "name"), "shared",
-                         json_object_get(pool, "shared"), "type", json_object_get(pool, "type")));
+    json_array_foreach (json_object_get(facts, "pools"), i, pool)
+        json_array_append_new(pools,
+                              json_pack("{s:O, s:O, s:O*}", "name", json_object_get(pool, "name"),
+                                        "shared", json_object_get(pool, "shared"), "type",
+                                        json_object_get(pool, "type")));
     return json_pack("{s:s, s:s, s:o}", "name", host->name, "state", host_state(host), "pools",
                      pools);
 }
@@ -387,8 +387,7 @@ int api_cluster_status(struct api_call *call)
     json_t *store = json_object_get(members, "etcd");
     if (!store)
         store = json_object_get(members, "members");
-    json_array_foreach(store, i, member)
-    {
+    json_array_foreach (store, i, member) {
         bool votes = api_member_votes(member);
         voters += votes;
         voters_alive += votes && api_member_is_alive(member);
@@ -673,8 +672,7 @@ static unsigned ids_of(const json_t *list, const struct host_entry *host, const 
     const char *certificate = host ? host->host.certificate : "";
     const json_t *member;
     size_t i;
-    json_array_foreach(list, i, member)
-    {
+    json_array_foreach (list, i, member) {
         const char *other = json_string_value(json_object_get(member, "name"));
         const char *hex = json_string_value(json_object_get(member, "id"));
         if (!other || !hex || count == REMOVED_AT_ONCE)

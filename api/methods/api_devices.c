@@ -132,8 +132,7 @@ static int device_edit_follow(struct api_call *call, struct device_change *chang
     json_t *added = record_device_find(record_next_description(machine), change->id);
     json_t *devices = json_array(), *device;
     size_t i;
-    json_array_foreach(json_object_get(json_object_get(machine, "description"), kind), i, device)
-    {
+    json_array_foreach (json_object_get(json_object_get(machine, "description"), kind), i, device) {
         if (strcmp(json_field_text(device, "id"), change->id) != 0 &&
             strcmp(json_field_text(device, "kind"), "none") != 0)
             json_array_append(devices, device);

@@ -137,8 +137,7 @@ int api_image_read_copies(struct api_call *call, json_t **images)
         r = record_client_visit(records, RECORD_IMAGE_ORDER, "", "", 0, image_listing_take_order,
                                 &listing, &call->err);
     *images = r ? NULL : json_array();
-    json_object_foreach(r ? NULL : all, digest, image)
-    {
+    json_object_foreach (r ? NULL : all, digest, image) {
         if (!json_array_size(json_object_get(image, "holders")) &&
             !json_array_size(json_object_get(image, "pending")) &&
             !json_array_size(json_object_get(image, "faults")))
@@ -242,8 +241,7 @@ static bool api_image_host_has_labels(const struct host_entry *host, const json_
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     const json_t *label;
     size_t i;
-    json_array_foreach(labels, i, label)
-    {
+    json_array_foreach (labels, i, label) {
         if (!json_list_has(json_object_get(facts, "labels"), json_string_value(label)))
             return false;
     }
@@ -255,8 +253,7 @@ static int api_image_choose_hosts(struct api_call *call, json_t *chosen)
 {
     const json_t *named = json_object_get(call->params, "hosts"), *name;
     size_t i;
-    json_array_foreach(named, i, name)
-    {
+    json_array_foreach (named, i, name) {
         const struct host_entry *host = record_view_host(&call->view, json_string_value(name));
         if (!host || !host->host.mod)
             return api_refuse_host(call, json_string_value(name));
@@ -308,8 +305,7 @@ static void api_image_list_hosts(const json_t *image, json_t *hosts)
     const json_t *one;
     size_t i;
     for (size_t k = 0; k < sizeof(lists) / sizeof(lists[0]); k++) {
-        json_array_foreach(json_object_get(image, lists[k]), i, one)
-        {
+        json_array_foreach (json_object_get(image, lists[k]), i, one) {
             const char *host =
                 json_string_value(json_is_object(one) ? json_object_get(one, "host") : one);
             if (!json_list_has(hosts, host))
@@ -328,8 +324,7 @@ int api_image_remove(struct api_call *call)
         return -call->err.code;
     const char *digest = json_string_value(json_object_get(image, "digest"));
     api_image_list_hosts(image, all);
-    json_array_foreach(named, i, host)
-    {
+    json_array_foreach (named, i, host) {
         if (!json_list_has(all, json_string_value(host)))
             return error_refuse(&call->err, "not-found", ENOENT, "host '%s' doesn't have the image",
                                 json_string_value(host));
@@ -337,8 +332,7 @@ int api_image_remove(struct api_call *call)
     const char *id = json_string_value(json_object_get(image, "checksum_id"));
     // An order to get it may be under its published checksum.
     bool has_id = id[0] && strcmp(id, digest) != 0;
-    json_array_foreach(all, i, host)
-    {
+    json_array_foreach (all, i, host) {
         if (r || (json_array_size(named) && !json_list_has(named, json_string_value(host))))
             continue;
         json_array_append(hosts, (json_t *)(uintptr_t)host);
@@ -360,8 +354,7 @@ static void api_image_take_transfer(json_t *peer, const json_t *transfer)
     for (i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++)
         if (json_is_integer(json_object_get(transfer, numbers[i])))
             json_object_set(peer, numbers[i], json_object_get(transfer, numbers[i]));
-    json_array_foreach(json_object_get(transfer, "sources"), i, source)
-    {
+    json_array_foreach (json_object_get(transfer, "sources"), i, source) {
         json_array_append_new(
             json_object_get(peer, "sources"),
             json_pack("{s:s, s:s, s:I}", "host", json_string_value(json_object_get(source, "host")),
@@ -417,8 +410,7 @@ int api_image_peers(struct api_call *call)
         return -call->err.code;
     json_t *peers = json_array();
     api_image_list_hosts(image, hosts);
-    json_array_foreach(hosts, i, host)
-    {
+    json_array_foreach (hosts, i, host) {
         if (!only || strcmp(only, json_string_value(host)) == 0)
             json_array_append_new(
                 peers, api_image_ask_peer(call, clock_monotonic_ns() < deadline ? tls : NULL, image,

@@ -31,8 +31,7 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
     const json_t *list = json_object_get(call->params, what);
     size_t i;
     const json_t *value;
-    json_array_foreach(list, i, value)
-    {
+    json_array_foreach (list, i, value) {
         const char *name = json_string_value(value);
         if (json_list_find(members, "name", name))
             continue;
@@ -62,8 +61,7 @@ static unsigned api_members_plan(const struct api_call *call, const json_t *memb
     unsigned count = 0;
     size_t i;
     *voters = *alive = 0;
-    json_array_foreach(members, i, member)
-    {
+    json_array_foreach (members, i, member) {
         const char *name = json_field_text(member, "name"),
                    *desired = json_field_text(member, "desired_role");
         bool stays = api_member_votes(member) && strcmp(desired, "learner") != 0;
@@ -101,8 +99,7 @@ int api_check_removal(struct api_call *call, const json_t *members, const char *
     unsigned voters = 0, alive = 0;
     const json_t *member;
     size_t i;
-    json_array_foreach(members, i, member)
-    {
+    json_array_foreach (members, i, member) {
         bool stays = api_member_votes(member) && strcmp(json_field_text(member, "name"), name) != 0;
         voters += stays;
         alive += stays && api_member_is_alive(member);

@@ -17,7 +17,8 @@ static json_t *fixed_devices(const json_t *description, const char *kind)
 {
     json_t *devices = json_deep_copy(json_object_get(description, kind)), *device;
     size_t i;
-    json_array_foreach(devices, i, device) json_object_del(device, "limits");
+    json_array_foreach (devices, i, device)
+        json_object_del(device, "limits");
     return devices;
 }
 
@@ -25,8 +26,7 @@ static bool has_device(const json_t *devices, const json_t *wanted)
 {
     const json_t *device;
     size_t i;
-    json_array_foreach(devices, i, device)
-    {
+    json_array_foreach (devices, i, device) {
         if (json_equal(device, wanted))
             return true;
     }
@@ -39,12 +39,10 @@ static bool devices_follow(const json_t *before, const json_t *now, const json_t
     const json_t *device;
     size_t i;
     bool follow = true;
-    json_array_foreach(now, i, device)
-    {
+    json_array_foreach (now, i, device) {
         follow = follow && (has_device(before, device) || has_device(next, device));
     }
-    json_array_foreach(before, i, device)
-    {
+    json_array_foreach (before, i, device) {
         follow = follow && (has_device(now, device) || !has_device(next, device));
     }
     return follow;
@@ -100,8 +98,7 @@ static json_t *change_members(const char *text, const json_t *changes)
 {
     json_t *object = json_loads(text ? text : "{}", 0, NULL), *value;
     const char *key;
-    json_object_foreach((json_t *)(uintptr_t)changes, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)changes, key, value) {
         if (json_is_null(value))
             json_object_del(object, key);
         else
@@ -259,8 +256,7 @@ static json_t *change_cpu_time(const char *text, const json_t *changes)
     const char *key;
     if (!settings)
         settings = json_object();
-    json_object_foreach((json_t *)(uintptr_t)changes, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)changes, key, value) {
         if (json_is_string(value) && strcmp(json_string_value(value), "none") == 0)
             json_object_del(settings, key);
         else

@@ -35,8 +35,7 @@ static bool are_plain_nets(const json_t *nets)
 {
     const json_t *net;
     size_t i;
-    json_array_foreach(nets, i, net)
-    {
+    json_array_foreach (nets, i, net) {
         const char *kind = json_string_value(json_object_get(net, "kind"));
         if (json_object_size(net) != 1 || !kind ||
             (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
@@ -55,8 +54,7 @@ int api_check_description(struct api_call *call, const json_t *description)
     json_t *value;
     if (!call->caller->tenant[0])
         return 0;
-    json_object_foreach((json_t *)(uintptr_t)description, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)description, key, value) {
         bool known = strcmp(key, "nets") == 0 && are_plain_nets(value);
         for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
             known = known || strcmp(key, allowed[i]) == 0;
@@ -112,8 +110,7 @@ static void api_tenants_merge(json_t *limits, const json_t *changes)
 {
     const char *key;
     json_t *value;
-    json_object_foreach((json_t *)(uintptr_t)changes, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)changes, key, value) {
         json_t *old = json_object_get(limits, key);
         if (json_is_null(value)) {
             json_object_del(limits, key);
@@ -177,8 +174,7 @@ static int check_access(struct api_call *call)
     const json_t *client;
     size_t i;
     int r = answer ? 0 : -call->err.code;
-    json_array_foreach(json_object_get(answer, "clients"), i, client)
-    {
+    json_array_foreach (json_object_get(answer, "clients"), i, client) {
         const char *tenant = json_string_value(json_object_get(client, "tenant"));
         if (!r && tenant && strcmp(tenant, api_text(call, "tenant")) == 0 &&
             !json_is_true(json_object_get(client, "revoked")))

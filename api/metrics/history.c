@@ -208,8 +208,7 @@ void history_merge(json_t *history, const json_t *other)
         if (time <= 0 || time == json_integer_value(json_array_get(times, at)) ||
             (at && time <= json_integer_value(json_array_get(times, at - 1))))
             continue;
-        json_object_foreach(samples, name, column)
-        {
+        json_object_foreach (samples, name, column) {
             const json_t *value = json_array_get(json_object_get(more, name), i);
             json_array_insert_new(column, at, json_integer(json_integer_value(value)));
         }

@@ -159,23 +159,22 @@ void measure_machine(const json_t *stats, struct measurement *measurement)
     const json_t *vcpu, *device, *queue;
     size_t i, q;
     now(measurement);
-    json_array_foreach(json_object_get(stats, "vcpus"), i, vcpu)
-    {
+    json_array_foreach (json_object_get(stats, "vcpus"), i, vcpu) {
         values[CPU] += json_field_number(vcpu, "cpu_ns");
         values[WAITED] +=
             json_field_number(vcpu, "run_delay_ns") + json_field_number(vcpu, "ferry_steal_ns");
     }
     values[RESIDENT] =
         json_field_number(json_object_get(stats, "memory"), "process_resident_bytes");
-    json_array_foreach(json_object_get(stats, "devices"), i, device)
-    {
+    json_array_foreach (json_object_get(stats, "devices"), i, device) {
         const char *kind = json_string_value(json_object_get(device, "kind"));
         bool is_disk = kind && strcmp(kind, "virtio-blk") == 0;
         bool is_net = kind && strcmp(kind, "virtio-net") == 0;
         // A network's queues alternate: received, sent (virtio 1.2, 5.1.2).
-        json_array_foreach(json_object_get(device, "queues"), q, queue) if (is_disk || is_net)
-            values[is_disk ? DISK
-                   : q % 2 ? NET_SENT
-                           : NET_RECEIVED] += json_field_number(queue, "bytes");
+        json_array_foreach (json_object_get(device, "queues"), q, queue)
+            if (is_disk || is_net)
+                values[is_disk ? DISK
+                       : q % 2 ? NET_SENT
+                               : NET_RECEIVED] += json_field_number(queue, "bytes");
     }
 }

@@ -124,8 +124,7 @@ static void restore_slashes(json_t *in_path)
     const char *name;
     json_t *value;
     char text[RECORD_NAME_SIZE + 1];
-    json_object_foreach(in_path, name, value)
-    {
+    json_object_foreach (in_path, name, value) {
         snprintf(text, sizeof(text), "%s", json_string_value(value));
         web_restore_slashes(text);
         json_string_set(value, text);

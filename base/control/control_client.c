@@ -165,9 +165,9 @@ bool control_client_has_feature(const struct control_client *client, const char 
 {
     size_t i;
     json_t *name;
-    json_array_foreach(client->features, i,
-                       name) if (strcmp(json_string_value(name) ? json_string_value(name) : "",
-                                        feature) == 0) return true;
+    json_array_foreach (client->features, i, name)
+        if (strcmp(json_string_value(name) ? json_string_value(name) : "", feature) == 0)
+            return true;
     return false;
 }
 

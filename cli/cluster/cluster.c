@@ -31,8 +31,7 @@ static void print_voters(const json_t *status)
     size_t i;
     printf("store     %" PRIu64 " voter%s (", voters, voters == 1 ? "" : "s");
     const char *between = "";
-    json_array_foreach(json_object_get(status, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(status, "members"), i, member) {
         const char *role = output_text_of(member, "role");
         if (strcmp(role, "voter") != 0 && strcmp(role, "leader") != 0)
             continue;
@@ -54,19 +53,18 @@ static void print_voters(const json_t *status)
     else
         printf("): the loss of one stops everything, running machines included; make it one or "
                "three\n");
-    json_array_foreach(json_object_get(status, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(status, "members"), i, member) {
         const char *role = output_text_of(member, "role");
         if (strcmp(role, "voter") != 0 && strcmp(role, "leader") != 0)
             printf("          %s: %s\n", output_text_of(member, "name"), role);
     }
-    json_array_foreach(json_object_get(status, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(status, "members"), i, member) {
         const json_t *problem;
         size_t k;
-        json_array_foreach(json_object_get(member, "problems"), k, problem) printf(
-            "          %s%s: %s%s\n", style_begin(STYLE_BAD, stdout),
-            output_text_of(member, "name"), output_text(problem), style_end(STYLE_BAD, stdout));
+        json_array_foreach (json_object_get(member, "problems"), k, problem)
+            printf("          %s%s: %s%s\n", style_begin(STYLE_BAD, stdout),
+                   output_text_of(member, "name"), output_text(problem),
+                   style_end(STYLE_BAD, stdout));
     }
     uint64_t clients = output_number_of(status, "client_hosts");
     if (clients)
@@ -80,7 +78,7 @@ static void print_hold(const json_t *status)
     size_t i;
     printf("held      restored from a backup: machines start when each host of the old cluster has "
            "joined or is declared dead\n");
-    json_array_foreach(json_object_get(status, "unreported"), i, name)
+    json_array_foreach (json_object_get(status, "unreported"), i, name)
         printf("          %s: not yet\n", output_text(name));
 }
 
@@ -88,7 +86,7 @@ static void print_copies(const json_t *status)
 {
     const json_t *copy;
     size_t i;
-    json_array_foreach(json_object_get(status, "copies"), i, copy)
+    json_array_foreach (json_object_get(status, "copies"), i, copy)
         printf("          %s%s exists twice: %s has a copy of its disk and was refused%s\n",
                style_begin(STYLE_BAD, stdout), output_text_of(copy, "host"),
                output_text_of(copy, "address"), style_end(STYLE_BAD, stdout));
@@ -131,7 +129,7 @@ static void cluster_print_status(const json_t *result)
                "other\n");
     const json_t *warning;
     size_t i;
-    json_array_foreach(json_object_get(result, "warnings"), i, warning)
+    json_array_foreach (json_object_get(result, "warnings"), i, warning)
         printf("warning   %s%s%s\n", style_begin(STYLE_BAD, stdout), json_string_value(warning),
                style_end(STYLE_BAD, stdout));
 }
@@ -141,8 +139,7 @@ static bool is_degraded(const json_t *result)
 {
     const json_t *member;
     size_t i;
-    json_array_foreach(json_object_get(result, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(result, "members"), i, member) {
         if (json_array_size(json_object_get(member, "problems")))
             return true;
     }
@@ -199,8 +196,7 @@ static const char *format_has(const json_t *host, char *out, size_t size)
     if (output_number_of(host, "cpu_level"))
         snprintf(out, size, "cpu=x86-64-v%" PRIu64, output_number_of(host, "cpu_level"));
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
-        json_array_foreach(json_object_get(host, lists[i]), k, one)
-        {
+        json_array_foreach (json_object_get(host, lists[i]), k, one) {
             const char *name = json_is_string(one) ? output_text(one) : output_text_of(one, "name");
             if (k)
                 text_list_add(out, size, ",", "%s", name);
@@ -300,8 +296,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     json_decref(emptying->last);
     emptying->last = json_incref((json_t *)(uintptr_t)list);
     emptying->left = emptying->stuck = 0;
-    json_array_foreach(json_object_get(list, "machines"), i, machine)
-    {
+    json_array_foreach (json_object_get(list, "machines"), i, machine) {
         if (!cluster_is_left(emptying, machine))
             continue;
         emptying->left++;
@@ -321,8 +316,7 @@ static void print_rest(const struct emptying *emptying)
 {
     const json_t *machine;
     size_t i;
-    json_array_foreach(json_object_get(emptying->last, "machines"), i, machine)
-    {
+    json_array_foreach (json_object_get(emptying->last, "machines"), i, machine) {
         const char *why = output_text_of(machine, "waits");
         if (cluster_is_left(emptying, machine))
             fprintf(stderr, "%s: %s\n", output_text_of(machine, "name"),

@@ -52,8 +52,7 @@ static int write_addresses(const char *directory, const json_t *addresses, struc
     char text[4096] = "";
     size_t i, used = 0;
     const json_t *one;
-    json_array_foreach(addresses, i, one)
-    {
+    json_array_foreach (addresses, i, one) {
         const char *address = json_string_value(one);
         if (address && used + strlen(address) + 2 < sizeof(text))
             used += (size_t)snprintf(text + used, sizeof(text) - used, "%s\n", address);

@@ -17,8 +17,7 @@ static const char *cluster_image_join(const json_t *names, char out[NAMES_SIZE])
     const json_t *name;
     size_t i, used = 0;
     out[0] = 0;
-    json_array_foreach(names, i, name)
-    {
+    json_array_foreach (names, i, name) {
         if (used < NAMES_SIZE)
             used += (size_t)snprintf(out + used, NAMES_SIZE - used, "%s%s", i ? "," : "",
                                      output_text(name));
@@ -52,8 +51,7 @@ static void cluster_image_print_list(const json_t *images)
     const json_t *image, *fault;
     char text[NAMES_SIZE];
     size_t i, k;
-    json_array_foreach(images, i, image)
-    {
+    json_array_foreach (images, i, image) {
         table_add(table, "%s",
                   *output_text_of(image, "name") ? output_text_of(image, "name") : "-");
         table_add(table, "%.*s", DIGEST_SHOWN, output_text_of(image, "digest"));
@@ -63,9 +61,8 @@ static void cluster_image_print_list(const json_t *images)
     }
     table_print(table);
     fflush(stdout);
-    json_array_foreach(images, i, image)
-    {
-        json_array_foreach(json_object_get(image, "faults"), k, fault)
+    json_array_foreach (images, i, image) {
+        json_array_foreach (json_object_get(image, "faults"), k, fault)
             cluster_image_print_fault(image, fault);
     }
 }
@@ -92,8 +89,7 @@ static bool cluster_image_names(const json_t *list, const json_t *host)
 {
     const json_t *one;
     size_t i;
-    json_array_foreach(list, i, one)
-    {
+    json_array_foreach (list, i, one) {
         if (json_equal(one, host))
             return true;
     }
@@ -105,8 +101,8 @@ static size_t order_wait_count(const struct order_wait *wait, const json_t *imag
 {
     const json_t *host;
     size_t i, count = 0;
-    json_array_foreach(json_object_get(image, list), i, host) count +=
-        cluster_image_names(json_object_get(wait->order, "hosts"), host);
+    json_array_foreach (json_object_get(image, list), i, host)
+        count += cluster_image_names(json_object_get(wait->order, "hosts"), host);
     return count;
 }
 
@@ -118,8 +114,7 @@ static int order_wait_check(void *opaque, const json_t *result, struct error *er
     size_t i, all = json_array_size(hosts), failed = 0;
     if (!result)
         return 1; // the store may be electing a leader
-    json_array_foreach(json_object_get(result, "images"), i, one)
-    {
+    json_array_foreach (json_object_get(result, "images"), i, one) {
         if (json_equal(json_object_get(one, "digest"), id) ||
             json_equal(json_object_get(one, "checksum_id"), id))
             image = one;
@@ -132,8 +127,7 @@ static int order_wait_check(void *opaque, const json_t *result, struct error *er
         error_set(err, EBUSY, "%zu hosts aren't done (`ferry image ls --cluster`)", all - done);
         return 1;
     }
-    json_array_foreach(json_object_get(image, "faults"), i, one)
-    {
+    json_array_foreach (json_object_get(image, "faults"), i, one) {
         bool has_failed = strcmp(output_text_of(one, "kind"), "failed") == 0;
         if (!cluster_image_names(hosts, json_object_get(one, "host")))
             continue;
@@ -245,8 +239,7 @@ static uint64_t peers_sum(const json_t *peer, const char *from)
     const json_t *source;
     uint64_t bytes = 0;
     size_t i;
-    json_array_foreach(json_object_get(peer, "sources"), i, source)
-    {
+    json_array_foreach (json_object_get(peer, "sources"), i, source) {
         if (!from || strcmp(output_text_of(source, "host"), from) == 0)
             bytes += output_number_of(source, "bytes");
     }
@@ -259,8 +252,7 @@ static const char *peers_describe_sources(const json_t *peer, char out[NAMES_SIZ
     const json_t *source;
     char size[32];
     size_t i, used = (size_t)snprintf(out, NAMES_SIZE, "%s", output_text_of(peer, "error"));
-    json_array_foreach(json_object_get(peer, "sources"), i, source)
-    {
+    json_array_foreach (json_object_get(peer, "sources"), i, source) {
         const char *state = output_text_of(source, "state");
         bool idle = strcmp(state, "idle") == 0;
         if (used < NAMES_SIZE)
@@ -286,11 +278,11 @@ static void peers_print(const json_t *result)
     struct table *table = table_create(columns, false);
     char text[NAMES_SIZE];
     size_t i, k;
-    json_array_foreach(peers, i, peer)
-    {
+    json_array_foreach (peers, i, peer) {
         const char *host = output_text_of(peer, "host");
         uint64_t sent = 0, ms = output_number_of(peer, "duration_ms");
-        json_array_foreach(peers, k, other) sent += peers_sum(other, host);
+        json_array_foreach (peers, k, other)
+            sent += peers_sum(other, host);
         table_add(table, "%s", host);
         table_add(table, "%s", output_text_of(peer, "role"));
         table_add(table, "%" PRIu64 "/%" PRIu64, output_number_of(peer, "pieces"),

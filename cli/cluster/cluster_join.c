@@ -46,8 +46,7 @@ static int check_here(void *opaque, const json_t *result, struct error *err)
 {
     const json_t *host;
     size_t i;
-    json_array_foreach(json_object_get(result, "hosts"), i, host)
-    {
+    json_array_foreach (json_object_get(result, "hosts"), i, host) {
         if (strcmp(output_text_of(host, "name"), opaque) == 0 && is_ready(host))
             return 0;
     }

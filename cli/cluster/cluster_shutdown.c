@@ -23,8 +23,7 @@ static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct 
     size_t i;
     if (!list)
         return 1;
-    json_array_foreach(json_object_get(list, "machines"), i, machine)
-    {
+    json_array_foreach (json_object_get(list, "machines"), i, machine) {
         bool stuck = json_is_true(json_object_get(machine, "stuck"));
         left +=
             strcmp(output_text_of(machine, "host"), rest->host) == 0 && !(rest->migrate && stuck);

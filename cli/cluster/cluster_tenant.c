@@ -34,8 +34,7 @@ static void add_tenant(struct table *table, const json_t *tenant)
     const json_t *use = json_object_get(tenant, "use"), *limits = json_object_get(tenant, "limits");
     const char *key;
     json_t *value;
-    json_object_foreach((json_t *)(uintptr_t)use, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)use, key, value) {
         if (json_is_object(value))
             continue;
         table_add(table, "%s", output_text_of(tenant, "name"));
@@ -43,8 +42,7 @@ static void add_tenant(struct table *table, const json_t *tenant)
         add_amount(table, key, value);
         add_amount(table, key, json_object_get(limits, key));
     }
-    json_object_foreach((json_t *)(uintptr_t)limits, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)limits, key, value) {
         if (!json_is_string(value)) // the others are rules, and no amounts
             continue;
         table_add(table, "%s", output_text_of(tenant, "name"));
@@ -52,8 +50,7 @@ static void add_tenant(struct table *table, const json_t *tenant)
         table_add(table, "%s", "");
         table_add(table, "%s", json_string_value(value));
     }
-    json_object_foreach(json_object_get(use, "labels"), key, value)
-    {
+    json_object_foreach (json_object_get(use, "labels"), key, value) {
         table_add(table, "%s", output_text_of(tenant, "name"));
         table_add(table, "%s", key);
         add_amount(table, "", value);

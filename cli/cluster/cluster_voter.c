@@ -34,8 +34,7 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
     size_t i;
     if (!status)
         return 1;
-    json_array_foreach(json_object_get(status, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(status, "members"), i, member) {
         const char *name = output_text_of(member, "name"), *role = output_text_of(member, "role");
         bool now = strcmp(role, "voter") == 0 || strcmp(role, "leader") == 0;
         bool leaving = strcmp(role, "leaving") == 0;

@@ -118,8 +118,7 @@ static int print_stakes(const struct declare_options *o, const char *name, const
                 "Host '%s' hasn't joined since the restore: what it still runs of the old "
                 "cluster will run twice.\n",
                 name);
-    json_array_foreach(json_object_get(result, "machines"), i, machine)
-    {
+    json_array_foreach (json_object_get(result, "machines"), i, machine) {
         if (strcmp(output_text_of(machine, "host"), name) == 0 &&
             json_is_false(json_object_get(machine, "ha")))
             fprintf(stderr,

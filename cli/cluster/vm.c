@@ -121,8 +121,7 @@ static void vm_print_table(const json_t *answer, bool wide)
     struct table *table = table_create(columns, wide);
     const json_t *machine;
     size_t i;
-    json_array_foreach(machines, i, machine)
-    {
+    json_array_foreach (machines, i, machine) {
         char memory[32], name[DAEMON_NAME_SIZE];
         const char *waits = output_text_of(machine, "waits");
         table_add(table, "%s", daemon_name_of(answer, machine, name));
@@ -338,8 +337,7 @@ static void vm_print_explanation(const json_t *result)
     if (output_text_of(result, "waits")[0])
         printf("it waits: %s\n", output_text_of(result, "waits"));
     printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
-    json_array_foreach(json_object_get(result, "hosts"), i, host)
-    {
+    json_array_foreach (json_object_get(result, "hosts"), i, host) {
         bool fits = strcmp(output_text_of(host, "reason"), "fits") == 0;
         char score[24] = "-";
         if (fits)

@@ -124,8 +124,7 @@ static int request_description(struct create_options *o, json_t *params, struct 
     new_machine_set_agent(&o->machine.options, config);
     usual.memory = 0;
     json_t *description = machine_config_to_json(config), *same = machine_config_to_json(&usual);
-    json_object_foreach_safe(description, next, key, value)
-    {
+    json_object_foreach_safe (description, next, key, value) {
         if (json_equal(value, json_object_get(same, key)))
             json_object_del(description, key);
     }

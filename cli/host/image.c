@@ -179,10 +179,9 @@ static void image_print_found(const json_t *found)
     json_t *entry, *alias;
     size_t i;
     printf("%-16s %-28s %s\n", "NAME", "TITLE", "ALSO");
-    json_object_foreach((json_t *)(uintptr_t)found, name, entry)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)found, name, entry) {
         printf("%-16s %-28s ", name, output_text_of(entry, "title"));
-        json_array_foreach(json_object_get(entry, "aliases"), i, alias)
+        json_array_foreach (json_object_get(entry, "aliases"), i, alias)
             printf("%s%s", i ? ", " : "", json_string_value(alias));
         putchar('\n');
     }
@@ -199,8 +198,7 @@ static int cli_image_search(const struct subcommand *command, void *values, stru
         json_decref(found);
         return r;
     }
-    json_object_foreach(catalogue.images, name, entry)
-    {
+    json_object_foreach (catalogue.images, name, entry) {
         if (strstr(name, text) || strcasestr(output_text_of(entry, "title"), text))
             json_object_set(found, name, entry);
     }

@@ -204,8 +204,7 @@ static bool has_only(const json_t *object, const char *const *names, int count)
     json_t *value;
     if (!json_is_object(object))
         return false;
-    json_object_foreach((json_t *)object, name, value)
-    {
+    json_object_foreach ((json_t *)object, name, value) {
         if (name_index(name, names, count) < 0)
             return false;
     }
@@ -281,8 +280,7 @@ static bool parse_ops(const json_t *list, struct store_op *ops, size_t *count)
     *count = json_array_size(list);
     if (*count > STORE_OPS_MAX || !is_list(list))
         return false;
-    json_array_foreach(list, i, object)
-    {
+    json_array_foreach (list, i, object) {
         if (!parse_op(object, &ops[i]))
             return false;
     }
@@ -302,8 +300,7 @@ static bool parse_txn(const json_t *object, struct store_txn_decoded *into)
     txn->compare_count = json_array_size(compares);
     if (txn->compare_count > STORE_OPS_MAX || !is_list(compares) || !has_only(object, fields, 3))
         return false;
-    json_array_foreach(compares, i, one)
-    {
+    json_array_foreach (compares, i, one) {
         if (!parse_compare(one, &into->compares[i]))
             return false;
     }

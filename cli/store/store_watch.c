@@ -172,8 +172,7 @@ static int lease_list(const struct store_options *o, struct store_client *client
         output_json(object);
     } else {
         printf("%-20s %10s %10s %6s\n", "LEASE", "TTL", "LEFT", "KEYS");
-        json_array_foreach(json_object_get(object, "leases"), i, lease)
-        {
+        json_array_foreach (json_object_get(object, "leases"), i, lease) {
             printf("%-20" PRIu64 " %10lld %10.1f %6lld\n",
                    hex_parse_id(output_text_of(lease, "id")),
                    json_integer_value(json_object_get(lease, "ttl")),

@@ -85,7 +85,7 @@ static void offer_list(const char *word, const char *method, json_t *params, con
     size_t i;
     if (daemon_call(&here, method, params, &result, &err))
         return;
-    json_array_foreach(json_object_get(result, list), i, one)
+    json_array_foreach (json_object_get(result, list), i, one)
         complete_offer(word, daemon_name_of(result, one, name), output_text_of(one, "state"));
     json_decref(result);
 }
@@ -122,7 +122,7 @@ void complete_images(const char *word, bool all)
     }
     if (!all || catalogue_load(&catalogue, &err))
         return;
-    json_object_foreach(catalogue.images, name, entry)
+    json_object_foreach (catalogue.images, name, entry)
         complete_offer(word, name, output_text_of(entry, "title"));
     catalogue_free(&catalogue);
 }

@@ -112,8 +112,7 @@ static bool write_cleanup(const char *name, const json_t *event, char *out)
     size_t i, used;
     used = (size_t)snprintf(out, EVENT_TEXT_SIZE, "%s is deleted%s", name,
                             json_array_size(hosts) ? "; cleanup is pending on " : "");
-    json_array_foreach(hosts, i, host)
-    {
+    json_array_foreach (hosts, i, host) {
         if (used < EVENT_TEXT_SIZE)
             used += (size_t)snprintf(out + used, EVENT_TEXT_SIZE - used, "%s%s", i ? ", " : "",
                                      output_text(host));

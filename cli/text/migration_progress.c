@@ -90,8 +90,7 @@ static void progress_print_disks(struct migration_progress_display *display, con
     const json_t *disks = display->has_disks ? NULL : json_object_get(status, "disks"), *disk;
     char text[TEXT_SIZE];
     size_t i;
-    json_array_foreach(disks, i, disk)
-    {
+    json_array_foreach (disks, i, disk) {
         fprintf(stderr, "%s (%s) ", output_text_of(disk, "id"), progress_size(disk, "size", text));
         if (json_is_true(json_object_get(disk, "copied")))
             fprintf(stderr, "is copied: %s to send\n", progress_size(disk, "to_send", text));

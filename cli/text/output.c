@@ -56,16 +56,14 @@ static void print_flat(char *path, size_t used, size_t size, json_t *value)
     if (json_is_object(value)) {
         const char *key;
         json_t *member;
-        json_object_foreach(value, key, member)
-        {
+        json_object_foreach (value, key, member) {
             snprintf(path + used, size - used, "%s%s", used ? "." : "", key);
             print_flat(path, strlen(path), size, member);
         }
     } else if (json_is_array(value)) {
         size_t i;
         json_t *element;
-        json_array_foreach(value, i, element)
-        {
+        json_array_foreach (value, i, element) {
             snprintf(path + used, size - used, "[%zu]", i);
             print_flat(path, strlen(path), size, element);
         }

@@ -48,7 +48,8 @@ static json_t *sort(json_t *machines)
     json_t **list = calloc(count + 1, sizeof(*list)), *one, *sorted = json_array();
     if (!list)
         return machines;
-    json_array_foreach(machines, i, one) list[i] = one;
+    json_array_foreach (machines, i, one)
+        list[i] = one;
     qsort(list, count, sizeof(*list), usage_compare_machines);
     for (i = 0; i < count; i++)
         json_array_append(sorted, list[i]);
@@ -64,8 +65,7 @@ static void print_csv(const char *month, const json_t *machines)
     printf("month,tenant,machine,uuid");
     for (int k = 0; k < AMOUNTS; k++)
         printf(",%s", amounts[k]);
-    json_array_foreach(machines, i, machine)
-    {
+    json_array_foreach (machines, i, machine) {
         printf("\n%s,%s,%s,%s", month, output_text_of(machine, "tenant"),
                output_text_of(machine, "name"), output_text_of(machine, "uuid"));
         for (int k = 0; k < AMOUNTS; k++)
@@ -89,8 +89,7 @@ static void usage_print_table(const json_t *machines)
     double sums[AMOUNTS] = {0};
     const json_t *machine;
     size_t i;
-    json_array_foreach(machines, i, machine)
-    {
+    json_array_foreach (machines, i, machine) {
         table_add(table, "%s", output_text_of(machine, "name"));
         table_add(table, "%s", output_text_of(machine, "tenant"));
         for (int k = 0; k < AMOUNTS; k++) {

@@ -81,8 +81,7 @@ static json_t *departure_describe(const struct machine_entry *entry)
     const char *sizes = entry->owner.usage.disks;
     size_t i;
     json_object_del(description, "image");
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         char *end;
         json_object_set_new(disk, "size", json_integer(strtoul(sizes, &end, 10) << 20));
         sizes = end;

@@ -102,8 +102,7 @@ static size_t describe_cards(const struct machine_entry *entry, const char *netw
     size_t i, length = 0;
     host_networks_write_host_name(name_is_valid(entry->machine.name) ? entry->machine.name : "",
                                   name);
-    json_array_foreach(json_object_get(description, "nets"), i, card)
-    {
+    json_array_foreach (json_object_get(description, "nets"), i, card) {
         const char *of = json_string_value(json_object_get(card, "network"));
         const char *id = json_string_value(json_object_get(card, "id"));
         const char *given = json_string_value(json_object_get(card, "mac"));

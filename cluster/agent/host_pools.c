@@ -47,8 +47,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
         for (rest = text; (line = strsep(&rest, "\n"));)
             host_pools_take_line(space, line);
     free(text);
-    json_array_foreach(json_object_get(facts, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *name = json_string_value(json_object_get(pool, "name"));
         if (name && !json_object_get(space, name))
             json_object_set_new(space, name, json_pack("{s:s}", "error", "it doesn't answer"));
@@ -96,8 +95,7 @@ json_t *host_pools_add(const struct host_pools *pools, const json_t *facts)
 {
     json_t *whole = facts ? json_deep_copy(facts) : json_object(), *pool;
     size_t i;
-    json_array_foreach(json_object_get(whole, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(whole, "pools"), i, pool) {
         const char *name = json_string_value(json_object_get(pool, "name"));
         json_object_update(pool, json_object_get(pools->space, name ? name : ""));
     }

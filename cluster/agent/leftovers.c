@@ -25,8 +25,7 @@ static int leftovers_start(struct preparation *worker, struct local_machines *ma
     const json_t *disk;
     char path[PATH_MAX];
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const char *name = json_string_value(json_object_get(disk, "path"));
         if (facts_pool_has_copies(facts_find_pool(machines->facts, name)) &&
             facts_resolve(machines->facts, name, path, NULL) == 0)

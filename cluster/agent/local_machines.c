@@ -244,8 +244,7 @@ static void list_disks(const json_t *sizes, char disks[DISK_SIZES_SIZE])
     const json_t *size;
     size_t i, used = 0;
     disks[0] = 0;
-    json_array_foreach(sizes, i, size)
-    {
+    json_array_foreach (sizes, i, size) {
         uint64_t mib = ((uint64_t)json_integer_value(size) + (1 << 20) - 1) >> 20;
         if (used < DISK_SIZES_SIZE)
             used +=
@@ -562,8 +561,7 @@ static json_t *local_place_for_cluster(const struct local_machines *machines, co
     const json_t *disk;
     json_int_t bytes = 0;
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         json_int_t size = json_integer_value(json_object_get(disk, "size"));
         bytes += size ? size : ARRIVAL_READ_ONLY_LIMIT;
     }

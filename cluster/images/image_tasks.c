@@ -317,8 +317,7 @@ static int image_task_report_all(struct image_site *site, struct error *err)
                                 images, err);
     if (!r && site->store->fd >= 0)
         r = image_store_list(site->store, image_task_list_stored, images, err);
-    json_object_foreach(r ? NULL : images, digest, checksum)
-    {
+    json_object_foreach (r ? NULL : images, digest, checksum) {
         struct error why = {0};
         if (image_task_report_one(site, digest, json_string_value(checksum), &why))
             *err = why;

@@ -22,8 +22,7 @@ static unsigned placer_list_space(const struct host_record *host, const json_t *
     const json_t *pool;
     unsigned count = 0;
     size_t i;
-    json_array_foreach(json_object_get(facts, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const json_t *free = json_object_get(pool, "free");
         if (host->format < FORMAT_COPIES || !facts_pool_has_copies(pool) ||
             json_object_get(pool, "error") || count == FACTS_WORDS_LIMIT)
@@ -109,8 +108,7 @@ static bool is_bound_by(const json_t *facts, const struct constraints *constrain
     json_t *local = facts_pool_names(facts, true);
     const json_t *name;
     size_t i;
-    json_array_foreach(local, i, name)
-    {
+    json_array_foreach (local, i, name) {
         for (const char **pool = constraints->pools.list; pool && *pool; pool++)
             bound = bound || strcmp(json_string_value(name), *pool) == 0;
     }
@@ -139,8 +137,7 @@ static void placer_list_copies(struct placement_machine *machine,
 {
     const json_t *disk;
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const json_t *pool =
             facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
         char *end;

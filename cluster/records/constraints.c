@@ -57,8 +57,7 @@ static int constraints_check_keys(const json_t *placement, struct error *err)
     static const char *const known[] = {"labels", "host_labels", "pools", "nets", "rules"};
     const char *key;
     json_t *value;
-    json_object_foreach((json_t *)placement, key, value)
-    {
+    json_object_foreach ((json_t *)placement, key, value) {
         bool found = false;
         for (size_t i = 0; i < sizeof(known) / sizeof(known[0]); i++)
             found = found || strcmp(key, known[i]) == 0;
@@ -116,16 +115,14 @@ int constraints_check(const json_t *placement, const json_t *description, struct
     if (rules && (!json_is_array(rules) || json_array_size(rules) > PLACEMENT_RULES_LIMIT))
         return error_set(err, EINVAL, "\"rules\" must be a list of at most %d",
                          PLACEMENT_RULES_LIMIT);
-    json_array_foreach(rules, i, one)
-    {
+    json_array_foreach (rules, i, one) {
         if (read_rule(one, &rule, err))
             return -err->code;
     }
     if (constraints_check_cpu(description, err) || check_path(description, "kernel", err) ||
         check_path(description, "initrd", err) || check_path(description, "firmware_vars", err))
         return -err->code;
-    json_array_foreach(json_object_get(description, "disks"), i, one)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, one) {
         if (check_path(one, "path", err) || check_path(one, "base", err))
             return -err->code;
     }
@@ -150,8 +147,7 @@ static void take_pools(struct constraints *constraints)
     add_pool_of(constraints, constraints->description, "kernel");
     add_pool_of(constraints, constraints->description, "initrd");
     add_pool_of(constraints, constraints->description, "firmware_vars");
-    json_array_foreach(json_object_get(constraints->description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(constraints->description, "disks"), i, disk) {
         add_pool_of(constraints, disk, "path");
         add_pool_of(constraints, disk, "base");
     }
@@ -163,8 +159,7 @@ static void take_nets(struct constraints *constraints)
     json_t *card;
     size_t i;
     json_array_extend(constraints->net_names, json_object_get(constraints->placement, "nets"));
-    json_array_foreach(json_object_get(constraints->description, "nets"), i, card)
-    {
+    json_array_foreach (json_object_get(constraints->description, "nets"), i, card) {
         json_t *network = json_object_get(card, "network");
         if (json_is_string(network))
             json_array_append(constraints->net_names, network);
@@ -238,8 +233,7 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
         constraints_free(constraints);
         return -ENOMEM;
     }
-    json_array_foreach(json_object_get(constraints->placement, "rules"), i, one)
-    {
+    json_array_foreach (json_object_get(constraints->placement, "rules"), i, one) {
         if (constraints->rule_count < PLACEMENT_RULES_LIMIT &&
             read_rule(one, &constraints->rules[constraints->rule_count], &err) == 0)
             constraints->rule_count++;

@@ -22,8 +22,7 @@ int word_list_take(struct word_list *words, const json_t *array)
     words->list = calloc(json_array_size(array) + 1, sizeof(*words->list));
     if (!words->list)
         return -ENOMEM;
-    json_array_foreach(array, i, one)
-    {
+    json_array_foreach (array, i, one) {
         if (json_string_value(one))
             words->list[count++] = json_string_value(one);
     }
@@ -54,8 +53,7 @@ int word_list_check(const json_t *array, const char *what, struct error *err)
     if (!json_is_array(array) || json_array_size(array) > FACTS_WORDS_LIMIT)
         return error_set(err, EINVAL, "\"%s\" must be a list of at most %d words", what,
                          FACTS_WORDS_LIMIT);
-    json_array_foreach(array, i, one)
-    {
+    json_array_foreach (array, i, one) {
         if (!word_is_valid(json_string_value(one)))
             return error_set(err, EINVAL,
                              "\"%s\": a word is 1 to %d characters without blanks and commas", what,
@@ -214,8 +212,7 @@ json_t *facts_pool_names(const json_t *facts, bool local)
     json_t *names = json_array();
     const json_t *pool;
     size_t i;
-    json_array_foreach(json_object_get(facts, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         if (!local || json_is_false(json_object_get(pool, "shared")))
             json_array_append(names, json_object_get(pool, "name"));
     }
@@ -244,8 +241,7 @@ int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], str
     }
     if (leaves_pool(path + length + 1))
         return error_set(err, EINVAL, "'%s': the path must stay in the pool", path);
-    json_array_foreach(json_object_get(facts, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *name = json_string_value(json_object_get(pool, "name"));
         const char *directory = json_string_value(json_object_get(pool, "path"));
         if (!name || !directory || strncmp(name, path, length) != 0 || name[length])
@@ -270,8 +266,7 @@ uint32_t facts_list_local(const json_t *facts, const char *description)
     json_t *machine = description ? json_loads(description, 0, NULL) : NULL, *disk;
     uint32_t disks = 0;
     size_t i;
-    json_array_foreach(json_object_get(machine, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(machine, "disks"), i, disk) {
         const char *path = json_string_value(json_object_get(disk, "path"));
         if (i < 32 && facts_pool_has_copies(facts_find_pool(facts, path)))
             disks |= UINT32_C(1) << i;
@@ -286,8 +281,7 @@ const json_t *facts_find_pool(const json_t *facts, const char *path)
 {
     const json_t *pool;
     size_t i, length = path ? pool_name_length(path) : 0;
-    json_array_foreach(json_object_get(facts, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *name = json_string_value(json_object_get(pool, "name"));
         if (length && name && strlen(name) == length && memcmp(name, path, length) == 0)
             return pool;
@@ -310,8 +304,7 @@ json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint3
 {
     json_t *volumes = json_array(), *disk;
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const char *path = json_string_value(json_object_get(disk, "path"));
         const json_t *pool = facts_find_pool(facts, path);
         if (i < 32 && (disks >> i & 1) && facts_is_volume(pool, disk))

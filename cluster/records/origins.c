@@ -45,8 +45,7 @@ static int visit_reach(visit_name *visit, void *opaque, const json_t *net)
     json_t *entry;
     size_t i;
     int r = 0;
-    json_array_foreach(json_object_get(net, "allow"), i, entry)
-    {
+    json_array_foreach (json_object_get(net, "allow"), i, entry) {
         const char *text = json_string_value(entry);
         struct net_reach reach = {0};
         struct error ignored;
@@ -69,16 +68,14 @@ static int visit_devices(const json_t *description, visit_name *visit, void *opa
     size_t seed = json_object_get(description, "image")
                       ? json_array_size(json_object_get(description, "disks")) - 1
                       : SIZE_MAX;
-    json_array_foreach(json_object_get(description, "disks"), i, device)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, device) {
         bool read_only = json_is_true(json_object_get(device, "read_only")) && i != seed;
         if (!r)
             r = origins_visit_one(visit, opaque, device, "path", read_only ? USE_READ : USE_WRITE);
         if (!r)
             r = origins_visit_one(visit, opaque, device, "base", USE_READ);
     }
-    json_array_foreach(json_object_get(description, "nets"), i, device)
-    {
+    json_array_foreach (json_object_get(description, "nets"), i, device) {
         if (!r)
             r = origins_visit_one(visit, opaque, device, "interface", USE_TAP);
         if (!r)
@@ -86,8 +83,7 @@ static int visit_devices(const json_t *description, visit_name *visit, void *opa
         if (!r)
             r = visit_reach(visit, opaque, device);
     }
-    json_array_foreach(json_object_get(description, "shares"), i, device)
-    {
+    json_array_foreach (json_object_get(description, "shares"), i, device) {
         if (!r)
             r = origins_visit_one(visit, opaque, device, "path", USE_WRITE);
     }
@@ -174,8 +170,7 @@ char *origins_follow(const struct machine_record *before, const struct machine_r
 {
     json_t *old = list_names(before), *names = list_names(after), *origins = json_object(), *value;
     const char *key;
-    json_object_foreach(names, key, value)
-    {
+    json_object_foreach (names, key, value) {
         const json_t *known = json_object_get(old, key);
         enum origin origin = known ? (enum origin)json_integer_value(known) : caller;
         if (origin > ORIGIN_OPERATOR)
@@ -193,8 +188,7 @@ bool origins_are_kept(const struct machine_record *before, const struct machine_
     json_t *old = list_names(before), *names = list_names(after), *value;
     const char *key;
     bool kept = true;
-    json_object_foreach(names, key, value)
-    {
+    json_object_foreach (names, key, value) {
         kept = kept && json_integer_value(value) <= json_integer_value(json_object_get(old, key));
     }
     json_decref(old);
@@ -263,8 +257,7 @@ void origins_protect(json_t *facts, const char *file)
                   json_string_value(json_object_get(directory, "path")), file);
         json_array_remove(directories, i);
     }
-    json_array_foreach(json_object_get(facts, "pools"), i, pool)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         if (!whole || !contains(pool, whole))
             continue;
         log_error("host-pool: clients can't use '%s', because it contains '%s': move that file",
@@ -337,8 +330,7 @@ static int resolve_name(const json_t *facts, const json_t *origins, enum use use
         return origins_refuse(use, origin, name, err);
     if (pool)
         return resolve_volume(facts, pool, name, out, err);
-    json_array_foreach(json_object_get(facts, "directories"), i, directory)
-    {
+    json_array_foreach (json_object_get(facts, "directories"), i, directory) {
         const char *path = json_string_value(json_object_get(directory, "path"));
         const char *role = json_string_value(json_object_get(directory, "role"));
         const char *file = path ? strip_directory(name, path) : NULL;
@@ -403,8 +395,7 @@ int origins_resolve_description(const json_t *facts, const char *origins, json_t
 {
     json_t *disk, *all = origins_load(origins);
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const json_t *pool =
             facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
         // No other caller may say this of a disk.
@@ -425,8 +416,7 @@ void origins_limit_networks(json_t *description, const char *networks)
 {
     json_t *net;
     size_t i;
-    json_array_foreach(json_object_get(description, "nets"), i, net)
-    {
+    json_array_foreach (json_object_get(description, "nets"), i, net) {
         const char *kind = json_string_value(json_object_get(net, "kind"));
         if (!networks || !kind || strcmp(kind, "user") != 0)
             continue;

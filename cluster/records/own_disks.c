@@ -14,8 +14,7 @@ bool own_disks_exist(const json_t *facts, const char *description)
     const json_t *disk;
     bool found = false;
     size_t i;
-    json_array_foreach(json_object_get(machine, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(machine, "disks"), i, disk) {
         const char *path = json_string_value(json_object_get(disk, "path"));
         found |= json_is_false(json_object_get(facts_find_pool(facts, path), "shared"));
     }

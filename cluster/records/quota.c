@@ -28,8 +28,7 @@ static int check_labels(const json_t *labels, struct error *err)
         return error_set(err, EINVAL,
                          "\"labels\" must be an object with up to %d labels and their limits",
                          LABELS_LIMIT);
-    json_object_foreach((json_t *)(uintptr_t)labels, label, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)labels, label, value) {
         if (!word_is_valid(label))
             return error_set(err, EINVAL, "'%.60s' is not a label", label);
         if (quota_check_number(label, value, err))
@@ -69,8 +68,7 @@ int quota_check_limits(const json_t *limits, struct error *err)
 {
     const char *key;
     json_t *value;
-    json_object_foreach((json_t *)(uintptr_t)limits, key, value)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)limits, key, value) {
         bool known = false;
         for (int i = 0; i < NUMBERS; i++)
             known = known || strcmp(key, numbers[i]) == 0;
@@ -119,8 +117,7 @@ static uint64_t disk_size(const json_t *description, bool *unknown)
     const json_t *image = json_object_get(description, "image"), *disk;
     uint64_t sum = 0;
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         if (json_is_true(json_object_get(disk, "read_only")))
             continue;
         json_int_t size = json_integer_value(i == 0 && image ? json_object_get(image, "disk_size")
@@ -136,8 +133,7 @@ static void add_labels(json_t *labels, const char *placement)
     json_t *object = placement ? json_loads(placement, 0, NULL) : NULL;
     const json_t *label;
     size_t i;
-    json_array_foreach(json_object_get(object, "labels"), i, label)
-    {
+    json_array_foreach (json_object_get(object, "labels"), i, label) {
         if (json_object_get(labels, json_string_value(label)))
             quota_add(labels, json_string_value(label), 1);
     }
@@ -177,7 +173,7 @@ json_t *quota_use(const struct record_view *view, const char *tenant, const json
     const char *label;
     for (int i = 0; i < NUMBERS; i++)
         json_object_set_new(use, numbers[i], json_integer(0));
-    json_object_foreach(json_object_get(limits, "labels"), label, value)
+    json_object_foreach (json_object_get(limits, "labels"), label, value)
         json_object_set_new(labels, label, json_integer(0));
     json_object_set_new(use, "labels", labels);
     for (size_t i = 0; i < view->machine_count; i++) {
@@ -217,8 +213,7 @@ static int quota_compare(const struct comparison *c, struct error *err)
 {
     const char *key;
     json_t *limit;
-    json_object_foreach((json_t *)(uintptr_t)c->limits, key, limit)
-    {
+    json_object_foreach ((json_t *)(uintptr_t)c->limits, key, limit) {
         const struct comparison part = {c->tenant, limit, json_object_get(c->others, key),
                                         json_object_get(c->before, key),
                                         json_object_get(c->after, key)};

@@ -535,8 +535,7 @@ static int decode_pending_cleanup(const json_t *list, struct cleanup_hosts *pend
     size_t i;
     if (!json_is_array(list) || json_array_size(list) > CLEANUP_HOSTS_LIMIT)
         return error_set(err, EBADMSG, "the field 'left' is invalid");
-    json_array_foreach(list, i, one)
-    {
+    json_array_foreach (list, i, one) {
         int r = decode_fields(cleanup_host_fields, one,
                               &pending_cleanup->hosts[pending_cleanup->count], err);
         if (r)

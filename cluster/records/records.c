@@ -92,8 +92,7 @@ static bool has_run_with(const json_t *description, uint32_t new_disks, const js
 {
     const json_t *disk;
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         if (json_equal(json_object_get(disk, "path"), path))
             return !(new_disks >> i & 1);
     }
@@ -110,8 +109,7 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
     uint32_t found = 0;
     size_t i;
     // Without memory no disk counts as new: then a start may fail, but makes no empty disk.
-    json_array_foreach(now ? json_object_get(next, "disks") : NULL, i, disk)
-    {
+    json_array_foreach (now ? json_object_get(next, "disks") : NULL, i, disk) {
         if (i < 32 && !has_run_with(now, new_disks, json_object_get(disk, "path")))
             found |= UINT32_C(1) << i;
     }

@@ -26,8 +26,7 @@ static void find_own_files(const char *text, bool has_arrived, char out[RECORD_F
     json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
     bool from_image = json_object_get(description, "image");
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const char *path = json_string_value(json_object_get(disk, "path"));
         const char *last = path ? strrchr(path, '/') : NULL;
         size_t pool = path ? pool_name_length(path) : 0;
@@ -45,8 +44,7 @@ static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
     json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
     char line[RECORD_FILES_SIZE];
     size_t i;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const char *path = json_string_value(json_object_get(disk, "path"));
         int n = path && !json_is_true(json_object_get(disk, "read_only"))
                     ? snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", path)

@@ -120,8 +120,7 @@ static uint64_t usage_size_of(const json_t *description, const char *sizes, cons
     const json_t *disk;
     size_t i;
     char *rest = (char *)(uintptr_t)sizes;
-    json_array_foreach(json_object_get(description, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
         uint64_t size = strtoull(rest, &rest, 10);
         if (json_equal(json_object_get(disk, "path"), path))
             return size;
@@ -136,8 +135,7 @@ bool usage_remove_disks(const struct usage *usage, const json_t *before, const j
     size_t i, used = 0;
     uint64_t sum = 0;
     disks[0] = 0;
-    json_array_foreach(json_object_get(after, "disks"), i, disk)
-    {
+    json_array_foreach (json_object_get(after, "disks"), i, disk) {
         uint64_t size = usage_size_of(before, usage->disks, json_object_get(disk, "path"));
         sum += size;
         if (used < DISK_SIZES_SIZE)

@@ -45,9 +45,9 @@ static bool find_address(const struct machine_config *config, unsigned index,
         return false;
     machine_config_net_mac(config, index, mac);
     net_mac_format(mac, text);
-    json_array_foreach(json_object_get(network, "machines"), i, machine) found =
-        found || (strcmp(json_field_text(machine, "mac"), text) == 0 &&
-                  inet_pton(AF_INET, json_field_text(machine, "address"), address) == 1);
+    json_array_foreach (json_object_get(network, "machines"), i, machine)
+        found = found || (strcmp(json_field_text(machine, "mac"), text) == 0 &&
+                          inet_pton(AF_INET, json_field_text(machine, "address"), address) == 1);
     json_decref(network);
     return found;
 }

@@ -24,8 +24,7 @@ static int catalogue_check_keys(const json_t *object, const char *const *known, 
 {
     const char *key;
     json_t *value;
-    json_object_foreach((json_t *)object, key, value)
-    {
+    json_object_foreach ((json_t *)object, key, value) {
         int i = 0;
         while (known[i] && strcmp(known[i], key) != 0)
             i++;
@@ -65,13 +64,11 @@ int catalogue_add(struct catalogue *catalogue, const char *text, size_t length, 
         return error_set(err, EINVAL, "%s, line %d: %s", origin, why.line, why.text);
     int r = json_is_object(file) ? catalogue_check_keys(file, known, "a catalogue", origin, err)
                                  : error_set(err, EINVAL, "%s: not an object", origin);
-    json_object_foreach(json_object_get(file, "images"), key, value)
-    {
+    json_object_foreach (json_object_get(file, "images"), key, value) {
         if (!r)
             r = add_image(catalogue, key, value, origin, err);
     }
-    json_object_foreach(json_object_get(file, "mirrors"), key, value)
-    {
+    json_object_foreach (json_object_get(file, "mirrors"), key, value) {
         if (!r && !json_is_string(value))
             r = error_set(err, EINVAL, "%s: mirror of '%s': not an address", origin, key);
         if (!r && json_object_set(catalogue->mirrors, key, value) != 0)
@@ -168,13 +165,11 @@ static const char *find_name(const struct catalogue *catalogue, const char *refe
 {
     const char *name;
     json_t *entry;
-    json_object_foreach(catalogue->images, name, entry)
-    {
+    json_object_foreach (catalogue->images, name, entry) {
         if (strcmp(name, reference) == 0)
             return name;
     }
-    json_object_foreach(catalogue->images, name, entry)
-    {
+    json_object_foreach (catalogue->images, name, entry) {
         if (json_list_has(json_object_get(entry, "aliases"), reference))
             return name;
     }
@@ -187,8 +182,7 @@ static const char *find_similar(const struct catalogue *catalogue, const char *r
     const char *name, *best = NULL;
     json_t *entry;
     unsigned limit = strlen(reference) > 4 ? 3 : 2; // short words have many neighbours
-    json_object_foreach(catalogue->images, name, entry)
-    {
+    json_object_foreach (catalogue->images, name, entry) {
         const json_t *aliases = json_object_get(entry, "aliases");
         for (size_t i = 0; i <= json_array_size(aliases); i++) {
             const char *word = i ? json_string_value(json_array_get(aliases, i - 1)) : name;
@@ -220,8 +214,7 @@ int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, ch
     const char *beginning;
     json_t *mirror;
     int n = -1;
-    json_object_foreach(catalogue->mirrors, beginning, mirror)
-    {
+    json_object_foreach (catalogue->mirrors, beginning, mirror) {
         size_t length = strlen(beginning);
         if (n < 0 && length && strncmp(url, beginning, length) == 0)
             n = snprintf(out, ADDRESS_SIZE, "%s%s", json_string_value(mirror), url + length);

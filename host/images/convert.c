@@ -170,14 +170,12 @@ static bool refers_to_files(const json_t *value)
     for (i = 0; i < sizeof(keys) / sizeof(keys[0]); i++)
         if (json_object_get(value, keys[i]))
             return true;
-    json_object_foreach((json_t *)value, key, member)
-    {
+    json_object_foreach ((json_t *)value, key, member) {
         if (refers_to_files(member))
             return true;
     }
     // The extents of a VMDK disk.
-    json_array_foreach((json_t *)value, i, member)
-    {
+    json_array_foreach ((json_t *)value, i, member) {
         const char *file = json_string_value(json_object_get(member, "filename"));
         if (refers_to_files(member) || (file && strcmp(file, "source") != 0))
             return true;

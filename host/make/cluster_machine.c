@@ -56,8 +56,7 @@ const json_t *cluster_machine_find_image(const json_t *images, const char *refer
     size_t i, length = strlen(reference), digests = 0;
     if (catalogue_find_name(reference, published) != 0)
         published[0] = 0;
-    json_array_foreach(images, i, image)
-    {
+    json_array_foreach (images, i, image) {
         const char *name = json_string_value(json_object_get(image, "name"));
         const char *digest = json_string_value(json_object_get(image, "digest"));
         if (name && *name && (strcmp(name, reference) == 0 || strcmp(name, published) == 0))
@@ -94,10 +93,8 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
     json_t *names = json_array();
     const json_t *host, *pool;
     size_t i, k;
-    json_array_foreach(hosts, i, host)
-    {
-        json_array_foreach(json_object_get(host, "pools"), k, pool)
-        {
+    json_array_foreach (hosts, i, host) {
+        json_array_foreach (json_object_get(host, "pools"), k, pool) {
             const char *name = json_string_value(json_object_get(pool, "name"));
             const char *type = json_string_value(json_object_get(pool, "type"));
             if (name && type && wanted && strcmp(name, wanted) == 0)

@@ -287,8 +287,7 @@ static int add_further_disks(const struct new_machine *machine, struct machine_c
 {
     json_t *digest;
     size_t i;
-    json_array_foreach(machine->further_disks, i, digest)
-    {
+    json_array_foreach (machine->further_disks, i, digest) {
         struct image image;
         char file[32];
         snprintf(file, sizeof(file), "disk%zu", i + 1);

@@ -33,8 +33,7 @@ static int worker_add_keys(struct login_keys *keys, const json_t *lines, struct 
     const json_t *line;
     size_t i;
     int r = 0;
-    json_array_foreach(lines, i, line)
-    {
+    json_array_foreach (lines, i, line) {
         char path[PATH_SIZE];
         r = r ? r : worker_store_text(json_string_value(line), path, err);
         r = r ? r : login_keys_add(keys, path, err);
@@ -92,8 +91,7 @@ static void worker_add_copies(json_t *images, const json_t *copies)
 {
     const json_t *copy;
     size_t i;
-    json_array_foreach(copies, i, copy)
-    {
+    json_array_foreach (copies, i, copy) {
         const char *name = json_string_value(json_object_get(copy, "name"));
         struct image image = {0};
         snprintf(image.name, sizeof(image.name), "%s", name ? name : "");
@@ -110,8 +108,7 @@ static int worker_list_images(json_t *params, json_t **result, struct error *err
     const char *name;
     int r = catalogue_load(&catalogue, err);
     if (!r) {
-        json_object_foreach(catalogue.images, name, entry)
-        {
+        json_object_foreach (catalogue.images, name, entry) {
             const char *title = json_string_value(json_object_get(entry, "title"));
             json_object_set_new(images, name,
                                 json_pack("{s:s, s:s, s:b, s:i}", "name", name, "title",
@@ -126,7 +123,8 @@ static int worker_list_images(json_t *params, json_t **result, struct error *err
     }
     worker_add_copies(images, json_object_get(params, "images"));
     *result = r ? NULL : json_array();
-    json_object_foreach(images, name, entry) json_array_append(*result, entry);
+    json_object_foreach (images, name, entry)
+        json_array_append(*result, entry);
     json_decref(images);
     return r;
 }

@@ -102,7 +102,7 @@ static int from_json(struct network *network, json_t *object, struct error *err)
     network->dhcp = dhcp;
     network->nat = nat;
     network->vxlan = (uint32_t)vxlan;
-    json_array_foreach(peers, i, peer)
+    json_array_foreach (peers, i, peer)
         snprintf(network->peers[network->peer_count++], NETWORK_PEER_SIZE, "%s",
                  json_string_value(peer) ? json_string_value(peer) : "");
     return *subnet ? subnet_parse(subnet, &network->subnet, err) : 0;

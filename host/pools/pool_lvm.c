@@ -324,8 +324,7 @@ static int remove_tagged(const struct pool *pool, const struct uuid *machine,
     size_t i;
     int r = volumes ? 0 : -err->code;
     uuid_format(machine, tag + strlen(TAG_MACHINE));
-    json_array_foreach(volumes, i, volume)
-    {
+    json_array_foreach (volumes, i, volume) {
         struct error why = {0};
         if (has_tag(volume, tag) && !is_epoch(json_field_text(volume, "lv_name")) &&
             pool_lvm_remove_volume(pool, json_field_text(volume, "lv_name"), machine, may_remove,

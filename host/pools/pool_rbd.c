@@ -157,8 +157,7 @@ static int pool_rbd_remove_marked(const struct pool *pool, const struct uuid *ma
     size_t i;
     int r = volumes ? 0 : -err->code;
     (void)may_remove;
-    json_array_foreach(volumes, i, volume)
-    {
+    json_array_foreach (volumes, i, volume) {
         const char *name = json_string_value(volume);
         struct error why = {0};
         if (name && pool_volume_is_generated(name) && is_of(pool, name, machine) &&
@@ -180,8 +179,7 @@ static int pool_rbd_space(const struct pool *pool, struct pool_space *out, struc
     size_t i, length = strcspn(place, "/");
     free(text);
     *out = (struct pool_space){0};
-    json_array_foreach(json_object_get(answer, "pools"), i, one)
-    {
+    json_array_foreach (json_object_get(answer, "pools"), i, one) {
         const char *name = json_string_value(json_object_get(one, "name"));
         const json_t *stats = json_object_get(one, "stats");
         if (!name || strlen(name) != length || memcmp(name, place, length) != 0)

@@ -60,8 +60,7 @@ int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progre
 {
     const json_t *volume;
     size_t i;
-    json_array_foreach(volumes, i, volume)
-    {
+    json_array_foreach (volumes, i, volume) {
         struct pool pool = {0};
         const char *name = json_string_value(json_object_get(volume, "name"));
         json_int_t size = json_integer_value(json_object_get(volume, "size"));
@@ -119,8 +118,7 @@ int volumes_give_up(const json_t *disks, const struct uuid *machine, struct erro
     const json_t *disk;
     size_t i;
     int result = 0;
-    json_array_foreach(disks, i, disk)
-    {
+    json_array_foreach (disks, i, disk) {
         const char *path = json_string_value(disk);
         int r = path ? give_up(path, machine, err) : 0;
         result = r ? r : result;
@@ -147,8 +145,7 @@ int volumes_remove_given_up(const json_t *disks, const struct uuid *machine, uin
     const json_t *disk;
     size_t i;
     int result = 0;
-    json_array_foreach(disks, i, disk)
-    {
+    json_array_foreach (disks, i, disk) {
         const char *path = json_string_value(disk);
         enum disk_copy copy = path ? disk_epoch_find_copy(path, machine) : DISK_COPY_NONE;
         // An old copy stays, because it makes the machine's way back short.
@@ -164,8 +161,7 @@ int volumes_remove(const json_t *pools, const struct uuid *machine, struct error
     const json_t *object;
     size_t i;
     int result = 0;
-    json_array_foreach(pools, i, object)
-    {
+    json_array_foreach (pools, i, object) {
         struct pool pool = {0};
         int r = pool_from_json(object, &pool, err);
         if (!r)
@@ -179,8 +175,7 @@ void volumes_print_space(const json_t *facts)
 {
     const json_t *object;
     size_t i;
-    json_array_foreach(json_object_get(facts, "pools"), i, object)
-    {
+    json_array_foreach (json_object_get(facts, "pools"), i, object) {
         struct pool pool = {0};
         struct pool_space space = {0};
         struct error err = {0};

@@ -41,9 +41,9 @@ const json_t *why_find(const json_t *list, const json_t *like)
 {
     const json_t *element;
     size_t i;
-    json_array_foreach(list, i,
-                       element) if (strcmp(json_field_text(element, "id"),
-                                           json_field_text(like, "id")) == 0) return element;
+    json_array_foreach (list, i, element)
+        if (strcmp(json_field_text(element, "id"), json_field_text(like, "id")) == 0)
+            return element;
     return NULL;
 }
 

@@ -28,8 +28,7 @@ static struct use use_of(const struct why *why, const json_t *before, const json
     double cap = why_number(json_object_get(after, "cpu"), "cap") / 1000;
     const json_t *vcpu;
     size_t i;
-    json_array_foreach(list, i, vcpu)
-    {
+    json_array_foreach (list, i, vcpu) {
         const json_t *then = json_array_get(old, i);
         double used = why_growth(then, vcpu, "cpu_ns") / 1e9 / why->seconds;
         double own_cap = why_number(vcpu, "cap") / 1000, weight = why_number(vcpu, "weight");
@@ -68,8 +67,7 @@ static struct others others_of(const struct why *why)
     double own = 0;
     const json_t *host = json_object_get(why->after, "host");
     const json_t *old_host = json_object_get(why->before, "host");
-    json_object_foreach(json_object_get(why->after, "machines"), name, stats)
-    {
+    json_object_foreach (json_object_get(why->after, "machines"), name, stats) {
         struct use use = use_of(why, json_object_get(old, name), stats);
         if (strcmp(name, why->name) == 0)
             own = use.used;

@@ -40,11 +40,11 @@ static double mean_of_others(const struct why *why, const json_t *disk)
     const char *name;
     struct answers answers = {0};
     size_t i;
-    json_object_foreach(json_object_get(why->after, "machines"), name, stats)
-    {
+    json_object_foreach (json_object_get(why->after, "machines"), name, stats) {
         const json_t *then = json_object_get(json_object_get(old, name), "devices");
-        json_array_foreach(json_object_get(stats, "devices"), i, device) if (device != disk)
-            add_answers(&answers, why_find(then, device), device);
+        json_array_foreach (json_object_get(stats, "devices"), i, device)
+            if (device != disk)
+                add_answers(&answers, why_find(then, device), device);
     }
     return mean_ms(&answers);
 }
@@ -54,8 +54,8 @@ static double requests_of(const json_t *before, const json_t *after)
     const json_t *old = json_object_get(before, "queues"), *queue;
     double requests = 0;
     size_t i;
-    json_array_foreach(json_object_get(after, "queues"), i, queue) requests +=
-        why_growth(json_array_get(old, i), queue, "requests");
+    json_array_foreach (json_object_get(after, "queues"), i, queue)
+        requests += why_growth(json_array_get(old, i), queue, "requests");
     return requests;
 }
 
@@ -135,8 +135,7 @@ void why_check_devices(struct why *why)
 {
     const json_t *old = json_object_get(why->old_stats, "devices"), *device;
     size_t i;
-    json_array_foreach(json_object_get(why->stats, "devices"), i, device)
-    {
+    json_array_foreach (json_object_get(why->stats, "devices"), i, device) {
         const json_t *before = why_find(old, device);
         const char *kind = json_field_text(device, "kind");
         bool is_disk = strcmp(kind, "virtio-blk") == 0;

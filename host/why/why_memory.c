@@ -50,8 +50,7 @@ static void check_exits(struct why *why)
     const json_t *old = json_object_get(why->old_stats, "vcpus"), *vcpu;
     double exits = 0;
     size_t i;
-    json_array_foreach(json_object_get(why->stats, "vcpus"), i, vcpu)
-    {
+    json_array_foreach (json_object_get(why->stats, "vcpus"), i, vcpu) {
         const json_t *before = json_object_get(json_array_get(old, i), "exits");
         const json_t *now = json_object_get(vcpu, "exits");
         exits += why_growth(before, now, "io") + why_growth(before, now, "mmio");

@@ -58,8 +58,7 @@ enum store_status store_admin_members(struct store_client *client, struct store_
         return STORE_UNKNOWN;
     members->changing = json_is_true(json_object_get(object, "changing"));
     members->count = 0;
-    json_array_foreach(json_object_get(object, "members"), i, member)
-    {
+    json_array_foreach (json_object_get(object, "members"), i, member) {
         if (members->count < STORE_MEMBERS_MAX)
             store_admin_take_member(&members->members[members->count++], member);
     }

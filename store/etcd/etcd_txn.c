@@ -224,8 +224,7 @@ static int etcd_txn_answer_range(const char *prefix, const json_t *range, size_t
     size_t more_at = w->length;
     byte_writer_u8(w, 0);
     byte_writer_u32(w, 0);
-    json_array_foreach(list, i, object)
-    {
+    json_array_foreach (list, i, object) {
         struct store_key_value kv;
         uint8_t *buffer;
         int r = etcd_key_value(prefix, object, &kv, &buffer);

@@ -42,8 +42,7 @@ static void read_catalogue(const char *text, size_t size)
     const char *name;
     json_t *entry;
     if (catalogue_add(&catalogue, text, size, "fuzz", &err) == 0) {
-        json_object_foreach(catalogue.images, name, entry)
-        {
+        json_object_foreach (catalogue.images, name, entry) {
             if (catalogue_find(&catalogue, name, &image, &err) == 0)
                 assert(*image.checksum || *image.checksums);
         }

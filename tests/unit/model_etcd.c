@@ -136,13 +136,14 @@ static json_t *carry_out(struct model_etcd *model, const json_t *request)
     json_t *responses = json_array();
     bool succeeded = true, writes = false;
     size_t i;
-    json_array_foreach(list, i, one) succeeded = succeeded && holds(model, one);
+    json_array_foreach (list, i, one)
+        succeeded = succeeded && holds(model, one);
     list = json_object_get(request, succeeded ? "success" : "failure");
-    json_array_foreach(list, i, one) writes = writes || !json_object_get(one, "request_range");
+    json_array_foreach (list, i, one)
+        writes = writes || !json_object_get(one, "request_range");
     model->revision += writes;
     model->transactions++;
-    json_array_foreach(list, i, one)
-    {
+    json_array_foreach (list, i, one) {
         const json_t *put = json_object_get(one, "request_put");
         const json_t *removal = json_object_get(one, "request_delete_range");
         uint8_t key[MODEL_KEY];

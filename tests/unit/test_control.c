@@ -34,8 +34,7 @@ static void read_fds(void *opaque, struct control_request *request, json_t *para
 {
     json_t *texts = json_array(), *value;
     size_t i;
-    json_array_foreach(json_object_get(params, "files"), i, value)
-    {
+    json_array_foreach (json_object_get(params, "files"), i, value) {
         struct error why = {0};
         char text[32] = "";
         int fd = control_request_take_fd(request, value, &why);

@@ -184,8 +184,7 @@ START_TEST(its_catalogue_is_complete)
     json_t *entry;
     struct catalogue catalogue = {json_object(), json_object()};
     ck_assert_int_eq(catalogue_add(&catalogue, text, length, "catalogue", &err), 0);
-    json_object_foreach(catalogue.images, name, entry)
-    {
+    json_object_foreach (catalogue.images, name, entry) {
         struct published_image image;
         ck_assert_msg(catalogue_find(&catalogue, name, &image, &err) == 0, "%s", err.message);
         ck_assert_msg(strncmp(image.url, "https://", 8) == 0 && !image.http, "%s", name);

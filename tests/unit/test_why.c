@@ -125,7 +125,7 @@ static json_t *begin(const json_t *after, const char *extra)
     json_t *before = parse("{\"time_ns\": 1, \"machines\": {}}");
     json_t *machines = json_object_get(before, "machines"), *stats;
     const char *name;
-    json_object_foreach(json_object_get(after, "machines"), name, stats)
+    json_object_foreach (json_object_get(after, "machines"), name, stats)
         json_object_set_new(machines, name, parse(strcmp(name, "web") == 0 ? text : "{}"));
     return before;
 }
@@ -137,8 +137,7 @@ START_TEST(explains)
     json_t *after = parse(text), *before = begin(after, cases[_i].before);
     json_t *findings = why_analyse("web", before, after), *finding;
     size_t i;
-    json_array_foreach(findings, i, finding)
-    {
+    json_array_foreach (findings, i, finding) {
         strcat(kinds, i ? " " : "");
         strcat(kinds, json_string_value(json_object_get(finding, "kind")));
     }

@@ -243,8 +243,7 @@ int machine_config_add_disk_json(struct machine_config *config, json_t *value, s
     const char *key;
     json_t *member;
     int r = 0;
-    json_object_foreach(value, key, member)
-    {
+    json_object_foreach (value, key, member) {
         if (!r)
             r = read_disk_key(&disk, key, member, err);
     }
@@ -264,8 +263,7 @@ static int read_disks(struct machine_config *config, const json_t *value, struct
     config_clear_disks(config);
     size_t i;
     json_t *element;
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         if (machine_config_add_disk_json(config, element, err) != 0)
             return error_prefix(err, "number %zu", i);
     }
@@ -334,8 +332,7 @@ static int read_forwards(struct net_config *net, const json_t *value, struct err
     json_t *element;
     if (!json_is_array(value))
         return wrong_type(err, "an array");
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         const char *text = json_string_value(element);
         if (!text || (strncmp(text, "tcp=", 4) != 0 && strncmp(text, "udp=", 4) != 0))
             return error_set(err, EINVAL, "must be of \"tcp=SPEC\" and \"udp=SPEC\"");
@@ -352,8 +349,7 @@ static int read_allow(struct net_config *net, const json_t *value, struct error 
     json_t *element;
     if (!json_is_array(value))
         return wrong_type(err, "an array");
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         const char *text = json_string_value(element);
         int r = text ? config_add_allow(net, text, err) : wrong_type(err, "an array of strings");
         if (r)
@@ -416,8 +412,7 @@ static int read_net(struct net_config *net, json_t *value, struct error *err)
                          "kind: must be \"named\", \"tap\", \"user\", \"socket\" or \"none\" "
                          "(alone)");
     net->kind = (enum net_kind)found;
-    json_object_foreach(value, key, member)
-    {
+    json_object_foreach (value, key, member) {
         int r = read_net_key(net, key, member, err);
         if (r)
             return r;
@@ -453,8 +448,7 @@ static int read_nets(struct machine_config *config, const json_t *value, struct 
     config_clear_nets(config);
     size_t i;
     json_t *element;
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         if (machine_config_add_net_json(config, element, err) != 0)
             return error_prefix(err, "number %zu", i);
     }
@@ -520,8 +514,7 @@ static int read_boot(struct machine_config *config, const json_t *value, struct 
     if (!json_is_array(value) || json_array_size(value) > MACHINE_DISKS_LIMIT)
         return wrong_type(err, "an array of disks");
     config->boot_count = 0;
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         const char *text = json_string_value(element);
         int number = text ? config_parse_id("disk", text) : -1;
         if (number < 0)
@@ -548,8 +541,7 @@ static int read_oem_strings(struct machine_config *config, const json_t *value, 
     if (!json_is_array(value))
         return wrong_type(err, "an array of strings");
     machine_config_clear_oem_strings(config);
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         if (!json_is_string(element))
             return wrong_type(err, "an array of strings");
         int r = machine_config_add_oem_string(config, json_string_value(element), err);
@@ -591,8 +583,7 @@ static int read_vsock(struct machine_config *config, const json_t *value, struct
     }
     if (!json_is_object(value))
         return wrong_type(err, "an object or null");
-    json_object_foreach((json_t *)value, key, member)
-    {
+    json_object_foreach ((json_t *)value, key, member) {
         if (strcmp(key, "cid") == 0)
             cid = json_integer_value(member);
         else if (strcmp(key, "socket") == 0)
@@ -756,8 +747,7 @@ int machine_config_from_json(struct machine_config *config, const json_t *object
         return error_set(err, EINVAL, "a machine description must be an object");
     const char *key;
     json_t *value;
-    json_object_foreach((json_t *)object, key, value)
-    {
+    json_object_foreach ((json_t *)object, key, value) {
         const struct config_field *field = NULL;
         for (int i = 0; i < CONFIG_FIELDS && !field; i++)
             field = strcmp(config_fields[i].key, key) == 0 ? &config_fields[i] : NULL;

@@ -118,8 +118,7 @@ static int read_share(struct machine_config *config, json_t *object, struct erro
     const char *key;
     json_t *value;
     int r = json_is_object(object) ? 0 : error_set(err, EINVAL, "must be an object");
-    json_object_foreach(object, key, value)
-    {
+    json_object_foreach (object, key, value) {
         if (!r)
             r = config_shares_read_key(&share, key, value, err);
     }
@@ -138,8 +137,7 @@ int config_read_shares(struct machine_config *config, const json_t *value, struc
     if (!json_is_array(value))
         return error_set(err, EINVAL, "must be an array");
     config_clear_shares(config);
-    json_array_foreach(value, i, element)
-    {
+    json_array_foreach (value, i, element) {
         if (read_share(config, element, err) != 0)
             return error_prefix(err, "number %zu", i);
     }

@@ -91,8 +91,7 @@ int machine_limits_from_json(struct rate_limits *limits, const json_t *object, s
     struct rate_limits read = *limits;
     if (!json_is_object(object))
         return error_set(err, EINVAL, "limits: must be an object");
-    json_object_foreach((json_t *)object, name, value)
-    {
+    json_object_foreach ((json_t *)object, name, value) {
         size_t i = 0;
         while (i < KEYS && strcmp(name, keys[i].json) != 0)
             i++;

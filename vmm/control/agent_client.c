@@ -262,10 +262,8 @@ json_t *agent_client_addresses(struct agent_client *client, int timeout_ms, stru
         return NULL;
     size_t i, j;
     json_t *interface, *address, *list = json_array();
-    json_array_foreach(interfaces, i, interface)
-    {
-        json_array_foreach(json_object_get(interface, "ip-addresses"), j, address)
-        {
+    json_array_foreach (interfaces, i, interface) {
+        json_array_foreach (json_object_get(interface, "ip-addresses"), j, address) {
             json_t *text = json_object_get(address, "ip-address");
             if (agent_address_is_useful(json_string_value(text)) &&
                 json_array_size(list) < ADDRESSES_LIMIT)

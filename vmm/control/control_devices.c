@@ -53,8 +53,7 @@ static int take_files(struct control_request *request, const json_t *list, int *
     if (!json_is_array(list) || json_array_size(list) > MACHINE_NET_QUEUES_LIMIT)
         return error_set(err, EINVAL, "\"files\" must be an array of up to %d descriptors",
                          MACHINE_NET_QUEUES_LIMIT);
-    json_array_foreach(list, i, value)
-    {
+    json_array_foreach (list, i, value) {
         int fd = control_request_take_fd(request, value, err);
         if (fd < 0)
             return fd;

@@ -346,8 +346,7 @@ static int setting_from_json(struct cpu_setting *setting, const json_t *object, 
     json_t *value;
     if (!json_is_object(object))
         return error_set(err, EINVAL, "must be an object");
-    json_object_foreach((json_t *)object, key, value)
-    {
+    json_object_foreach ((json_t *)object, key, value) {
         const struct kind *kind = find_kind(key);
         if (!kind)
             return error_set(err, EINVAL, "'%s' is not a known key", key);
@@ -363,8 +362,7 @@ static int vcpus_from_json(struct cpu_settings *settings, const json_t *object, 
     json_t *value;
     if (!json_is_object(object))
         return error_set(err, EINVAL, "vcpus: must be an object");
-    json_object_foreach((json_t *)object, key, value)
-    {
+    json_object_foreach ((json_t *)object, key, value) {
         uint64_t index;
         if (units_parse_number(key, CPU_SETTINGS_VCPUS - 1, &index) != 0)
             return error_set(err, EINVAL, "vcpus: '%s' is not a vCPU's number (0 to %d)", key,
@@ -393,8 +391,7 @@ int cpu_settings_from_json(struct cpu_settings *settings, const json_t *object, 
     json_t *value;
     if (!json_is_object(object))
         return error_set(err, EINVAL, "must be an object");
-    json_object_foreach((json_t *)object, key, value)
-    {
+    json_object_foreach ((json_t *)object, key, value) {
         const struct kind *kind = find_kind(key);
         int r;
         if (kind)

@@ -160,8 +160,7 @@ static void etcd_copy_take_page(void *context, const struct etcd_result *result)
         read_page(copy);
         return;
     }
-    json_array_foreach(list, i, object)
-    {
+    json_array_foreach (list, i, object) {
         free(buffer);
         buffer = NULL;
         r = r ? r : etcd_copy_take_key(copy, object, &kv, &buffer);
@@ -347,7 +346,8 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
         return; // the search for the oldest revision
     if (!collect_parts(copy, result->answer))
         return;
-    json_array_foreach(copy->parts, i, event) r = r ? r : etcd_copy_take_event(copy, event, &batch);
+    json_array_foreach (copy->parts, i, event)
+        r = r ? r : etcd_copy_take_event(copy, event, &batch);
     json_decref(copy->parts);
     copy->parts = NULL;
     if (r) {

@@ -26,8 +26,7 @@ static int take_endpoints(struct etcd_options *options, const json_t *list, stru
 {
     const json_t *value;
     size_t i;
-    json_array_foreach(list, i, value)
-    {
+    json_array_foreach (list, i, value) {
         const char *url = json_string_value(value);
         if (url && strchr(url, '@')) // the endpoints appear in messages
             return error_set(err, EINVAL,

@@ -23,7 +23,7 @@ static json_t *problems_of(const struct etcd_result *result)
     json_t *problems = json_array();
     const json_t *error;
     size_t i;
-    json_array_foreach(json_object_get(result->answer, "errors"), i, error)
+    json_array_foreach (json_object_get(result->answer, "errors"), i, error)
         json_array_append_new(problems, problem_of(json_string_value(error)));
     if (result->code == ETCD_UNAUTHENTICATED)
         json_array_append_new(
