@@ -4,7 +4,6 @@
 
 #include "api/methods.h"
 #include "api/tokens.h"
-#include "base/json_fields.h"
 
 // ---- schemas ----
 

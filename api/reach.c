@@ -1,7 +1,6 @@
 #include "api/reach.h"
 
 #include <errno.h>
-#include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 

@@ -1,6 +1,5 @@
 // ferry balloon
 #include <stdio.h>
-#include <string.h>
 
 #include "base/clock.h"
 #include "base/units.h"

@@ -1,6 +1,5 @@
 // ferry console: connects this terminal to the machine's console.
 #include <poll.h>
-#include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>

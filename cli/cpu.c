@@ -1,5 +1,4 @@
 // ferry cpu: shows and changes the CPU time settings of a machine.
-#include <stdio.h>
 
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/vm.h"

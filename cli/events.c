@@ -8,7 +8,6 @@
 #include "base/clock.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
-#include "cli/access/machine_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"

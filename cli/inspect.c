@@ -1,6 +1,5 @@
 // ferry inspect
 #include <stdio.h>
-#include <string.h>
 
 #include "base/text/text_list.h"
 #include "cli/access/daemon_access.h"

@@ -9,7 +9,6 @@
 #include "base/units.h"
 #include "cli/access/agent_access.h"
 #include "cli/access/daemon_access.h"
-#include "cli/access/machine_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"

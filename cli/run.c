@@ -9,7 +9,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/log.h"
 #include "base/terminal.h"
 #include "cli/commands.h"
 #include "cli/console.h"

@@ -1,6 +1,5 @@
 // ferry start: starts machines that have ended
 #include <stdio.h>
-#include <string.h>
 #include <unistd.h>
 
 #include "cli/access/machine_access.h"

@@ -1,6 +1,5 @@
 #include "ferryd/optional_parts.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/log.h"

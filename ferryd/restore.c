@@ -1,6 +1,5 @@
 #include "ferryd/restore.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

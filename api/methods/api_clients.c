@@ -1,8 +1,5 @@
 // cluster.client_certificate, cluster.clients, cluster.client_revoke: who may use the cluster from
 // elsewhere
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 #include "api/methods.h"
 #include "base/clock.h"

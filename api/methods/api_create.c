@@ -1,11 +1,9 @@
 // vm.create
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "api/methods.h"
 #include "cluster/records/constraints.h"
-#include "cluster/records/quota.h"
 
 // A machine for a host that doesn't exist would wait without an end.
 static int check_host(struct api_call *call, const char *name)

@@ -1,5 +1,4 @@
 // vm.declare_dead, cluster.declare_dead: an operator confirms what no host can know
-#include <string.h>
 
 #include "api/methods.h"
 #include "base/log.h"

@@ -7,7 +7,6 @@
 #include "api/methods.h"
 #include "api/reach.h"
 #include "api/streams/record_device.h"
-#include "base/clock.h"
 #include "base/json_fields.h"
 #include "host/access/device_calls.h"
 #include "host/make/machine_options.h"

@@ -1,6 +1,5 @@
 // cluster.voter: changes which members of the store vote
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "api/methods.h"

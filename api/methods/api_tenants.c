@@ -6,7 +6,6 @@
 #include "api/methods.h"
 #include "api/tokens.h"
 #include "cluster/records/quota.h"
-#include "vmm/net_reach.h"
 
 // ---- for other methods ----
 

@@ -1,7 +1,6 @@
 #include "cli/access/machine_link.h"
 
 #include <stdio.h>
-#include <string.h>
 #include <time.h>
 
 #include "base/clock.h"

@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/clock.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"

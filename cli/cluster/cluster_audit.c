@@ -1,7 +1,4 @@
 // ferry cluster audit: who has changed what
-#include <stdio.h>
-#include <string.h>
-#include <time.h>
 
 #include "base/clock.h"
 #include "base/text/utc.h"

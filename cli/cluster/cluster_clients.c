@@ -1,7 +1,6 @@
 // ferry cluster client-certificate, clients, client-revoke: who may use the cluster from outside
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>

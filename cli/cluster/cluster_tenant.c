@@ -1,5 +1,4 @@
 // ferry cluster tenant: ls, show, set, remove
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -1,7 +1,5 @@
 // ferry cluster token: for hosts that join, and, with subcommands, for users of the HTTPS API
-#include <inttypes.h>
 #include <stdio.h>
-#include <string.h>
 #include <time.h>
 
 #include "base/text/utc.h"

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/cluster/placement_options.h"

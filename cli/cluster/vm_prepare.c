@@ -1,6 +1,5 @@
 // ferry vm prepare: with this command, ferryd 0.1 makes the disks of new machines. Later versions
 // do it themselves (host/make/worker_program.h).
-#include <stdio.h>
 
 #include "cli/cluster/vm.h"
 #include "host/make/cluster_disk.h"

@@ -1,7 +1,6 @@
 #include "cli/cluster/vm_stream.h"
 
 #include <errno.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>

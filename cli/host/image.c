@@ -1,7 +1,6 @@
 // ferry image: ls, search, rm and prune
 #include "cli/host/image.h"
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,6 +1,4 @@
 // ferry image pull and import
-#include <stdio.h>
-#include <string.h>
 
 #include "cli/host/image.h"
 #include "cli/text/image_progress.h"

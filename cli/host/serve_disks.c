@@ -1,7 +1,6 @@
 // ferry serve-disks: serves the disk images of a directory to machines of other hosts.
 #include <signal.h>
 #include <stdio.h>
-#include <string.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>

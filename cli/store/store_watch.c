@@ -1,7 +1,6 @@
 // ferry store watch, lease
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"

@@ -1,7 +1,6 @@
 #include "cluster/agent/host_pools.h"
 
 #include <signal.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>

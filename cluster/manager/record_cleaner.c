@@ -1,7 +1,6 @@
 #include "cluster/manager/record_cleaner.h"
 
 #include <stdlib.h>
-#include <time.h>
 
 #include "base/clock.h"
 #include "base/log.h"

@@ -4,11 +4,9 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/files/replace_file.h"
 #include "cluster/member/member.h"
 
 struct retired_credentials {

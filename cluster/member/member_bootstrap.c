@@ -24,7 +24,6 @@
 #include "cluster/member/etcd/etcd_create.h"
 #include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/host_files.h"
-#include "cluster/member/membership.h"
 #include "store/client/store_admin.h"
 #include "store/net/certificates.h"
 

@@ -34,7 +34,6 @@
 #include "cluster/member/host_files.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
-#include "cluster/member/membership.h"
 #include "store/net/certificates.h"
 
 enum { AGAIN_MS = 500, NO_VOTER_SECONDS = 10 };

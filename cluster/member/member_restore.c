@@ -1,6 +1,5 @@
 // Creates a new cluster from a snapshot: the same keys, but other members.
 #include <errno.h>
-#include <string.h>
 #include <sys/stat.h>
 
 #include "base/clock.h"

@@ -2,7 +2,6 @@
 // Raft core decides what is in it. member_raft.c connects the core with the rest.
 #include <inttypes.h>
 
-#include "base/clock.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/log.h"

@@ -1,7 +1,6 @@
 #include "cluster/records/constraints.h"
 
 #include <errno.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "host/pools/pools.h"

@@ -1,6 +1,5 @@
 #include "cluster/records/own_disks.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "cluster/records/facts.h"

@@ -7,7 +7,6 @@
 
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"
 #include "devices/net/net_tap.h"
 #include "host/access/machine_client.h"

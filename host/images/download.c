@@ -1,9 +1,7 @@
 #include "host/images/download.h"
 
 #include <linux/landlock.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <time.h>

@@ -13,14 +13,12 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/ids.h"
 #include "host/images/catalogue.h"
 #include "host/images/checksum_file.h"
 #include "host/images/convert.h"
 #include "host/images/digest.h"
 #include "host/images/download.h"
 #include "host/images/signature.h"
-#include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/images/work_files.h"
 

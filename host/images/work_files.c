@@ -1,7 +1,6 @@
 #include "host/images/work_files.h"
 
 #include <fcntl.h>
-#include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 

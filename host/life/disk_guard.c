@@ -11,7 +11,6 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/data_dir.h"
-#include "base/wait_ready.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"

@@ -11,7 +11,6 @@
 #include "base/fatal_signal.h"
 #include "base/files/sync_directory.h"
 #include "base/log.h"
-#include "base/options.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_user.h"
 #include "devices/block/block_image.h"

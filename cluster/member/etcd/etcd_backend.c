@@ -13,7 +13,6 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
-#include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/etcd/etcd_copy.h"
