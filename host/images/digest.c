@@ -62,11 +62,13 @@ static int digest_add_file(struct digest_job *job)
     for (uint64_t offset = 0; offset < size && !r; offset += sizeof(piece)) {
         size_t length = size - offset < sizeof(piece) ? (size_t)(size - offset) : sizeof(piece);
         bool hole = digest_is_hole(job->fd, offset, length, &data);
+        if (hole && job->of_data)
+            continue;
         if (hole)
             memset(piece, 0, length);
         else
             r = file_range_read_all(job->fd, piece, length, offset);
-        if (!r && job->of_data && (hole || bytes_are_zero(piece, length)))
+        if (!r && job->of_data && bytes_are_zero(piece, length))
             continue;
         if (!r && job->of_data)
             r = digest_add_number(job, offset);

@@ -53,13 +53,14 @@ struct import_copy {
     const struct image_work *work;
     int from;
     uint64_t limit;
+    bool is_raw; // the copy becomes the image
 };
 
 static int import_copy_in(void *opaque, struct error *err)
 {
     const struct import_copy *copy = opaque;
     int fd = openat(copy->work->fd, "source", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    struct sparse_writer writer = {.fd = fd, .limit = copy->limit};
+    struct sparse_writer writer = {.fd = fd, .limit = copy->limit, .will_sync = copy->is_raw};
     int r = fd < 0 ? -errno : sparse_copy(copy->from, &writer);
     if (fd >= 0)
         close(fd);
@@ -84,12 +85,12 @@ static int take_in(const struct image_work *work, int fd, uint64_t limit,
         r = error_set_errno(err, errno, "reading it");
     if (r)
         return r;
+    copy.is_raw = format == IMAGE_FORMAT_RAW;
     if (record->checksum && checksum_parse(record->checksum, &checksum) == 0) {
         digest.checksum = &checksum;
     } else {
         digest.meanwhile = import_copy_in;
-        digest.of_data =
-            format == IMAGE_FORMAT_RAW && (uint64_t)before.st_size >= DIGEST_OF_DATA_SIZE;
+        digest.of_data = copy.is_raw && (uint64_t)before.st_size >= DIGEST_OF_DATA_SIZE;
     }
     image_report_begin(report, IMAGE_STEP_VERIFY, record->source);
     r = digest_file(&digest, record->image.digest, report, err);

@@ -68,6 +68,8 @@ int sparse_copy(int from, struct sparse_writer *w)
                 r = n < 0 && errno == EINTR ? 0 : n < 0 ? -errno : -EIO;
             else
                 r = sparse_write(w, piece, (size_t)n);
+            if (n > 0 && w->will_sync) // an error shows there
+                sync_file_range(w->fd, data, n, SYNC_FILE_RANGE_WRITE);
             data += n > 0 ? n : 0;
         }
     }

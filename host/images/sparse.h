@@ -1,6 +1,7 @@
 // Files with holes, which take no space where a disk has only zeros.
 #pragma once
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -9,6 +10,7 @@ struct sparse_writer {
     uint64_t offset; // where the next bytes go
     uint64_t limit;  // largest size
     uint64_t stored; // bytes that were written and not left out
+    bool will_sync;  // so sparse_copy() lets the disk begin to write at once
 };
 
 // Appends bytes, and leaves out blocks of zeros. Returns 0, -EFBIG beyond the limit, or another
