@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
@@ -279,48 +280,42 @@ static json_t *read_members(struct api_call *call, bool confirmed)
     return api_store_json(call, REQUEST_MEMBERS);
 }
 
-// Names the machines whose only disks are on this host. With `replaced`, only those that haven't
-// run since the host was installed anew.
-static void api_cluster_name_held(const struct record_view *view, const struct host_entry *host,
-                                  bool replaced, char names[RECORD_TEXT_SIZE])
+// Adds the machine to a list of names, if its only disks are on this host.
+static void api_cluster_name_held(const struct record_view *view, const struct machine_entry *entry,
+                                  const struct host_entry *host, char names[RECORD_TEXT_SIZE])
 {
-    for (size_t i = 0, length = 0; i < view->machine_count && length < RECORD_TEXT_SIZE; i++) {
-        const struct machine_entry *entry = &view->machines[i];
-        if (strcmp(own_disks_holder(&entry->owner), host->name) == 0 &&
-            (!replaced || own_disks_holder_is_replaced(view, &entry->owner)) &&
-            own_disks_are_on(view, entry, host))
-            length += (size_t)snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'",
-                                       length ? ", " : "", entry->machine.name);
-    }
+    size_t length = strlen(names);
+    if (length + 1 < RECORD_TEXT_SIZE && own_disks_are_on(view, entry, host))
+        snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'", length ? ", " : "",
+                 entry->machine.name);
 }
 
-static bool api_cluster_has_replaced_holder(const struct record_view *view)
+static bool api_cluster_may_be_installed_anew(const struct host_entry *host)
 {
-    for (size_t i = 0; i < view->machine_count; i++)
-        if (own_disks_holder_is_replaced(view, &view->machines[i].owner))
-            return true;
-    return false;
+    return host->status.fenced && !host->status.declared_dead;
 }
 
 // Warns before a new installation can destroy disks, and afterwards.
 static void api_cluster_warn_of_disks(const struct record_view *view, json_t *list)
 {
-    bool any_replaced = api_cluster_has_replaced_holder(view);
-    for (size_t i = 0; i < view->host_count; i++) {
-        const struct host_entry *host = &view->hosts[i];
-        bool dead = host->status.fenced && !host->status.declared_dead;
-        char names[RECORD_TEXT_SIZE] = "";
-        if (dead || any_replaced)
-            api_cluster_name_held(view, host, !dead, names);
-        if (names[0])
-            json_array_append_new(
-                list, json_sprintf(dead ? "host '%s' is dead, and has the only disks of %s: keep "
-                                          "its local pools if you install it anew"
-                                        : "host '%s' was installed anew, and had the only disks of "
-                                          "%s: put them back and start these machines, or delete "
-                                          "them",
-                                   host->name, names));
+    auto_free char(*names)[RECORD_TEXT_SIZE] = calloc(view->host_count + 1, sizeof(*names));
+    for (size_t i = 0; names && i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
+        if (host && (api_cluster_may_be_installed_anew(host) ||
+                     own_disks_holder_is_replaced(view, &entry->owner)))
+            api_cluster_name_held(view, entry, host, names[host - view->hosts]);
     }
+    for (size_t i = 0; names && i < view->host_count; i++)
+        if (names[i][0])
+            json_array_append_new(
+                list, json_sprintf(api_cluster_may_be_installed_anew(&view->hosts[i])
+                                       ? "host '%s' is dead, and has the only disks of %s: keep "
+                                         "its local pools if you install it anew"
+                                       : "host '%s' was installed anew, and had the only disks of "
+                                         "%s: put them back and start these machines, or delete "
+                                         "them",
+                                   view->hosts[i].name, names[i]));
 }
 
 // Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
@@ -606,8 +601,8 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
 int api_check_disks(struct api_call *call, const struct host_entry *host)
 {
     char names[RECORD_TEXT_SIZE] = "";
-    if (!host->status.declared_dead)
-        api_cluster_name_held(&call->view, host, false, names);
+    for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++)
+        api_cluster_name_held(&call->view, &call->view.machines[i], host, names);
     return names[0] ? error_set(&call->err, EBUSY,
                                 "host '%s' has the only disks of %s: drain it while it runs, or "
                                 "delete these machines (if the host is lost for good: `ferry "

@@ -144,6 +144,14 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
                      after->name, reason);
 }
 
+// Reads all machines only for the check above, which a machine without a host doesn't need.
+static int api_set_read(struct api_call *call)
+{
+    int r = api_read_tenant(call);
+    const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
+    return entry && entry->owner.stage != OWNER_NONE ? api_read(call) : r;
+}
+
 static int api_set_check(struct api_call *call, const struct machine_entry *entry,
                          const json_t *now, const json_t *next)
 {
@@ -298,6 +306,7 @@ int api_set_cpu_time(struct api_call *call)
 int api_vm_set(struct api_call *call)
 {
     struct machine_record changed = {0};
+    call->read = api_set_read;
     call->changed = &changed;
     int r = api_check_description(call, json_object_get(call->params, "now"));
     if (!r)
@@ -351,6 +360,10 @@ static int fill_rules(struct api_call *call, struct change *change)
 int api_vm_rules(struct api_call *call)
 {
     struct machine_record changed = {0};
+    if (!api_text(call, "host"))
+        call->read = json_object_size(json_object_get(call->params, "placement"))
+                         ? api_set_read
+                         : api_read_machine;
     call->changed = &changed;
     int r = api_change(call, fill_rules);
     free(changed.placement);
