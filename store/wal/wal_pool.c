@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "store/wal/wal_internal.h"
 
@@ -45,15 +46,19 @@ int wal_pool_fill(struct wal *wal, const char *temporary, const char *name)
     const struct files *files = wal->options.files;
     int file;
     int r = files->remove(files->context, temporary);
+    // The page cache would keep the zeroes in large pages. Linux counts each later write of one
+    // block as a write of the whole page, and some file systems also write all of it.
     if (r == 0 || r == -ENOENT)
-        r = files->open(files->context, temporary, FILES_CREATE, &file);
+        r = files->open(files->context, temporary, FILES_CREATE | FILES_DIRECT, &file);
     if (r)
         return r;
     size_t piece = wal->options.segment_bytes;
     if (piece > WAL_FILL_BYTES)
         piece = WAL_FILL_BYTES;
-    uint8_t *zeroes = calloc(1, piece);
-    if (!zeroes)
+    uint8_t *zeroes = aligned_alloc(FILES_ALIGNMENT, piece);
+    if (zeroes)
+        memset(zeroes, 0, piece);
+    else
         r = -ENOMEM;
     for (size_t done = 0; !r && done < wal->options.segment_bytes; done += piece) {
         if (piece > wal->options.segment_bytes - done)
