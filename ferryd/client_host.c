@@ -23,6 +23,7 @@ enum {
     TICK_MS = 200,
     DENIALS = 3, // in a row; a single denial may come from a member that is behind
     HINT_BYTES = 512,
+    PATIENCE_MAX = 5,
 };
 
 #define POLL_INTERVAL_NS NSEC_PER_SEC // at least
@@ -58,6 +59,9 @@ struct client_host {
     struct client_host_file file;
     uint64_t avoided[CLIENT_HOST_MEMBERS]; // until when, in the order of `file`
     unsigned next;                         // the next member to try while the first one is avoided
+    // Doublings of DIAL_NS and RELAY_NS for a member that takes connections, but is slow with their
+    // handshakes. A new one would only wait at the end of its queue.
+    unsigned patience;
     struct tls_credentials *tls;
     struct retired_list retired;
     struct connection_set connections;
@@ -236,6 +240,8 @@ static void member_reached(void *owner, struct connection *connection)
 {
     struct relayed *one = owner;
     one->connection = NULL;
+    if (clock_monotonic_ns() - one->dialled < DIAL_NS)
+        one->host->patience = 0;
     // If the local side has closed the connection, its request is no longer needed.
     struct pollfd state = {.fd = one->fd, .events = 0};
     if (poll(&state, 1, 0) > 0) {
@@ -297,11 +303,14 @@ static void relay_tick(struct client_host *host, uint64_t now)
     LIST_FOREACH_SAFE (one, &host->relayed, link, next) {
         if (one->bridge)
             continue;
-        if (now - one->begun > RELAY_NS) {
+        bool queued = one->connection && connection_is_connected(one->connection);
+        unsigned patience = queued ? host->patience : 0;
+        if (now - one->begun > RELAY_NS << patience) {
             relayed_free(one);
             continue;
         }
-        if (one->connection && now - one->dialled > DIAL_NS) {
+        if (one->connection && now - one->dialled > DIAL_NS << patience) {
+            host->patience += queued && host->patience < PATIENCE_MAX;
             connection_close(one->connection);
             one->connection = NULL;
             avoid(one);

@@ -42,9 +42,11 @@ static int host_poll_open_client(struct client_host_poll *poll)
     }
     if (poll->client && strcmp(list, poll->addresses) == 0)
         return 0;
+    memcpy(poll->addresses, list, sizeof(list));
+    if (poll->client && store_client_set_addresses(poll->client, list, &poll->err) == 0)
+        return 0;
     store_client_destroy(poll->client);
     poll->client = NULL;
-    memcpy(poll->addresses, list, sizeof(list));
     int r = store_client_create(&poll->client, list, &poll->err);
     if (!r && o->tls_ca)
         r = store_client_set_tls(poll->client, o->tls_certificate, o->tls_key, o->tls_ca,

@@ -329,8 +329,8 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.address = daemon->options.address;
     describe_place(daemon->boot_id, daemon->lease.place);
     daemon->agent.local.host = daemon->identity;
-    daemon->lease.records = daemon->agent.records = daemon->manager.records =
-        daemon->cleaner.records = record_client_of(daemon);
+    daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
+        record_client_of(daemon);
     daemon->cleaner.manages = &daemon->manager.leads;
     daemon->cleaner.months = (int)daemon->options.usage_months;
     daemon->agent.lease = &daemon->lease;
@@ -382,10 +382,11 @@ static bool confirm_host(void *context, const char *host, const char *store)
 static void read_settings(uv_work_t *work)
 {
     struct host_daemon *daemon = work->data;
-    struct record_client records = record_client_of(daemon);
     struct error err;
-    record_client_get(&records, RECORD_SETTINGS, "", &daemon->settings, &err);
-    record_client_close(&records);
+    if (!daemon->lease.records.local)
+        daemon->lease.records = record_client_of(daemon);
+    // The next attempt, and then the lease's thread, go on with this connection.
+    record_client_get(&daemon->lease.records, RECORD_SETTINGS, "", &daemon->settings, &err);
 }
 
 static void close_timer(struct host_daemon *daemon)
@@ -636,6 +637,7 @@ void host_daemon_free(struct host_daemon *daemon)
 {
     if (!daemon)
         return;
+    record_client_close(&daemon->lease.records); // if its thread never began
     sampler_free(daemon->api.sampler);
     api_free(&daemon->api);
     if (daemon->agent.local.dir.fd >= 0)

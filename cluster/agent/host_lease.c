@@ -295,11 +295,8 @@ static void host_lease_renew(struct host_lease *lease)
 static void learn_addresses(struct host_lease *lease)
 {
     pthread_mutex_lock(&lease->lock);
-    bool changed = lease->learned[0] && strcmp(lease->learned, lease->records.addresses) != 0;
-    if (changed) {
-        record_client_close(&lease->records);
-        memcpy(lease->records.addresses, lease->learned, sizeof(lease->learned));
-    }
+    if (lease->learned[0] && strcmp(lease->learned, lease->records.addresses) != 0)
+        record_client_set_addresses(&lease->records, lease->learned);
     pthread_mutex_unlock(&lease->lock);
 }
 
@@ -310,8 +307,7 @@ static void agent_host_lease_leave(struct host_lease *lease)
     host_lease_publish(lease, "this host leaves its cluster");
     if (atomic_load(&lease->leaves) != HOST_HAS_LEFT)
         return;
-    // An attempt that fails is repeated. The first call connects, because learn_addresses() may
-    // have closed the client: this host isn't in the list of hosts any more.
+    // An attempt that fails is repeated. The first call opens the client.
     uint64_t revision;
     if (record_client_revision(&lease->records, &revision, &err)) {
         log_warning("removing this host's member of the store: %s", err.message);
@@ -358,7 +354,9 @@ int host_lease_start(struct host_lease *lease, struct error *err)
     pthread_mutex_init(&lease->lock, NULL);
     pthread_cond_init(&lease->published_self, NULL);
     atomic_store(&lease->stop, false);
-    lease->records.timeout_ns = lease->settings.renew_ns;
+    lease->records.timeout_ns = settings_renewal_timeout_ns(&lease->settings);
+    if (lease->records.client)
+        store_client_set_timeout(lease->records.client, lease->records.timeout_ns);
     host_starts_read(&lease->starts, lease->data);
     lease->registration = (struct registration){.host = lease->host,
                                                 .identity = lease->identity,

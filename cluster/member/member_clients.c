@@ -457,6 +457,7 @@ void member_client_accept(uv_stream_t *listener, int status)
         connection_identified(client->connection);
         connection_limit_frames(client->connection, CONNECTION_FRAME_MAX);
     }
+    connection_take_turns(client->connection);
     if (member->options.own_tls)
         connection_admit_unauthenticated(client->connection);
     else
@@ -477,6 +478,8 @@ static void member_clients_end_unauthenticated(struct member *member)
     LIST_FOREACH_SAFE (client, &member->clients->attended, attended_link, next) {
         unsigned seconds =
             connection_is_ready(client->connection) ? JOIN_SECONDS : MEMBER_AUTHENTICATION_SECONDS;
+        if (connection_awaits_turn(client->connection))
+            client->since = member->ticks; // the delay is this member's
         if (is_unauthenticated(client) &&
             member->ticks - client->since > member_ticks_of(member, seconds))
             client_end(client, "it didn't authenticate or join in time");
@@ -523,6 +526,7 @@ static void member_clients_follow_access(struct member *member)
     if (changed) {
         clients->client_hosts = 0;
         member_each_client_host(member, member_clients_count_host, &clients->client_hosts);
+        member->connections.expected = clients->client_hosts * HOST_CLIENTS / 2;
     }
     if (changed || leads != clients->led || member->ticks % member_ticks_of(member, 1) == 0)
         member_clients_check_access(member, leads);

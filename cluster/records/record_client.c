@@ -70,13 +70,19 @@ static int record_client_open_client(struct record_client *records, struct error
     return record_client_connect_to(records, records->addresses, &records->client, err);
 }
 
-int record_client_watch(const struct record_client *records, uint64_t from,
-                        struct store_client **client, struct error *err)
+int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
+                        struct error *err)
 {
     const char *where = records->local ? records->local : records->addresses;
-    int r = record_client_connect_to(records, where, client, err);
+    // A client host has no member of its own, so the connection that has just read is as good.
+    bool takes_over = records->without_renewals && records->client;
+    int r = takes_over ? 0 : record_client_connect_to(records, where, client, err);
     if (r)
         return r;
+    if (takes_over) {
+        *client = records->client;
+        records->client = NULL;
+    }
     store_client_set_sticky(*client, true);
     const struct store_watch all = {.prefix = RECORD_PREFIX, .from = from, .progress = true};
     const struct store_watch few = {.prefix = RECORD_PREFIX,
@@ -91,6 +97,13 @@ int record_client_watch(const struct record_client *records, uint64_t from,
         *client = NULL;
     }
     return r;
+}
+
+void record_client_set_addresses(struct record_client *records, const char *addresses)
+{
+    snprintf(records->addresses, sizeof(records->addresses), "%s", addresses);
+    if (records->client && store_client_set_addresses(records->client, addresses, NULL))
+        record_client_close(records); // the next request reports the error
 }
 
 int record_client_learn(struct record_client *records, const struct record_view *view,
@@ -111,8 +124,7 @@ int record_client_learn(struct record_client *records, const struct record_view 
     }
     if (!count || strcmp(list, records->addresses) == 0)
         return 0;
-    record_client_close(records);
-    strcpy(records->addresses, list);
+    record_client_set_addresses(records, list);
     return record_client_open_client(records, err);
 }
 

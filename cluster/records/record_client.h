@@ -17,8 +17,7 @@ struct record_client {
     // record_client_read() and record_client_watch() leave out the hosts' renewals. The leader
     // would have to send each of them to each host.
     bool without_renewals;
-    // The connection below was made with these, and is replaced when they change.
-    struct timespec certificate_time;
+    struct timespec certificate_time; // the connection below is replaced when this changes
     char addresses[2048];
     struct store_client *client;
     uint64_t oldest; // after -ENODATA: the oldest revision that can be read
@@ -27,6 +26,8 @@ struct record_client {
 void record_client_close(struct record_client *records);
 // Returns the time for record_view.time_ms: this host's, unless it is far from that of the others.
 uint64_t record_client_time_ms(const struct record_client *records);
+// Sets the addresses for later connections.
+void record_client_set_addresses(struct record_client *records, const char *addresses);
 // Learns the other hosts' addresses from a view, for the time when the local one doesn't answer.
 int record_client_learn(struct record_client *records, const struct record_view *view,
                         struct error *err);
@@ -82,10 +83,10 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
 int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err);
 
 // Watches all records from a revision on. Opens a connection of its own to this host's member,
-// which the caller closes. The watch reports its progress, but without the renewals only if
-// store_client_ask_progress() asks for it.
-int record_client_watch(const struct record_client *records, uint64_t from,
-                        struct store_client **client, struct error *err);
+// which the caller closes. The watch reports its progress. Without the renewals it does so only if
+// store_client_ask_progress() asks for it, and it takes over the connection of `records`.
+int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
+                        struct error *err);
 
 // Decodes a key and value of the store, and adds the record to a view.
 int record_view_take(struct record_view *view, const struct store_key_value *kv, struct error *err);

@@ -648,6 +648,9 @@ static inline bool owner_is_arriving(const struct owner_record *owner)
 // times the longest election timeout.
 int settings_check(const struct settings_record *settings, uint64_t election_max_ns,
                    struct error *err);
+// How long a host waits for the answer to a renewal: one to two renewal intervals. A slow answer
+// counts, but the deadline is that of the time before the renewal was sent.
+uint64_t settings_renewal_timeout_ns(const struct settings_record *settings);
 // Whether the failsafe mode works with these times (docs/internals/failsafe.md).
 int settings_check_failsafe(const struct settings_record *settings, struct error *err);
 // Both checks, and more, for a new cluster. Existing ones may have other settings, because earlier

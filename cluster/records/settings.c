@@ -49,9 +49,20 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
 //   + FAILSAFE_ASK_MS: the first question is sent, and a working network answers in the time below
 //   + R: the lease's thread takes the answers, after the attempt that is under way
 // This must be before s + D.
+enum { CONFIRMATION_MS = FAILSAFE_ASK_MS + 100 }; // until other hosts have answered
+
+// Confirmations are taken between renewals. So a longer wait may only use time that the failsafe
+// mode doesn't need.
+uint64_t settings_renewal_timeout_ns(const struct settings_record *s)
+{
+    uint64_t needed = 3 * s->renew_ns + CONFIRMATION_MS * UINT64_C(1000000);
+    uint64_t more = s->deadline_ns > needed ? (s->deadline_ns - needed) / 4 : 0;
+    return s->renew_ns + (more < s->renew_ns ? more : s->renew_ns);
+}
+
 int settings_check_failsafe(const struct settings_record *s, struct error *err)
 {
-    const uint64_t million = 1000000, answers = FAILSAFE_ASK_MS + 100;
+    const uint64_t million = 1000000, answers = CONFIRMATION_MS;
     uint64_t deadline = s->deadline_ns / million, renew = s->renew_ns / million;
     if (3 * renew + answers <= deadline)
         return 0;

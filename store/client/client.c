@@ -1,30 +1,54 @@
 #include "store/client/client.h"
 
+#include <linux/sockios.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/crc32c.h"
+#include "base/ids.h"
 #include "base/net/host_port.h"
 #include "base/net/tcp.h"
 #include "base/tls/tls_stream.h"
 #include "store/net/connection.h"
 
-enum { ADDRESSES_MAX = 16, RETRY_NS = 50000000, SILENCE_MS = 30000 };
+enum { ADDRESSES_MAX = 16, RETRY_NS = 50000000, SILENCE_MS = 30000, PATIENCE_MAX = 3 };
+#define CALM_NS (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends
+
+enum link_state {
+    LINK_IDLE,
+    LINK_HANDSHAKE, // of TLS, which isn't complete
+    LINK_OWED,      // the answer to its last request is late
+};
+
+// A connection to one member.
+struct store_link {
+    char address[MEMBER_ADDRESS_SIZE];
+    struct tls_stream stream; // plain to the member of this host
+    enum link_state state;
+    uint64_t owed_until;   // then a late answer is given up
+    uint64_t request;      // the id of the last one
+    struct byte_writer in; // received bytes
+    size_t taken;          // length of the last returned frame in `in`
+};
 
 struct store_client {
     char addresses[ADDRESSES_MAX][MEMBER_ADDRESS_SIZE];
     unsigned count, next;
     char hint[MEMBER_ADDRESS_SIZE]; // address of the leader, if a member has named one
-    struct tls_stream stream;       // plain to the member of this host
+    struct store_link link;         // the one in use
+    // Links to members that were slow or have refused a request, until one member answers.
+    struct store_link kept[ADDRESSES_MAX];
+    unsigned kept_count;
+    uint64_t failing_since; // no member has accepted a request since then; 0: one has
+    unsigned patience;      // doublings of the time for a late answer
+    uint64_t gave_up_at;    // when the last one was given up
     uint64_t timeout;
-    uint64_t request;
     bool sticky;
-    struct byte_writer in; // received bytes
-    size_t taken;          // length of the last returned frame in `in`
     struct tls_credentials *credentials;
     char *tls_files[3]; // the certificate, key and CA that are loaded when TLS is needed, or NULL
     bool pinned;
@@ -32,26 +56,41 @@ struct store_client {
     char *tls_name; // required name in the member's certificate, or NULL
 };
 
+int store_client_set_addresses(struct store_client *client, const char *addresses,
+                               struct error *err)
+{
+    client->count = client->next = 0;
+    do {
+        size_t length = strcspn(addresses, ",");
+        if (length == 0 || length >= MEMBER_ADDRESS_SIZE || client->count == ADDRESSES_MAX)
+            return error_set(err, EINVAL, "'%s': not a list of addresses HOST:PORT or unix:PATH",
+                             addresses);
+        snprintf(client->addresses[client->count++], MEMBER_ADDRESS_SIZE, "%.*s", (int)length,
+                 addresses);
+        addresses += length + (addresses[length] == ',');
+    } while (*addresses);
+    return 0;
+}
+
+static void link_init(struct store_link *link)
+{
+    *link = (struct store_link){.stream.fd = -1};
+    byte_writer_init(&link->in);
+}
+
 int store_client_create(struct store_client **out, const char *addresses, struct error *err)
 {
     struct store_client *client = calloc(1, sizeof(*client));
     if (!client)
         return error_set(err, ENOMEM, "store client: out of memory");
-    client->stream.fd = -1;
+    link_init(&client->link);
     client->timeout = 5 * NSEC_PER_SEC;
-    byte_writer_init(&client->in);
-    while (*addresses) {
-        size_t length = strcspn(addresses, ",");
-        if (length == 0 || length >= MEMBER_ADDRESS_SIZE || client->count == ADDRESSES_MAX) {
-            free(client);
-            return error_set(err, EINVAL, "'%s': not a list of addresses HOST:PORT or unix:PATH",
-                             addresses);
-        }
-        memcpy(client->addresses[client->count++], addresses, length);
-        addresses += length + (addresses[length] == ',');
-    }
-    *out = client;
-    return 0;
+    int r = store_client_set_addresses(client, addresses, err);
+    if (r)
+        free(client);
+    else
+        *out = client;
+    return r;
 }
 
 static bool is_local(const char *address)
@@ -100,11 +139,78 @@ void store_client_set_sticky(struct store_client *client, bool sticky)
     client->sticky = sticky;
 }
 
+// The reason of a failure of TLS stays.
+static void link_close(struct store_link *link)
+{
+    tls_stream_end(&link->stream);
+    byte_writer_free(&link->in);
+    link->taken = 0;
+    link->state = LINK_IDLE;
+}
+
 static void client_disconnect(struct store_client *client)
 {
-    tls_stream_end(&client->stream);
-    byte_writer_reset(&client->in);
-    client->taken = 0;
+    link_close(&client->link);
+}
+
+static void client_close_kept(struct store_client *client)
+{
+    while (client->kept_count)
+        link_close(&client->kept[--client->kept_count]);
+}
+
+// Lets the next attempt use another member. The link is kept, unless the member's kernel hasn't
+// confirmed all data: after a broken network, TCP needs longer to repeat them than to connect.
+static void client_set_aside(struct store_client *client)
+{
+    struct store_link *link = &client->link;
+    int unconfirmed = 0;
+    if (strcmp(client->addresses[client->next % client->count], link->address) == 0)
+        client->next++;
+    if (link->stream.fd < 0 || client->kept_count == ADDRESSES_MAX ||
+        (!is_local(link->address) &&
+         (ioctl(link->stream.fd, SIOCOUTQ, &unconfirmed) || unconfirmed))) {
+        client_disconnect(client);
+        return;
+    }
+    client->kept[client->kept_count++] = *link;
+    link_init(link);
+}
+
+// Goes on with the kept link to this address. Returns false if there is none.
+static bool client_take_kept(struct store_client *client, const char *where)
+{
+    for (unsigned i = 0; i < client->kept_count; i++) {
+        if (strcmp(client->kept[i].address, where) != 0)
+            continue;
+        client->link = client->kept[i];
+        client->kept[i] = client->kept[--client->kept_count];
+        return true;
+    }
+    return false;
+}
+
+// The late answer may never come. If the member is only slow, the next one gets twice the time.
+static void client_give_up_answer(struct store_client *client)
+{
+    client->gave_up_at = clock_monotonic_ns();
+    client->patience += client->patience < PATIENCE_MAX;
+    client_disconnect(client);
+}
+
+// A local socket may be a client host's relay, and doesn't show whether the member behind it is
+// alive. So its first late answer is given up at once.
+static void client_note_late_answer(struct store_client *client)
+{
+    uint64_t now = clock_monotonic_ns();
+    if (now - client->gave_up_at > CALM_NS)
+        client->patience = 0;
+    client->link.state = LINK_OWED;
+    bool local = is_local(client->link.address);
+    client->link.owed_until = now + ((local ? 1 : 4) * client->timeout << client->patience);
+    if (local && !client->patience)
+        client_give_up_answer(client);
+    client_set_aside(client);
 }
 
 void store_client_leave(struct store_client *client)
@@ -117,11 +223,11 @@ void store_client_destroy(struct store_client *client)
     if (!client)
         return;
     client_disconnect(client);
+    client_close_kept(client);
     tls_credentials_free(client->credentials);
     free(client->tls_name);
     for (int i = 0; i < 3; i++)
         free(client->tls_files[i]);
-    byte_writer_free(&client->in);
     free(client);
 }
 
@@ -144,17 +250,17 @@ static int load_tls(struct store_client *client)
     int r = tls_credentials_load(&client->credentials, tls_source(files[0]), tls_source(files[1]),
                                  tls_source(files[2]), &err);
     if (r)
-        snprintf(client->stream.fault, sizeof(client->stream.fault), "%.*s", TLS_FAILURE_SIZE - 1,
-                 err.message);
+        snprintf(client->link.stream.fault, sizeof(client->link.stream.fault), "%.*s",
+                 TLS_FAILURE_SIZE - 1, err.message);
     return r;
 }
 
-static int begin_tls(struct store_client *client, uint64_t deadline)
+static int begin_tls(struct store_client *client)
 {
     int r = client->credentials ? 0 : load_tls(client);
     if (r)
         return r;
-    struct tls_stream *stream = &client->stream;
+    struct tls_stream *stream = &client->link.stream;
     int opened = tls_session_open(&stream->session, client->credentials, false, GNUTLS_NONBLOCK,
                                   client->tls_name);
     if (opened) {
@@ -164,28 +270,66 @@ static int begin_tls(struct store_client *client, uint64_t deadline)
     if (client->pinned)
         tls_session_pin(stream->session, client->pin);
     gnutls_transport_set_int(stream->session, stream->fd);
-    return tls_handshake(stream->session, stream->fd, deadline, stream->fault);
+    client->link.state = LINK_HANDSHAKE;
+    return 0;
+}
+
+// Waits until the link can take a request. So a client never has two of them at a slow member.
+static int client_await_link(struct store_client *client, uint64_t deadline)
+{
+    struct store_link *link = &client->link;
+    struct byte_reader late;
+    uint16_t type;
+    uint64_t now = clock_monotonic_ns();
+    int r = 0;
+    if (link->state == LINK_HANDSHAKE)
+        r = tls_handshake(link->stream.session, link->stream.fd, deadline, link->stream.fault);
+    if (link->state == LINK_OWED) {
+        uint64_t end = link->owed_until < deadline ? link->owed_until : deadline;
+        r = store_client_next(client, now < end ? end - now : 0, &type, &late, NULL);
+        if (r == -ETIMEDOUT && end == link->owed_until)
+            client_give_up_answer(client);
+    }
+    if (!r)
+        link->state = LINK_IDLE;
+    else if (r == -ETIMEDOUT)
+        client_set_aside(client);
+    else
+        client_disconnect(client);
+    return r;
+}
+
+// Whether the member has closed the link. A request over it would have an unknown outcome.
+static bool link_has_ended(const struct store_link *link)
+{
+    return poll(&(struct pollfd){.fd = link->stream.fd, .events = POLLRDHUP}, 1, 0) > 0;
 }
 
 static int client_connect_to(struct store_client *client, const char *where, uint64_t deadline)
 {
+    struct store_link *link = &client->link;
     bool is_unix = is_local(where);
     client_disconnect(client);
-    client->stream.fault[0] = 0;
+    if (client_take_kept(client, where) && !link_has_ended(link))
+        return client_await_link(client, deadline);
+    client_disconnect(client);
+    link->stream.fault[0] = 0;
+    snprintf(link->address, sizeof(link->address), "%s", where);
     if (is_unix)
-        client->stream.fd = local_socket_connect_now(where + 5);
-    int r = is_unix ? client->stream.fd : connect_tcp(&client->stream, where, deadline);
+        link->stream.fd = local_socket_connect_now(where + 5);
+    int r = is_unix ? link->stream.fd : connect_tcp(&link->stream, where, deadline);
     if (r >= 0 && !is_unix && (client->credentials || client->tls_files[2]))
-        r = begin_tls(client, deadline);
-    if (r < 0)
-        client_disconnect(client);
-    return r < 0 ? r : 0;
+        r = begin_tls(client);
+    if (r >= 0)
+        return client_await_link(client, deadline);
+    client_disconnect(client);
+    return r;
 }
 
 static int client_connect_any(struct store_client *client, uint64_t deadline, struct error *err)
 {
     char where[MEMBER_ADDRESS_SIZE];
-    if (client->stream.fd >= 0)
+    if (client->link.stream.fd >= 0)
         return 0;
     if (client->hint[0]) {
         memcpy(where, client->hint, sizeof(where));
@@ -197,9 +341,9 @@ static int client_connect_any(struct store_client *client, uint64_t deadline, st
     // Limit the time for one member, so that time remains for the others if it is dead.
     uint64_t soon = clock_monotonic_ns() + NSEC_PER_SEC;
     int r = client_connect_to(client, where, soon < deadline ? soon : deadline);
-    if (r && client->stream.fault[0])
+    if (r && client->link.stream.fault[0])
         return error_set(err, EPROTO, "store: no connection to %s: TLS: %s", where,
-                         client->stream.fault);
+                         client->link.stream.fault);
     if (r)
         return error_set_errno(err, -r, "store: no connection to %s", where);
     return 0;
@@ -208,18 +352,18 @@ static int client_connect_any(struct store_client *client, uint64_t deadline, st
 static int receive_some(struct store_client *client, uint64_t deadline)
 {
     uint8_t buffer[65536];
-    ssize_t n = tls_stream_read(&client->stream, buffer, sizeof(buffer), deadline);
+    ssize_t n = tls_stream_read(&client->link.stream, buffer, sizeof(buffer), deadline);
     if (n <= 0)
         return n == -ETIMEDOUT ? -ETIMEDOUT : -ECONNRESET;
-    byte_writer_bytes(&client->in, buffer, (size_t)n);
-    return client->in.failed ? -ENOMEM : 0;
+    byte_writer_bytes(&client->link.in, buffer, (size_t)n);
+    return client->link.in.failed ? -ENOMEM : 0;
 }
 
 // A member that expects TLS answers plain text with an alert: a record of type 21, version 3.x.
 static bool was_answered_in_tls(const struct store_client *client)
 {
-    const struct byte_writer *in = &client->in;
-    return !client->stream.session && in->length >= 2 && in->data[0] == 21 && in->data[1] == 3;
+    const struct byte_writer *in = &client->link.in;
+    return !client->link.stream.session && in->length >= 2 && in->data[0] == 21 && in->data[1] == 3;
 }
 
 static int connection_lost(struct store_client *client, int error, struct error *err)
@@ -229,28 +373,28 @@ static int connection_lost(struct store_client *client, int error, struct error 
     if (tls)
         return error_set(err, EPROTO,
                          "store: the member speaks TLS: give --tls-cert, --tls-key and --tls-ca");
-    if (client->stream.fault[0])
-        return error_set(err, EPROTO, "store: TLS: %s", client->stream.fault);
+    if (client->link.stream.fault[0])
+        return error_set(err, EPROTO, "store: TLS: %s", client->link.stream.fault);
     return error_set_errno(err, -error, "store: the connection is lost");
 }
 
 int store_client_descriptor(const struct store_client *client)
 {
-    return client->stream.fd;
+    return client->link.stream.fd;
 }
 
 int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t *type,
                       struct byte_reader *payload, struct error *err)
 {
     uint64_t deadline = clock_monotonic_ns() + timeout_ns;
-    struct byte_writer *in = &client->in;
-    if (client->stream.fd < 0)
+    struct byte_writer *in = &client->link.in;
+    if (client->link.stream.fd < 0)
         return error_set(err, ENOTCONN, "store: not connected");
     for (;;) {
-        if (client->taken) {
-            memmove(in->data, in->data + client->taken, in->length - client->taken);
-            in->length -= client->taken;
-            client->taken = 0;
+        if (client->link.taken) {
+            memmove(in->data, in->data + client->link.taken, in->length - client->link.taken);
+            in->length -= client->link.taken;
+            client->link.taken = 0;
         }
         long length = in->length ? connection_frame_check(in->data, in->length, type) : 0;
         if (length < 0 &&
@@ -261,10 +405,10 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
             return error_set(err, EBADMSG, "store: the answer is damaged or of another version");
         }
         if (length > 0) {
-            client->taken = (size_t)length;
+            client->link.taken = (size_t)length;
             byte_reader_init(payload, in->data + CONNECTION_HEADER,
                              (size_t)length - CONNECTION_HEADER);
-            if (byte_reader_u64(payload) == client->request && !payload->failed)
+            if (byte_reader_u64(payload) == client->link.request && !payload->failed)
                 return 0;
             continue; // the answer to an earlier request that was given up
         }
@@ -285,12 +429,12 @@ static int client_send_request(struct store_client *client, enum protocol_reques
     byte_writer_u32(&w, 0);
     byte_writer_u16(&w, CONNECTION_VERSION);
     byte_writer_u16(&w, PROTOCOL_REQUEST);
-    byte_writer_u64(&w, client->request);
+    byte_writer_u64(&w, client->link.request);
     byte_writer_u8(&w, (uint8_t)kind);
     byte_writer_bytes(&w, body, length);
     if (!w.failed)
         byte_writer_patch_u32(&w, 4, crc32c(0, w.data + 8, w.length - 8));
-    int r = w.failed ? -ENOMEM : tls_stream_write(&client->stream, w.data, w.length, deadline);
+    int r = w.failed ? -ENOMEM : tls_stream_write(&client->link.stream, w.data, w.length, deadline);
     byte_writer_free(&w);
     return r;
 }
@@ -300,20 +444,55 @@ static bool tries_elsewhere(enum store_status status)
     return status == STORE_NOT_LEADER || status == STORE_NO_LEADER || status == STORE_BUSY;
 }
 
+// If the leader is slow, this member is asked again, because another one would cost a handshake.
 static void take_hint(struct store_client *client, struct byte_reader answer)
 {
+    char asked[MEMBER_ADDRESS_SIZE];
+    memcpy(asked, client->link.address, sizeof(asked));
     byte_reader_u8(&answer);
     byte_reader_u64(&answer);
     if (!byte_reader_string(&answer, client->hint, sizeof(client->hint)))
         client->hint[0] = 0;
+    client_set_aside(client);
+    for (unsigned i = 0; client->hint[0] && i < client->count; i++)
+        if (strcmp(client->addresses[i], asked) == 0)
+            client->next = i;
 }
 
+// The pause grows with the time of the outage, and differs between clients: thousands of them would
+// otherwise keep the members from electing a leader.
+//
 // A request that is sent just before the deadline gets no answer in time, so its outcome would be
 // unknown although all members have refused it. Therefore the last pause lasts until the deadline.
-static void pause_before_retry(uint64_t deadline)
+static void client_pause(const struct store_client *client, uint64_t deadline)
 {
     uint64_t now = clock_monotonic_ns(), left = now < deadline ? deadline - now : 0;
-    poll(NULL, 0, (int)((left < 2 * RETRY_NS ? left : RETRY_NS) / NSEC_PER_MSEC + 1));
+    uint64_t outage = now - client->failing_since, random = 0, pause = left;
+    if (outage > client->timeout || outage > 2 * NSEC_PER_SEC)
+        outage = client->timeout < 2 * NSEC_PER_SEC ? client->timeout : 2 * NSEC_PER_SEC;
+    random_bytes(&random, sizeof(random));
+    if (left >= 2 * RETRY_NS) {
+        pause = RETRY_NS / 2 + random % (RETRY_NS + outage / 4);
+        pause = pause < left - RETRY_NS ? pause : left - RETRY_NS;
+    }
+    poll(NULL, 0, (int)(pause / NSEC_PER_MSEC + 1));
+}
+
+// Waits for the answer to the request that was just sent. Returns false if none came.
+static bool client_await_answer(struct store_client *client, enum protocol_request kind,
+                                uint64_t deadline, struct byte_reader *answer, struct error *err)
+{
+    uint64_t now = clock_monotonic_ns();
+    uint16_t type;
+    int r = store_client_next(client, now < deadline ? deadline - now : 0, &type, answer, err);
+    // More frames follow the answers to these two, and would be sent in vain.
+    if (r == -ETIMEDOUT && kind != REQUEST_WATCH && kind != REQUEST_SNAPSHOT)
+        client_note_late_answer(client);
+    else if (r)
+        client_disconnect(client);
+    if (r == -ETIMEDOUT)
+        error_set(err, ETIMEDOUT, "store: no answer in time: %s", store_status_text(STORE_UNKNOWN));
+    return !r;
 }
 
 enum store_status store_client_request(struct store_client *client, enum protocol_request kind,
@@ -325,9 +504,11 @@ enum store_status store_client_request(struct store_client *client, enum protoco
     enum store_status status = STORE_NO_LEADER;
     bool refused = false; // a member answered, and refused the request
     bool reason_known = false;
+    unsigned hints = 0;
     error_set(err, ETIMEDOUT, "store: no answer in time");
+    if (!client->failing_since)
+        client->failing_since = clock_monotonic_ns();
     while (clock_monotonic_ns() < deadline) {
-        uint16_t type = 0;
         struct error why = {0};
         if (client_connect_any(client, deadline, &why)) {
             // If the last attempt only ran out of time, the earlier reason is more useful.
@@ -335,42 +516,39 @@ enum store_status store_client_request(struct store_client *client, enum protoco
                 *err = why;
             reason_known = true;
             // This member does not belong to the pinned CA. Another attempt will not change that.
-            if (client->pinned && client->stream.fault[0])
+            if (client->pinned && client->link.stream.fault[0])
                 return STORE_NO_LEADER;
-            pause_before_retry(deadline);
+            client_pause(client, deadline);
             continue;
         }
-        client->request++;
+        client->link.request++;
         if (client_send_request(client, kind, body, length, deadline)) {
             // Part of the request may have arrived. The member discards an incomplete frame, so it
             // is safe to repeat the request.
             client_disconnect(client);
-            pause_before_retry(deadline);
+            client_pause(client, deadline);
             continue;
         }
-        uint64_t now = clock_monotonic_ns();
-        int r = store_client_next(client, now < deadline ? deadline - now : 0, &type, answer, err);
-        if (r) {
-            // The member may have executed the request.
-            client_disconnect(client);
-            if (r == -ETIMEDOUT)
-                error_set(err, ETIMEDOUT, "store: no answer in time: %s",
-                          store_status_text(STORE_UNKNOWN));
-            return STORE_UNKNOWN;
-        }
+        if (!client_await_answer(client, kind, deadline, answer, err))
+            return STORE_UNKNOWN; // the member may have executed the request
         status = answer->length > answer->offset ? (enum store_status)answer->data[answer->offset]
                                                  : STORE_UNKNOWN;
         if (err)
             *err = (struct error){0}; // the status says what is wrong
-        if (!tries_elsewhere(status) || client->sticky)
+        if (!tries_elsewhere(status) || client->sticky) {
+            client->failing_since = 0;
+            client_close_kept(client);
             return status;
+        }
         refused = true;
         if (status == STORE_NOT_LEADER)
             take_hint(client, *answer);
-        if (status != STORE_BUSY)
-            client_disconnect(client);
-        if (!client->hint[0])
-            pause_before_retry(deadline);
+        else if (status != STORE_BUSY)
+            client_set_aside(client);
+        *answer = (struct byte_reader){0}; // it was in the link's buffer
+        // Two members may name each other for a moment.
+        if (!client->hint[0] || ++hints > 2)
+            client_pause(client, deadline);
     }
     if (refused)
         error_set(err, ETIMEDOUT, "store: %s", store_status_text(status));
@@ -417,7 +595,7 @@ int store_client_watch(struct store_client *client, const struct store_watch *wa
 static void client_post(struct store_client *client, enum protocol_request kind, const void *body,
                         size_t length)
 {
-    if (client->stream.fd >= 0 &&
+    if (client->link.stream.fd >= 0 &&
         client_send_request(client, kind, body, length, clock_monotonic_ns() + client->timeout))
         client_disconnect(client); // store_client_next() reports it
 }

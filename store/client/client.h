@@ -3,6 +3,10 @@
 // It knows several addresses, and follows hints to the leader. If a member refuses a request
 // because it is not the leader, is busy or has no leader, the client tries again until the timeout.
 // It never repeats a write that may have been executed: the result is STORE_UNKNOWN.
+//
+// A TLS handshake costs a member as much as 30 requests, so a busy one must not get more of them.
+// Until some member answers, the client keeps its connections to those that were slow or have
+// refused. When it comes back to one, it goes on with the handshake, or drops the late answer.
 #pragma once
 
 #include "base/error.h"
@@ -14,6 +18,9 @@ struct store_client;
 // `addresses` has one or more of "HOST:PORT" and "unix:PATH", separated by commas. The client
 // connects at its first request.
 int store_client_create(struct store_client **client, const char *addresses, struct error *err);
+// Replaces them, and keeps the connection. After an error, the client can only be destroyed.
+int store_client_set_addresses(struct store_client *client, const char *addresses,
+                               struct error *err);
 // Uses mutual TLS for TCP addresses.
 int store_client_set_tls(struct store_client *client, const char *certificate, const char *key,
                          const char *ca, struct error *err);

@@ -12,8 +12,11 @@
 #include "base/net/tcp.h"
 #include "store/net/connection_internal.h"
 
+enum { TURNS_AHEAD = 6 };
+
 static void connection_flush(struct connection *c);
 static void net_connection_fail(struct connection *c, const char *reason);
+static void start_reading(struct connection *c);
 
 long connection_frame_check(const uint8_t *bytes, size_t length, uint16_t *type)
 {
@@ -57,7 +60,9 @@ int connection_set_init(struct connection_set *set, uv_loop_t *loop)
     int r = uv_prepare_init(loop, &set->flush);
     if (r)
         return r;
-    set->flush.data = set;
+    set->flush.data = set->turns.data = set;
+    TAILQ_INIT(&set->waiting);
+    uv_idle_init(loop, &set->turns); // never fails
     return uv_prepare_start(&set->flush, flush_all);
 }
 
@@ -65,7 +70,9 @@ void connection_set_close(struct connection_set *set, uv_close_cb closed)
 {
     while (set->all)
         connection_close(set->all);
+    // libuv completes the last closed handle first.
     uv_close((uv_handle_t *)&set->flush, closed);
+    uv_close((uv_handle_t *)&set->turns, NULL);
 }
 
 static void make_dirty(struct connection *c)
@@ -149,6 +156,8 @@ void connection_close(struct connection *c)
         return;
     connection_identified(c);
     c->closing = true;
+    if (c->waits)
+        TAILQ_REMOVE(&c->set->waiting, c, waiting_link);
     *c->previous = c->next;
     if (c->next)
         c->next->previous = c->previous;
@@ -402,6 +411,72 @@ static bool connection_become_ready(struct connection *c)
     return !c->closing;
 }
 
+// Handles what has been received. `r` is an error that has occurred with it, or 0.
+static void connection_process(struct connection *c, int r)
+{
+    if (!r && c->tls && !c->ready && !connection_become_ready(c))
+        return;
+    if (!r && c->tls)
+        r = tls_session_receive(c->tls);
+    connection_deliver(c);
+    if (!c->closing && c->in.length > CONNECTION_FRAME_UNKNOWN)
+        limit_incoming(c->set);
+    if (r && !c->closing)
+        net_connection_fail(c, c->broken_reason ? c->broken_reason : strerror(-r));
+}
+
+// Returns 1 if the peer has sent something that the loop hasn't read yet, 0 if it has closed the
+// connection, and otherwise -1.
+static int connection_peek(const struct connection *c)
+{
+    uv_os_fd_t fd;
+    char byte;
+    return uv_fileno(&c->uv.handle, &fd) ? -1 : (int)recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT);
+}
+
+static void connection_give_turns(uv_idle_t *turns)
+{
+    struct connection_set *set = turns->data;
+    uint64_t end = clock_monotonic_ns() + CONNECTION_HANDSHAKES_NS;
+    struct connection *c;
+    while ((c = TAILQ_FIRST(&set->waiting))) {
+        TAILQ_REMOVE(&set->waiting, c, waiting_link);
+        c->waits = false;
+        if (!c->turns++ && connection_peek(c) == 0) {
+            net_connection_fail(c, "it has left before its turn");
+            continue;
+        }
+        start_reading(c);
+        connection_process(c, 0);
+        if (clock_monotonic_ns() >= end)
+            return;
+    }
+    uv_idle_stop(turns);
+}
+
+static void connection_await_turn(struct connection *c)
+{
+    uv_read_stop(&c->uv.stream);
+    c->reading = false;
+    c->waits = true;
+    // A handshake needs two turns, or a few more if its data comes in pieces.
+    if (c->turns && c->turns < TURNS_AHEAD)
+        TAILQ_INSERT_HEAD(&c->set->waiting, c, waiting_link);
+    else
+        TAILQ_INSERT_TAIL(&c->set->waiting, c, waiting_link);
+    uv_idle_start(&c->set->turns, connection_give_turns);
+}
+
+void connection_take_turns(struct connection *c)
+{
+    c->takes_turns = true;
+}
+
+bool connection_awaits_turn(const struct connection *c)
+{
+    return c->waits && !c->turns;
+}
+
 static void received(uv_stream_t *stream, ssize_t length, const uv_buf_t *buffer)
 {
     struct connection *c = stream->data;
@@ -412,25 +487,19 @@ static void received(uv_stream_t *stream, ssize_t length, const uv_buf_t *buffer
                                                 : uv_strerror((int)length));
         return;
     }
-    int r = 0;
     c->heard = true;
     if (c->in.length == 0)
         c->in_since = uv_now(c->set->loop);
-    if (c->tls) {
-        r = tls_session_feed(c->tls, buffer->base, (size_t)length);
-        if (!r && !c->ready && !connection_become_ready(c))
-            return;
-        if (!r)
-            r = tls_session_receive(c->tls);
-    } else {
+    if (!c->tls) {
         byte_writer_bytes(&c->in, buffer->base, (size_t)length);
-        r = c->in.failed ? -ENOMEM : 0;
+        connection_process(c, c->in.failed ? -ENOMEM : 0);
+        return;
     }
-    connection_deliver(c);
-    if (!c->closing && c->in.length > CONNECTION_FRAME_UNKNOWN)
-        limit_incoming(c->set);
-    if (r && !c->closing)
-        net_connection_fail(c, c->broken_reason ? c->broken_reason : strerror(-r));
+    int r = tls_session_feed(c->tls, buffer->base, (size_t)length);
+    if (!r && !c->ready && c->takes_turns)
+        connection_await_turn(c);
+    else
+        connection_process(c, r);
 }
 
 static void start_reading(struct connection *c)
@@ -568,14 +637,6 @@ static struct connection *choose_stranger(const struct connection *new)
     return first;
 }
 
-// Whether the peer has sent something that the loop hasn't read yet.
-static bool has_sent(const struct connection *c)
-{
-    uv_os_fd_t fd;
-    char byte;
-    return uv_fileno(&c->uv.handle, &fd) == 0 && recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) > 0;
-}
-
 // Counts a new connection, and ends another one if there are too many.
 static void count_stranger(struct connection *c)
 {
@@ -590,9 +651,9 @@ static void count_stranger(struct connection *c)
     c->stranger = true;
     set->strangers++;
     set->crowds[c->crowd]++;
-    if (set->strangers <= CONNECTION_STRANGERS_MAX)
+    if (set->strangers <= CONNECTION_STRANGERS_MAX + set->expected)
         return;
-    while ((first = choose_stranger(c)) && !first->heard && has_sent(first))
+    while ((first = choose_stranger(c)) && !first->heard && connection_peek(first) > 0)
         first->heard = true;
     net_connection_fail(first, "there are too many unauthenticated connections");
 }
@@ -760,7 +821,7 @@ int connection_listen(uv_loop_t *loop, const char *address, uv_connection_cb cal
     int r = is_unix ? listen_unix((uv_pipe_t *)stream, address + 5, err)
                     : listen_tcp((uv_tcp_t *)stream, address, err);
     if (!r) {
-        code = uv_listen(stream, 128, callback);
+        code = uv_listen(stream, SOMAXCONN, callback);
         if (code)
             r = error_set(err, -code, "'%s': can't listen: %s", address, uv_strerror(code));
     }

@@ -17,6 +17,7 @@
 // `closed` is the last callback that its owner gets.
 #pragma once
 
+#include <bsd/sys/queue.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <uv.h>
@@ -29,7 +30,8 @@ enum {
     CONNECTION_FRAME_MAX = 16 << 20,
     CONNECTION_FRAME_UNKNOWN = 64 << 10, // until the sender is identified
     CONNECTION_INCOMING_MAX = 128 << 20, // memory for all incomplete frames of a set
-    CONNECTION_STRANGERS_MAX = 256,      // of a set
+    CONNECTION_STRANGERS_MAX = 256,      // of a set, besides its `expected`
+    CONNECTION_HANDSHAKES_NS = 4000000,  // in one iteration of the loop, for those that take turns
     CONNECTION_NETWORK_SIZE = 16,
 };
 
@@ -56,7 +58,11 @@ struct connection_set {
     struct connection *all, *dirty;
     uv_prepare_t flush;
     uint8_t buffer[65536]; // for received data, until the end of the callback
+    // Connections with data for a handshake, which take turns. Those that have begun it come first.
+    TAILQ_HEAD(, connection) waiting;
+    uv_idle_t turns; // is active while some wait
     unsigned strangers;
+    unsigned expected;     // so many more strangers are allowed, because they may come at once
     uint16_t crowds[1024]; // of them those of each network address, by its checksum
     // The required name in the certificate of a member that this side connects to. NULL: any
     // certificate of the CA is accepted.
@@ -75,6 +81,11 @@ void connection_set_close(struct connection_set *set, uv_close_cb closed);
 struct connection *connection_accept(struct connection_set *set, uv_stream_t *listener,
                                      const struct tls_credentials *tls,
                                      const struct connection_callbacks *callbacks, void *owner);
+// Lets the TLS handshake wait for its turn, so that many of them don't delay established
+// connections. Call it directly after connection_accept().
+void connection_take_turns(struct connection *connection);
+// Whether the handshake still waits for its first turn.
+bool connection_awaits_turn(const struct connection *connection);
 // The owner knows who the peer is.
 void connection_identified(struct connection *connection);
 // Starts to connect to "HOST:PORT" or "unix:PATH". Returns NULL if memory is short or the address

@@ -25,8 +25,12 @@ struct connection {
     uv_shutdown_t shutting;
     bool connected, ready, closing, in_flight, reading, paused, resolving_now, in_callback;
     bool stranger, heard; // it isn't identified yet; it has sent something
-    uint16_t crowd;       // that of a stranger's address in set->crowds
-    bool broken;          // an error has occurred; the loop will close the connection
+    bool takes_turns;     // see connection_take_turns()
+    bool waits;           // it is in set->waiting
+    unsigned turns;       // that it has had
+    TAILQ_ENTRY(connection) waiting_link;
+    uint16_t crowd; // that of a stranger's address in set->crowds
+    bool broken;    // an error has occurred; the loop will close the connection
     const char *broken_reason;
     char address[CONNECTION_ADDRESS_TEXT]; // of the other side
     char tls_reason[TLS_FAILURE_SIZE + 8];

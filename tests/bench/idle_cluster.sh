@@ -3,7 +3,7 @@
 # default settings:
 #   tests/bench/idle_cluster.sh HOSTS [SIMULATED [MACHINES [SECONDS]]]
 # HOSTS are real ferryds, SIMULATED are further client hosts (simulated_hosts.c), and MACHINES are stopped ones.
-# At the end, all simulated hosts lose their power, and come back: 32 at a time, or AT_ONCE=N.
+# At the end, all simulated hosts lose their power, and come back at once.
 # MEMBERS=N makes client hosts of the real ones after the first N.
 # Needs root and network namespaces, no KVM, and `make build/tests/bench/simulated_hosts`.
 hosts=$1
@@ -26,12 +26,13 @@ while [ "$members" -lt "$hosts" ]; do
     wait_until hosts_alive "$members" || exit 1
 done
 
-# Powers the simulated hosts on, 1,000 in a process, and waits until all are at work.
+# Powers the simulated hosts on, 1,000 in a process, and waits until all are at work. Real hosts would have
+# CPUs of their own, so their thousands of threads get a low priority.
 simulators=
 simulated_boot() { # BOOT-ID
     : >"$work/simulated"
     for first in $(seq 0 1000 $((simulated - 1))); do
-        ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
+        nice -n 19 ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
             $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
             >>"$work/simulated" 2>>"$work/simulated-log" &
         simulators="$simulators $!"
@@ -56,7 +57,8 @@ def put(key, value):
 for i in range(int(sys.argv[1])):
     u = str(uuid.UUID(int=i + 1))
     put("ferry/machines/" + u, {"v": 1, "name": "m%d" % i, "wish": "stopped", "restart": "always", "cpus": 1, "memory": 1 << 30, "wish_number": 1, "description": {"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": "data:m%d.img" % i}]}, "placement": {"labels": ["web"]}})
-    put("ferry/owners/" + u, {"v": 1, "stage": "none", "host": "", "incarnation": 0, "epoch": 1})
+    put("ferry/owners/" + u, {"v": 1, "stage": "none", "host": "", "incarnation": 0, "epoch": 1,
+        "usage": {"since_ms": 1, "stopped_ms": 1, "epoch": 1, "cpus": 1, "memory_mib": 1024, "disk_mib": 0}})
     put("ferry/states/" + u, {"v": 1, "state": "stopped", "host": "", "reason": "", "since_ms": 1, "restarts": 0})
 for i in range(0, len(ops), 100):
     subprocess.run(sys.argv[2:], input=json.dumps({"then": ops[i:i + 100]}).encode(), stdout=subprocess.DEVNULL, check=True)

@@ -6,10 +6,7 @@
 //
 // The hosts have the numbers from FIRST on, and keep their data in DIRECTORY. TLS-DIRECTORY is that
 // of a member, and is needed for tokens. Prints a line when all have their leases and the records,
-// and then runs until it is killed.
-//
-// Only 32 hosts are starting at a time, or AT_ONCE of the environment. They share this computer's
-// CPUs, so with too many of them no TLS handshake would end in time.
+// and then runs until it is killed. All hosts start at once.
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -26,7 +23,7 @@
 #include "store/client/store_admin.h"
 
 enum { BUSY_MS = 200, POLL_MS = 1000 }; // as in ferryd
-enum { FILE_SIZE = 512, JOINS_AT_ONCE = 15, STARTS_AT_ONCE = 32 };
+enum { FILE_SIZE = 512, JOINS_AT_ONCE = 15 };
 
 struct simulated_tls {
     char certificate[FILE_SIZE], key[FILE_SIZE], ca[FILE_SIZE];
@@ -230,30 +227,24 @@ static bool simulated_has_lease(struct simulated_host *host)
     return self.incarnation && !self.over && clock_boottime_ns() < self.deadline;
 }
 
-// Counts the hosts that have no lease or not the records.
-static unsigned simulated_count_starting(struct simulated_host *hosts, unsigned count)
-{
-    unsigned starting = 0;
-    for (unsigned i = 0; i < count; i++)
-        starting += !hosts[i].has_view || !simulated_has_lease(&hosts[i]);
-    return starting;
-}
-
+// Waits until all hosts have a lease and the records.
 static void simulated_start_all(struct simulated_host *hosts, unsigned count, const char *boot_id,
                                 const struct settings_record *settings)
 {
-    const char *given = getenv("AT_ONCE");
-    unsigned at_once = given ? (unsigned)strtoul(given, NULL, 10) : STARTS_AT_ONCE;
     uint64_t began = clock_monotonic_ns();
     struct error err = {0};
-    for (unsigned started = 0, starting = 0; started < count || starting;) {
-        for (; started < count && starting < at_once; started++, starting++)
-            if (simulated_start(&hosts[started], boot_id, settings, &err))
-                simulated_fail(&err);
-        usleep(100000);
-        starting = simulated_count_starting(hosts, started);
-        fprintf(stderr, "after %lu s, %u hosts are at work\n",
-                (clock_monotonic_ns() - began) / NSEC_PER_SEC, started - starting);
+    for (unsigned i = 0; i < count; i++)
+        if (simulated_start(&hosts[i], boot_id, settings, &err))
+            simulated_fail(&err);
+    for (unsigned leases = 0, views = 0; leases < count || views < count;) {
+        usleep(500000);
+        leases = views = 0;
+        for (unsigned i = 0; i < count; i++) {
+            leases += simulated_has_lease(&hosts[i]);
+            views += hosts[i].has_view;
+        }
+        fprintf(stderr, "after %lu s, %u hosts have a lease, and %u the records\n",
+                (clock_monotonic_ns() - began) / NSEC_PER_SEC, leases, views);
     }
     printf("%u hosts have a lease and the records after %lu s\n", count,
            (clock_monotonic_ns() - began) / NSEC_PER_SEC);

@@ -1,5 +1,6 @@
 #!/bin/sh
 # So many client hosts that they need more than 1,024 connections. One of them can't take those of the others.
+# They all start at once, and don't flood a leader that is slow.
 . "$(dirname "$0")/lib.sh"
 security=
 . "$(dirname "$0")/hosts.sh"
@@ -21,6 +22,19 @@ connections_are() { # COMPARISON NUMBER
     test "$(ip netns exec "$net-1" ss -Htn state established src "$(member_address 1)" | wc -l)" "$@"
 }
 check "each keeps its four connections" connections_are -ge 1200
+
+# Each new connection costs a TLS handshake. If hosts made more of them when the leader is slow, it would never recover.
+connections_made() {
+    hub awk '/^Tcp: [0-9]/ {print $6}' /proc/net/snmp
+}
+before=$(connections_made)
+ferryd_stop 1
+sleep 20 # in which each host asks for something again and again
+made=$(($(connections_made) - before))
+ferryd_continue 1
+echo "# $made new connections"
+report "while the leader doesn't answer, no connection is replaced more than once" test "$made" -le 1200
+check "and then each host has its four again" connections_are -ge 1200
 
 # The limit is 1,024 + 8 x 300. The host gets a third of what the others leave.
 crowd_start "$(member_address 1)" 1000 --tls --host "$work/simulated/0/tls"

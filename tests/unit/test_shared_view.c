@@ -69,8 +69,8 @@ int record_client_revision(struct record_client *records, uint64_t *revision, st
     return 0;
 }
 
-int record_client_watch(const struct record_client *records, uint64_t from,
-                        struct store_client **client, struct error *err)
+int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
+                        struct error *err)
 {
     *client = (struct store_client *)&store;
     store.sent = from - 1;
