@@ -158,7 +158,7 @@ const struct api_method_entry api_methods[] = {
      .several_steps = true, .verb = "POST", .path = "/v1/images/{name}/remove",
      .summary =
          "Orders hosts to remove an image. Machines of the cluster have copies of it as disks, "
-         "and keep these.",
+         "and keep these. Only a disk that is still incomplete needs the image.",
      PARAMS(IMAGE, {"hosts", API_STRINGS, "only these (all)", OPTIONAL}),
      RESULT({"digest", API_STRING, ""}, {"hosts", API_STRINGS, "that have the order"})},
     {"image.peers", METHOD(api_image_peers), API_VIEWER, .slow = true, .verb = "GET",

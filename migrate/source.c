@@ -13,6 +13,7 @@
 #include "base/ids.h"
 #include "base/log.h"
 #include "migrate/source_internal.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
@@ -468,11 +469,12 @@ int migration_source_start(struct migration_source **source, struct machine *mac
                            uv_loop_t *loop, const struct migration_params *params,
                            const struct migration_listener *listener, struct error *err)
 {
-    struct migration_source *s = calloc(1, sizeof(*s));
+    const int refusal = machine_disks_check_complete(machine, err);
+    struct migration_source *s = refusal ? NULL : calloc(1, sizeof(*s));
     if (!s) {
         struct migration_params unused = *params;
         migration_params_free(&unused);
-        return error_set_errno(err, ENOMEM, "starting the migration");
+        return refusal ? refusal : error_set_errno(err, ENOMEM, "starting the migration");
     }
     s->machine = machine;
     s->loop = loop;

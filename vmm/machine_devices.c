@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_image.h"
+#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/block_rings.h"
@@ -220,7 +221,9 @@ static int create_backend(struct machine *m, unsigned index, struct block_backen
     int rc = block_nbd_is_address(disk->path)
                  ? block_nbd_create(backend, fd, disk->path, &file, NULL, err)
              : disk->base ? block_overlay_create(backend, files, disk->path, &file, err)
-                          : block_file_create(backend, fd, disk->path, &file, err);
+             : files->fds[BLOCK_IN_BASE] >= 0
+                 ? block_incomplete_create(backend, files, disk->path, &file, err)
+                 : block_file_create(backend, fd, disk->path, &file, err);
     if (rc == 0)
         *files = (struct block_files){{-1, -1, -1}}; // the backend owns them now
     return rc;

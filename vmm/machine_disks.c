@@ -8,12 +8,14 @@
 
 #include "base/log.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/firmware/flash.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disk_epoch.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
@@ -103,6 +105,16 @@ void machine_disk_retry(struct machine *m, unsigned index)
     struct device *device = machine_devices_find_disk(m, m->config.disks[index].number);
     device->ops->resume(device);
     device->ops->quiesce(device);
+}
+
+int machine_disks_check_complete(const struct machine *m, struct error *err)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        if (m->disks[i] && block_is_incomplete(m->disks[i]))
+            return error_set(err, EBUSY,
+                             "the image of the machine's disk is still arriving: try again when "
+                             "`ferry vm show` no longer says so");
+    return 0;
 }
 
 int machine_disks_settle(struct machine *m, struct error *err)

@@ -62,7 +62,7 @@ static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry)
 {
     struct error err = {0};
-    if (slot->workers[WORKER_PREPARES].pid)
+    if (slot->workers[WORKER_PREPARES].pid && !slot->workers[WORKER_PREPARES].fills)
         return;
     log_info("machine %s (%s): preparing its disk", entry->machine.name, slot->uuid);
     if (preparation_start(&slot->workers[WORKER_PREPARES], &driver->local, entry, &err))
@@ -219,12 +219,21 @@ static void agent_destroy(struct agent_driver *driver, struct agent_slot *slot)
         log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
 }
 
+// Only the host that has a machine fills its disk. Another one would keep the lock from it.
+static bool agent_driver_may_fill(const struct agent_driver *driver, const struct agent_slot *slot,
+                                  const struct machine_entry *entry)
+{
+    return entry && !entry->tombstone.mod && entry->owner.stage != OWNER_NONE &&
+           strcmp(entry->owner.host, driver->host) == 0 && slot->report.view.process != LOCAL_LOST;
+}
+
 static void act(struct agent_driver *driver, struct agent_slot *slot,
                 const struct machine_entry *entry, const struct agent_self *self,
                 enum agent_action action)
 {
     // For example, the machine was stopped meanwhile.
-    if (action != AGENT_PREPARE)
+    if (action != AGENT_PREPARE &&
+        !(slot->workers[WORKER_PREPARES].fills && agent_driver_may_fill(driver, slot, entry)))
         preparation_stop(&slot->workers[WORKER_PREPARES]);
     switch (action) {
     case AGENT_PREPARE:
@@ -321,13 +330,16 @@ static void agent_check_migration(struct agent_driver *driver, struct agent_slot
         memcpy(slot->report.reason, reason, sizeof(reason));
 }
 
-// Completes the report of a machine that has never run.
+// Completes the report of a machine whose disks aren't ready.
 static void check_preparation(struct agent_driver *driver, struct agent_slot *slot)
 {
+    const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     struct preparation *preparation = &slot->workers[WORKER_PREPARES];
+    if ((slot->report.view.process != LOCAL_NONE || preparation->fills) &&
+        agent_driver_may_fill(driver, slot, entry))
+        preparation_follow(preparation, &driver->local, entry, &slot->report);
     if (slot->report.view.process != LOCAL_NONE ||
-        !preparation_is_needed(preparation, &driver->local,
-                               record_view_machine(&driver->view, slot->uuid)))
+        !preparation_is_needed(preparation, &driver->local, entry))
         return;
     if (preparation_poll(preparation) == -EIO) {
         log_warning("machine %s: %s", slot->uuid, preparation->text);

@@ -263,6 +263,7 @@ static void take_query(const json_t *query, struct local_report *report)
     snprintf(report->state, sizeof(report->state), "%s", state);
     const char *waits_for = json_string_value(json_object_get(query, "waits_for"));
     snprintf(report->reason, sizeof(report->reason), "%s", waits_for ? waits_for : "");
+    report->disk_incomplete = json_is_true(json_object_get(query, "disk_incomplete"));
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
@@ -357,7 +358,7 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     if (spawn && spawn->migration_id[0] && report->view.process == LOCAL_LIVE &&
         !report->view.ran && report->view.epoch == spawn->epoch)
         set_incoming(spawn, report);
-    if (report->view.process == LOCAL_LIVE && report->view.ran)
+    if (report->view.process == LOCAL_LIVE && report->view.ran && !report->disk_incomplete)
         report->settled = local_link_remember(machines, uuid, report);
     json_decref(query);
 }

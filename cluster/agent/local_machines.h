@@ -55,6 +55,7 @@ struct local_report {
     struct local_view view;
     bool searched;                 // no process of it is anywhere on this host
     bool settled;                  // it runs, and reports when something changes
+    bool disk_incomplete;          // its image is still arriving
     char state[24];                // as the machine reports it, or ""
     char reason[RECORD_TEXT_SIZE]; // how it ended, why its start failed, or what it waits for
 };

@@ -7,8 +7,12 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "cluster/records/facts.h"
+#include "host/make/early_start.h"
 #include "host/pools/pools.h"
+
+#define FILL_AGAIN_NS (2 * NSEC_PER_SEC)
 
 // Returns the description of the next start, with "volumes" if some must be made.
 static json_t *preparation_describe(const struct local_machines *machines,
@@ -41,12 +45,17 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
     return needed;
 }
 
-int preparation_start(struct preparation *preparation, struct local_machines *machines,
-                      const struct machine_entry *entry, struct error *err)
+static bool preparation_is_early(const char *line)
 {
-    if (preparation->pid)
-        return 0;
-    json_t *description = preparation_describe(machines, entry);
+    return strncmp(line, EARLY_START_LINE, strlen(EARLY_START_LINE)) == 0;
+}
+
+// Takes ownership of the description.
+static int preparation_start_worker(struct preparation *preparation,
+                                    struct local_machines *machines,
+                                    const struct machine_entry *entry, json_t *description,
+                                    struct error *err)
+{
     json_object_del(description, "cluster"); // only this host says where its keys are
     if (machines->cluster)
         json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
@@ -58,11 +67,51 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
                  : error_set(err, ENOMEM, "out of memory");
     free(text);
     json_decref(description);
+    return r;
+}
+
+int preparation_start(struct preparation *preparation, struct local_machines *machines,
+                      const struct machine_entry *entry, struct error *err)
+{
+    // A program that fills the disk doesn't make the volumes that a new description may need.
+    if (preparation->fills)
+        preparation_stop(preparation);
+    if (preparation->pid)
+        return 0;
+    int r = preparation_start_worker(preparation, machines, entry,
+                                     preparation_describe(machines, entry), err);
     preparation->mod = entry->machine.mod;
-    preparation->done = false;
+    preparation->done = preparation->fills = false;
     snprintf(preparation->text, sizeof(preparation->text), "%.*s", RECORD_TEXT_SIZE - 1,
              r ? err->message : "prepares the machine's disk");
     return r;
+}
+
+void preparation_follow(struct preparation *preparation, struct local_machines *machines,
+                        const struct machine_entry *entry, struct local_report *report)
+{
+    const uint64_t now = clock_boottime_ns();
+    struct error err = {0};
+    if (preparation->pid && preparation_poll(preparation) != -EAGAIN)
+        preparation->fill_again_ns = now + FILL_AGAIN_NS;
+    if (!report->disk_incomplete)
+        return;
+    if (!preparation->pid && now >= preparation->fill_again_ns && entry->machine.description) {
+        json_t *description = json_loads(entry->machine.description, 0, NULL);
+        json_object_del(description, "volumes");
+        json_object_set_new(json_object_get(description, "image"), "only_fills", json_true());
+        preparation->fills = true;
+        preparation->fill_again_ns = now + FILL_AGAIN_NS;
+        if (preparation_start_worker(preparation, machines, entry, description, &err))
+            snprintf(preparation->text, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
+                     err.message);
+    }
+    const char *text = preparation->text;
+    if (!report->reason[0])
+        snprintf(report->reason, sizeof(report->reason), "%s%s%.*s",
+                 preparation_is_early(text) ? "" : EARLY_START_LINE,
+                 preparation_is_early(text) || !text[0] ? "" : ": ",
+                 (int)(RECORD_TEXT_SIZE - sizeof(EARLY_START_LINE) - 2), text);
 }
 
 // Describes what is to be removed: the "directory" of a machine from an image, and "pools" that
@@ -119,8 +168,9 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
 static int preparation_finish(struct preparation *preparation, int status)
 {
     preparation->pid = 0;
-    preparation->done = WIFEXITED(status) && WEXITSTATUS(status) == 0;
-    if (!preparation->done) {
+    const bool succeeded = WIFEXITED(status) && WEXITSTATUS(status) == 0;
+    preparation->done = preparation->fills ? preparation->done : succeeded;
+    if (!succeeded) {
         local_read_last_line(preparation->errors, preparation->text);
         if (!preparation->text[0])
             snprintf(preparation->text, sizeof(preparation->text),
@@ -128,7 +178,7 @@ static int preparation_finish(struct preparation *preparation, int status)
     }
     close(preparation->errors);
     close(preparation->output);
-    return preparation->done ? 0 : -EIO;
+    return succeeded ? 0 : -EIO;
 }
 
 int preparation_poll(struct preparation *preparation)
@@ -142,6 +192,8 @@ int preparation_poll(struct preparation *preparation)
     local_read_last_line(preparation->output, text);
     if (text[0])
         memcpy(preparation->text, text, sizeof(text));
+    if (!preparation->fills && preparation_is_early(text))
+        preparation->done = preparation->fills = true;
     return -EAGAIN;
 }
 

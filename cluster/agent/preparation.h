@@ -3,6 +3,9 @@
 // storage can hang. So it runs beside the agent, and the machine has no process and no epoch of its
 // start until then.
 //
+// If a large image comes from other hosts, the machine can start early. Then the program goes on,
+// and fills its disk (host/make/early_start.h).
+//
 // The program only makes files that don't exist yet. So nothing goes wrong if it also runs on
 // another host, or if it is ended at any time. It ends with the agent's thread.
 #pragma once
@@ -10,8 +13,10 @@
 #include "cluster/agent/local_machines.h"
 
 struct preparation {
-    pid_t pid; // 0: it doesn't run
-    bool done;
+    pid_t pid;  // 0: it doesn't run
+    bool done;  // the machine can start
+    bool fills; // the last program was only needed to complete the disk
+    uint64_t fill_again_ns;
     uint64_t mod;                // of the machine's record that it works for, or has worked for
     int errors, output;          // its standard error and standard output, while it runs
     char text[RECORD_TEXT_SIZE]; // what it does, or why it failed
@@ -24,6 +29,10 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
 // Does nothing if it runs already.
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err);
+// For a machine that can start. Starts the program again while the disk is incomplete, for example
+// after a restart of ferryd, and makes the report say how far it is.
+void preparation_follow(struct preparation *preparation, struct local_machines *machines,
+                        const struct machine_entry *entry, struct local_report *report);
 // Begins a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err);

@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "cluster/images/image_wire.h"
+#include "cluster/images/piece_order.h"
 #include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
 
@@ -18,7 +19,7 @@ enum {
     LINKS_TO_PEER = 3, // if there are no other peers
     PEERS_LIMIT = 128, // a sample of larger clusters
 };
-#define PATIENCE_NS (30 * NSEC_PER_SEC) // without any piece or turn to wait for
+#define PATIENCE_NS (30 * NSEC_PER_SEC) // without any piece. A turn comes sooner
 #define TICK_NS     (250 * NSEC_PER_MSEC)
 #define REFRESH_NS  (8 * NSEC_PER_SEC) // between two reads of the copies, at most
 
@@ -30,6 +31,7 @@ struct fetch_peer {
     bool complete;
     enum peer_state state;
     unsigned links;
+    bool boot_asked;
     uint64_t bytes;    // of verified pieces
     uint64_t retry_ns; // no new link before this time
 };
@@ -41,6 +43,7 @@ struct fetch_link {
     struct fetch_peer *peer;
     struct tls_stream *stream; // is set and cleared with the lock
     uint8_t *buffer, *wanted;
+    size_t wanted_length; // with the urgent pieces
 };
 
 struct fetch {
@@ -56,6 +59,7 @@ struct fetch {
     struct fetch_peer peers[PEERS_LIMIT];
     unsigned peer_count;
     uint8_t *wanted; // a bit for each piece that isn't here, and that no link is receiving
+    struct piece_order order;
     uint32_t have, resumed, wanted_count;
     uint64_t progress_ns;
     bool ends;
@@ -149,8 +153,6 @@ static bool fetch_link_note(struct fetch_link *link, enum peer_state state)
     pthread_mutex_lock(&fetch->lock);
     if (link->peer->state != PEER_DROPPED)
         link->peer->state = state;
-    if (state == PEER_CHOKED)
-        fetch->progress_ns = clock_monotonic_ns();
     bool continues = link->peer->state != PEER_DROPPED && !fetch->ends;
     pthread_mutex_unlock(&fetch->lock);
     return continues;
@@ -189,6 +191,27 @@ static int fetch_link_get_list(struct fetch_link *link, struct error *err)
     fetch_check_end(fetch);
     pthread_mutex_unlock(&fetch->lock);
     return r;
+}
+
+// Asks each peer once for the pieces of a boot, until one knows them.
+static int fetch_link_get_boot(struct fetch_link *link, struct error *err)
+{
+    struct fetch *fetch = link->fetch;
+    size_t length = 0;
+    pthread_mutex_lock(&fetch->lock);
+    bool asks = !fetch->order.boot_count && link->peer->complete && !link->peer->boot_asked;
+    link->peer->boot_asked = link->peer->boot_asked || asks;
+    pthread_mutex_unlock(&fetch->lock);
+    if (!asks)
+        return 0;
+    int r = image_wire_send(link->stream, IMAGE_BOOT, NULL, 0);
+    r = r ? r : image_wire_receive(link->stream, link->buffer, PIECE_SIZE, &length);
+    if (r != IMAGE_BOOT)
+        return fetch_link_fail(r, err);
+    pthread_mutex_lock(&fetch->lock);
+    piece_order_set_boot(&fetch->order, link->buffer, length);
+    pthread_mutex_unlock(&fetch->lock);
+    return 0;
 }
 
 // Reserves the first piece of an offer that is still wanted. Returns UINT32_MAX if there is none.
@@ -230,6 +253,7 @@ static int fetch_link_take(struct fetch_link *link, uint32_t index, struct error
         fetch->wanted[index / 8] |= (uint8_t)(1 << index % 8);
         fetch->wanted_count++;
     } else {
+        fetch->order.have[index] = 1;
         fetch->have++;
         link->peer->bytes += length;
         fetch->progress_ns = clock_monotonic_ns();
@@ -249,6 +273,10 @@ static bool fetch_link_prepare(struct fetch_link *link)
     bool continues =
         fetch->wanted_count && !(other && !other->links && other->state != PEER_FAILED);
     memcpy(link->wanted, fetch->wanted, fetch->wanted_size);
+    piece_order_read_asked(&fetch->order, fetch->arriving.asked);
+    link->wanted_length =
+        fetch->wanted_size +
+        piece_order_list_urgent(&fetch->order, fetch->wanted, link->wanted + fetch->wanted_size);
     pthread_mutex_unlock(&fetch->lock);
     return continues;
 }
@@ -257,12 +285,12 @@ static bool fetch_link_prepare(struct fetch_link *link)
 // -errno.
 static int fetch_link_receive(struct fetch_link *link, struct error *err)
 {
-    int r = fetch_link_get_list(link, err);
+    int r = fetch_link_get_boot(link, err);
+    r = r ? r : fetch_link_get_list(link, err);
     for (bool continues = true; continues && !r && fetch_link_prepare(link);) {
         uint8_t offer[4 * IMAGE_OFFER_LIMIT];
         size_t length = 0;
-        int answer =
-            image_wire_send(link->stream, IMAGE_WANT, link->wanted, link->fetch->wanted_size);
+        int answer = image_wire_send(link->stream, IMAGE_WANT, link->wanted, link->wanted_length);
         if (!answer)
             answer = image_wire_receive(link->stream, offer, sizeof(offer), &length);
         if (answer == IMAGE_NOTHING)
@@ -415,8 +443,9 @@ static void fetch_run(struct fetch *fetch)
     fetch->begun_ns = fetch->progress_ns = clock_monotonic_ns();
     fetch_write_copy(fetch);
     for (struct fetch_link *link = fetch->links; link < fetch->links + LINKS; link++) {
-        *link = (struct fetch_link){
-            .fetch = fetch, .buffer = malloc(PIECE_SIZE), .wanted = malloc(fetch->wanted_size + 1)};
+        *link = (struct fetch_link){.fetch = fetch,
+                                    .buffer = malloc(PIECE_SIZE),
+                                    .wanted = malloc(fetch->wanted_size + 4 * IMAGE_OFFER_LIMIT)};
         link->runs = link->buffer && link->wanted &&
                      pthread_create(&link->thread, NULL, fetch_link_run, link) == 0;
     }
@@ -462,6 +491,9 @@ static int fetch_finish(struct fetch *fetch, struct image *image, struct error *
     snprintf(record.image.digest, sizeof(record.image.digest), "%s", fetch->request->digest);
     memcpy(record.image.distribution, about->distribution, sizeof(record.image.distribution));
     memcpy(record.image.user, about->user, sizeof(record.image.user));
+    piece_order_read_asked(&fetch->order, fetch->arriving.asked);
+    piece_order_add_boot(&fetch->order);
+    arriving_image_set_boot(&fetch->arriving, fetch->order.asked, fetch->order.asked_count);
     return arriving_image_finish(&fetch->arriving, fetch->site->store, &record, image, err);
 }
 
@@ -474,19 +506,24 @@ int image_fetch(struct image_site *site, const struct image_fetch_request *reque
     auto_free struct fetch *fetch = malloc(sizeof(*fetch));
     auto_free uint8_t *have = calloc(1, (size_t)count + 1);
     auto_free uint8_t *wanted = calloc(1, count / 8 + 1);
-    if (!fetch || !have || !wanted)
+    auto_free uint8_t *is_asked = calloc(1, (size_t)count + 1);
+    auto_free uint32_t *asked = calloc((size_t)count + 1, sizeof(*asked));
+    if (!fetch || !have || !wanted || !is_asked || !asked)
         return error_set(err, ENOMEM, "out of memory");
-    *fetch = (struct fetch){.site = site,
-                            .request = request,
-                            .arriving.list = {.count = count, .size = request->about->size},
-                            .wanted = wanted,
-                            .wanted_size = (count + 7) / 8,
-                            .lock = PTHREAD_MUTEX_INITIALIZER,
-                            .changed = PTHREAD_COND_INITIALIZER};
+    *fetch = (struct fetch){
+        .site = site,
+        .request = request,
+        .arriving.list = {.count = count, .size = request->about->size},
+        .wanted = wanted,
+        .order = {.count = count, .have = have, .is_asked = is_asked, .asked = asked},
+        .wanted_size = (count + 7) / 8,
+        .lock = PTHREAD_MUTEX_INITIALIZER,
+        .changed = PTHREAD_COND_INITIALIZER};
     int r = arriving_image_open(&fetch->arriving, site->store, request->digest,
                                 request->about->list, have, err);
     if (r)
         return r;
+    arriving_image_set_checksum(&fetch->arriving, fetch_choose_checksum(request));
     for (uint32_t i = 0; i < count; i++) {
         wanted[i / 8] |= (uint8_t)(!have[i] << i % 8);
         fetch->have += have[i];

@@ -11,7 +11,6 @@
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
-#include "base/files/file_range.h"
 #include "base/ids.h"
 #include "base/wait_ready.h"
 #include "cluster/images/image_site.h"
@@ -49,7 +48,8 @@ struct image_sender {
     uint8_t *have, *buffer;
     size_t capacity; // of the buffer
     uint32_t offered[IMAGE_OFFER_LIMIT], offer_count;
-    uint64_t last_ns; // when its last turn began
+    uint32_t urgent[IMAGE_OFFER_LIMIT], urgent_count; // of the last request
+    uint64_t last_ns;                                 // when its last turn began
 };
 
 struct image_server {
@@ -166,8 +166,8 @@ static bool image_sender_open(struct image_sender *sender)
     return sender->sent;
 }
 
-// Chooses the wanted pieces that were sent least often. Among equal ones chance decides, so that
-// different receivers get different pieces.
+// Chooses the urgent pieces, and then the wanted ones that were sent least often. Among equal ones
+// chance decides, so that different receivers get different pieces.
 static void image_sender_choose(struct image_sender *sender, const uint8_t *wanted)
 {
     const uint32_t count = sender->source.count;
@@ -178,14 +178,19 @@ static void image_sender_choose(struct image_sender *sender, const uint8_t *want
         return;
     random_bytes(&index, sizeof(index));
     index %= count;
+    for (uint32_t i = 0; i < sender->urgent_count; i++)
+        if (sender->urgent[i] < count && sender->have[sender->urgent[i]])
+            best[found++] = sender->urgent[i];
+    const uint32_t urgent = found;
     pthread_mutex_lock(&sender->server->lock);
-    for (uint32_t i = 0; i < count; i++, index = index + 1 < count ? index + 1 : 0) {
+    for (uint32_t i = 0; i < count && urgent < IMAGE_OFFER_LIMIT;
+         i++, index = index + 1 < count ? index + 1 : 0) {
         if (!sender->have[index] || !(wanted[index / 8] >> index % 8 & 1))
             continue;
         if (found == IMAGE_OFFER_LIMIT && sent[index] >= sent[best[found - 1]])
             continue;
         uint32_t at = found < IMAGE_OFFER_LIMIT ? found++ : found - 1;
-        for (; at && sent[best[at - 1]] > sent[index]; at--)
+        for (; at > urgent && sent[best[at - 1]] > sent[index]; at--)
             best[at] = best[at - 1];
         best[at] = index;
     }
@@ -197,18 +202,32 @@ static void image_sender_choose(struct image_sender *sender, const uint8_t *want
 
 static int image_sender_send_list(struct image_sender *sender)
 {
-    const size_t length = (size_t)sender->source.count * PIECE_ENTRY_SIZE;
-    auto_free uint8_t *list = malloc(length + 1);
-    int r = list ? file_range_read_all(sender->source.list, list, length, 0) : -ENOMEM;
-    return r ? r : image_wire_send(&sender->stream, IMAGE_LIST, list, length);
+    struct piece_list list = {0};
+    int r = piece_source_read_list(&sender->source, &list);
+    if (!r)
+        r = image_wire_send(&sender->stream, IMAGE_LIST, list.entries,
+                            (size_t)list.count * PIECE_ENTRY_SIZE);
+    free(list.entries);
+    return r;
+}
+
+static int image_sender_send_boot(struct image_sender *sender)
+{
+    auto_close int store = image_sender_open_store();
+    size_t length = store < 0 ? 0 : piece_source_read_boot(store, sender->digest, sender->buffer);
+    return image_wire_send(&sender->stream, IMAGE_BOOT, sender->buffer, length);
 }
 
 static int image_sender_offer(struct image_sender *sender, size_t length)
 {
     const uint64_t deadline = clock_monotonic_ns() + WAIT_NS;
     uint8_t offer[4 * IMAGE_OFFER_LIMIT];
-    if (length != (sender->source.count + 7) / 8)
+    const size_t bits = (sender->source.count + 7) / 8;
+    if (length < bits || length > bits + sizeof(offer) || (length - bits) % 4)
         return image_wire_send(&sender->stream, IMAGE_MISSING, NULL, 0);
+    sender->urgent_count = (uint32_t)(length - bits) / 4;
+    for (size_t i = 0; i < sender->urgent_count; i++)
+        sender->urgent[i] = bytes_get_u32(sender->buffer + bits + 4 * i);
     for (image_sender_choose(sender, sender->buffer); !sender->offer_count;
          image_sender_choose(sender, sender->buffer)) {
         uint64_t now = clock_monotonic_ns();
@@ -268,6 +287,8 @@ static int image_sender_answer(struct image_sender *sender)
     sender->offer_count = 0;
     if (type == IMAGE_STATUS)
         return image_sender_send_status(sender);
+    if (type == IMAGE_BOOT)
+        return image_sender_send_boot(sender);
     if (type != IMAGE_LIST && type != IMAGE_WANT)
         return -EPROTO;
     if (!image_sender_open(sender))
@@ -299,7 +320,8 @@ static void *image_sender_run(void *opaque)
 {
     struct image_sender *sender = opaque;
     background_begin();
-    sender->capacity = PIECE_SIZE > PIECES_LIMIT / 8 ? PIECE_SIZE : PIECES_LIMIT / 8;
+    _Static_assert(PIECES_LIMIT / 8 >= PIECE_SIZE, "a piece fits where the largest request does");
+    sender->capacity = PIECES_LIMIT / 8 + 4 * IMAGE_OFFER_LIMIT;
     sender->buffer = malloc(sender->capacity);
     while (sender->buffer && image_sender_answer(sender) == 0)
         continue;

@@ -7,8 +7,9 @@
 // Then each request has one answer. Both are a type (u8), a length (u32) and so many bytes.
 //
 //   LIST                                LIST: the list of pieces (host/images/pieces.h)
-//   WANT: a bit for each needed piece   OFFER: some of their indices (u32), the best one first
-//                                       NOTHING: the sender has had none of them for a second
+//   BOOT                                BOOT: the indices (u32) of the pieces that boots have read
+//   WANT: a bit for each needed piece,  OFFER: some of their indices, the best one first
+//   then up to 8 urgent indices         NOTHING: the sender has had none of them for a second
 //                                       CHOKED: it has some, but it is the turn of others
 //   TAKE: an index of the last OFFER    PIECE: its bytes
 //   STATUS                              STATUS: {"preparing": BOOLEAN, "transfer": OBJECT}
@@ -32,6 +33,7 @@ enum image_message {
     IMAGE_PIECE = 7,
     IMAGE_STATUS = 8,
     IMAGE_MISSING = 9,
+    IMAGE_BOOT = 10,
 };
 
 // Connects to a host for an image. Returns 0 or -errno with a message.

@@ -15,6 +15,8 @@
 #include "devices/block/block_image.h"
 #include "host/images/sparse.h"
 #include "host/make/cluster_machine.h"
+#include "host/make/disk_filler.h"
+#include "host/make/early_start.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 
@@ -22,6 +24,8 @@ struct preparation {
     struct machine_config config;
     json_t *image, *volumes, *cluster; // of the description; may be NULL
     cluster_image_source *source;
+    struct image_store store;
+    bool only_fills; // the machine has started, so no disk may be made
     struct image_version version;
     // The progress that was printed last.
     enum image_step step;
@@ -161,16 +165,11 @@ static int make_seed(struct preparation *p, struct error *err)
 // ---- the disk ----
 
 static int cluster_disk_copy_image(const struct preparation *p, const struct image *image, int to,
-                                   struct error *err)
+                                   uint64_t size, struct error *err)
 {
-    uint64_t size;
-    uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
-    int r = new_machine_choose_size(image, wanted, &size, err);
-    if (r)
-        return r;
     int from = open(image->path, O_RDONLY | O_CLOEXEC);
     struct sparse_writer writer = {.fd = to, .limit = size};
-    r = from < 0 ? -errno : sparse_copy(from, &writer);
+    int r = from < 0 ? -errno : sparse_copy(from, &writer);
     if (!r && ftruncate(to, (off_t)size) != 0)
         r = -errno;
     if (from >= 0)
@@ -181,7 +180,8 @@ static int cluster_disk_copy_image(const struct preparation *p, const struct ima
 }
 
 // The lock shows other processes of this host that the file is being written.
-static int make_disk(struct preparation *p, const struct image *image, struct error *err)
+static int make_disk(struct preparation *p, const struct image *image, uint64_t size,
+                     struct error *err)
 {
     const char *path = p->config.disks[0].path;
     char unfinished[PATH_MAX];
@@ -195,7 +195,7 @@ static int make_disk(struct preparation *p, const struct image *image, struct er
     fflush(stdout);
     r = block_image_lock(fd, unfinished, false, err);
     if (!r)
-        r = cluster_disk_copy_image(p, image, fd, err);
+        r = cluster_disk_copy_image(p, image, fd, size, err);
     if (r)
         unlink(unfinished);
     else
@@ -211,6 +211,7 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
     p->image = json_incref(json_object_get(object, "image"));
     p->volumes = json_incref(json_object_get(object, "volumes"));
     p->cluster = json_incref(json_object_get(object, "cluster"));
+    p->only_fills = json_is_true(json_object_get(p->image, "only_fills"));
     json_object_del(object, "cluster");
     json_object_del(object, "image");
     json_object_del(object, "volumes");
@@ -221,40 +222,63 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
         return r;
     const struct disk_config *disks = p->config.disks;
     unsigned count = p->config.disk_count;
-    return count >= 2 && disks[0].path[0] == '/' && disks[count - 1].path[0] == '/'
+    return count >= (p->only_fills ? 1 : 2) && disks[0].path[0] == '/' &&
+                   disks[count - 1].path[0] == '/'
                ? 0
                : error_set(err, EINVAL,
                            "a machine from an image has two disks in files: the first "
                            "one is its own, the last one is its seed");
 }
 
-// The disk comes last: if it exists, everything is complete.
-static int make_files(struct preparation *p, const struct image *image, struct error *err)
+// The disk comes last: if it exists, all other files do.
+static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_t *size,
+                                struct error *err)
 {
-    int r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
+    struct preparation *p = opaque;
+    uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
+    int r = new_machine_choose_size(image, wanted, size, err);
     if (!r)
-        r = make_seed(p, err);
-    return r ? r : make_disk(p, image, err);
+        r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
+    return r ? r : make_seed(p, err);
+}
+
+static int cluster_disk_obtain(void *opaque, const struct image_pull_options *options,
+                               struct image *image, struct error *err)
+{
+    struct preparation *p = opaque;
+    return p->source && p->cluster
+               ? p->source(p->cluster, &p->store, &p->version, options, image, err)
+               : image_store_pull_version(&p->store, &p->version, options, image, err);
 }
 
 static int pull_and_make(struct preparation *p, struct error *err)
 {
     const struct image_pull_options options = {.progress = show_progress, .opaque = p};
-    struct image_store store;
-    struct image image;
-    if (cluster_disk_exists(p->config.disks[0].path))
+    const struct early_start start = {.path = p->config.disks[0].path,
+                                      .store = &p->store,
+                                      .version = &p->version,
+                                      .options = &options,
+                                      .opaque = p,
+                                      .obtain = cluster_disk_obtain,
+                                      .prepare = cluster_disk_prepare};
+    struct image image = {.lock = -1};
+    uint64_t size;
+    if (!block_incomplete_exists(start.path) &&
+        (p->only_fills || cluster_disk_exists(start.path))) {
+        disk_filler_tidy(start.path);
         return 0;
-    int r = image_store_open(&store, NULL, err);
+    }
+    int r = image_store_open(&p->store, NULL, err);
     if (r)
         return r;
-    r = p->source && p->cluster
-            ? p->source(p->cluster, &store, &p->version, &options, &image, err)
-            : image_store_pull_version(&store, &p->version, &options, &image, err);
-    if (!r) {
-        r = make_files(p, &image, err);
+    r = early_start_run(&start, &image, err);
+    if (r > 0) {
+        r = cluster_disk_prepare(p, &image, &size, err);
+        r = r ? r : make_disk(p, &image, size, err);
         image_release(&image);
+        disk_filler_tidy(start.path);
     }
-    image_store_close(&store);
+    image_store_close(&p->store);
     return r;
 }
 
@@ -300,7 +324,8 @@ static int cluster_disk_remove_one(int directory, const char *name, unsigned num
 static int remove_all(int directory, const char *name, const struct uuid *uuid, struct error *err)
 {
     char mark_name[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
-    const char *const names[] = {"seed.iso", "uefi-variables", mark_name};
+    const char *const names[] = {"disk" BLOCK_INCOMPLETE_DATA, "disk" BLOCK_INCOMPLETE_CHUNKS,
+                                 "seed.iso", "uefi-variables", mark_name};
     uuid_format(uuid, mark_name + strlen(POOL_DIRECTORY_MARK));
     if (faccessat(directory, mark_name, F_OK, AT_SYMLINK_NOFOLLOW) != 0)
         return error_set(err, EPERM, "'%s' wasn't made for this machine", name);

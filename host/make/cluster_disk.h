@@ -4,7 +4,8 @@
 //
 // Several hosts may do this at the same time, for example if one is lost meanwhile and continues
 // after another one has the machine. So each host writes to a file of its own, and only the first
-// complete one gets the name. A file that exists is never changed.
+// complete one gets the name. A file that exists is never changed, except an incomplete disk
+// (host/make/early_start.h).
 #pragma once
 
 #include <jansson.h>
@@ -20,7 +21,8 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
 
 // `description` is the machine's, with "volumes" to make in pools. Changes it. Writes a line to
 // standard output for each step. If the description has "cluster", its image comes from `source`,
-// which may be NULL. Returns 0 or -errno with a message.
+// which may be NULL. If its "image" has "only_fills", this only completes a disk. Returns 0 or
+// -errno with a message.
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
 // `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
 // right to "disks", and the copies that were "given_up" before an "epoch". Returns 0 or -errno with

@@ -61,7 +61,8 @@ const json_t *cluster_machine_find_image(const json_t *images, const char *refer
         const char *digest = json_string_value(json_object_get(image, "digest"));
         if (name && *name && (strcmp(name, reference) == 0 || strcmp(name, published) == 0))
             return image;
-        if (digest && length >= 8 && strncmp(digest, reference, length) == 0 && !digests++)
+        if (digest && length >= IMAGE_SHORTEST_DIGEST && strncmp(digest, reference, length) == 0 &&
+            !digests++)
             by_digest = image;
     }
     return digests == 1 ? by_digest : NULL;

@@ -10,6 +10,7 @@
 
 #include "base/units.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_incomplete.h"
 #include "host/life/disk_guard.h"
 #include "host/pools/pools.h"
 #include "vmm/disk_epoch.h"
@@ -80,7 +81,8 @@ int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progre
 int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err)
 {
     const struct block_file_config writable = {0};
-    int fd = block_image_open(path, &writable, err);
+    char data[PATH_MAX];
+    int fd = block_image_open(block_incomplete_find_data(path, data), &writable, err);
     if (fd < 0)
         return fd;
     int r = block_image_lock(fd, path, false, err);

@@ -11,6 +11,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
+#include "devices/block/block_incomplete.h"
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
 #include "vmm/doctor/doctor.h"
@@ -113,10 +114,11 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
 
 static int image_check_disk(struct disk_config *disk, struct error *err)
 {
+    char data[PATH_MAX];
     struct stat st;
+    const char *path = disk->base ? disk->base : block_incomplete_find_data(disk->path, data);
     // Non-blocking, so that opening a FIFO cannot block.
-    auto_close int fd =
-        path_open(disk->base ? disk->base : disk->path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
     if (fd < 0)
         return 0; // the code that uses the image reports the error
     return fstat(fd, &st) == 0 && (S_ISREG(st.st_mode) || S_ISBLK(st.st_mode))

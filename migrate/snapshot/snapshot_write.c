@@ -15,6 +15,7 @@
 #include "migrate/convergence.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/snapshot/snapshot_format.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
 
@@ -434,7 +435,9 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
         return error_set_errno(err, -rc, "taking a snapshot");
     }
     s->finished->data = s;
-    rc = snapshot_writer_describe(s, err);
+    rc = machine_disks_check_complete(s->machine, err);
+    if (rc == 0)
+        rc = snapshot_writer_describe(s, err);
     if (rc == 0)
         rc = snapshot_disks_begin(&s->disks, s->machine, err);
     if (rc < 0)

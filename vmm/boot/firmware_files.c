@@ -9,6 +9,7 @@
 
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/boot/boot_disk.h"
 #include "vmm/boot/uefi_variables.h"
@@ -28,7 +29,10 @@ static struct disk_config *firmware_files_find_disk(struct machine_config *confi
 static int firmware_files_open_disk(const struct disk_config *disk)
 {
     // An image that begins as another one has only changes, or doesn't exist yet.
-    const char *path = disk && disk->base ? disk->base : disk ? disk->path : "";
+    char data[PATH_MAX];
+    const char *path = !disk        ? ""
+                       : disk->base ? disk->base
+                                    : block_incomplete_find_data(disk->path, data);
     // Non-blocking, so that opening a FIFO cannot block.
     return block_nbd_is_address(path) ? -1 : path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
 }

@@ -1,0 +1,47 @@
+// Copies an image into a disk that a machine may use meanwhile (devices/block/block_incomplete.h).
+// The image may still be arriving in the store. Each piece is verified before it is written, and
+// those that the guest waits for come first.
+//
+// Only one process of all hosts fills a disk at a time: it locks DISK.chunks. It can be ended at
+// any time, and the next one continues. All functions with `err` return -errno with a message.
+#pragma once
+
+#include "devices/block/block_incomplete.h"
+#include "host/images/pieces.h"
+
+struct disk_filler {
+    const char *path;
+    const struct image_store *store;
+    int disk, chunks; // -1 until the disk is open
+    struct block_incomplete_header header;
+    uint8_t *marks;   // of the chunks
+    uint32_t missing; // chunks without a mark
+    uint64_t log_at;  // where the next number of a used chunk will be
+    // The image.
+    char digest[IMAGE_DIGEST_SIZE];
+    struct piece_source source;
+    struct piece_list list;
+    uint8_t *have, *is_used, *buffer; // the first two have a byte for each piece
+    // The pieces that the guest has used, in that order. Those before `copied` are in the disk, and
+    // the receiver of the image knows those before `asked`.
+    uint32_t *used, used_count, copied, asked;
+};
+
+void disk_filler_init(struct disk_filler *filler, const char *path,
+                      const struct image_store *store);
+void disk_filler_close(struct disk_filler *filler);
+
+// Opens the incomplete disk that an earlier process has left. Returns 0.
+int disk_filler_open(struct disk_filler *filler, struct error *err);
+// Opens the image, again if it was open. Returns 0, also if the store has nothing of it now.
+// `list.entries` is set once it was found.
+int disk_filler_set_image(struct disk_filler *filler, const char *digest, struct error *err);
+// Makes an incomplete disk of `size` bytes for that image. Returns false if it can't, for example
+// because another host is faster, or the file system has no symbolic links.
+bool disk_filler_create(struct disk_filler *filler, uint64_t size);
+// Copies some of the pieces that have arrived. Returns their number.
+int disk_filler_step(struct disk_filler *filler, struct error *err);
+// Gives a disk that lacks nothing its name. Returns 0.
+int disk_filler_finish(struct disk_filler *filler, struct error *err);
+// For a disk that has its name: does what a process may have left undone after that.
+void disk_filler_tidy(const char *path);
