@@ -73,3 +73,26 @@ image_hosts_start() { # N VOTERS
     done
     wait_until hosts_alive "$1"
 }
+
+# Hosts 2 to N + 1, with the label "demo", on links of this rate. Host 2 has the file as the image "demo". Host 1 only
+# has the store. Its link isn't limited, because the records don't shrink with the image.
+image_swarm_start() { # N FILE RATE
+    lease_times="--lease 60s --deadline 50s --renew 10s"
+    election_times="--heartbeat 500ms --election 5s-10s"
+    for i in $(seq 2 $(($1 + 1))); do
+        facts "$i" --host-label demo
+    done
+    image_hosts_start $(($1 + 1)) 1 || return 1
+    # All namespaces share the kernel's table of neighbours, which usually has 1,024 places. Permanent entries don't count.
+    for i in $(seq "$members"); do
+        echo "neighbour replace $subnet.$i dev eth0 nud permanent lladdr $(ip -n "$net-$i" -json link show eth0 | jq -r '.[0].address')"
+    done >"$work/neighbours"
+    for i in $(seq "$members"); do
+        ip -n "$net-$i" -batch "$work/neighbours"
+    done
+    image_import 2 "$2" demo && wait_until holders_are demo h2 || return 1
+    for i in $(seq 2 "$members"); do
+        link_limit "$i" "$3"
+        link_limit_in "$i" "$3"
+    done
+}

@@ -6,30 +6,12 @@ security=
 . "$(dirname "$0")/hosts.sh"
 . "$(dirname "$0")/images.sh"
 count=${1:-8} mib=${2:-24} rate=${3:-32mbit}
-lease_times="--lease 60s --deadline 50s --renew 10s"
-election_times="--heartbeat 500ms --election 5s-10s"
 
 echo "A cluster of $count hosts starts. Each one sends and receives $rate a second at most."
 echo "One more, h1, only has the store. Its link isn't limited, because the records don't shrink with the image."
-count=$((count + 1))
-for i in $(seq 2 "$count"); do
-    facts "$i" --host-label demo
-done
-image_hosts_start "$count" 1 || { show_logs && exit 1; }
-# All namespaces share the kernel's table of neighbours, which usually has 1,024 places. Permanent entries don't count.
-for i in $(seq "$count"); do
-    echo "neighbour replace $subnet.$i dev eth0 nud permanent lladdr $(ip -n "$net-$i" -json link show eth0 | jq -r '.[0].address')"
-done >"$work/neighbours"
-for i in $(seq "$count"); do
-    ip -n "$net-$i" -batch "$work/neighbours"
-done
 image_make "$work/disk" "$mib"
-image_import 2 "$work/disk" demo
-wait_until holders_are demo h2
-for i in $(seq 2 "$count"); do
-    link_limit "$i" "$rate"
-    link_limit_in "$i" "$rate"
-done
+image_swarm_start "$count" "$work/disk" "$rate" || { show_logs && exit 1; }
+count=$((count + 1))
 
 # Prints the milliseconds until the hosts have the image.
 spread() {
