@@ -154,6 +154,18 @@ const struct api_method_entry api_methods[] = {
             {"host_labels", API_STRINGS, "only hosts with all of these labels", OPTIONAL}),
      RESULT({"digest", API_STRING, "or `checksum_id`, as `image.copies` has them"},
             {"hosts", API_STRINGS, "that have the order"})},
+    {"image.import", METHOD(api_image_import), API_OPERATOR, API_MEMBERS_ONLY, .slow = true,
+     .several_steps = true, .verb = "POST", .path = "/v1/images/{name}/import",
+     .summary = "Orders a host to download a disk in any supported format, as a new image. "
+                "`image.copies` shows when it is done, or why it has failed.",
+     PARAMS({"name", API_STRING, "a new name, such as `mine:1`", .min = 1, .max = 64},
+            {"url", API_STRING, "by HTTPS or HTTP. All who can see images can see it", .min = 1,
+             .max = 1023},
+            {"checksum", API_STRING, "of the file: `sha256:DIGITS` or `sha512:DIGITS`", .min = 1,
+             .max = 135},
+            {"hosts", API_STRINGS, "that get it (one that is alive)", OPTIONAL}),
+     RESULT({"digest", API_STRING, "or `checksum_id`, as `image.copies` has them"},
+            {"hosts", API_STRINGS, "that have the order"})},
     {"image.remove", METHOD(api_image_remove), API_OPERATOR, API_MEMBERS_ONLY,
      .several_steps = true, .verb = "POST", .path = "/v1/images/{name}/remove",
      .summary =

@@ -163,7 +163,8 @@ api_method api_cluster_token, api_cluster_clients, api_cluster_client_certificat
 api_method api_cluster_client_revoke, api_cluster_tenants, api_cluster_backup;
 api_method api_vm_list, api_vm_show, api_vm_explain, api_vm_events;
 api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
-api_method api_image_list, api_image_copies, api_image_spread, api_image_remove, api_image_peers;
+api_method api_image_list, api_image_copies, api_image_spread, api_image_import, api_image_remove,
+    api_image_peers;
 api_method api_operation_list, api_operation_show, api_operation_cancel;
 api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;

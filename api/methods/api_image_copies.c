@@ -1,5 +1,5 @@
-// image.copies, image.spread, image.remove, image.peers: the images that hosts get from each other
-// (docs/internals/images.md)
+// image.copies, image.spread, image.import, image.remove, image.peers: the images that hosts get
+// from each other (docs/internals/images.md)
 #include <stdio.h>
 #include <string.h>
 
@@ -10,6 +10,8 @@
 #include "cluster/images/image_site.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/records/facts.h"
+#include "host/images/catalogue.h"
+#include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
 #include "host/make/cluster_machine.h"
 
@@ -296,6 +298,88 @@ int api_image_spread(struct api_call *call)
     if (!r && (!checksum || !image_checksum_id(checksum, id)))
         r = error_set(&call->err, EINVAL, "the image '%s' has no checksum", api_text(call, "name"));
     return r ? r : api_image_order(call, hosts, id, version);
+}
+
+static int api_image_check_address(const char *url, bool *is_http, struct error *err)
+{
+    *is_http = strncmp(url, "http://", 7) == 0;
+    if (!*is_http && strncmp(url, "https://", 8) != 0)
+        return error_set(err, EINVAL, "\"url\" must begin with https:// or http://");
+    const char *server = strstr(url, "//") + 2;
+    if (memchr(server, '@', strcspn(server, "/")))
+        return error_set(err, EINVAL, "\"url\" may have no password, because others can read it");
+    for (const char *at = url; *at; at++)
+        if (*at <= ' ' || *at > '~')
+            return error_set(err, EINVAL,
+                             "\"url\" has a blank or a special character: write it as %%XX");
+    return 0;
+}
+
+// The checksum is required. So a caller gets nothing from a host's network that it doesn't know.
+static int api_image_read_import(struct api_call *call, struct image_version *version)
+{
+    const char *name = api_text(call, "name"), *url = api_text(call, "url");
+    char published[IMAGE_NAME_SIZE];
+    struct checksum checksum;
+    if (!image_name_is_valid(name))
+        return error_set(&call->err, EINVAL,
+                         "'%s' is not a name for an image (examples: mine, mine:2)", name);
+    if (catalogue_find_name(name, published) == 0)
+        return error_set(&call->err, EINVAL, "the catalogue has an image '%s': choose another name",
+                         name);
+    if (checksum_parse(api_text(call, "checksum"), &checksum) != 0)
+        return error_set(&call->err, EINVAL, "\"checksum\" must be sha256:DIGITS or sha512:DIGITS");
+    snprintf(version->name, sizeof(version->name), "%s", name);
+    snprintf(version->url, sizeof(version->url), "%s", url);
+    snprintf(version->checksum, sizeof(version->checksum), "%s:%s",
+             checksum.kind == CHECKSUM_SHA512 ? "sha512" : "sha256", checksum.digits);
+    return api_image_check_address(url, &version->http, &call->err);
+}
+
+// An import changes no name: tenants would get other contents by it, and an image that has a name
+// doesn't take a second one. An import that has failed doesn't count.
+static int api_image_check_name(struct api_call *call, const char *name, const char *id)
+{
+    json_auto_t *images = NULL;
+    const json_t *image;
+    size_t i;
+    int r = api_image_read_copies(call, &images);
+    json_array_foreach (images, i, image) {
+        const char *its_name = json_field_text(image, "name");
+        const bool is_same = strcmp(json_field_text(image, "digest"), id) == 0 ||
+                             strcmp(json_field_text(image, "checksum_id"), id) == 0;
+        if (r || !*its_name || is_same == (strcmp(its_name, name) == 0) ||
+            (!json_array_size(json_object_get(image, "holders")) &&
+             !json_array_size(json_object_get(image, "pending"))))
+            continue;
+        r = is_same
+                ? error_set(&call->err, EEXIST, "the cluster has this image already, as '%s'",
+                            its_name)
+                : error_set(&call->err, EEXIST,
+                            "another image has this name: remove it first, or choose another name");
+    }
+    return r;
+}
+
+int api_image_import(struct api_call *call)
+{
+    struct image_version version = {0};
+    json_auto_t *hosts = json_array();
+    char id[IMAGE_DIGEST_SIZE] = "";
+    int r = api_image_check_tls(call);
+    if (!r)
+        r = api_image_read_import(call, &version);
+    image_checksum_id(version.checksum, id);
+    if (!r)
+        r = api_image_check_name(call, version.name, id);
+    if (!r)
+        r = api_read(call);
+    if (!r)
+        r = api_image_choose_hosts(call, hosts);
+    while (!json_array_size(json_object_get(call->params, "hosts")) && json_array_size(hosts) > 1)
+        json_array_remove(hosts, json_array_size(hosts) - 1);
+    json_auto_t *wanted = r ? NULL : cluster_machine_image_json(&version);
+    return r ? r : api_image_order(call, hosts, id, wanted);
 }
 
 // Adds the hosts that have the image, are getting it, or have failed to.

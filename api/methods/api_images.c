@@ -2,11 +2,15 @@
 // worker does it (host/make/worker_program.h).
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #include "api/methods.h"
+#include "base/json_fields.h"
 #include "base/run_program.h"
+#include "base/text/hex.h"
+#include "host/make/cluster_machine.h"
 #include "host/make/worker_program.h"
 
 enum { LIMIT_MS = 60000 };
@@ -64,6 +68,20 @@ int api_image_list(struct api_call *call)
     return images ? 0 : -call->err.code;
 }
 
+// Tenants see the images that have a name. Any other one could be found by guessing some digits.
+// The answer is the same whether there is such an image or not.
+static int api_images_check_tenant(struct api_call *call, const json_t *images)
+{
+    const char *reference = api_text(call, "image");
+    const size_t length = strlen(reference);
+    const json_t *image = cluster_machine_find_image(images, reference);
+    if (!call->caller->tenant[0] || length < IMAGE_SHORTEST_DIGEST ||
+        strspn(reference, HEX_DIGITS) != length ||
+        strcmp(json_field_text(image, "name"), reference) == 0)
+        return 0;
+    return error_set(&call->err, EPERM, "a tenant can only use images that have a name");
+}
+
 int api_image_describe(struct api_call *call, json_t **description)
 {
     int r = api_cluster_hosts(call);
@@ -71,10 +89,13 @@ int api_image_describe(struct api_call *call, json_t **description)
     json_object_update(request, call->result);
     json_decref(call->result);
     call->result = NULL;
+    if (!r)
+        r = api_images_check_tenant(
+            call, json_object_get(api_images_add_copies(call, request), "images"));
     if (r) {
         json_decref(request);
         return r;
     }
-    *description = api_images_ask_worker(call, "describe", api_images_add_copies(call, request));
+    *description = api_images_ask_worker(call, "describe", request);
     return *description ? 0 : -call->err.code;
 }

@@ -18,8 +18,6 @@
 #include "host/images/catalogue.h"
 #include "host/images/store_internal.h"
 
-enum { SHORTEST_DIGEST = 8 };
-
 // ---- the directory ----
 
 int image_store_default_path(char *out, struct error *err)
@@ -236,7 +234,7 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
             return 0;
     }
     size_t length = strlen(reference);
-    if (length >= SHORTEST_DIGEST && strspn(reference, HEX_DIGITS) == length)
+    if (length >= IMAGE_SHORTEST_DIGEST && strspn(reference, HEX_DIGITS) == length)
         image_store_each(store->fd, "images", check_digest, &search);
     if (search.found > 1)
         return error_set(err, EINVAL, "several images begin with '%s': give more digits",

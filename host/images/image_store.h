@@ -37,6 +37,7 @@
 
 enum {
     IMAGE_DIGEST_SIZE = 65,
+    IMAGE_SHORTEST_DIGEST = 8, // digits that stand for a digest
     IMAGE_NAME_SIZE = 65,
     IMAGE_USER_SIZE = 33,
     ADDRESS_SIZE = 1024,

@@ -104,7 +104,29 @@ check "three hosts want a published image at once" all_want_it
 rm "$web/.cut" "$web/.hold"
 check "they all get it" holders_are test:1 "h1 h2 h3"
 report "but only one has downloaded it" test "$(grep -c 'qcow2 0' "$web/.requests")" = 1
+
+# ---- an import from an address ----
+image_make "$web/mine.raw" 1
+address=http://10.77.0.254:$(cat "$web/.port")/mine.raw
+sum=sha256:$(sha256sum <"$web/mine.raw" | awk '{print $1}')
+import() { on 1 api image.import name="$1" url="$2" checksum="$3" hosts=h2 >/dev/null; }
+has_fault() { on 1 image ls --cluster 2>&1 | grep -q "$1"; }
+report "an import needs an address of the web" says "must begin with" import mine file:///etc/shadow "$sum"
+report "without a password, which all could read" says "password" import mine "http://a:b@10.77.0.254/x" "$sum"
+report "and a checksum" says "sha256:" import mine "$address" md5:00
+report "and a name" says "not a name" import ../mine "$address" "$sum"
+report "that no published image has" says "catalogue" import debian:bookworm "$address" "$sum"
+import mine "$address" "sha256:$(printf '%064d' 0)"
+check "a file with another checksum is refused" has_fault "checksum"
+report "the same name can be imported again" import mine "$address" "$sum"
+check "a host downloads it" holders_are mine h2
+report "and has it whole" is_whole 2 "$web/mine.raw"
+report "no other image gets that name" says "has this name" import mine "$address" "sha256:$(printf '%064d' 1)"
+report "a machine starts from it on another host" create imported mine --host h3
+on 1 cluster audit --format json >"$work/audit"
+report "the audit has the import" grep -q image.import "$work/audit"
 kill "$server"
+
 report "without the internet, another host gets it by its name" spread test:1 --host h4
 report "with the same contents" cmp -s "$work/public" "$work"/images4/images/*/disk
 
@@ -133,6 +155,14 @@ check "it continues after a restart" quiet peers large '.peers[] | select(.host 
 power_off 2
 link_limit 4 none
 check "and when a holder is lost" is_whole 3 "$work/large"
+
+# ---- a holder that never sends ----
+ip netns exec "$net-2" "$root/tests/cluster/choking_host.py" "$(member_address 2)" "$work/data2/tls" \
+    "$(image_path 2 "$work/huge")/pieces" >"$work/choked" &
+server=$!
+report "a receiver that never gets its turn gives up" says "no host sends the image" spread huge --host h3
+report "after it was choked" grep -q choked "$work/choked"
+kill "$server"
 
 # ---- who may ask ----
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null

@@ -152,6 +152,15 @@ report "nor in a machine from an image" answers "a tenant can't choose .*403$" \
     web "$operator" POST /v1/machines '{"name": "x", "image": "debian:12", "description": {"nets": [{"kind": "tap", "interface": "eth0"}]}}'
 report "its share of CPU time isn't its own choice" answers "403$" \
     web "$operator" POST /v1/machines/web/cpu '{"cpu_time": {"weight": 1000}}'
+head -c 1M /dev/zero >"$work/unnamed"
+"$ferry" image import "$work/unnamed" --image-dir "$work/images1" --quiet >/dev/null
+unnamed=$(sha256sum <"$work/unnamed" | awk '{print $1}')
+for digits in "$unnamed" "$(echo "$unnamed" | cut -c 1-8)" 00000000; do
+    report "a tenant can't name an image by ${#digits} digits" answers "only use images that have a name.*403$" \
+        web "$operator" POST /v1/machines "{\"name\": \"x\", \"image\": \"$digits\", \"disk_size\": 1073741824}"
+done
+report "nor import one" answers "403$" web "$operator" POST /v1/images/x/import \
+    "{\"url\": \"http://10.77.0.1/x\", \"checksum\": \"sha256:$unnamed\"}"
 report "a tenant creates a machine from an image" answers '"tenant":"acme".*20[012]$' \
     web "$operator" POST /v1/machines '{"name": "new", "image": "own", "disk_size": 1073741824, "start": false,
         "description": {"cpus": 1, "memory": 67108864, "nets": [{"kind": "user"}]}}'

@@ -243,6 +243,12 @@ await check('an image is spread, watched and removed', async () => {
     same(await use('Remove debian:12', 'Remove'), 'ferry image rm debian:12 --cluster');
 });
 
+await check('an image is imported from an address', async () => {
+    const digits = 'ab'.repeat(32);
+    same(await use('Import an image', 'Import', { Name: 'mine', Address: 'https://example.org/a.img', Checksum: digits }), `ferry api image.import name=mine url=https://example.org/a.img checksum=sha256:${digits}`);
+    same(sent('image.import'), `{"url":"https://example.org/a.img","checksum":"sha256:${digits}"}`);
+});
+
 // ---- people ----
 
 await check('a colleague gets one tenant', async () => {

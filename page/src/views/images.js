@@ -27,6 +27,22 @@ const spread = (name, read) => ({
     run: (values) => request('POST', path('images', values.name, 'spread'), values.label ? { host_labels: [values.label] } : {}).then(read),
 });
 
+// `sha256sum` prints only the digits.
+const checksumOf = (text) => (/^[0-9a-f]+$/i.test(text) ? `sha${text.length * 4}:${text}` : text);
+
+const importImage = (read) => ({
+    title: 'Import an image',
+    text: 'A host downloads the disk, checks it and converts it. Tenants can then use it, too.',
+    verb: 'Import',
+    fields: [
+        { key: 'name', label: 'Name', placeholder: 'mine:1', check: isFilled },
+        { key: 'url', label: 'Address', placeholder: 'https://example.org/disk.qcow2', check: isFilled },
+        { key: 'checksum', label: 'Checksum', hint: 'The SHA-256 or SHA-512 of the file.', check: isFilled },
+    ],
+    command: ({ name, url, checksum }) => ferry('api', 'image.import', `name=${name}`, `url=${url}`, `checksum=${checksumOf(checksum)}`),
+    run: ({ name, url, checksum }) => request('POST', path('images', name, 'import'), { url, checksum: checksumOf(checksum) }).then(read),
+});
+
 const remove = (image, read) => ({
     title: `Remove ${nameOf(image)} from all hosts?`,
     text: 'Machines keep their disks. An image that was imported can’t be downloaded again.',
@@ -73,8 +89,9 @@ export function Images() {
                 <${Ask} class="quiet" label=${`Remove ${nameOf(image)}`} dialog=${() => remove(image, read)}>Remove<//>`}
         </div>`,
     ];
-    return html`<${Page} title="Images" note=${html`Hosts get them from each other. <code>ferry image import</code> on any host adds one of your own.`}
-        actions=${may('operator') && html`<${Ask} class="main" dialog=${() => spread('', read)}>Get an image<//>`}>
+    return html`<${Page} title="Images" note=${html`Hosts get them from each other. <code>ferry image import</code> on any host adds a file of your own.`}
+        actions=${may('operator') && html`<${Ask} dialog=${() => importImage(read)}>Import an image<//>
+            <${Ask} class="main" dialog=${() => spread('', read)}>Get an image<//>`}>
         ${error && html`<${Problem} error=${error} again=${read} />`} ${!answer && !error && html`<${Loading} />`}
         <div class="cards">
             ${answer && html`<${Card}><${Table} label="List of images" columns=${['Image', 'Size', 'Hosts', '']} rows=${answer.images.map(row)} none="No host has an image yet." /><//>`}
