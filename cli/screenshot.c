@@ -45,7 +45,7 @@ static bool screenshot_write_ppm(const struct screen_copy *copy, FILE *file)
 static int screenshot_write(const struct screen_copy *copy, const char *path, struct error *err)
 {
     const char *ending = strrchr(path, '.');
-    bool is_ppm = ending && strcmp(ending, ".ppm") == 0;
+    bool is_ppm = ending && strcasecmp(ending, ".ppm") == 0;
     void *library = is_ppm ? NULL : dlopen("libpng16.so.16", RTLD_NOW | RTLD_LOCAL);
     __typeof__(png_image_write_to_stdio) *write_png =
         library ? dlsym(library, "png_image_write_to_stdio") : NULL;
@@ -80,6 +80,20 @@ static int screenshot_one(struct machine_link *link, void *opaque, struct error 
     return r;
 }
 
+// A PNG under the name of another format would confuse the programs that get it.
+static int screenshot_run(const struct subcommand *command, void *values, struct error *err)
+{
+    static const char *const others[] = {".jpg", ".jpeg", ".gif",  ".bmp",
+                                         ".tif", ".tiff", ".webp", ".pdf"};
+    struct common_options *o = values;
+    const char *ending = strrchr(o->arguments[1], '.');
+    for (size_t i = 0; ending && i < sizeof(others) / sizeof(others[0]); i++)
+        if (strcasecmp(ending, others[i]) == 0)
+            return options_usage_error(command, "ferry writes no %s files: use .png or .ppm",
+                                       ending);
+    return command_run_on_machines(command, o);
+}
+
 static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
 const struct subcommand command_screenshot = {
     .name = "screenshot",
@@ -89,4 +103,5 @@ const struct subcommand command_screenshot = {
         "The picture is a PNG, or a PPM if FILE ends with .ppm. The FILE - is standard output.",
     .options = options,
     .machines = &(const struct machine_command){.on_link = screenshot_one},
+    .act = screenshot_run,
 };

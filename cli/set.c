@@ -81,6 +81,9 @@ static const struct option_spec options[] = {
                        "add a disk, as for `ferry run`; can be repeated"),
     MEMBER_CALL_OPTION("net", "KIND[,...]", machine_option_add_net, struct set_options, added,
                        "add a network, as for `ferry run`; can be repeated", .letter = 'n'),
+    FLAG_OPTION("screen", struct set_options, screen,
+                "add a screen, a keyboard and a pointer; at the next start"),
+    FLAG_OPTION("no-screen", struct set_options, no_screen, "remove them; at the next start"),
     CALL_OPTION("remove", "ID", add_removal,
                 "remove a disk or a network, such as disk1 (see `ferry inspect`); can be repeated"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped", cli_set_restart,
@@ -188,8 +191,8 @@ static int set_apply(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
     int r = o->memory ? set_change_memory(change, err) : 0;
-    if (!r && o->cpus)
-        set_options_report_cpus(o, change->report, change->name);
+    if (!r)
+        set_options_report_hardware(o, change->report, change->name);
     if (!r && change->restart != UNCHANGED)
         set_options_report(o, change->report, change->name, false, "restart %s",
                            machine_restart_names[change->restart]);
@@ -262,6 +265,8 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
     int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
     if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
         status = options_usage_error(command, "nothing to change: give an option");
+    if (status == OPTIONS_GO && o.screen && o.no_screen)
+        status = options_usage_error(command, "give --screen or --no-screen, not both");
     if (status == OPTIONS_GO)
         status = machine_access_each(command, &o.common, names, set_one, set_in_cluster, &o);
     json_decref(o.cpu_time);

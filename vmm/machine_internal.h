@@ -50,9 +50,9 @@ struct machine_firmware {
 
 // All zero for a machine without a screen.
 struct machine_screen {
-    struct device *gpu, *ps2, *keyboard, *tablet;
+    struct device *gpu, *ps2, *keyboard, *tablet, *clipboard;
     atomic_bool is_watched; // a viewer waits for the next change
-    atomic_bool changed;    // set by the graphics card's thread, taken by the main thread
+    atomic_bool changed;    // set by the devices' thread, taken by the main thread
 };
 
 struct machine {

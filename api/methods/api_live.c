@@ -13,6 +13,7 @@
 #include "api/reach.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/utf8.h"
 #include "vmm/control/agent_client.h"
 #include "vmm/runtime_dir.h"
 
@@ -140,33 +141,12 @@ static char *read_output(struct api_call *call, int fd, uint64_t timeout_ms, siz
     return text;
 }
 
-// Returns the number of bytes of the character at `text`, or 0 if it is no valid UTF-8 (RFC 3629).
-static size_t character_length(const uint8_t *text, size_t left)
-{
-    static const uint32_t smallest[] = {0, 0, 0x80, 0x800, 0x10000};
-    size_t length = text[0] < 0x80   ? 1
-                    : text[0] < 0xc0 ? 0
-                    : text[0] < 0xe0 ? 2
-                    : text[0] < 0xf0 ? 3
-                    : text[0] < 0xf8 ? 4
-                                     : 0;
-    if (length < 2 || length > left)
-        return length > left ? 0 : length;
-    uint32_t value = text[0] & (0x7fu >> length);
-    for (size_t i = 1; i < length; i++) {
-        if ((text[i] & 0xc0) != 0x80)
-            return 0;
-        value = value << 6 | (text[i] & 0x3f);
-    }
-    bool valid = value >= smallest[length] && value <= 0x10ffff && (value & ~0x7ffu) != 0xd800;
-    return valid ? length : 0;
-}
-
 // A guest may print any bytes. Those that aren't UTF-8 become question marks.
 static json_t *guest_string(char *text, size_t length)
 {
+    uint32_t character;
     for (size_t at = 0, n; at < length; at += n ? n : 1) {
-        n = character_length((const uint8_t *)text + at, length - at);
+        n = utf8_decode(text + at, length - at, &character);
         if (!n)
             text[at] = '?';
     }

@@ -84,7 +84,9 @@ static int add_rules(int ruleset, const struct sandbox_places *places,
 {
     const struct sandbox_readable *readable =
         places->readable ? places->readable : sandbox_readable;
-    int r = places->keeps_network ? 0 : allow(ruleset, places->machine_dir, OWN, handled);
+    int r = places->keeps_network || places->machine_dir < 0
+                ? 0
+                : allow(ruleset, places->machine_dir, OWN, handled);
     for (unsigned i = 0; i < places->cgroups && r == 0; i++) {
         r = allow(ruleset, places->cgroup_dirs[i],
                   READ | LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_REMOVE_DIR, handled);

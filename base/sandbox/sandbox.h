@@ -26,7 +26,7 @@ extern const struct sandbox_readable sandbox_readable[];
 // What the process may still open by name.
 struct sandbox_places {
     // The machine's own directory, in which the process creates, replaces and removes files.
-    // sandbox_enter_namespaces() opens this descriptor anew.
+    // sandbox_enter_namespaces() opens this descriptor anew. -1: the process has none.
     int machine_dir;
     // The paths that stay readable, and a last entry without a path. NULL: sandbox_readable.
     const struct sandbox_readable *readable;

@@ -156,10 +156,10 @@ static int path_of(int fd, char *out)
 static int clone_trees(struct site *site, const struct sandbox_places *places)
 {
     char own[40], machine[PATH_MAX];
-    int r = path_of(places->machine_dir, machine);
+    int r = places->machine_dir < 0 ? 0 : path_of(places->machine_dir, machine);
     // Clones only the machine's own directory. The directories beside it contain the control
     // sockets of ferryd and other machines.
-    if (r == 0)
+    if (r == 0 && places->machine_dir >= 0)
         r = clone_tree(site, machine, MACHINE_DIR, false);
     if (r < 0)
         return r;
@@ -283,7 +283,7 @@ static int change_root(struct site *site, const struct sandbox_places *places)
     if (chdir("/") < 0 ||
         syscall(SYS_mount_setattr, AT_FDCWD, "/", 0, &read_only, sizeof(read_only)) < 0)
         return -errno;
-    return reopen(places);
+    return places->machine_dir < 0 ? 0 : reopen(places);
 }
 
 int sandbox_enter_namespaces(const struct sandbox_places *places, struct error *err)

@@ -41,7 +41,11 @@ static json_t *make_changes(const struct set_options *o, const char *name, const
     const struct {
         const char *key;
         bool changes;
-    } members[] = {{"memory", o->memory}, {"cpus", o->cpus}, {"disks", devices}, {"nets", devices}};
+    } members[] = {{"memory", o->memory},
+                   {"cpus", o->cpus},
+                   {"disks", devices},
+                   {"nets", devices},
+                   {"screen", o->screen || o->no_screen}};
     struct machine_config config;
     if (machine_config_init(&config)) {
         error_set(err, ENOMEM, "out of memory");
@@ -147,8 +151,7 @@ static void report_changes(const struct set_options *o, const char *name, bool r
         set_options_report(o, list, name, true, "rules of its placement");
     if (o->memory)
         set_options_report_memory(o, list, name, false);
-    if (o->cpus)
-        set_options_report_cpus(o, list, name);
+    set_options_report_hardware(o, list, name);
     for (unsigned i = 0; i < o->removal_count; i++)
         set_options_report(o, list, name, false, "%.10s removed", o->removals[i]);
     for (unsigned i = 0; i < o->added.disk_count; i++)

@@ -13,7 +13,8 @@ bool set_options_change_devices(const struct set_options *o)
 
 bool set_options_are_empty(const struct set_options *o)
 {
-    return !o->memory && !o->cpus && !o->cpu_time && !set_options_change_devices(o);
+    return !o->memory && !o->cpus && !o->screen && !o->no_screen && !o->cpu_time &&
+           !set_options_change_devices(o);
 }
 
 bool set_options_rule(const struct set_options *o)
@@ -28,6 +29,8 @@ int set_options_edit(const struct set_options *o, struct machine_config *config,
         config->memory = o->memory;
     if (o->cpus)
         config->cpus = o->cpus;
+    if (o->screen || o->no_screen)
+        config->screen = o->screen;
     for (unsigned i = 0; i < o->removal_count && !r; i++)
         r = machine_options_remove_device(config, o->removals[i], err);
     return r ? r : machine_options_add_devices(config, &o->added, err);
@@ -56,7 +59,10 @@ void set_options_report_memory(const struct set_options *o, json_t *list, const 
                        units_format_size(o->memory, size, sizeof(size)));
 }
 
-void set_options_report_cpus(const struct set_options *o, json_t *list, const char *name)
+void set_options_report_hardware(const struct set_options *o, json_t *list, const char *name)
 {
-    set_options_report(o, list, name, false, "%u CPU%s", o->cpus, o->cpus == 1 ? "" : "s");
+    if (o->cpus)
+        set_options_report(o, list, name, false, "%u CPU%s", o->cpus, o->cpus == 1 ? "" : "s");
+    if (o->screen || o->no_screen)
+        set_options_report(o, list, name, false, o->screen ? "a screen" : "no screen");
 }

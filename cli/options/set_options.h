@@ -15,7 +15,8 @@ struct set_options {
     struct machine_config added; // disks and networks
     uint64_t memory;             // 0: unchanged
     unsigned cpus;               // 0: unchanged
-    json_t *cpu_time;            // NULL: unchanged
+    bool screen, no_screen;
+    json_t *cpu_time; // NULL: unchanged
     const char *removals[SET_REMOVALS_LIMIT];
     unsigned removal_count;
     const char *restart; // as the user has given it; NULL: unchanged
@@ -29,7 +30,7 @@ bool set_options_change_devices(const struct set_options *o);
 bool set_options_are_empty(const struct set_options *o);
 // Whether they change rules about the machine's host.
 bool set_options_rule(const struct set_options *o);
-// Changes memory, CPUs, disks and networks of a description. Added ones are the last.
+// Changes memory, CPUs, screen, disks and networks of a description. Added ones are the last.
 int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err);
 // Says what has changed and when that takes effect: prints it, or with --format json adds it to
 // `list`.
@@ -38,4 +39,5 @@ __attribute__((format(printf, 5, 6))) void set_options_report(const struct set_o
                                                               bool now, const char *format, ...);
 void set_options_report_memory(const struct set_options *o, json_t *list, const char *name,
                                bool now);
-void set_options_report_cpus(const struct set_options *o, json_t *list, const char *name);
+// Reports CPUs and the screen, if they change.
+void set_options_report_hardware(const struct set_options *o, json_t *list, const char *name);

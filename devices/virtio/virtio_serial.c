@@ -45,6 +45,8 @@ struct virtio_serial {
     bool output_waits;    // until the client reads
     uint32_t output_done; // bytes of the next transmit chain that the client has got
     bool refused;         // virtio_serial_send() had no capacity: call changed() when there is some
+    uint8_t *sink;        // during virtio_serial_receive(): where its next byte goes
+    size_t sink_left;
     uint32_t note;
     uint8_t input[INPUT_SIZE]; // for the guest: a ring of `input_length` bytes from `input_start`
     uint32_t input_start, input_length;
@@ -162,6 +164,21 @@ static bool virtio_serial_put_out(struct virtio_serial *s)
     return true;
 }
 
+// The same for virtio_serial_receive().
+static bool virtio_serial_keep_output(struct virtio_serial *s)
+{
+    if (s->sink_left) {
+        size_t n = virtqueue_chain_read(&s->chain, s->output_done, s->sink, s->sink_left);
+        s->sink += n;
+        s->sink_left -= n;
+        s->output_done += (uint32_t)n;
+    }
+    if (s->output_done >= s->chain.out_bytes)
+        return true;
+    s->options.changed(s->options.opaque);
+    return false;
+}
+
 static bool virtio_serial_serve_transmit(struct virtio_serial *s)
 {
     struct virtio_queue *q = &s->virtio.queues[QUEUE_TRANSMIT];
@@ -171,7 +188,7 @@ static bool virtio_serial_serve_transmit(struct virtio_serial *s)
     for (unsigned n = 0; n < VIRTQUEUE_TURN; n++) {
         if (!virtqueue_next(&q->ring, &s->chain, &again))
             break;
-        if (!virtio_serial_put_out(s)) {
+        if (!(s->options.keeps_output ? virtio_serial_keep_output(s) : virtio_serial_put_out(s))) {
             virtqueue_rewind(&q->ring, 1);
             s->output_waits = true;
             again = false;
@@ -300,6 +317,7 @@ struct serial_call {
     struct virtio_serial *serial;
     int fd;
     const uint8_t *bytes;
+    uint8_t *sink;
     size_t length;
     int result;
 };
@@ -352,6 +370,27 @@ bool virtio_serial_send(struct device *device, const void *bytes, size_t length)
         .serial = virtio_serial_from_device(device), .bytes = bytes, .length = length};
     virtio_device_call(&call.serial->virtio, send_own, &call);
     return call.result == 0;
+}
+
+static void virtio_serial_receive_own(void *opaque)
+{
+    struct serial_call *call = opaque;
+    struct virtio_serial *s = call->serial;
+    s->sink = call->sink;
+    s->sink_left = call->length;
+    if (s->virtio.started && virtio_serial_serve_transmit(s))
+        virtio_queue_ring(&s->virtio.queues[QUEUE_TRANSMIT]);
+    call->length -= s->sink_left;
+    s->sink = NULL;
+    s->sink_left = 0;
+}
+
+size_t virtio_serial_receive(struct device *device, void *bytes, size_t size)
+{
+    struct serial_call call = {
+        .serial = virtio_serial_from_device(device), .sink = bytes, .length = size};
+    virtio_device_call(&call.serial->virtio, virtio_serial_receive_own, &call);
+    return call.length;
 }
 
 static void set_note(void *opaque)

@@ -16,6 +16,9 @@ struct virtio_serial_options {
     // The guest has opened or closed the port, the client has gone, or
     // virtio_serial_send() can accept bytes again. On any thread. Must not call the device.
     void (*changed)(void *opaque);
+    // The port has no clients. What the guest sends waits for virtio_serial_receive(), and
+    // `changed` is also called for that.
+    bool keeps_output;
     void *opaque;
 };
 
@@ -33,6 +36,8 @@ int virtio_serial_connect(struct device *device, int fd);
 // Sends bytes of the machine itself: all of them, or none while there is a client or no capacity.
 // Then `changed` is called later.
 bool virtio_serial_send(struct device *device, const void *bytes, size_t length);
+// With `keeps_output`: takes up to `size` bytes that the guest has sent, and returns how many.
+size_t virtio_serial_receive(struct device *device, void *bytes, size_t size);
 // A number that is saved with the device's state, for the machine's own use.
 void virtio_serial_set_note(struct device *device, uint32_t note);
 uint32_t virtio_serial_note(struct device *device);

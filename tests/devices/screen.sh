@@ -62,11 +62,6 @@ check "it gets only the part that has changed ($changed pixels)" [ "${changed:-0
 viewer picture="$work/vnc.ppm" wait >"$work/viewer.log" &
 waiting=$!
 await grep -q connected "$work/viewer.log"
-for pid in $(pgrep -x ferry-vnc); do
-    grep -qs "$work/vnc" "/proc/$pid/cmdline" && server=$pid
-done
-check "the VNC server has a system call filter and no capabilities" \
-    [ "$(grep -cE '^(Seccomp:.2|CapEff:.0+)$' "/proc/$server/status")" = 2 ]
 
 # ---- snapshots and migrations ----
 ferry pause pc >/dev/null

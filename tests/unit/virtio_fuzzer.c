@@ -45,6 +45,7 @@ static struct sockaddr_un vsock_address;
 static socklen_t vsock_size;
 static int vsock_connector, vsock_client = -1;
 static int serial_client = -1;
+static bool serial_keeps_output;
 static struct byte_reader input;
 
 static size_t console_output(void *opaque, const void *bytes, size_t length)
@@ -122,6 +123,8 @@ static void use_serial(uint8_t what, uint16_t amount)
     }
     if (what & 2)
         virtio_serial_send(device, bytes, amount % 5000);
+    if (serial_keeps_output && (what & 8))
+        virtio_serial_receive(device, bytes, amount % 5000);
     if (serial_client >= 0 && (what & 4))
         send(serial_client, bytes, amount, MSG_NOSIGNAL | MSG_DONTWAIT);
     if (serial_client >= 0 && (what & 8))
@@ -172,7 +175,9 @@ static void make_device(void)
         break;
     case FUZZ_SERIAL:
         rc = virtio_serial_create(
-            &device, &env, &(struct virtio_serial_options){.port = "port", .changed = ignore},
+            &device, &env,
+            &(struct virtio_serial_options){
+                .port = "port", .changed = ignore, .keeps_output = serial_keeps_output},
             NULL);
         break;
     case FUZZ_BALLOON:
@@ -499,6 +504,7 @@ int virtio_fuzz_run(enum virtio_fuzz_kind which, const uint8_t *data, size_t siz
         fake_machine_init(&machine, RAM_SIZE);
     }
     kind = which;
+    serial_keeps_output = size % 2;
     memset(machine.ram + USED_RAM, 0, RAM_SIZE - USED_RAM);
     byte_reader_init(&input, data, size);
     make_device();

@@ -394,6 +394,8 @@ void control_machine_event(struct control *control, enum machine_event event)
         control_screen_changed(control->screen);
         return;
     }
+    if (machine_state(control->machine) == MACHINE_RUNNING)
+        control_screen_changed(control->screen);
     if (event == MACHINE_EVENT_RUNNING)
         control->running_since = clock_monotonic_ns();
     json_t *data = NULL;

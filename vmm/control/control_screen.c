@@ -6,6 +6,7 @@
 #include "base/control/control_server.h"
 #include "devices/screen/key_text.h"
 #include "vmm/screen/machine_screen.h"
+#include "vmm/screen/screen_clipboard.h"
 #include "vmm/screen/screen_viewer.h"
 
 enum {
@@ -20,7 +21,9 @@ struct control_screen {
     struct control_service service;
     struct machine *machine;
     uv_loop_t *loop;
+    unsigned open_handles; // at its end
     struct screen_viewer *viewers[VIEWERS_LIMIT];
+    struct screen_clipboard clipboard;
 
     uv_timer_t timer;               // runs only while a request types
     struct control_request *typing; // NULL for none
@@ -52,7 +55,8 @@ static int control_screen_add_viewer(struct control_screen *s, struct control_re
     if (i == VIEWERS_LIMIT)
         return error_set(err, EBUSY, "the screen has %d viewers already: close one", VIEWERS_LIMIT);
     int fd = control_request_take_fd(request, json_object_get(params, "socket"), err);
-    return fd < 0 ? fd : screen_viewer_create(&s->viewers[i], s->loop, s->machine, fd, once, err);
+    return fd < 0 ? fd
+                  : screen_viewer_create(&s->viewers[i], s->loop, &s->clipboard, fd, once, err);
 }
 
 static void control_screen_connect(struct control_screen *s, struct control_request *request,
@@ -75,8 +79,17 @@ static void control_screen_shot(void *opaque, struct control_request *request, j
     control_screen_connect(opaque, request, params, true);
 }
 
+static void control_screen_on_copied(void *opaque)
+{
+    struct control_screen *s = opaque;
+    for (unsigned i = 0; i < VIEWERS_LIMIT; i++)
+        if (s->viewers[i])
+            screen_viewer_copied(s->viewers[i]);
+}
+
 void control_screen_changed(struct control_screen *s)
 {
+    screen_clipboard_serve(&s->clipboard);
     for (unsigned i = 0; i < VIEWERS_LIMIT; i++)
         if (s->viewers[i])
             screen_viewer_changed(s->viewers[i]);
@@ -163,6 +176,9 @@ int control_screen_create(struct control_screen **out, uv_loop_t *loop, struct c
     s->machine = machine;
     s->loop = loop;
     s->service = (struct control_service){.methods = methods, .features = features, .opaque = s};
+    s->clipboard = (struct screen_clipboard){
+        .machine = machine, .copied = control_screen_on_copied, .opaque = s};
+    uv_timer_init(loop, &s->clipboard.pause);
     uv_timer_init(loop, &s->timer);
     s->timer.data = s;
     control_add_service(control, &s->service);
@@ -172,7 +188,9 @@ int control_screen_create(struct control_screen **out, uv_loop_t *loop, struct c
 
 static void control_screen_on_closed(uv_handle_t *timer)
 {
-    free(timer->data);
+    struct control_screen *s = timer->data;
+    if (--s->open_handles == 0)
+        free(s);
 }
 
 void control_screen_destroy(struct control_screen *s)
@@ -184,5 +202,9 @@ void control_screen_destroy(struct control_screen *s)
     for (unsigned i = 0; i < VIEWERS_LIMIT; i++)
         if (s->viewers[i])
             screen_viewer_destroy(s->viewers[i]);
+    screen_clipboard_clear(&s->clipboard);
+    s->clipboard.pause.data = s;
+    s->open_handles = 2;
+    uv_close((uv_handle_t *)&s->clipboard.pause, control_screen_on_closed);
     uv_close((uv_handle_t *)&s->timer, control_screen_on_closed);
 }

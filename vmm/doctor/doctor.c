@@ -3,6 +3,7 @@
 #include <sys/prctl.h>
 
 #include <cpuid.h>
+#include <dlfcn.h>
 #include <fcntl.h>
 #include <linux/io_uring.h>
 #include <linux/kvm.h>
@@ -404,6 +405,27 @@ static void examine_images(struct examination *e)
         doctor_find(e, DOCTOR_GOOD, "images", "", "the programs for images are installed");
 }
 
+// Libraries that ferry loads when it needs them.
+static void examine_screens(struct examination *e)
+{
+    static const struct {
+        const char *file, *package, *consequence;
+    } libraries[] = {
+        {"libvncserver.so.1", "libvncserver1", "no viewer can show the screens of machines"},
+        {"libpng16.so.16", "libpng16-16", "screenshots can only be PPM files"}};
+    bool missing = false;
+    for (size_t i = 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
+        if (dlopen(libraries[i].file, RTLD_LAZY | RTLD_LOCAL))
+            continue;
+        missing = true;
+        doctor_find(e, DOCTOR_NOTE, "screens", libraries[i].consequence,
+                    "%s can't be loaded (Debian: apt-get install %s)", libraries[i].file,
+                    libraries[i].package);
+    }
+    if (!missing)
+        doctor_find(e, DOCTOR_GOOD, "screens", "", "the libraries for VNC and PNG are installed");
+}
+
 // What disks need that several hosts reach without a file system between them, such as LVM on a
 // LUN.
 static void examine_shared_disks(struct examination *e)
@@ -451,6 +473,7 @@ void doctor_examine(const struct runtime_dir *dir,
     examine_tun(&e);
     examine_firmware(&e);
     examine_images(&e);
+    examine_screens(&e);
     examine_shared_disks(&e);
     examine_runtime_dir(&e);
 }

@@ -2,8 +2,10 @@
 
 #include "devices/firmware/fw_cfg.h"
 #include "devices/screen/ps2_keyboard.h"
+#include "devices/screen/vdagent.h"
 #include "devices/virtio/virtio_gpu.h"
 #include "devices/virtio/virtio_input.h"
+#include "devices/virtio/virtio_serial.h"
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 
@@ -11,13 +13,18 @@ enum { BIOS_KEYS_GPA = 0x41a }; // u16 head and u16 tail of the keyboard buffer
 
 static const struct picture_size empty_size = {640, 480};
 
+static void machine_screen_report(void *opaque)
+{
+    struct machine *m = opaque;
+    atomic_store(&m->screen.changed, true);
+    uv_async_send(m->wake_up);
+}
+
 static void machine_screen_on_changed(void *opaque)
 {
     struct machine *m = opaque;
-    if (!atomic_exchange(&m->screen.is_watched, false))
-        return;
-    atomic_store(&m->screen.changed, true);
-    uv_async_send(m->wake_up);
+    if (atomic_exchange(&m->screen.is_watched, false))
+        machine_screen_report(m);
 }
 
 int machine_screen_create(struct machine *m, struct virtio_environment *env, struct error *err)
@@ -28,6 +35,8 @@ int machine_screen_create(struct machine *m, struct virtio_environment *env, str
                                             .command_port = LAYOUT_PORT_KEYBOARD,
                                             .gsi = LAYOUT_GSI_KEYBOARD};
     const struct virtio_gpu_options gpu = {.changed = machine_screen_on_changed, .opaque = m};
+    const struct virtio_serial_options clipboard = {
+        .port = VDAGENT_PORT, .changed = machine_screen_report, .keeps_output = true, .opaque = m};
     int r = ps2_keyboard_create(&s->ps2, &m->bus, &m->ports, &ps2, err);
     env->id = "gpu0";
     if (r == 0)
@@ -36,7 +45,10 @@ int machine_screen_create(struct machine *m, struct virtio_environment *env, str
     if (r == 0)
         r = virtio_input_create(&s->keyboard, env, VIRTIO_INPUT_KEYBOARD, err);
     env->id = "tablet0";
-    return r < 0 ? r : virtio_input_create(&s->tablet, env, VIRTIO_INPUT_TABLET, err);
+    if (r == 0)
+        r = virtio_input_create(&s->tablet, env, VIRTIO_INPUT_TABLET, err);
+    env->id = "clipboard0";
+    return r < 0 ? r : virtio_serial_create(&s->clipboard, env, &clipboard, err);
 }
 
 // ---- the picture ----
@@ -76,6 +88,11 @@ void machine_screen_watch(struct machine *m)
 static bool machine_screen_takes_input(const struct machine *m)
 {
     return m->state == MACHINE_RUNNING && !m->frozen;
+}
+
+struct device *machine_screen_clipboard_port(struct machine *m)
+{
+    return machine_screen_takes_input(m) ? m->screen.clipboard : NULL;
 }
 
 void machine_screen_resize(struct machine *m, struct picture_size size)

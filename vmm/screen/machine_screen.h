@@ -25,6 +25,9 @@ void machine_screen_read_row(struct machine *machine, const struct machine_pictu
                              uint32_t y, uint32_t *row);
 // Asks for one MACHINE_EVENT_SCREEN after the next change.
 void machine_screen_watch(struct machine *machine);
+// Returns the port of spice-vdagent, which reports by MACHINE_EVENT_SCREEN, too. NULL while the
+// guest doesn't run, and also for a machine without a screen.
+struct device *machine_screen_clipboard_port(struct machine *machine);
 // Asks the guest for another size.
 void machine_screen_resize(struct machine *machine, struct picture_size size);
 

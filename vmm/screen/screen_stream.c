@@ -31,7 +31,7 @@ static int screen_stream_resize(struct screen_copy *copy, struct picture_size si
     if (!pixels)
         return error_set(err, ENOMEM, "no memory for the screen");
     free(copy->pixels);
-    *copy = (struct screen_copy){.size = size, .pixels = pixels};
+    *copy = (struct screen_copy){.size = size, .pixels = pixels, .text = copy->text};
     return 0;
 }
 
@@ -64,6 +64,8 @@ int screen_stream_receive(int fd, struct screen_copy *copy, struct screen_messag
         return screen_stream_resize(copy, size, err);
     if (message->kind == SCREEN_ROW && message->values[0] < copy->size.height)
         return screen_stream_row(fd, copy, message->values[0], err);
+    if (message->kind == SCREEN_TEXT && copy->text && message->values[0] <= CLIPBOARD_LIMIT)
+        return screen_stream_read(fd, copy->text, message->values[0], err);
     if (message->kind == SCREEN_END && copy->pixels)
         return 0;
     return error_set(err, EPROTO, "the machine sends something else than its screen");

@@ -28,6 +28,7 @@ enum {
 struct screen_viewer {
     struct screen_viewer **owner;
     struct machine *machine;
+    struct screen_clipboard *clipboard;
     int fd;
     bool once;
     uv_poll_t poll;
@@ -42,9 +43,11 @@ struct screen_viewer {
     uint32_t checksums[PICTURE_SIDE_LIMIT];
     uint32_t output[OUTPUT_SIZE / sizeof(uint32_t)];
     size_t output_start, output_end; // bytes
+    bool text_is_due, text_was_sent; // the second: since the last picture
 
     struct screen_message input;
-    size_t input_length;
+    size_t input_length; // also counts the bytes of `text`
+    char *text;          // that follows `input`; NULL for other messages
     unsigned input_tries;
     bool pressed[KEYS_LIMIT];
     uint16_t x, y, buttons;
@@ -54,8 +57,8 @@ static void viewer_on_socket(uv_poll_t *poll, int status, int events);
 
 static void viewer_wait(struct screen_viewer *v)
 {
-    int events = (v->input_length < sizeof(v->input) ? UV_READABLE : 0) |
-                 (v->comparing || v->output_end ? UV_WRITABLE : 0);
+    int events = (uv_is_active((uv_handle_t *)&v->retry) ? 0 : UV_READABLE) |
+                 (v->comparing || v->output_end || v->text_is_due ? UV_WRITABLE : 0);
     uv_poll_start(&v->poll, events, viewer_on_socket);
 }
 
@@ -87,7 +90,7 @@ static void viewer_end_picture(struct screen_viewer *v)
 {
     uint64_t least = (uint64_t)v->picture.size.width * v->picture.size.height / PIXELS_PER_MS;
     least = least > PAUSE_MS ? least : PAUSE_MS;
-    v->comparing = false;
+    v->comparing = v->text_was_sent = false;
     if (v->has_changes)
         viewer_add(v, SCREEN_END, 0, 0);
     v->pause_ms = v->has_changes || v->picture.from_card ? least : v->pause_ms + least;
@@ -131,9 +134,26 @@ static void viewer_compare(struct screen_viewer *v)
     }
 }
 
+// Fills the empty output with the guest's text.
+static void viewer_add_text(struct screen_viewer *v)
+{
+    _Static_assert(sizeof(struct screen_message) + CLIPBOARD_LIMIT <= OUTPUT_SIZE, "a text fits");
+    const struct clipboard_text *text = screen_clipboard_text(v->clipboard);
+    v->text_is_due = false;
+    v->text_was_sent = true;
+    if (!text)
+        return;
+    viewer_add(v, SCREEN_TEXT, (uint32_t)text->length, 0);
+    memcpy((char *)v->output + v->output_end, text->bytes, text->length);
+    v->output_end += text->length;
+}
+
 // Returns false if the viewer has gone.
 static bool viewer_write(struct screen_viewer *v)
 {
+    // One text before each picture, so that neither can hold up the other.
+    if (!v->output_end && v->text_is_due && (!v->comparing || !v->text_was_sent))
+        viewer_add_text(v);
     if (!v->output_end && v->comparing)
         viewer_compare(v);
     if (!v->output_end)
@@ -153,6 +173,12 @@ void screen_viewer_changed(struct screen_viewer *v)
     v->is_due = !v->once;
     if (v->is_due && !v->comparing && !uv_is_active((uv_handle_t *)&v->pause))
         viewer_begin_picture(v);
+}
+
+void screen_viewer_copied(struct screen_viewer *v)
+{
+    v->text_is_due = !v->once;
+    viewer_wait(v);
 }
 
 // ---- input ----
@@ -200,6 +226,10 @@ static void viewer_pass_input(struct screen_viewer *v)
         r = viewer_send_pointer(v, values);
     else if (v->input.kind == SCREEN_SIZE)
         machine_screen_resize(v->machine, (struct picture_size){values[0], values[1]});
+    else if (v->text)
+        screen_clipboard_offer(v->clipboard, v->text, values[0]);
+    free(v->text);
+    v->text = NULL;
     if (r == -EAGAIN && v->input_tries < INPUT_TRIES) {
         v->input_tries++;
         uv_timer_start(&v->retry, viewer_on_retry, INPUT_RETRY_MS, 0);
@@ -220,17 +250,26 @@ static void viewer_on_retry(uv_timer_t *timer)
     viewer_wait(timer->data);
 }
 
+static size_t viewer_input_size(const struct screen_viewer *v)
+{
+    return sizeof(v->input) + (v->text ? v->input.values[0] : 0);
+}
+
 // Returns false if the viewer has gone.
 static bool viewer_read(struct screen_viewer *v)
 {
-    if (v->input_length == sizeof(v->input))
+    const size_t head = sizeof(v->input);
+    if (uv_is_active((uv_handle_t *)&v->retry))
         return true;
-    ssize_t n = recv(v->fd, (char *)&v->input + v->input_length, sizeof(v->input) - v->input_length,
-                     MSG_DONTWAIT);
+    char *to = v->text ? v->text + (v->input_length - head) : (char *)&v->input + v->input_length;
+    ssize_t n = recv(v->fd, to, viewer_input_size(v) - v->input_length, MSG_DONTWAIT);
     if (n <= 0)
         return n < 0 && errno == EAGAIN;
     v->input_length += v->once ? 0 : (size_t)n;
-    if (v->input_length == sizeof(v->input))
+    if (v->input_length == head && v->input.kind == SCREEN_TEXT &&
+        !(v->text = malloc(v->input.values[0] + 1u)))
+        return false;
+    if (v->input_length == viewer_input_size(v))
         viewer_pass_input(v);
     return true;
 }
@@ -254,8 +293,8 @@ static void viewer_on_socket(uv_poll_t *poll, int status, int events)
     screen_viewer_destroy(v);
 }
 
-int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop, struct machine *machine,
-                         int fd, bool once, struct error *err)
+int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop,
+                         struct screen_clipboard *clipboard, int fd, bool once, struct error *err)
 {
     struct screen_viewer *v = calloc(1, sizeof(*v));
     int r = v ? uv_poll_init(loop, &v->poll, fd) : -ENOMEM;
@@ -265,7 +304,8 @@ int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop, struct 
         return error_set_errno(err, -r, "the viewer's socket");
     }
     v->owner = viewer;
-    v->machine = machine;
+    v->machine = clipboard->machine;
+    v->clipboard = clipboard;
     v->fd = fd;
     v->once = once;
     uv_timer_init(loop, &v->pause);
@@ -291,4 +331,5 @@ void screen_viewer_destroy(struct screen_viewer *v)
     uv_close((uv_handle_t *)&v->pause, viewer_on_closed);
     uv_close((uv_handle_t *)&v->retry, viewer_on_closed);
     close(v->fd);
+    free(v->text);
 }

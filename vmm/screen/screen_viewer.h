@@ -7,16 +7,18 @@
 
 #include <uv.h>
 
-#include "vmm/machine.h"
+#include "vmm/screen/screen_clipboard.h"
 
 struct screen_viewer;
 
 // Takes ownership of the socket, also on failure. With `once`, the viewer gets one picture, and its
 // input is ignored. When the connection has ended, the viewer frees itself and sets *viewer to
-// NULL. Returns 0, or -errno with a message.
-int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop, struct machine *machine,
-                         int fd, bool once, struct error *err);
+// NULL. `clipboard` names the machine. Returns 0, or -errno with a message.
+int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop,
+                         struct screen_clipboard *clipboard, int fd, bool once, struct error *err);
 // Call it on MACHINE_EVENT_SCREEN.
 void screen_viewer_changed(struct screen_viewer *viewer);
+// Call it when the guest has copied a text.
+void screen_viewer_copied(struct screen_viewer *viewer);
 // Ends the connection without using the machine. The loop must run once more.
 void screen_viewer_destroy(struct screen_viewer *viewer);

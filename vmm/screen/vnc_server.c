@@ -4,12 +4,17 @@
 #include <poll.h>
 #include <rfb/keysym.h>
 #include <rfb/rfb.h>
+#include <signal.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
 
 #include "base/cleanup.h"
 #include "base/control/descriptor_message.h"
 #include "base/sandbox/refused_calls.h"
 #include "base/sandbox/sandbox_user.h"
+#include "base/utf8.h"
 #include "devices/screen/keys.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/screen/screen_stream.h"
@@ -33,6 +38,8 @@ enum {
     F(rfbProcessClientMessage)                                                                     \
     F(rfbReadExact)                                                                                \
     F(rfbRegisterProtocolExtension)                                                                \
+    F(rfbSendServerCutText)                                                                        \
+    F(rfbSendServerCutTextUTF8)                                                                    \
     F(rfbUpdateClient)                                                                             \
     F(rfbWriteExact)
 
@@ -43,6 +50,7 @@ struct vnc_server {
     rfbScreenInfoPtr screen;
     rfbClientPtr viewer;
     struct screen_copy copy;
+    char text[CLIPBOARD_LIMIT]; // from the guest
 };
 
 // ---- input ----
@@ -147,6 +155,58 @@ static rfbBool vnc_on_message(rfbClientPtr viewer, void *data, const rfbClientTo
     return TRUE;
 }
 
+// ---- the clipboard ----
+
+struct vnc_text {
+    char utf8[CLIPBOARD_LIMIT], latin1[CLIPBOARD_LIMIT];
+    size_t utf8_length, latin1_length;
+};
+
+// Leaves out control characters, with which a text could give commands to a terminal. Bytes that
+// aren't UTF-8 count as Latin-1, which older viewers send. Returns false if the text is too long.
+static bool vnc_clean_text(const char *bytes, size_t length, struct vnc_text *out)
+{
+    out->utf8_length = out->latin1_length = 0;
+    for (size_t at = 0, n; at < length; at += n ? n : 1) {
+        uint32_t c;
+        n = utf8_decode(bytes + at, length - at, &c);
+        c = n ? c : (uint8_t)bytes[at];
+        if ((c < ' ' && c != '\n' && c != '\t') || (c >= 0x7f && c < 0xa0))
+            continue;
+        const uint8_t converted[2] = {(uint8_t)(0xc0 | c >> 6), (uint8_t)(0x80 | (c & 0x3f))};
+        size_t size = n ? n : sizeof(converted);
+        if (out->utf8_length + size > CLIPBOARD_LIMIT)
+            return false;
+        memcpy(out->utf8 + out->utf8_length, n ? (const void *)(bytes + at) : converted, size);
+        out->utf8_length += size;
+        out->latin1[out->latin1_length++] = (char)(c < 0x100 ? c : '?');
+    }
+    return out->utf8_length > 0;
+}
+
+static void vnc_on_text(char *bytes, int length, rfbClientPtr viewer)
+{
+    struct vnc_text text;
+    if (length < 0 || !vnc_clean_text(bytes, (size_t)length, &text))
+        return;
+    vnc_send(SCREEN_TEXT, (int)text.utf8_length, 0, 0);
+    send(HELPER_EXTRA_FD, text.utf8, text.utf8_length, MSG_NOSIGNAL);
+}
+
+static void vnc_pass_text(struct vnc_server *server, size_t length)
+{
+    struct vnc_text text;
+    // The library would also send it in the middle of the handshake.
+    if (!server->viewer || server->viewer->state != RFB_NORMAL ||
+        !vnc_clean_text(server->text, length, &text))
+        return;
+    // The first function also takes Latin-1, but version 0.9.14 sends a wrong length with it.
+    if (server->viewer->enableExtendedClipboard)
+        server->rfbSendServerCutTextUTF8(server->screen, text.utf8, (int)text.utf8_length, NULL, 0);
+    else
+        server->rfbSendServerCutText(server->screen, text.latin1, (int)text.latin1_length);
+}
+
 // ---- pictures ----
 
 static void vnc_show_copy(struct vnc_server *server)
@@ -163,18 +223,20 @@ static void vnc_show_copy(struct vnc_server *server)
         server->screen->setTranslateFunction(server->viewer);
 }
 
-// Receives a whole picture, and marks what has changed.
+// Receives a whole picture, and marks what has changed. Or passes a text on.
 static int vnc_receive_picture(struct vnc_server *server, struct error *err)
 {
     const struct screen_copy *copy = &server->copy;
     struct screen_message message = {0};
-    while (message.kind != SCREEN_END) {
+    while (message.kind != SCREEN_END && (message.kind != SCREEN_TEXT || !server->viewer)) {
         int r = screen_stream_receive(HELPER_EXTRA_FD, &server->copy, &message, err);
         if (r < 0)
             return r;
         int top = message.values[0] / BAND_ROWS * BAND_ROWS;
         if (message.kind == SCREEN_SIZE)
             vnc_show_copy(server);
+        else if (message.kind == SCREEN_TEXT)
+            vnc_pass_text(server, message.values[0]);
         else if (message.kind == SCREEN_ROW && copy->left < copy->right)
             server->rfbMarkRectAsModified(server->screen, (int)copy->left, top, (int)copy->right,
                                           top + BAND_ROWS);
@@ -199,8 +261,7 @@ static int vnc_load_library(struct vnc_server *server, struct error *err)
 static int vnc_confine(struct error *err)
 {
     static const struct sandbox_readable nothing[] = {{0}};
-    // It has no directory, which namespaces would need. The filter refuses new sockets instead.
-    struct sandbox_places places = {.readable = nothing, .keeps_network = true};
+    struct sandbox_places places = {.machine_dir = -1, .readable = nothing};
     struct error ignored = {0};
     int lock; // held until the process ends
     if (geteuid() == 0 && sandbox_user_take("vnc", &places.user, &lock, &ignored) < 0)
@@ -232,7 +293,9 @@ static int vnc_prepare(struct vnc_server *server, const char *name, struct error
     screen->kbdAddEvent = vnc_on_key;
     screen->ptrAddEvent = vnc_on_pointer;
     screen->setDesktopSizeHook = vnc_on_resize;
+    screen->setXCutText = screen->setXCutTextUTF8 = vnc_on_text;
     server->screen = screen;
+    server->copy.text = server->text;
     return vnc_receive_picture(server, err);
 }
 
@@ -252,17 +315,15 @@ static void vnc_serve(struct vnc_server *server, int fd)
 }
 
 // Answers its parent with the viewer's socket, or with a message.
-static void vnc_run(int parent, const void *name)
+static void vnc_run(int parent, const char *name, const int ends[2])
 {
-    int encodings[] = {ENCODING_KEYS, 0}, ends[2];
+    int encodings[] = {ENCODING_KEYS, 0};
     rfbProtocolExtension keys = {.pseudoEncodings = encodings,
                                  .enablePseudoEncoding = vnc_on_encoding,
                                  .handleMessage = vnc_on_message};
     struct vnc_server server = {0};
     struct error err = {0};
-    int r = socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0
-                ? error_set_errno(&err, errno, "making a socket")
-                : vnc_prepare(&server, name, &err);
+    int r = vnc_prepare(&server, name, &err);
     helper_send(parent, err.message, strlen(err.message) + 1, r < 0 ? -1 : ends[1]);
     if (r < 0)
         return;
@@ -272,11 +333,33 @@ static void vnc_run(int parent, const void *name)
     vnc_serve(&server, ends[0]);
 }
 
+// Runs the server as a child, and kills it when the machine or the viewer has gone. The server may
+// wait for half a message of the viewer then, or an attacker may control it.
+static void vnc_guard(int parent, const void *name)
+{
+    int ends[2];
+    pid_t child = socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0 ? -1 : _Fork();
+    if (child == 0)
+        vnc_run(parent, name, ends);
+    if (child <= 0)
+        return;
+    prctl(PR_SET_NAME, "ferry-vnc-guard");
+    close(parent);
+    close(ends[1]);
+    struct pollfd states[] = {{.fd = HELPER_EXTRA_FD, .events = POLLRDHUP},
+                              {.fd = ends[0]},
+                              {.fd = (int)syscall(SYS_pidfd_open, child, 0), .events = POLLIN}};
+    while (poll(states, 3, -1) < 0 && errno == EINTR)
+        continue;
+    kill(child, SIGKILL);
+    waitpid(child, NULL, 0);
+}
+
 int vnc_server_start(int stream, const char *name, struct error *err)
 {
     char text[sizeof(err->message)] = "";
     auto_close int helper = -1;
-    int fd = -1, r = helper_start("ferry-vnc", vnc_run, name, stream, &helper, err);
+    int fd = -1, r = helper_start("ferry-vnc", vnc_guard, name, stream, &helper, err);
     if (r < 0)
         return r;
     if (poll(&(struct pollfd){.fd = helper, .events = POLLIN}, 1, START_MS) > 0)

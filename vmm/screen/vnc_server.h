@@ -2,8 +2,8 @@
 // protocol.
 //
 // The process has only two sockets: the viewer's, and the machine's stream (screen_stream.h). It
-// can open no file and no socket, and it ends when one of the two closes. There is no password:
-// whoever passes the viewer's bytes on has checked its rights.
+// can open no file and no socket, and a guard kills it when one of the two closes. There is no
+// password: whoever passes the viewer's bytes on has checked its rights.
 #pragma once
 
 #include "base/error.h"

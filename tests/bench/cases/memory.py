@@ -29,9 +29,9 @@ def end():
         output_of("ip", "link", "delete", tap)
 
 
-def ferry(append):
+def ferry(append, *options):
     net = ["--net", f"tap={TAPS['ferry']}"] if state["taps"] else []
-    return peers.ferry(append, options=["--disk", state["disk"], *net])
+    return peers.ferry(append, options=["--disk", state["disk"], *net, *options])
 
 
 def microvm(append):
@@ -63,4 +63,7 @@ CASES = [
          [Metric("idle_pss_kib", "KiB", goal=2048), Metric("idle_private_kib", "KiB"), Metric("idle_rss_kib", "KiB"),
           Metric("disk_pss_kib", "KiB", goal=2048), Metric("disk_private_kib", "KiB")],
          {"ferry": lambda: measure(ferry), "microvm": lambda: measure(microvm)}, rounds=3, begin=begin, end=end),
+    Case("memory-screen", "The same with a screen, whose pictures are in the guest's RAM",
+         [Metric("idle_pss_kib", "KiB", goal=3072), Metric("idle_private_kib", "KiB")],
+         {"ferry": lambda: measure(lambda append: ferry(append, "--screen"))}, rounds=3, begin=begin, end=end),
 ]

@@ -1,0 +1,245 @@
+#include "cli/access/vnc_login.h"
+
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/ids.h"
+#include "base/net/byte_relay.h"
+#include "base/net/tcp.h"
+#include "base/tls/tls.h"
+#include "base/wait_ready.h"
+
+enum {
+    GREETING_SECONDS = 10,
+    LOGIN_SECONDS = 120, // a person checks the certificate, and types the password
+    SILENCE_MS = 60000,
+    CHALLENGE_SIZE = 16,
+    SECURITY_NONE = 1,
+    SECURITY_PASSWORD = 2,
+    SECURITY_VENCRYPT = 19,
+};
+
+static const char version[12] = "RFB 003.008\n";
+
+struct vnc_peer {
+    int fd;
+    gnutls_session_t session; // NULL: no TLS, or not yet
+    uint64_t deadline_ns;
+};
+
+// ---- bytes ----
+
+// Receives into `in`, or sends `out`.
+static bool vnc_peer_transfer(const struct vnc_peer *p, char *in, const char *out, size_t length)
+{
+    for (size_t done = 0; done < length;) {
+        size_t left = length - done;
+        ssize_t n;
+        if (p->session)
+            n = in ? gnutls_record_recv(p->session, in + done, left)
+                   : gnutls_record_send(p->session, out + done, left);
+        else
+            n = in ? recv(p->fd, in + done, left, MSG_DONTWAIT)
+                   : send(p->fd, out + done, left, MSG_DONTWAIT | MSG_NOSIGNAL);
+        bool waits = n < 0 && (p->session ? !gnutls_error_is_fatal((int)n) : errno == EAGAIN);
+        if (n > 0)
+            done += (size_t)n;
+        else if (!waits || wait_ready(p->fd, in ? POLLIN : POLLOUT, p->deadline_ns) < 0)
+            return false;
+    }
+    return true;
+}
+
+static bool vnc_peer_read(const struct vnc_peer *p, void *bytes, size_t length)
+{
+    return vnc_peer_transfer(p, bytes, NULL, length);
+}
+
+static bool vnc_peer_write(const struct vnc_peer *p, const void *bytes, size_t length)
+{
+    return vnc_peer_transfer(p, NULL, bytes, length);
+}
+
+static bool vnc_peer_expect(const struct vnc_peer *p, const void *wanted, size_t length)
+{
+    char got[sizeof(version)];
+    return vnc_peer_read(p, got, length) && memcmp(got, wanted, length) == 0;
+}
+
+// ---- what a login needs ----
+
+typedef void vnc_encrypt(unsigned char challenge[CHALLENGE_SIZE], const char *password);
+
+static vnc_encrypt *vnc_login_find_cipher(struct error *err)
+{
+    void *library = dlopen("libvncserver.so.1", RTLD_NOW | RTLD_LOCAL);
+    vnc_encrypt *function = library ? (vnc_encrypt *)dlsym(library, "rfbEncryptBytes") : NULL;
+    if (!function)
+        error_set(err, ENOSYS, "this host can't check VNC's passwords: install libvncserver1");
+    return function;
+}
+
+// Viewers have no certificates, so any file will do as the CA.
+static int vnc_login_load(const struct vnc_login *login, struct tls_credentials **credentials,
+                          struct error *err)
+{
+    return tls_credentials_load(credentials, tls_source(login->certificate), tls_source(login->key),
+                                tls_source(login->certificate), err);
+}
+
+static int vnc_login_read_password(struct vnc_login *login, const char *path, struct error *err)
+{
+    char line[VNC_PASSWORD_LENGTH + 3] = "";
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0 || read(fd, line, sizeof(line) - 1) < 0)
+        return error_set_errno(err, errno, "reading '%s'", path);
+    bool fits = strcspn(line, "\r\n") == VNC_PASSWORD_LENGTH;
+    memcpy(login->password, line, VNC_PASSWORD_LENGTH);
+    explicit_bzero(line, sizeof(line));
+    return fits
+               ? 0
+               : error_set(err, EINVAL, "the password in '%s' must have %d characters, as VNC's do",
+                           path, VNC_PASSWORD_LENGTH);
+}
+
+static int vnc_login_make_password(struct vnc_login *login, struct error *err)
+{
+    static const char letters[] = "abcdefghijkmnopqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
+    for (unsigned i = 0; i < VNC_PASSWORD_LENGTH; i++) {
+        uint32_t number;
+        int r = random_bytes(&number, sizeof(number));
+        if (r < 0)
+            return error_set_errno(err, -r, "making a password");
+        login->password[i] = letters[number % (sizeof(letters) - 1)];
+    }
+    return 0;
+}
+
+int vnc_login_prepare(struct vnc_login *login, const char *password_file, struct error *err)
+{
+    struct tls_credentials *credentials = NULL;
+    int r = password_file ? vnc_login_read_password(login, password_file, err)
+                          : vnc_login_make_password(login, err);
+    if (r == 0 && !vnc_login_find_cipher(err))
+        r = -ENOSYS;
+    if (r == 0 && login->certificate)
+        r = vnc_login_load(login, &credentials, err);
+    tls_credentials_free(credentials);
+    return r;
+}
+
+// ---- the viewer ----
+
+static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *viewer,
+                               struct error *err)
+{
+    // Version 0.2, which is accepted. Its only kind is number 261, which is accepted, too.
+    if (!vnc_peer_write(viewer, "\0\2", 2) || !vnc_peer_expect(viewer, "\0\2", 2) ||
+        !vnc_peer_write(viewer, "\0\1\0\0\1\5", 6) || !vnc_peer_expect(viewer, "\0\0\1\5", 4) ||
+        !vnc_peer_write(viewer, "\1", 1))
+        return error_set(err, EPROTO, "it doesn't know TLS with a password (X509Vnc)");
+    struct tls_credentials *credentials;
+    char fault[TLS_FAILURE_SIZE] = "no handshake";
+    int r = vnc_login_load(login, &credentials, err);
+    if (r < 0)
+        return r;
+    r = tls_session_open(&viewer->session, credentials, true, GNUTLS_NONBLOCK | GNUTLS_NO_SIGNAL,
+                         NULL);
+    if (r < 0)
+        return error_set_errno(err, -r, "TLS");
+    gnutls_certificate_server_set_request(viewer->session, GNUTLS_CERT_IGNORE);
+    gnutls_transport_set_int(viewer->session, viewer->fd);
+    r = tls_handshake(viewer->session, viewer->fd, viewer->deadline_ns, fault);
+    return r < 0 ? error_set(err, -r, "TLS: %s", fault) : 0;
+}
+
+// Agrees on the only kind of security. Viewers of version 3.3, such as that of macOS, are just
+// told.
+static int vnc_login_greet(const struct vnc_login *login, struct vnc_peer *viewer,
+                           struct error *err)
+{
+    const uint8_t kind = login->certificate ? SECURITY_VENCRYPT : SECURITY_PASSWORD;
+    char answer[sizeof(version)];
+    viewer->deadline_ns = clock_monotonic_ns() + GREETING_SECONDS * NSEC_PER_SEC;
+    if (!vnc_peer_write(viewer, version, sizeof(version)) ||
+        !vnc_peer_read(viewer, answer, sizeof(answer)) || memcmp(answer, version, 8) != 0)
+        return error_set(err, EPROTO, "it doesn't speak VNC");
+    viewer->deadline_ns = clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC;
+    bool agrees =
+        memcmp(answer + 8, "007", 3) < 0
+            ? vnc_peer_write(viewer, (uint8_t[]){0, 0, 0, kind}, 4)
+            : vnc_peer_write(viewer, (uint8_t[]){1, kind}, 2) && vnc_peer_expect(viewer, &kind, 1);
+    if (!agrees)
+        return error_set(err, EPROTO, "it doesn't agree to %s",
+                         login->certificate ? "TLS (VeNCrypt)" : "a password");
+    return login->certificate ? vnc_login_begin_tls(login, viewer, err) : 0;
+}
+
+// Each challenge is new, so the time of the comparison reveals nothing.
+static int vnc_login_ask(const struct vnc_login *login, const struct vnc_peer *viewer,
+                         struct error *err)
+{
+    unsigned char challenge[CHALLENGE_SIZE], answer[CHALLENGE_SIZE];
+    vnc_encrypt *cipher = vnc_login_find_cipher(err);
+    if (!cipher)
+        return -ENOSYS;
+    if (random_bytes(challenge, sizeof(challenge)) < 0 ||
+        !vnc_peer_write(viewer, challenge, sizeof(challenge)) ||
+        !vnc_peer_read(viewer, answer, sizeof(answer)))
+        return error_set(err, EPROTO, "it has sent no password");
+    // If the cipher fails, the challenge stays as it is.
+    bool is_echo = memcmp(challenge, answer, sizeof(answer)) == 0;
+    cipher(challenge, login->password);
+    if (!is_echo && memcmp(challenge, answer, sizeof(answer)) == 0)
+        return 0;
+    sleep(1); // the connections are few, so this limits guesses
+    return error_set(err, EACCES, "wrong password");
+}
+
+// ---- the server ----
+
+// Returns a connection on which the viewer's next message is ClientInit.
+static int vnc_login_connect(const char *path, struct error *err)
+{
+    const struct vnc_peer server = {.fd = local_socket_connect(path, err),
+                                    .deadline_ns =
+                                        clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC};
+    if (server.fd >= 0 && vnc_peer_expect(&server, version, sizeof(version)) &&
+        vnc_peer_write(&server, version, sizeof(version)) &&
+        vnc_peer_expect(&server, (uint8_t[]){1, SECURITY_NONE}, 2) &&
+        vnc_peer_write(&server, (uint8_t[]){SECURITY_NONE}, 1) &&
+        vnc_peer_expect(&server, "\0\0\0\0", 4))
+        return server.fd;
+    return error_set(err, ENOTCONN, "the machine's screen can't be reached now");
+}
+
+int vnc_login_serve(const struct vnc_login *login, int fd, const char *path, struct error *err)
+{
+    struct vnc_peer viewer = {.fd = fd};
+    fcntl(fd, F_SETFL, O_NONBLOCK);
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
+    tcp_limit_silence(fd, SILENCE_MS, true);
+    int r = vnc_login_greet(login, &viewer, err);
+    if (r < 0)
+        return r;
+    r = vnc_login_ask(login, &viewer, err);
+    int server = r < 0 ? r : vnc_login_connect(path, err);
+    if (server < 0) {
+        const uint32_t result[2] = {htonl(1), htonl((uint32_t)strlen(err->message))};
+        if (vnc_peer_write(&viewer, result, sizeof(result)))
+            vnc_peer_write(&viewer, err->message, strlen(err->message));
+        return server;
+    }
+    const struct byte_relay_end ends[2] = {
+        {.in = fd, .out = fd, .session = viewer.session, .first = "\0\0\0", .first_length = 4},
+        {.in = server, .out = server}};
+    byte_relay_run(ends, -1);
+    return 0;
+}
