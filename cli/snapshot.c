@@ -107,7 +107,9 @@ const struct subcommand command_snapshot = {
     .arguments = "MACHINE SNAPSHOT|FILE",
     .summary = "saves a machine's state, to which `ferry restore` brings it back",
     .details =
-        "A snapshot has the memory, the devices and the disks.\n"
+        "A snapshot has the memory, the devices and the disks. Of the disks it stores what has "
+        "changed\n"
+        "since the snapshot before it.\n"
         "The machine runs meanwhile, and pauses only for the last changes. A stopped machine "
         "has no memory to\n"
         "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "

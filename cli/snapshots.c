@@ -18,6 +18,7 @@
 #include "host/make/snapshot_clone.h"
 #include "host/make/snapshot_export.h"
 #include "host/process/machine_launch.h"
+#include "host/process/receiver.h"
 
 int snapshots_refuse_cluster(const struct subcommand *command, struct common_options *common,
                              const char *machine, struct error *err)
@@ -281,6 +282,12 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
     else
         print_snapshots(list);
     json_decref(list);
+    if (common->format != OUTPUT_JSON && !common->in_cluster &&
+        snapshot_count_unmerged(common->runtime_dir, arguments[0]))
+        fprintf(stderr,
+                "ferry: snapshot ls: removed snapshots take space until they are merged. `ferry "
+                "snapshot rm %s --wait` completes that\n",
+                arguments[0]);
     return STATUS_OK;
 }
 
@@ -290,33 +297,64 @@ static const struct subcommand snapshot_ls = {
     .summary = "lists a machine's snapshots",
     .details =
         "AFTER is the snapshot that the disks came from. The present disks come from the one "
-        "with *.",
+        "with *.\nSIZE counts the memory, and what has changed on the disks since AFTER.",
     .options = options_here,
     .act = list_snapshots,
 };
 
+struct remove_options {
+    struct common_options common;
+    bool wait;
+};
+
+// If the merge fails in the background, the next command tries it again.
+static int snapshots_merge(const struct remove_options *o, struct error *err)
+{
+    pid_t child = o->wait ? -1 : receiver_fork();
+    int r = child > 0 ? 0 : snapshot_merge(o->common.runtime_dir, o->common.arguments[0], err);
+    if (child == 0)
+        _exit(r ? STATUS_FAILED : STATUS_OK);
+    return r;
+}
+
 static int remove_snapshots(const struct subcommand *command, void *values, struct error *err)
 {
-    const struct common_options *common = values;
+    const struct remove_options *o = values;
+    const struct common_options *common = &o->common;
     char **arguments = common->arguments;
+    if (!arguments[1] && !o->wait)
+        return options_usage_error(command, "name a snapshot, or say --wait");
     if (snapshots_refuse_cluster(command, values, arguments[0], err))
         return -err->code;
     int status = STATUS_OK;
+    bool merges = !arguments[1];
     for (char **name = arguments + 1; *name; name++) {
-        *err = (struct error){0};
-        if (snapshot_remove(common->runtime_dir, arguments[0], *name, err) != 0)
-            status = command_fail(command, err);
+        struct error why = {0};
+        if (snapshot_discard(common->runtime_dir, arguments[0], *name, &why) != 0)
+            status = command_fail(command, &why);
         else
             output_name(*name, "removed", common->format);
+        merges |= !why.code;
     }
-    return status;
+    int r = merges ? snapshots_merge(o, err) : 0;
+    return r ? r : status;
 }
+
+static const struct option_spec remove_options[] = {
+    FLAG_OPTION("wait", struct remove_options, wait,
+                "return when all removed snapshots are merged, and their space is free"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
 
 static const struct subcommand snapshot_rm = {
     .name = "snapshot rm",
-    .arguments = "MACHINE SNAPSHOT...",
+    .arguments = "MACHINE [SNAPSHOT]...",
     .summary = "removes snapshots of a machine, which may run",
-    .options = options_here,
+    .details = "What later snapshots need of them is merged into those, in the background.",
+    .options = remove_options,
+    OPTION_VALUES(struct remove_options),
     .act = remove_snapshots,
 };
 

@@ -82,18 +82,8 @@ static void disk_receiver_mark(struct disk_receiver *r, struct arriving_disk *di
 static int disk_receiver_zero(struct disk_receiver *r, struct arriving_disk *disk, uint64_t offset,
                               uint64_t length, struct error *err)
 {
-    static const uint8_t zeroes[4096];
-    int rc = 0;
     disk_receiver_mark(r, disk, offset, length);
-    if (fallocate(disk->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)offset,
-                  (off_t)length) == 0)
-        return 0;
-    while (rc == 0 && length > 0) {
-        size_t piece = length < sizeof(zeroes) ? (size_t)length : sizeof(zeroes);
-        rc = file_range_write(disk->fd, zeroes, piece, offset);
-        offset += piece;
-        length -= piece;
-    }
+    int rc = file_range_zero(disk->fd, length, offset);
     return rc < 0 ? disk_receiver_fail(r, disk, -rc, err) : 0;
 }
 
@@ -269,16 +259,8 @@ int disk_receiver_compare(struct disk_receiver *r, struct machine *machine,
 // The marks become durable after the data (docs/internals/disks.md).
 static int sync_map(struct disk_receiver *r, struct arriving_disk *disk)
 {
-    struct iovec data;
-    uint64_t offset;
-    int rc = 0;
     pthread_mutex_lock(&r->lock);
-    block_map_stage(&disk->map);
-    while (rc == 0 && block_map_next(&disk->map, &data, &offset)) {
-        rc = file_range_write(disk->map_fd, data.iov_base, data.iov_len, offset);
-        if (rc == 0)
-            block_map_written(&disk->map, &data);
-    }
+    int rc = block_map_save(&disk->map, disk->map_fd);
     pthread_mutex_unlock(&r->lock);
     return rc == 0 && fdatasync(disk->map_fd) < 0 ? -errno : rc;
 }

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/control/control_server.h"
@@ -10,6 +11,7 @@
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_space.h"
@@ -25,6 +27,7 @@ struct migrate_control {
     struct migration_target *target;  // if this machine came from another host; else NULL
     struct snapshot_writer *snapshot; // the one under way, or the last one
     struct control_request *snapshot_request;
+    struct snapshot_marks marks;
 };
 
 // ---- parameters ----
@@ -272,6 +275,7 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;
+        snapshot_marks_end(&mc->marks); // the migration has its own, and may unlock the disks
         rc = migration_source_start(&mc->source, mc->machine, mc->loop, &params, &listener, &err);
     } else {
         migration_params_free(&params);
@@ -318,8 +322,9 @@ static void on_snapshot_done(void *opaque, const struct snapshot_result *result,
     json_t *files = json_array();
     for (unsigned i = 0; i < result->disks->count; i++)
         json_array_append_new(
-            files, json_pack("{s:I, s:I}", "size", (json_int_t)result->disks->files[i].size,
-                             "changed_ns", (json_int_t)result->disks->files[i].changed_ns));
+            files, json_pack("{s:I, s:I, s:s}", "size", (json_int_t)result->disks->files[i].size,
+                             "changed_ns", (json_int_t)result->disks->files[i].changed_ns, "point",
+                             result->disks->files[i].point));
     if (err->code)
         control_request_fail_error(request, err);
     else
@@ -346,9 +351,17 @@ static int read_files(struct control_request *request, const json_t *files,
         int fd = control_request_take_fd(request, json_object_get(file, "copy"), err);
         if (fd < 0)
             return fd;
-        disks->files[disks->count++] = (struct snapshot_file_copy){.path = strdup(path), .fd = fd};
-        if (!disks->files[i].path)
+        struct snapshot_file_copy *copy = &disks->files[disks->count++];
+        *copy = (struct snapshot_file_copy){.path = strdup(path), .fd = fd, .map_fd = -1};
+        if (!copy->path)
             return error_set(err, ENOMEM, "out of memory");
+        const char *since = json_string_value(json_object_get(file, "since"));
+        if (!since)
+            continue;
+        snprintf(copy->point, sizeof(copy->point), "%s", since);
+        copy->map_fd = control_request_take_fd(request, json_object_get(file, "map"), err);
+        if (copy->map_fd < 0)
+            return copy->map_fd;
     }
     return 0;
 }
@@ -370,7 +383,7 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     struct migrate_control *mc = opaque;
     const struct snapshot_listener listener = {on_snapshot_done, mc};
     const json_t *files = json_object_get(params, "files"), *file = json_object_get(params, "file");
-    struct snapshot_disks disks = {0};
+    struct snapshot_disks disks = {.marks = &mc->marks};
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
     const json_t *wants_gate = json_object_get(params, "gate");
@@ -396,8 +409,45 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
         mc->snapshot_request = request;
 }
 
+// Describes the marks of a disk, which begin now if it has none.
+static json_t *snapshot_describe_marks(struct migrate_control *mc, const char *path,
+                                       struct error *err)
+{
+    struct stat st;
+    int disk = -1, map_fd;
+    int fd = path ? machine_find_file(mc->machine, path, &disk, &map_fd) : -1;
+    if (disk < 0) {
+        error_set(err, EINVAL, "\"path\" must be a disk that the machine writes to");
+        return NULL;
+    }
+    if (machine_disks_check_complete(mc->machine, err) < 0) // what arrives gets no marks
+        return NULL;
+    const struct disk_marks *marks =
+        fstat(fd, &st) < 0
+            ? NULL
+            : snapshot_marks_get(&mc->marks, (unsigned)disk, (uint64_t)st.st_size, false);
+    if (marks)
+        return json_pack("{s:s, s:I, s:I}", "since", marks->point, "device", (json_int_t)st.st_dev,
+                         "inode", (json_int_t)st.st_ino);
+    error_set_errno(err, errno, "marking what is written to '%s'", path);
+    return NULL;
+}
+
+static void snapshot_mark(void *opaque, struct control_request *request, json_t *params)
+{
+    struct error err = {0};
+    const char *path = json_string_value(json_object_get(params, "path"));
+    json_t *result =
+        snapshot_check(opaque, &err) ? NULL : snapshot_describe_marks(opaque, path, &err);
+    if (result)
+        control_request_reply(request, result);
+    else
+        control_request_fail_error(request, &err);
+}
+
 static const struct control_method methods[] = {
     {"snapshot", snapshot},
+    {"snapshot.mark", snapshot_mark},
     {"migrate.start", migrate_control_start},
     {"migrate.status", status},
     {"migrate.cancel", cancel},
@@ -405,7 +455,8 @@ static const struct control_method methods[] = {
     {NULL, NULL},
 };
 static const char *const features[] = {"migrate",  "migrate-connector", "migrate-signer",
-                                       "snapshot", "snapshot-files",    NULL};
+                                       "snapshot", "snapshot-files",    "snapshot-layers",
+                                       NULL};
 
 // ---- life ----
 
@@ -418,6 +469,7 @@ int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct
         return error_set_errno(err, ENOMEM, "preparing for migrations");
     mc->loop = loop;
     mc->machine = machine;
+    mc->marks.machine = machine;
     mc->control = control;
     mc->listener = *listener;
     mc->service = (struct control_service){.methods = methods, .features = features, .opaque = mc};
@@ -450,6 +502,7 @@ void migrate_control_destroy(struct migrate_control *mc)
         return;
     migration_source_free(mc->source);
     snapshot_writer_free(mc->snapshot);
+    snapshot_marks_end(&mc->marks);
     if (mc->snapshot_request) // no reply was sent yet
         control_request_fail(mc->snapshot_request, "failed", "the machine ended");
     free(mc);

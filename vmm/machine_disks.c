@@ -135,19 +135,25 @@ int machine_disks_settle(struct machine *m, struct error *err)
     return 0;
 }
 
+static int machine_disks_check_map(const struct machine *m, unsigned index, struct error *err)
+{
+    return m->disks[index]->unsaved < 0
+               ? error_set_errno(err, -m->disks[index]->unsaved,
+                                 "the map of what disk '%s' has changed can't be written",
+                                 m->config.disks[index].path)
+               : 0;
+}
+
 // Makes everything durable that the guest has written. Its I/O has ended.
 static int machine_disks_flush(struct machine *m, unsigned index, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
     if (!is_to_be_flushed(disk))
         return 0;
-    if (m->disks[index]->unsaved < 0)
-        return error_set_errno(err, -m->disks[index]->unsaved,
-                               "the map of what disk '%s' has changed can't be written",
-                               disk->path);
-    return fdatasync(m->lock_fds[index]) < 0
+    int r = machine_disks_check_map(m, index, err);
+    return r == 0 && fdatasync(m->lock_fds[index]) < 0
                ? error_set_errno(err, errno, "flushing disk '%s'", disk->path)
-               : 0;
+               : r;
 }
 
 int machine_disks_release(struct machine *m, struct error *err)
@@ -303,7 +309,7 @@ int machine_file_fingerprint(int fd, uint64_t *size, uint64_t *changed_ns)
     return 0;
 }
 
-int machine_disk_fingerprint(struct machine *m, unsigned index, uint64_t *size,
+int machine_disk_fingerprint(struct machine *m, unsigned index, bool flush, uint64_t *size,
                              uint64_t *changed_ns, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
@@ -311,7 +317,7 @@ int machine_disk_fingerprint(struct machine *m, unsigned index, uint64_t *size,
         *size = *changed_ns = 0;
         return 0;
     }
-    int rc = machine_disks_flush(m, index, err);
+    int rc = flush ? machine_disks_flush(m, index, err) : machine_disks_check_map(m, index, err);
     if (rc < 0)
         return rc;
     rc = machine_file_fingerprint(m->lock_fds[index], size, changed_ns);

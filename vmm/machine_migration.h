@@ -77,6 +77,8 @@ bool machine_disk_can_be_copied(struct machine *machine, unsigned index);
 // machine_disks_release() doesn't flush it.
 void machine_disk_track(struct machine *machine, unsigned index, struct block_changes *changes,
                         uint64_t bytes_per_second);
+// Returns where the guest's writes are marked, or NULL.
+const struct block_changes *machine_disk_changes(const struct machine *machine, unsigned index);
 // Marks what the disk has. Holes don't count. Any thread, while the machine is held.
 void machine_disk_mark_data(struct machine *machine, unsigned index, struct block_changes *changes);
 // How many bytes of the disk are no holes.
@@ -101,8 +103,9 @@ int machine_disks_complete(struct machine *machine, unsigned disks, struct error
 // They say that the disks of this host are old copies, because the machine runs on the target.
 void machine_disks_disown(struct machine *machine, unsigned disks);
 
-// Returns the size of a disk and the time of its last change, after a flush. The machine is halted.
-int machine_disk_fingerprint(struct machine *machine, unsigned index, uint64_t *size,
+// Returns the size of a disk and the time of its last change. Fails if its files lack something
+// that the guest has written. `flush` makes them durable first. The machine is halted.
+int machine_disk_fingerprint(struct machine *machine, unsigned index, bool flush, uint64_t *size,
                              uint64_t *changed_ns, struct error *err);
 // The same for a descriptor. Returns 0 or -errno. The time is 0 for a block device, which has none.
 int machine_file_fingerprint(int fd, uint64_t *size, uint64_t *changed_ns);

@@ -1,6 +1,7 @@
 #include "base/files/file_range.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <poll.h>
 #include <unistd.h>
 
@@ -47,4 +48,24 @@ int file_stream_write(int fd, const void *bytes, size_t length)
             return -errno;
     }
     return 0;
+}
+
+bool file_range_is_hole(int fd, uint64_t length, uint64_t offset)
+{
+    off_t data = lseek(fd, (off_t)offset, SEEK_DATA);
+    return data < 0 ? errno == ENXIO : (uint64_t)data >= offset + length;
+}
+
+int file_range_zero(int fd, uint64_t length, uint64_t offset)
+{
+    static const char zeroes[4096];
+    const int punch = FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE;
+    if (file_range_is_hole(fd, length, offset) ||
+        fallocate(fd, punch, (off_t)offset, (off_t)length) == 0)
+        return 0;
+    int r = 0;
+    for (uint64_t at = 0; at < length && r == 0; at += sizeof(zeroes))
+        r = file_range_write(
+            fd, zeroes, length - at < sizeof(zeroes) ? length - at : sizeof(zeroes), offset + at);
+    return r;
 }

@@ -1,6 +1,7 @@
 // Reads and writes ranges of files, and streams, completely, also if signals interrupt that.
 #pragma once
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <sys/types.h>
@@ -15,3 +16,7 @@ int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset);
 // The same for a pipe, terminal or socket. It also waits if another process has made the descriptor
 // non-blocking.
 int file_stream_write(int fd, const void *bytes, size_t length);
+// Makes a range read as zeroes, and frees its space if the file system can. Returns 0 or -errno.
+int file_range_zero(int fd, uint64_t length, uint64_t offset);
+// Whether a range is known to be a hole. Moves the file's position.
+bool file_range_is_hole(int fd, uint64_t length, uint64_t offset);

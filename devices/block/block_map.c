@@ -11,6 +11,7 @@
 
 #include "base/bytes.h"
 #include "base/crc32c.h"
+#include "base/files/file_range.h"
 
 enum {
     // The header (docs/reference/disk-map.md).
@@ -303,4 +304,18 @@ void block_map_written(struct block_map *map, const struct iovec *data)
         map->pages[i] &= (uint8_t)~PAGE_STAGED;
     }
     map->next = first + data->iov_len / BLOCK_MAP_PAGE;
+}
+
+int block_map_save(struct block_map *map, int fd)
+{
+    struct iovec data;
+    uint64_t offset;
+    block_map_stage(map);
+    while (block_map_next(map, &data, &offset)) {
+        int r = file_range_write(fd, data.iov_base, data.iov_len, offset);
+        if (r < 0)
+            return r;
+        block_map_written(map, &data);
+    }
+    return 0;
 }

@@ -99,6 +99,8 @@ void block_map_mark(struct block_map *map, uint64_t offset, uint64_t length);
 void block_map_stage(struct block_map *map);
 bool block_map_next(const struct block_map *map, struct iovec *data, uint64_t *file_offset);
 void block_map_written(struct block_map *map, const struct iovec *data);
+// Does all that, for a caller that may wait. It doesn't sync. Returns 0 or -errno.
+int block_map_save(struct block_map *map, int fd);
 // Whether the file lacks marks.
 static inline bool block_map_is_unsaved(const struct block_map *map)
 {

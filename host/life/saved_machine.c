@@ -308,6 +308,7 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     if (!r)
         r = saved_machine_check_disk(runtime_dir, name, "disk.2", err); // host/life/arrival.h
     if (!r) {
+        flock(dir, LOCK_EX); // a merge makes files (host/life/snapshot_tree.h)
         r = saved_machine_remove_files(path, dir);
         if (r)
             error_set_errno(err, -r, "removing '%s'", path);

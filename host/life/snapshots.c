@@ -1,16 +1,12 @@
 #include "host/life/snapshots.h"
 
-#include <dirent.h>
 #include <fcntl.h>
-#include <linux/fs.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -18,15 +14,16 @@
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/files/data_dir.h"
-#include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/life/saved_machine.h"
+#include "host/life/snapshot_plan.h"
+#include "host/life/snapshot_tree.h"
+#include "migrate/snapshot/snapshot.h"
 
-#define PRESENT   ".present"
 #define PARTIAL   ".partial"
 #define RESTORING "restoring"
 #define NEW       ".restored"
@@ -52,7 +49,15 @@ bool snapshot_is_saved(const char *runtime_dir, const char *machine, const char 
     char path[PATH_MAX];
     return snapshot_name_is_valid(name) && name_is_valid(machine) &&
            snapshot_file_path(runtime_dir, machine, name, "snapshot.json", path, NULL) == 0 &&
-           access(path, F_OK) == 0;
+           access(path, F_OK) == 0 &&
+           snapshot_file_path(runtime_dir, machine, name, "removed", path, NULL) == 0 &&
+           access(path, F_OK) != 0;
+}
+
+static int snapshots_refuse_unknown(const char *machine, const char *name, struct error *err)
+{
+    return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
+                     machine);
 }
 
 static int open_snapshots(const char *runtime_dir, const char *machine, bool create,
@@ -79,24 +84,6 @@ static int lock_snapshots(const char *runtime_dir, const char *machine, struct e
                      machine);
 }
 
-static void unlock_snapshots(int fd)
-{
-    if (fd < 0)
-        return;
-    flock(fd, LOCK_UN); // a child of this process may still have the descriptor
-    close(fd);
-}
-
-// Reads which snapshot the machine's disks come from. "" for none.
-static void read_present(int snapshots, char name[NAME_LIMIT + 1])
-{
-    int fd = regular_file_open(snapshots, PRESENT);
-    ssize_t n = fd < 0 ? 0 : read(fd, name, NAME_LIMIT);
-    name[n > 0 ? n : 0] = 0;
-    if (fd >= 0)
-        close(fd);
-}
-
 static uint64_t nanoseconds_of(const struct timespec *time)
 {
     return (uint64_t)time->tv_sec * NSEC_PER_SEC + (uint64_t)time->tv_nsec;
@@ -105,7 +92,7 @@ static uint64_t nanoseconds_of(const struct timespec *time)
 // ---- what a machine writes to ----
 
 static int snapshots_add_file(struct snapshot_copy *copy, const char *path, const char *what,
-                              uint64_t *bytes, struct error *err)
+                              bool is_disk, struct error *err)
 {
     struct stat st;
     if (stat(path, &st) != 0)
@@ -116,13 +103,12 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
                          "snapshot while the machine is paused, and save the memory to a file "
                          "(ferry snapshot %s ./FILE)",
                          what, path, copy->machine);
-    *bytes += (uint64_t)st.st_blocks * 512;
-    json_array_append_new(copy->files, json_pack("{s:s}", "path", path));
+    json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
     return 0;
 }
 
 static int find_files(struct snapshot_copy *copy, const struct machine_config *config,
-                      uint64_t *bytes, struct error *err)
+                      struct error *err)
 {
     int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
@@ -130,36 +116,18 @@ static int find_files(struct snapshot_copy *copy, const struct machine_config *c
         char map[PATH_MAX];
         if (disk->read_only)
             continue;
-        r = snapshots_add_file(copy, disk->path, "disk", bytes, err);
+        r = snapshots_add_file(copy, disk->path, "disk", true, err);
         if (!r && disk->base && snprintf(map, sizeof(map), "%s.map", disk->path) < PATH_MAX)
-            r = snapshots_add_file(copy, map, "disk", bytes, err);
+            r = snapshots_add_file(copy, map, "disk", false, err);
     }
     if (!r && config->firmware_vars && access(config->firmware_vars, F_OK) == 0)
-        r = snapshots_add_file(copy, config->firmware_vars, "UEFI variables", bytes, err);
+        r = snapshots_add_file(copy, config->firmware_vars, "UEFI variables", false, err);
     return r;
 }
 
-// With shared blocks, a snapshot needs nearly no space. That is only known once it is made.
-static int check_space(const struct snapshot_copy *copy, uint64_t bytes, struct error *err)
+const char *snapshot_path_of(const json_t *file)
 {
-    struct statvfs space;
-    if (fstatvfs(copy->fd, &space) != 0 || space.f_bavail * space.f_frsize > bytes)
-        return 0;
-    int probe = openat(copy->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
-    const char *path = json_string_value(json_object_get(json_array_get(copy->files, 0), "path"));
-    int from = probe < 0 || !path ? -1 : open(path, O_RDONLY | O_CLOEXEC);
-    bool shares = from >= 0 && ioctl(probe, FICLONE, from) == 0;
-    if (from >= 0)
-        close(from);
-    if (probe >= 0)
-        close(probe);
-    return shares ? 0
-                  : error_set(err, ENOSPC,
-                              "the snapshot needs up to %llu MiB, and there are %llu MiB free in "
-                              "'%s': remove older ones (ferry snapshot rm), or free some space",
-                              (unsigned long long)(bytes >> 20),
-                              (unsigned long long)(space.f_bavail * space.f_frsize >> 20),
-                              copy->directory);
+    return json_string_value(json_object_get(file, "path"));
 }
 
 // ---- making a snapshot ----
@@ -174,13 +142,32 @@ static int open_partial(struct snapshot_copy *copy, struct error *err)
     return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
 }
 
+// Completes merges, which frees space and names. Then the parent stays as it is.
+static int snapshots_find_parent(struct snapshot_copy *copy, struct error *err)
+{
+    struct error why = {0};
+    if (snapshot_tree_merge(copy->snapshots, &why) != 0 &&
+        snapshot_tree_is_removed(copy->snapshots, copy->name))
+        return error_set(err, why.code, "the name '%s' isn't free yet: %s", copy->name,
+                         why.message);
+    copy->layers = snapshot_tree_lock(copy->snapshots, LOCK_SH, err);
+    if (copy->layers < 0)
+        return copy->layers;
+    snapshot_tree_present(copy->snapshots, copy->parent);
+    if (*copy->parent)
+        copy->parent_record = snapshot_tree_read(copy->snapshots, copy->parent, NULL);
+    if (!copy->parent_record)
+        *copy->parent = 0;
+    return 0;
+}
+
 int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
                         const struct machine_config *config, const char *name, struct error *err)
 {
-    uint64_t bytes = 0;
     *copy = (struct snapshot_copy){.machine = config->name,
                                    .name = name,
                                    .snapshots = -1,
+                                   .layers = -1,
                                    .fd = -1,
                                    .files = json_array(),
                                    .description = machine_config_to_json(config)};
@@ -198,14 +185,25 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
     if (!r)
         r = open_partial(copy, err);
     if (!r)
-        r = find_files(copy, config, &bytes, err);
-    return r ? r : check_space(copy, bytes, err);
+        r = find_files(copy, config, err);
+    return r ? r : snapshots_find_parent(copy, err);
 }
 
-static int create_copy(const struct snapshot_copy *copy, const char *name, struct error *err)
+static int snapshots_open_copy(const struct snapshot_copy *copy, const char *name)
 {
-    int fd = openat(copy->fd, name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return fd >= 0 ? fd : error_set_errno(err, errno, "making a file in '%s'", copy->partial);
+    return openat(copy->fd, name, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+}
+
+// Opens a file of the snapshot, and names it in a request as `key` of `object`.
+static void snapshots_pass_file(const struct snapshot_copy *copy, const char *name, json_t *object,
+                                const char *key, int *fds, unsigned *count, struct error *err)
+{
+    if (*count == DESCRIPTORS_IN_MESSAGE)
+        error_set(err, E2BIG, "the machine has too many disks for a snapshot");
+    else if ((fds[*count] = snapshots_open_copy(copy, name)) < 0)
+        error_set_errno(err, errno, "making a file in '%s'", copy->partial);
+    else
+        json_object_set_new(object, key, json_pack("{s:i}", "fd", (int)(*count)++));
 }
 
 // Creates the copies, and describes them for the machine.
@@ -213,24 +211,21 @@ static json_t *snapshots_request(struct snapshot_copy *copy, int *fds, unsigned 
                                  struct error *err)
 {
     json_t *params = json_object(), *files = json_array();
-    if (copy->has_state) {
-        fds[*count] = create_copy(copy, "state", err);
-        json_object_set_new(params, "file", json_pack("{s:i}", "fd", (int)*count));
-        *count += fds[*count] >= 0;
-    }
-    for (size_t i = 0; i < json_array_size(copy->files) && !err->code; i++) {
-        char name[24];
-        snprintf(name, sizeof(name), "%zu", i);
-        if (*count == DESCRIPTORS_IN_MESSAGE) {
-            error_set(err, E2BIG, "the machine has too many disks for a snapshot");
-            break;
+    if (copy->has_state)
+        snapshots_pass_file(copy, "state", params, "file", fds, count, err);
+    for (unsigned i = 0; i < json_array_size(copy->files) && !err->code; i++) {
+        char name[SNAPSHOT_FILE_NAME_SIZE];
+        json_t *file = json_array_get(copy->files, i);
+        json_t *entry = json_pack("{s:s}", "path", snapshot_path_of(file));
+        bool is_layer = snapshot_plan_is_layer(file);
+        snapshot_layers_name(i, is_layer ? ".layer" : "", name);
+        snapshots_pass_file(copy, name, entry, "copy", fds, count, err);
+        if (is_layer) {
+            snapshot_layers_name(i, ".map", name);
+            snapshots_pass_file(copy, name, entry, "map", fds, count, err);
+            json_object_set(entry, "since", json_object_get(file, "since"));
         }
-        fds[*count] = create_copy(copy, name, err);
-        json_array_append_new(files,
-                              json_pack("{s:O, s:{s:i}}", "path",
-                                        json_object_get(json_array_get(copy->files, i), "path"),
-                                        "copy", "fd", (int)*count));
-        *count += fds[*count] >= 0;
+        json_array_append_new(files, entry);
     }
     json_object_set_new(params, "files", files);
     return params;
@@ -271,56 +266,60 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
                          "./FILE)",
                          copy->machine, copy->machine);
     copy->has_state = memory;
-    int gate = snapshots_ask(copy, client, err);
+    // One message has the gate, the state, each file, and the map of each layer.
+    int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);
+    int r = snapshot_plan(copy, client,
+                          control_client_has_feature(client, "snapshot-layers") ? layers : 0, err);
+    int gate = r ? r : snapshots_ask(copy, client, err);
     if (gate < 0)
         return gate;
     // If the machine closes the gate, its answer has the reason.
-    int r = recv(gate, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
+    r = recv(gate, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
     if (!r)
         send(gate, &byte, 1, MSG_NOSIGNAL);
     close(gate);
     int answer = control_client_await(client, &result, r ? &(struct error){0} : err);
     copy->was_running = json_is_true(json_object_get(result, "running"));
-    json_array_foreach(copy->files, i, file)
-        json_object_update(file, json_array_get(json_object_get(result, "files"), i));
+    json_array_foreach (copy->files, i, file) {
+        // The machine's process may be hostile: it must not choose what a restore replaces.
+        static const char *const keys[] = {"size", "changed_ns", "point"};
+        const json_t *copied = json_array_get(json_object_get(result, "files"), i);
+        for (size_t k = 0; k < sizeof(keys) / sizeof(keys[0]); k++)
+            json_object_set(file, keys[k], json_object_get(copied, keys[k]));
+    }
     json_decref(result);
     return r ? r : answer;
 }
 
-static int snapshots_copy_file(struct snapshot_copy *copy, json_t *file, const char *name,
-                               struct error *err)
+// A layer has all changes already.
+static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, struct error *err)
 {
-    const char *path = json_string_value(json_object_get(file, "path"));
+    json_t *file = json_array_get(copy->files, number);
+    char name[SNAPSHOT_FILE_NAME_SIZE];
     struct stat st;
-    int from = open(path, O_RDONLY | O_CLOEXEC);
-    int to = create_copy(copy, name, NULL);
-    struct sparse_writer writer = {.fd = to, .limit = UINT64_MAX};
-    int r = from < 0 || to < 0 || fstat(from, &st) != 0 ? -errno : sparse_copy(from, &writer);
-    if (!r) {
-        json_object_set_new(file, "size", json_integer(st.st_size));
-        json_object_set_new(file, "changed_ns",
-                            json_integer((json_int_t)nanoseconds_of(&st.st_mtim)));
+    auto_close int from = open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC);
+    int r = from < 0 || fstat(from, &st) != 0 ? -errno : 0;
+    if (!r && !snapshot_plan_is_layer(file)) {
+        auto_close int to = snapshots_open_copy(copy, snapshot_layers_name(number, "", name));
+        r = to < 0 ? -errno
+                   : sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
     }
-    if (from >= 0)
-        close(from);
-    if (to >= 0)
-        close(to);
-    return r ? error_set_errno(err, -r, "copying '%s'", path) : 0;
+    if (r) {
+        error_set_errno(err, -r, "copying '%s'", snapshot_path_of(file));
+        snapshot_explain_lack_of_space(err);
+        return r;
+    }
+    json_object_set_new(file, "size", json_integer(st.st_size));
+    json_object_set_new(file, "changed_ns", json_integer((json_int_t)nanoseconds_of(&st.st_mtim)));
+    return 0;
 }
 
 int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
 {
-    json_t *file;
-    size_t i;
-    json_array_foreach(copy->files, i, file)
-    {
-        char name[24];
-        snprintf(name, sizeof(name), "%zu", i);
-        int r = snapshots_copy_file(copy, file, name, err);
-        if (r)
-            return r;
-    }
-    return 0;
+    int r = snapshot_plan(copy, NULL, MACHINE_DISKS_LIMIT, err);
+    for (unsigned i = 0; i < json_array_size(copy->files) && !r; i++)
+        r = snapshots_copy_file(copy, i, err);
+    return r;
 }
 
 static int sync_file(int dir, const char *name)
@@ -334,23 +333,25 @@ static int sync_file(int dir, const char *name)
 
 static int snapshots_complete(struct snapshot_copy *copy)
 {
-    char parent[NAME_LIMIT + 1];
-    read_present(copy->snapshots, parent);
     int r = copy->has_state ? sync_file(copy->fd, "state") : 0;
-    for (size_t i = 0; i < json_array_size(copy->files) && !r; i++) {
-        char name[24];
-        snprintf(name, sizeof(name), "%zu", i);
-        r = sync_file(copy->fd, name);
+    for (unsigned i = 0; i < json_array_size(copy->files) && !r; i++) {
+        char name[SNAPSHOT_FILE_NAME_SIZE];
+        json_t *file = json_array_get(copy->files, i);
+        bool is_layer = snapshot_plan_is_layer(file);
+        r = sync_file(copy->fd, snapshot_layers_name(i, is_layer ? ".layer" : "", name));
+        if (!r && is_layer)
+            r = sync_file(copy->fd, snapshot_layers_name(i, ".map", name));
+        json_object_del(file, "layer"); // a merge changes that: only the files say it
+        json_object_del(file, "since");
     }
-    json_t *record = json_pack(
-        "{s:I, s:I, s:b, s:b, s:s, s:O, s:O}", "created", (json_int_t)time(NULL), "created_ns",
-        (json_int_t)clock_realtime_ns(), "memory", copy->has_state, "running", copy->was_running,
-        "parent", parent, "files", copy->files, "description", copy->description);
-    char *text = json_dumps(record, JSON_INDENT(2));
-    json_decref(record);
+    json_auto_t *record =
+        json_pack("{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:O}", "created", (json_int_t)time(NULL),
+                  "created_ns", (json_int_t)clock_realtime_ns(), "memory", copy->has_state,
+                  "running", copy->was_running, "parent", copy->parent, "parent_created_ns",
+                  json_object_get(copy->parent_record, "created_ns"), "files", copy->files,
+                  "description", copy->description);
     if (!r)
-        r = text ? replace_file(copy->fd, "snapshot.json", text, 0600) : -ENOMEM;
-    free(text);
+        r = snapshot_tree_write(copy->fd, "snapshot.json", record);
     if (!r && fsync(copy->fd) != 0)
         r = -errno;
     if (!r && rename(copy->partial, copy->directory) != 0)
@@ -358,7 +359,7 @@ static int snapshots_complete(struct snapshot_copy *copy)
     if (!r)
         r = sync_directory_of(copy->directory);
     if (!r)
-        r = replace_file(copy->snapshots, PRESENT, copy->name, 0600);
+        r = snapshot_tree_set_present(copy->snapshots, copy->name);
     return r;
 }
 
@@ -371,27 +372,15 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
         image_remove_tree(AT_FDCWD, copy->partial);
     if (copy->fd >= 0)
         close(copy->fd);
-    unlock_snapshots(copy->snapshots);
+    snapshot_tree_unlock(copy->layers);
+    snapshot_tree_unlock(copy->snapshots);
+    json_decref(copy->parent_record);
     json_decref(copy->files);
     json_decref(copy->description);
     return r;
 }
 
 // ---- the way back ----
-
-static json_t *snapshots_read_record(const char *path, struct error *err)
-{
-    json_error_t why;
-    int fd = regular_file_open(AT_FDCWD, path);
-    json_t *record = fd < 0 ? NULL : json_loadfd(fd, 0, &why);
-    if (fd < 0)
-        error_set_errno(err, -fd, "reading '%s'", path);
-    else if (!record)
-        error_set(err, EINVAL, "'%s' is damaged: %s", path, why.text);
-    if (fd >= 0)
-        close(fd);
-    return record;
-}
 
 int snapshot_copy_file(const char *from_path, const char *to_path, const struct timespec *changed,
                        struct error *err)
@@ -401,35 +390,68 @@ int snapshot_copy_file(const char *from_path, const char *to_path, const struct 
                     : snapshot_copy_open_file(from, to_path, changed, err);
 }
 
-int snapshot_copy_open_file(int from, const char *to_path, const struct timespec *changed,
-                            struct error *err)
+static int snapshots_write_file(struct snapshot_layers *from, const char *to_path,
+                                const struct timespec *changed, struct error *err)
 {
-    int to = open(to_path, O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
-    struct sparse_writer writer = {.fd = to, .limit = UINT64_MAX};
-    int r = to < 0 ? -errno : sparse_copy(from, &writer);
+    auto_close int to = open(to_path, O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int r = to < 0 ? -errno : snapshot_layers_extract(from, to);
     if (!r && changed && futimens(to, (const struct timespec[]){*changed, *changed}) != 0)
         r = -errno;
     if (!r && fsync(to) != 0)
         r = -errno;
     if (!r)
         r = sync_directory_of(to_path);
-    if (to >= 0)
-        close(to);
     return r ? error_set_errno(err, -r, "copying to '%s'", to_path) : 0;
+}
+
+int snapshot_copy_open_file(int from, const char *to_path, const struct timespec *changed,
+                            struct error *err)
+{
+    struct snapshot_layers whole = {.layers = {{.fd = from, .is_whole = true}}, .count = 1};
+    return snapshots_write_file(&whole, to_path, changed, err);
+}
+
+// The caller keeps merges away.
+static int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,
+                             const struct timespec *changed, struct error *err)
+{
+    struct snapshot_layers layers = {0};
+    int r = snapshot_tree_open(snapshots, name, path, &layers, err);
+    if (!r)
+        r = snapshots_write_file(&layers, to, changed, err);
+    snapshot_layers_close(&layers);
+    return r;
+}
+
+int snapshot_extract(const char *runtime_dir, const char *machine, const char *name,
+                     const json_t *record, const char *path, const char *to, struct error *err)
+{
+    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, err);
+    int lock = snapshots < 0 ? snapshots : snapshot_tree_lock(snapshots, LOCK_SH, err);
+    if (lock < 0)
+        return lock;
+    json_auto_t *now = snapshot_tree_read(snapshots, name, NULL);
+    bool is_same = now && !snapshot_tree_is_removed(snapshots, name) &&
+                   json_integer_value(json_object_get(now, "created_ns")) ==
+                       json_integer_value(json_object_get(record, "created_ns"));
+    int r = is_same ? snapshots_extract(snapshots, name, path, to, NULL, err)
+                    : error_set(err, ENOENT, "the snapshot '%s' has just been removed", name);
+    snapshot_tree_unlock(lock);
+    return r;
 }
 
 // Copies a file beside the one that it will replace. Snapshots of memory know their disks by size
 // and time (migrate/snapshot/snapshot.h).
-static int copy_back(const char *from_path, const json_t *file, struct error *err)
+static int copy_back(int snapshots, const char *name, const json_t *file, struct error *err)
 {
     char path[PATH_MAX];
-    const char *place = json_string_value(json_object_get(file, "path"));
+    const char *place = snapshot_path_of(file);
     uint64_t changed = (uint64_t)json_integer_value(json_object_get(file, "changed_ns"));
     const struct timespec time = {(time_t)(changed / NSEC_PER_SEC), (long)(changed % NSEC_PER_SEC)};
     struct stat st;
     if (!place || snprintf(path, sizeof(path), "%s" NEW, place) >= PATH_MAX)
         return error_set(err, EINVAL, "the snapshot's record is damaged");
-    int r = snapshot_copy_file(from_path, path, &time, err);
+    int r = snapshots_extract(snapshots, name, place, path, &time, err);
     if (!r && stat(place, &st) == 0 &&
         (chown(path, st.st_uid, st.st_gid) != 0 || chmod(path, st.st_mode & 07777) != 0))
         r = error_set_errno(err, errno, "copying to '%s'", path);
@@ -440,10 +462,9 @@ static void remove_copies(const json_t *files)
 {
     const json_t *file;
     size_t i;
-    json_array_foreach(files, i, file)
-    {
+    json_array_foreach (files, i, file) {
         char path[PATH_MAX];
-        const char *place = json_string_value(json_object_get(file, "path"));
+        const char *place = snapshot_path_of(file);
         if (place && snprintf(path, sizeof(path), "%s" NEW, place) < PATH_MAX)
             unlink(path);
     }
@@ -503,14 +524,13 @@ int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct
     int r = saved_machine_path(runtime_dir, machine, RESTORING, marker, err);
     if (r || access(marker, F_OK) != 0)
         return r;
-    json_t *record = snapshots_read_record(marker, err), *file;
+    json_t *record = snapshot_tree_read_file(AT_FDCWD, marker, err), *file;
     if (!record)
         return -EINVAL;
     size_t i;
-    json_array_foreach(json_object_get(record, "files"), i, file)
-    {
+    json_array_foreach (json_object_get(record, "files"), i, file) {
         char path[PATH_MAX];
-        const char *place = json_string_value(json_object_get(file, "path"));
+        const char *place = snapshot_path_of(file);
         if (!place || snprintf(path, sizeof(path), "%s" NEW, place) >= PATH_MAX)
             continue;
         // It may be in place already. If neither is there, their storage is missing.
@@ -524,7 +544,7 @@ int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct
     int snapshots = r ? -1 : open_snapshots(runtime_dir, machine, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)
-        replace_file(snapshots, PRESENT, name, 0600);
+        snapshot_tree_set_present(snapshots, name);
     if (snapshots >= 0)
         close(snapshots);
     // If the marker came back after a power failure, it would count for the next restore's copies.
@@ -540,12 +560,11 @@ json_t *snapshot_read(const char *runtime_dir, const char *machine, const char *
 {
     char path[PATH_MAX];
     if (!snapshot_is_saved(runtime_dir, machine, name)) {
-        error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
-                  machine);
+        snapshots_refuse_unknown(machine, name, err);
         return NULL;
     }
     int r = snapshot_file_path(runtime_dir, machine, name, "snapshot.json", path, err);
-    json_t *record = r ? NULL : snapshots_read_record(path, err);
+    json_t *record = r ? NULL : snapshot_tree_read_file(AT_FDCWD, path, err);
     json_t *description = json_object_get(record, "description");
     // Without one, the snapshot is of an older version. The machine has probably not changed.
     if (record)
@@ -561,9 +580,8 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
 {
     const json_t *file;
     size_t i;
-    json_array_foreach(json_object_get(record, "files"), i, file)
-    {
-        const char *place = json_string_value(json_object_get(file, "path"));
+    json_array_foreach (json_object_get(record, "files"), i, file) {
+        const char *place = snapshot_path_of(file);
         if (place && strcmp(place, path) == 0)
             return (int)i;
     }
@@ -574,32 +592,33 @@ int snapshot_restore_begin(struct snapshot_restore *restore, const char *runtime
                            const char *machine, const char *name, struct error *err)
 {
     char path[PATH_MAX];
-    *restore = (struct snapshot_restore){.runtime_dir = runtime_dir, .machine = machine};
+    *restore =
+        (struct snapshot_restore){.runtime_dir = runtime_dir, .machine = machine, .layers = -1};
     restore->snapshots = lock_snapshots(runtime_dir, machine, err);
     if (restore->snapshots < 0)
         return restore->snapshots;
+    if (!snapshot_is_saved(runtime_dir, machine, name))
+        return snapshots_refuse_unknown(machine, name, err);
+    restore->layers = snapshot_tree_lock(restore->snapshots, LOCK_SH, err);
+    if (restore->layers < 0)
+        return restore->layers;
     // Its copies have the same names. While it isn't finished, the machine doesn't run.
     int r = snapshot_restore_finish(runtime_dir, machine, err);
     if (!r)
         r = snapshot_file_path(runtime_dir, machine, name, "snapshot.json", path, err);
-    restore->record = r ? NULL : snapshots_read_record(path, err);
+    restore->record = r ? NULL : snapshot_tree_read_file(AT_FDCWD, path, err);
     if (!restore->record)
         return r ? r : -EINVAL;
     restore->was_running = json_is_true(json_object_get(restore->record, "running"));
     json_object_set_new(restore->record, "snapshot", json_string(name));
     json_t *file;
     size_t i;
-    json_array_foreach(json_object_get(restore->record, "files"), i, file)
-    {
-        char number[24];
-        const char *place = json_string_value(json_object_get(file, "path"));
-        snprintf(number, sizeof(number), "%zu", i);
+    json_array_foreach (json_object_get(restore->record, "files"), i, file) {
+        const char *place = snapshot_path_of(file);
         if (!r && place)
             r = saved_machine_check_file(runtime_dir, machine, place, err);
         if (!r)
-            r = snapshot_file_path(runtime_dir, machine, name, number, path, err);
-        if (!r)
-            r = copy_back(path, file, err);
+            r = copy_back(restore->snapshots, name, file, err);
     }
     return r;
 }
@@ -612,10 +631,9 @@ static int claim_files(struct snapshot_restore *restore, struct error *err)
     restore->claims = calloc(json_array_size(files) + 1, sizeof(*restore->claims));
     if (!restore->claims)
         return error_set(err, ENOMEM, "out of memory");
-    json_array_foreach(files, i, file)
-    {
+    json_array_foreach (files, i, file) {
         struct error why = {0};
-        const char *path = json_string_value(json_object_get(file, "path"));
+        const char *path = snapshot_path_of(file);
         int fd = open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC);
         restore->claims[i] = fd;
         if (fd >= 0 && block_image_claim(fd, path, false, &why) == -EAGAIN)
@@ -651,144 +669,66 @@ void snapshot_restore_end(struct snapshot_restore *restore)
             close(restore->claims[i]);
     free(restore->claims);
     json_decref(restore->record);
-    unlock_snapshots(restore->snapshots);
+    snapshot_tree_unlock(restore->layers);
+    snapshot_tree_unlock(restore->snapshots);
 }
 
 // ---- list and remove ----
 
-static uint64_t bytes_in(int dir)
-{
-    uint64_t bytes = 0;
-    struct stat st;
-    DIR *files = fdopendir(dir);
-    for (struct dirent *entry; files && (entry = readdir(files));)
-        if (fstatat(dir, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(st.st_mode))
-            bytes += (uint64_t)st.st_blocks * 512;
-    if (files)
-        closedir(files);
-    return bytes;
-}
-
-static json_t *read_record_at(int snapshots, const char *name)
-{
-    char path[NAME_LIMIT + 32];
-    snprintf(path, sizeof(path), "%.*s/snapshot.json", NAME_LIMIT, name);
-    int fd = regular_file_open(snapshots, path);
-    json_t *record = fd < 0 ? NULL : json_loadfd(fd, 0, NULL);
-    if (fd >= 0)
-        close(fd);
-    return record;
-}
-
-static json_t *snapshots_describe(int snapshots, const char *name, const char *present)
-{
-    int dir = openat(snapshots, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    json_t *record = read_record_at(snapshots, name);
-    uint64_t bytes = dir < 0 ? 0 : bytes_in(dir); // closes it
-    json_t *snapshot =
-        record ? json_pack("{s:s, s:O*, s:O*, s:I, s:O*, s:O*, s:b}", "name", name, "created",
-                           json_object_get(record, "created"), "created_ns",
-                           json_object_get(record, "created_ns"), "bytes", (json_int_t)bytes,
-                           "memory", json_object_get(record, "memory"), "parent",
-                           json_object_get(record, "parent"), "present", strcmp(name, present) == 0)
-               : NULL;
-    json_decref(record);
-    return snapshot;
-}
-
-static int snapshots_compare_times(const void *a, const void *b)
-{
-    json_int_t first = json_integer_value(json_object_get(*(json_t *const *)a, "created_ns"));
-    json_int_t second = json_integer_value(json_object_get(*(json_t *const *)b, "created_ns"));
-    return (first > second) - (first < second);
-}
-
 json_t *snapshot_list(const char *runtime_dir, const char *machine, struct error *err)
 {
-    char present[NAME_LIMIT + 1];
     if (!saved_machine_exists(runtime_dir, machine)) {
         error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", machine);
         return NULL;
     }
-    json_t *list = json_array(), **sorted = NULL;
-    int snapshots = open_snapshots(runtime_dir, machine, false, NULL);
-    if (snapshots < 0)
-        return list;
-    read_present(snapshots, present);
-    DIR *dir = fdopendir(snapshots);
-    size_t count = 0;
-    for (struct dirent *entry; dir && (entry = readdir(dir));) {
-        json_t *snapshot = snapshot_name_is_valid(entry->d_name)
-                               ? snapshots_describe(snapshots, entry->d_name, present)
-                               : NULL;
-        json_t **larger = snapshot ? realloc(sorted, (count + 1) * sizeof(*sorted)) : NULL;
-        if (larger) {
-            sorted = larger;
-            sorted[count++] = snapshot;
-        } else {
-            json_decref(snapshot);
-        }
-    }
-    if (dir)
-        closedir(dir);
-    if (count)
-        qsort(sorted, count, sizeof(*sorted), snapshots_compare_times);
-    for (size_t i = 0; i < count; i++)
-        json_array_append_new(list, sorted[i]);
-    free(sorted);
-    return list;
+    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, NULL);
+    return snapshots < 0 ? json_array() : snapshot_tree_list(snapshots);
 }
 
-// What came after a snapshot that is removed comes after the one before it.
-static int snapshots_close_gap(int snapshots, const char *name)
-{
-    char present[NAME_LIMIT + 1];
-    json_t *removed = read_record_at(snapshots, name);
-    const char *parent = json_string_value(json_object_get(removed, "parent"));
-    struct dirent **entries;
-    int r = 0, count = parent ? scandirat(snapshots, ".", &entries, NULL, alphasort) : 0;
-    for (int i = 0; i < count; i++) {
-        const char *child = entries[i]->d_name;
-        json_t *record = snapshot_name_is_valid(child) ? read_record_at(snapshots, child) : NULL;
-        const char *before = json_string_value(json_object_get(record, "parent"));
-        if (!r && before && strcmp(before, name) == 0) {
-            json_object_set(record, "parent", json_object_get(removed, "parent"));
-            char *text = json_dumps(record, JSON_INDENT(2));
-            int dir = openat(snapshots, child, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-            r = !text ? -ENOMEM : dir < 0 ? -errno : replace_file(dir, "snapshot.json", text, 0600);
-            if (dir >= 0)
-                close(dir);
-            free(text);
-        }
-        json_decref(record);
-        free(entries[i]);
-    }
-    if (count > 0)
-        free(entries);
-    read_present(snapshots, present);
-    if (!r && parent && strcmp(present, name) == 0)
-        r = replace_file(snapshots, PRESENT, parent, 0600);
-    json_decref(removed);
-    return r;
-}
-
-int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
-                    struct error *err)
+int snapshot_discard(const char *runtime_dir, const char *machine, const char *name,
+                     struct error *err)
 {
     if (!snapshot_is_saved(runtime_dir, machine, name))
-        return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
-                         name, machine);
+        return snapshots_refuse_unknown(machine, name, err);
     int snapshots = lock_snapshots(runtime_dir, machine, err);
     if (snapshots < 0)
         return snapshots;
     int r = image_remove_tree(snapshots, PARTIAL); // of an interrupted command
     if (!r)
-        r = snapshots_close_gap(snapshots, name);
-    // It loses its name for good before it loses any file.
-    if (!r && (renameat(snapshots, name, snapshots, PARTIAL) != 0 || fsync(snapshots) != 0))
-        r = -errno;
-    if (!r)
-        r = image_remove_tree(snapshots, PARTIAL);
-    unlock_snapshots(snapshots);
+        r = snapshot_tree_remove(snapshots, name);
+    snapshot_tree_unlock(snapshots);
     return r ? error_set_errno(err, -r, "removing the snapshot '%s'", name) : 0;
+}
+
+unsigned snapshot_count_unmerged(const char *runtime_dir, const char *machine)
+{
+    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, NULL);
+    return snapshots < 0 ? 0 : snapshot_tree_count_removed(snapshots);
+}
+
+int snapshot_merge(const char *runtime_dir, const char *machine, struct error *err)
+{
+    struct error why = {0};
+    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, &why);
+    if (snapshots == -ENOENT && saved_machine_exists(runtime_dir, machine))
+        return 0;
+    if (snapshots < 0)
+        return error_set(err, why.code, "%s", why.message);
+    if (snapshot_tree_merge(snapshots, &why) == 0)
+        return 0;
+    return error_set(err, why.code,
+                     "%s. The machine and its other snapshots are as before: %s, and continue with "
+                     "`ferry snapshot rm %s --wait`",
+                     why.message,
+                     why.code == ENOSPC || why.code == EDQUOT
+                         ? "free some space"
+                         : "repair that, or remove the snapshot that it names",
+                     machine);
+}
+
+int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
+                    struct error *err)
+{
+    int r = snapshot_discard(runtime_dir, machine, name, err);
+    return r ? r : snapshot_merge(runtime_dir, machine, err);
 }

@@ -3,13 +3,17 @@
 //   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   what it has
 //                              /state           memory and devices (migrate/snapshot/snapshot.h);
 //                                               missing if only the disks were saved
-//                              /0, 1, ...       copies of the files that the machine writes to
-//   DIR/NAME/snapshots/.partial                 one that is being made or removed
+//                              /0, 1, ...       the files that the machine writes to, or layers
+//                              with
+//                                               their changes (snapshot_layers.h)
+//                              /removed         it only waits for its merge (snapshot_tree.h)
+//   DIR/NAME/snapshots/.partial                 one that is being made
+//   DIR/NAME/snapshots/.merged                  one that is being deleted
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
 //
-// DIR/NAME is the machine's data directory (saved_machine.h). A copy shares its blocks with the
-// disk if the file system can do that. Of a disk with a base image, only the changes are copied.
+// DIR/NAME is the machine's data directory (saved_machine.h). The machine's disks never depend on a
+// snapshot (docs/internals/disks.md).
 #pragma once
 
 #include <jansson.h>
@@ -33,13 +37,16 @@ struct snapshot_copy {
     const char *machine, *name;
     char directory[PATH_MAX], partial[PATH_MAX];
     int snapshots; // the directory of all, locked
+    int layers;    // the lock that keeps merges away
     int fd;        // of the incomplete snapshot
-    json_t *files; // "path", and later "size" and "changed_ns"
+    char parent[NAME_LIMIT + 1];
+    json_t *parent_record; // NULL: it has no parent
+    json_t *files;         // "path", and later "size" and "changed_ns"
     json_t *description;
     bool has_state, was_running;
 };
 
-// Prepares a snapshot: finds the files to copy, and checks that there is space. Returns 0 or -errno
+// Prepares a snapshot: finds the files to copy, and waits for merges. Returns 0 or -errno
 // with a message.
 int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
                         const struct machine_config *config, const char *name, struct error *err);
@@ -58,8 +65,14 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 // message if there is none.
 json_t *snapshot_read(const char *runtime_dir, const char *machine, const char *name,
                       struct machine_config *config, struct error *err);
+// Returns the path in an entry of a record's "files", or NULL.
+const char *snapshot_path_of(const json_t *file);
 // Returns the number of a snapshot's copy of `path`, or -ENOENT with a message.
 int snapshot_find_file(const json_t *record, const char *path, struct error *err);
+// Writes what the snapshot of `record` has of the file `path` to the file `to`, which then needs no
+// layer. It is on the disk when this returns 0; otherwise -errno with a message.
+int snapshot_extract(const char *runtime_dir, const char *machine, const char *name,
+                     const json_t *record, const char *path, const char *to, struct error *err);
 // Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
 // otherwise -errno with a message. `changed` is the time of its last change; NULL: now.
 int snapshot_copy_file(const char *from, const char *to, const struct timespec *changed,
@@ -71,6 +84,7 @@ int snapshot_copy_open_file(int from, const char *to, const struct timespec *cha
 struct snapshot_restore {
     const char *runtime_dir, *machine;
     int snapshots;    // the directory of all, locked
+    int layers;       // the lock that keeps merges away
     json_t *record;   // snapshot.json
     int *claims;      // the machine's files, locked; 0 or below: none
     bool was_running; // at the snapshot
@@ -93,5 +107,15 @@ int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct
 // Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
 // oldest first, or NULL with a message.
 json_t *snapshot_list(const char *runtime_dir, const char *machine, struct error *err);
+// Removes a snapshot at once. Its files stay until they are merged. Returns 0 or -errno with a
+// message.
+int snapshot_discard(const char *runtime_dir, const char *machine, const char *name,
+                     struct error *err);
+// How many removed snapshots aren't merged yet.
+unsigned snapshot_count_unmerged(const char *runtime_dir, const char *machine);
+// Gives what they have to the snapshots after them, and deletes them. The machine may run. Returns
+// 0 or -errno with a message.
+int snapshot_merge(const char *runtime_dir, const char *machine, struct error *err);
+// Both steps.
 int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
                     struct error *err);

@@ -23,12 +23,7 @@ struct clone {
 static int clone_copy_file(const struct clone *c, const char *path, const char *to,
                            struct error *err)
 {
-    char from[PATH_MAX], number[24];
-    int i = snapshot_find_file(c->record, path, err);
-    snprintf(number, sizeof(number), "%d", i);
-    int r =
-        i < 0 ? i : snapshot_file_path(c->runtime_dir, c->machine, c->snapshot, number, from, err);
-    return r ? r : snapshot_copy_file(from, to, NULL, err);
+    return snapshot_extract(c->runtime_dir, c->machine, c->snapshot, c->record, path, to, err);
 }
 
 // Keeps the image from being removed while the new machine's disk needs it.

@@ -66,23 +66,19 @@ static int apply_overlay(const char *image, const char *map_path, int whole, str
     return r;
 }
 
-// Finds the snapshot's copy of `path`.
-static int snapshot_export_find_copy(const struct export *e, const char *path, char out[PATH_MAX],
-                                     struct error *err)
+static int export_extract(const struct export *e, const char *path, const char *to,
+                          struct error *err)
 {
-    char number[24];
-    int i = snapshot_find_file(e->record, path, err);
-    snprintf(number, sizeof(number), "%d", i);
-    return i < 0 ? i
-                 : snapshot_file_path(e->runtime_dir, e->machine, e->snapshot, number, out, err);
+    return snapshot_extract(e->runtime_dir, e->machine, e->snapshot, e->record, path, to, err);
 }
 
 static int merge_disk(const struct export *e, const struct disk_config *disk, const char *whole,
                       const char *image, struct error *err)
 {
-    char map[PATH_MAX + 4], map_copy[PATH_MAX];
+    char map[PATH_MAX + 4], map_copy[PATH_MAX + 8];
     snprintf(map, sizeof(map), "%s.map", disk->path);
-    int r = snapshot_export_find_copy(e, map, map_copy, err);
+    snprintf(map_copy, sizeof(map_copy), "%s/map", e->folder);
+    int r = export_extract(e, map, map_copy, err);
     if (!r)
         r = snapshot_copy_file(disk->base, whole, NULL, err);
     int fd = r ? -1 : open(whole, O_RDWR | O_CLOEXEC);
@@ -95,7 +91,7 @@ static int merge_disk(const struct export *e, const struct disk_config *disk, co
 
 static int export_disk(struct export *e, const struct disk_config *disk, struct error *err)
 {
-    char image[PATH_MAX], whole[PATH_MAX + 8], packed[PATH_MAX + 32];
+    char image[PATH_MAX + 8], whole[PATH_MAX + 8], packed[PATH_MAX + 32];
     const char *from = disk->base ? whole : image;
     const char *const convert[] = {"qemu-img", "convert", "-f", "raw",
                                    "-O",       "vmdk",    "-o", "subformat=streamOptimized",
@@ -105,7 +101,8 @@ static int export_disk(struct export *e, const struct disk_config *disk, struct 
         return error_set(err, E2BIG, "an archive has at most %d disks", APPLIANCE_DISKS_LIMIT);
     snprintf(whole, sizeof(whole), "%s/whole", e->folder);
     snprintf(packed, sizeof(packed), "%s/disk%u.vmdk", e->folder, e->disk_count);
-    int r = snapshot_export_find_copy(e, disk->path, image, err);
+    snprintf(image, sizeof(image), "%s/image", e->folder);
+    int r = export_extract(e, disk->path, image, err);
     if (!r && disk->base)
         r = merge_disk(e, disk, whole, image, err);
     if (!r && stat(from, &st) != 0)
@@ -115,6 +112,7 @@ static int export_disk(struct export *e, const struct disk_config *disk, struct 
     if (!r)
         e->sizes[e->disk_count++] = (uint64_t)st.st_size;
     unlink(whole);
+    unlink(image);
     return r;
 }
 

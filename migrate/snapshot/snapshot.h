@@ -39,7 +39,7 @@ struct snapshot_listener {
 };
 
 // Writes a snapshot to `fd`, an empty file opened for writing; -1: the memory isn't saved. Copies
-// the files of `disks`, whose `files` and `count` are set. `gate` is a stream socket, or -1: it
+// the files of `disks`, which is ready for its begin. `gate` is a stream socket, or -1: it
 // gets a byte when most is copied, and the pause waits for a byte from it. So a client can freeze
 // the guest's file systems for only that moment. Takes over all descriptors, also on failure.
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
@@ -49,6 +49,8 @@ int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_
 void snapshot_writer_cancel(struct snapshot_writer *writer);
 // Call it after `done`; before that it cancels and waits for the end. NULL is allowed.
 void snapshot_writer_free(struct snapshot_writer *writer);
+// If `err` says that a snapshot has found no space, adds how to continue.
+void snapshot_explain_lack_of_space(struct error *err);
 
 struct snapshot_file;
 

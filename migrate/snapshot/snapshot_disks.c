@@ -2,7 +2,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <linux/falloc.h>
 #include <linux/fs.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,7 +10,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
-#include "devices/block/block_map.h"
+#include "base/files/file_range.h"
 #include "vmm/machine_migration.h"
 
 enum { PIECE = 1 << 20 }; // bytes that are read at once
@@ -35,25 +34,60 @@ static int find_unit(struct snapshot_file_copy *file, int map_fd, struct error *
     return r;
 }
 
-static int snapshot_disks_begin_file(struct machine *machine, struct snapshot_file_copy *file,
+// A layer needs all marks since its point. A whole copy needs none of the past.
+static int snapshot_disks_take_marks(struct snapshot_disks *d, struct snapshot_file_copy *file,
                                      struct error *err)
 {
-    int map_fd;
-    file->from = machine_find_file(machine, file->path, &file->disk, &map_fd);
-    if (file->from < 0)
+    bool is_layer = file->map_fd >= 0;
+    struct disk_marks *marks =
+        snapshot_marks_get(d->marks, (unsigned)file->disk, file->size, !is_layer);
+    if (!marks)
+        return snapshot_disks_fail(file, -errno, err);
+    if (is_layer && strcmp(marks->point, file->point) != 0)
+        return error_set(err, EBUSY,
+                         "'%s' was resized, replaced or copied during the snapshot: try it again",
+                         file->path);
+    int r = snapshot_marks_renew(marks);
+    if (r < 0)
+        return snapshot_disks_fail(file, r, err);
+    memcpy(file->point, marks->point, sizeof(file->point));
+    file->changes = &marks->changes;
+    return 0;
+}
+
+static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_file_copy *file,
+                                     struct error *err)
+{
+    int map_fd, disk;
+    file->from = machine_find_file(d->machine, file->path, &disk, &map_fd);
+    if (file->from < 0 || (disk < 0 && file->map_fd >= 0))
         return error_set(err, ENOENT, "the machine doesn't write to '%s'", file->path);
+    if (disk >= 0 && snapshot_disks_have(d, (unsigned)disk))
+        return error_set(err, EINVAL, "'%s' is named twice", file->path);
+    file->disk = disk;
     int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
     if (r == 0 && ftruncate(file->fd, (off_t)file->size) < 0)
         r = -errno;
     if (r < 0)
         return snapshot_disks_fail(file, r, err);
-    if (file->disk < 0 || ioctl(file->fd, FICLONE, file->from) == 0)
+    if (disk < 0)
         return 0;
-    r = block_changes_init(&file->changes, file->size);
-    if (r < 0)
-        return snapshot_disks_fail(file, r, err);
-    file->is_tracked = true;
-    return find_unit(file, map_fd, err);
+    r = snapshot_disks_take_marks(d, file, err);
+    if (r == 0)
+        r = find_unit(file, map_fd, err);
+    if (r == 0 && file->map_fd >= 0)
+        r = block_map_load(&file->map, file->map_fd, "the layer's map", file->size, err);
+    if (r == 0 && file->map.header.cluster_size > file->unit)
+        file->unit = file->map.header.cluster_size;
+    return r;
+}
+
+bool snapshot_disks_have(const struct snapshot_disks *d, unsigned index)
+{
+    for (unsigned i = 0; i < d->count; i++)
+        if (d->files[i].changes && d->files[i].disk == (int)index)
+            return true;
+    return false;
 }
 
 int snapshot_disks_begin(struct snapshot_disks *d, struct machine *machine, struct error *err)
@@ -63,31 +97,30 @@ int snapshot_disks_begin(struct snapshot_disks *d, struct machine *machine, stru
     if (r > 0)
         return error_set_errno(err, r, "preparing to copy the machine's disks");
     for (unsigned i = 0; i < d->count && r == 0; i++)
-        r = snapshot_disks_begin_file(machine, &d->files[i], err);
-    if (r == 0)
-        snapshot_disks_limit(d, 0);
+        r = snapshot_disks_begin_file(d, &d->files[i], err);
     return r;
 }
 
 void snapshot_disks_limit(struct snapshot_disks *d, uint64_t bytes_per_second)
 {
     for (unsigned i = 0; i < d->count; i++)
-        if (d->files[i].is_tracked)
-            machine_disk_track(d->machine, (unsigned)d->files[i].disk, &d->files[i].changes,
+        if (d->files[i].changes)
+            machine_disk_track(d->machine, (unsigned)d->files[i].disk, d->files[i].changes,
                                bytes_per_second / d->count);
 }
 
 void snapshot_disks_end(struct snapshot_disks *d)
 {
+    snapshot_disks_limit(d, 0); // the marks go on, for the next snapshot
     for (unsigned i = 0; i < d->count; i++) {
         struct snapshot_file_copy *file = &d->files[i];
-        if (file->is_tracked)
-            machine_disk_track(d->machine, (unsigned)file->disk, NULL, 0);
-        file->is_tracked = false;
-        block_changes_free(&file->changes);
+        file->changes = NULL;
+        block_map_free(&file->map);
         if (file->fd >= 0)
             close(file->fd);
-        file->fd = -1;
+        if (file->map_fd >= 0)
+            close(file->map_fd);
+        file->fd = file->map_fd = -1;
         free(file->path);
         file->path = NULL;
     }
@@ -97,21 +130,22 @@ void snapshot_disks_end(struct snapshot_disks *d)
 
 // ---- copying ----
 
+// A guest that discards its free space marks most of its disk. So holes aren't read.
 static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output *output,
-                               const struct snapshot_file_copy *file, uint64_t offset, uint64_t end)
+                               struct snapshot_file_copy *file, uint64_t offset, uint64_t end)
 {
     int r = 0;
     end = end < file->size ? end : file->size;
     while (offset < end && r == 0) {
         size_t length = end - offset < PIECE ? (size_t)(end - offset) : PIECE;
-        r = machine_file_read(file->from, d->buffer, length, offset);
-        if (r == 0 && bytes_are_zero(d->buffer, length))
-            r = fallocate(file->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)offset,
-                          (off_t)length) < 0
-                    ? -errno
-                    : 0;
-        else if (r == 0)
+        bool is_hole = length > file->unit && file_range_is_hole(file->from, length, offset);
+        r = is_hole ? 0 : machine_file_read(file->from, d->buffer, length, offset);
+        if (r == 0 && !is_hole && !bytes_are_zero(d->buffer, length))
             r = snapshot_output_write(output, file->fd, d->buffer, length, offset);
+        else if (r == 0)
+            r = file_range_zero(file->fd, length, offset);
+        if (file->map_fd >= 0)
+            block_map_mark(&file->map, offset, length);
         offset += length;
     }
     return r;
@@ -119,7 +153,7 @@ static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output 
 
 // Copies all that isn't a hole.
 static int copy_data(struct snapshot_disks *d, struct snapshot_output *output,
-                     const struct snapshot_file_copy *file)
+                     struct snapshot_file_copy *file)
 {
     int r = 0;
     for (off_t data = 0, hole; r == 0 && (data = lseek(file->from, data, SEEK_DATA)) >= 0;
@@ -138,20 +172,32 @@ static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output
                         struct snapshot_file_copy *file)
 {
     int r = 0;
-    for (uint64_t word = 0; word < file->changes.word_count && r == 0; word++) {
-        uint64_t done = 0; // everything before it was copied since the marks were taken
-        uint64_t marks = block_changes_take(&file->changes, word);
+    for (uint64_t word = 0; word < file->changes->word_count && r == 0; word++) {
+        uint64_t begin = 0, end = 0; // neighbours are copied together
+        uint64_t marks = block_changes_take(file->changes, word);
         for (; marks && r == 0; marks &= marks - 1) {
             uint64_t at = word * BLOCK_CHANGES_WORD +
                           (uint64_t)__builtin_ctzll(marks) * BLOCK_CHANGES_CLUSTER;
-            uint64_t begin = at / file->unit * file->unit;
-            uint64_t end = begin + file->unit;
-            if (end > done)
+            at = at / file->unit * file->unit;
+            if (at > end) {
                 r = snapshot_disks_copy(d, output, file, begin, end);
-            done = end;
+                begin = at;
+            }
+            end = at + file->unit;
         }
+        if (r == 0 && end)
+            r = snapshot_disks_copy(d, output, file, begin, end);
     }
     return r;
+}
+
+static int snapshot_disks_round_of(struct snapshot_disks *d, struct snapshot_output *output,
+                                   struct snapshot_file_copy *file, bool first)
+{
+    if (!first || file->map_fd >= 0)
+        return copy_changes(d, output, file);
+    // Sharing takes the longer, the more pieces the file has. So it isn't done in the pause.
+    return ioctl(file->fd, FICLONE, file->from) == 0 ? 0 : copy_data(d, output, file);
 }
 
 int snapshot_disks_round(struct snapshot_disks *d, struct snapshot_output *output, bool first,
@@ -159,9 +205,7 @@ int snapshot_disks_round(struct snapshot_disks *d, struct snapshot_output *outpu
 {
     for (unsigned i = 0; i < d->count; i++) {
         struct snapshot_file_copy *file = &d->files[i];
-        int r = !file->is_tracked ? 0
-                : first           ? copy_data(d, output, file)
-                                  : copy_changes(d, output, file);
+        int r = file->changes ? snapshot_disks_round_of(d, output, file, first) : 0;
         if (r < 0)
             return snapshot_disks_fail(file, r, err);
     }
@@ -172,8 +216,8 @@ uint64_t snapshot_disks_left(const struct snapshot_disks *d)
 {
     uint64_t bytes = 0;
     for (unsigned i = 0; i < d->count; i++)
-        if (d->files[i].is_tracked)
-            bytes += block_changes_bytes(&d->files[i].changes);
+        if (d->files[i].changes)
+            bytes += block_changes_bytes(d->files[i].changes);
     return bytes;
 }
 
@@ -194,11 +238,7 @@ static int snapshot_disks_finish_file(struct snapshot_disks *d, struct snapshot_
         return -ESTALE;
     if (r < 0)
         return r;
-    if (file->is_tracked)
-        return copy_changes(d, output, file);
-    if (file->disk >= 0)
-        return ioctl(file->fd, FICLONE, file->from) < 0 ? -errno : 0;
-    return copy_data(d, output, file);
+    return file->changes ? copy_changes(d, output, file) : copy_data(d, output, file);
 }
 
 int snapshot_disks_finish(struct snapshot_disks *d, struct snapshot_output *output,
@@ -208,6 +248,17 @@ int snapshot_disks_finish(struct snapshot_disks *d, struct snapshot_output *outp
         int r = snapshot_disks_finish_file(d, output, &d->files[i]);
         if (r < 0)
             return snapshot_disks_fail(&d->files[i], r, err);
+    }
+    return 0;
+}
+
+int snapshot_disks_save_maps(struct snapshot_disks *d, struct error *err)
+{
+    for (unsigned i = 0; i < d->count; i++) {
+        struct snapshot_file_copy *file = &d->files[i];
+        int r = file->map_fd < 0 ? 0 : block_map_save(&file->map, file->map_fd);
+        if (r < 0)
+            return snapshot_disks_fail(file, r, err);
     }
     return 0;
 }

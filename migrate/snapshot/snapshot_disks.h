@@ -1,15 +1,16 @@
 // Copies the files that a machine writes to, for a snapshot, while the guest uses them.
 //
-// Where the file system can share blocks, the pause makes such a copy, which takes no time.
-// Elsewhere everything is copied while the guest runs, and then what it has written meanwhile, in
-// rounds. The last round is in the pause. Small files are copied in the pause: the maps of overlays
-// and the UEFI variables.
+// A whole copy of a disk begins with all that it has, or shares its blocks if the file system can
+// do that. A layer begins with what has changed since a point (snapshot_marks.h). Then both get
+// what the guest has written meanwhile, in rounds. The last round is in the pause. Small files are
+// copied in the pause: the maps of overlays and the UEFI variables.
 //
 // Threads: begin, limit and end on the main thread, while the machine is held.
 #pragma once
 
 #include "base/error.h"
-#include "devices/block/block_changes.h"
+#include "devices/block/block_map.h"
+#include "migrate/snapshot/snapshot_marks.h"
 #include "migrate/snapshot/snapshot_output.h"
 #include "vmm/machine.h"
 
@@ -17,26 +18,31 @@ enum { SNAPSHOT_FILES_LIMIT = 2 * MACHINE_DISKS_LIMIT + 1 };
 
 struct snapshot_file_copy {
     char *path; // as the machine's description has it
-    int fd;     // the copy, an empty file
-    // Results: the original as it was in the pause.
+    int fd;     // the copy: an empty file, or a layer that has what changed until `point`
+    int map_fd; // says which clusters the layer has; -1: a whole copy
+    // Results: the original as it was in the pause, and the point of a disk's marks from then on.
     uint64_t size, changed_ns;
+    char point[UUID_TEXT_SIZE];
     // The rest is for snapshot_disks.c.
     int from;
-    int disk;                     // whose image this is; -1: another file
-    bool is_tracked;              // the guest's writes are marked in `changes`
-    uint64_t unit;                // what the image gets at once, in bytes
-    struct block_changes changes; // without marks if the copy shares its blocks
+    int disk;                      // whose image this is; -1: another file
+    uint64_t unit;                 // what the copy gets at once, in bytes
+    struct block_changes *changes; // the guest's writes; NULL: no disk
+    struct block_map map;          // of a layer
 };
 
 struct snapshot_disks {
+    struct snapshot_marks *marks;
     struct machine *machine;
     struct snapshot_file_copy files[SNAPSHOT_FILES_LIMIT];
     unsigned count;
     uint8_t *buffer;
 };
 
-// Begins with `files` and `count` set. Call snapshot_disks_end() also after a failure.
+// Begins with `marks`, `files` and `count` set. Call snapshot_disks_end() also after a failure.
 int snapshot_disks_begin(struct snapshot_disks *disks, struct machine *machine, struct error *err);
+// Whether the disk `index` is copied.
+bool snapshot_disks_have(const struct snapshot_disks *disks, unsigned index);
 // Copies what has changed since the last round, or everything in the first one.
 int snapshot_disks_round(struct snapshot_disks *disks, struct snapshot_output *output, bool first,
                          struct error *err);
@@ -49,5 +55,7 @@ int snapshot_disks_sync(struct snapshot_disks *disks, struct error *err);
 // The last step, in the pause.
 int snapshot_disks_finish(struct snapshot_disks *disks, struct snapshot_output *output,
                           struct error *err);
+// Writes the maps of the layers, after the pause.
+int snapshot_disks_save_maps(struct snapshot_disks *disks, struct error *err);
 // Closes the files. Their results stay. May be called again.
 void snapshot_disks_end(struct snapshot_disks *disks);

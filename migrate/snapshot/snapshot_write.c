@@ -107,12 +107,13 @@ static void snapshot_writer_freeze_on_main(void *opaque)
     s->paused_since_ns = clock_monotonic_ns();
     s->code = machine_freeze(s->machine, &s->layout.running, &s->err);
     s->frozen = s->code == 0;
-    if (s->code < 0 || s->fd < 0)
-        return;
-    s->code = machine_state_save(s->machine, &s->state, &s->err);
+    if (s->code == 0 && s->fd >= 0)
+        s->code = machine_state_save(s->machine, &s->state, &s->err);
+    // Memory needs its disks after a power failure. Where they are copied, it has the copies.
     for (uint32_t i = 0; i < s->layout.disk_count && s->code == 0; i++)
-        s->code = machine_disk_fingerprint(s->machine, i, &s->layout.disks[i].size,
-                                           &s->layout.disks[i].changed_ns, &s->err);
+        s->code = machine_disk_fingerprint(
+            s->machine, i, s->fd >= 0 && !snapshot_disks_have(&s->disks, i),
+            &s->layout.disks[i].size, &s->layout.disks[i].changed_ns, &s->err);
 }
 
 static void snapshot_writer_unfreeze_on_main(void *opaque)
@@ -335,8 +336,8 @@ static int snapshot_writer_pass_gate(struct snapshot_writer *s, struct error *er
     return 0;
 }
 
-// Afterwards the files have nearly everything, also on stable storage: the pause flushes the
-// machine's disks, and would have to wait for the rest.
+// Afterwards the files have nearly everything, also on stable storage: the pause flushes disks that
+// have a base or aren't copied, and would have to wait for the rest.
 static int write_most(struct snapshot_writer *s, struct error *err)
 {
     int rc = s->fd < 0 ? 0 : begin_memory(s, err);
@@ -353,7 +354,7 @@ static int write_most(struct snapshot_writer *s, struct error *err)
 
 // ---- the pause, and the end ----
 
-static void explain_lack_of_space(struct error *err)
+void snapshot_explain_lack_of_space(struct error *err)
 {
     const struct error why = *err;
     if (why.code == ENOSPC || why.code == EDQUOT)
@@ -379,6 +380,8 @@ static int write_rest(struct snapshot_writer *s, struct error *err)
     int released = snapshot_output_release(&s->output);
     if (rc == 0 && released < 0)
         rc = error_set_errno(err, -released, "writing the snapshot");
+    if (rc == 0)
+        rc = snapshot_disks_save_maps(&s->disks, err);
     return rc < 0 || s->fd < 0 ? rc : write_metadata(s, err);
 }
 
@@ -389,7 +392,7 @@ static void *snapshot_writer_main(void *opaque)
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     int rc = write_most(s, &s->err);
     s->code = rc < 0 ? rc : write_rest(s, &s->err);
-    explain_lack_of_space(&s->err);
+    snapshot_explain_lack_of_space(&s->err);
     machine_throttle(s->machine, 0);
     dirty_log_stop(&s->log);
     loop_call(s->main, snapshot_writer_release_on_main, s);

@@ -96,6 +96,8 @@ def check_options():
                 command = words[:3] if words[1] in ("cluster", "vm", "device", "store", "image", "net") and len(words) > 2 else words[:2]
                 if command[2:] and command[2] in ("device", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
                     command = words[:4]
+                if words[1:3] == ["snapshot", "rm"]:
+                    command = words[:3]
             text = help_of(*command)
             if not text:
                 faults.append(f"{page.relative_to(ROOT)}: there is no `{' '.join(command)}`")

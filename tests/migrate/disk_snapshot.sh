@@ -64,7 +64,8 @@ fi
 
 # ---- a command that is killed ----
 ferry snapshot web killed >/dev/null 2>&1 &
-await [ -e "$own/snapshots/.partial/1" ] || [ -e "$own/snapshots/killed" ]
+has_begun() { [ -e "$own/snapshots/.partial/1" ] || [ -e "$own/snapshots/killed" ]; }
+await has_begun
 kill -9 $! 2>/dev/null
 wait
 check "the guest doesn't notice" goes_on
@@ -75,7 +76,7 @@ says "also to remove one" 1 "*another command is working*" flock "$own/snapshots
 
 # ---- a machine that dies ----
 ferry kill web >/dev/null
-for point in copied paused written; do
+for point in copied paused unmapped written; do
     FERRY_FAILURE_POINT=snapshot-$point "$DEFECTS/ferry" start web >/dev/null
     await is running
     says "a machine that dies when its snapshot is $point" 1 "*" ferry snapshot web "$point"
@@ -98,7 +99,7 @@ echo changed | dd of="$work/disk.img" conv=notrunc 2>/dev/null
 
 # A restore that a power failure has interrupted, when its first file was in place.
 jq '. + {snapshot: "stopped"}' "$own/snapshots/stopped/snapshot.json" >"$own/restoring"
-cp "$own/snapshots/stopped/0" "$work/disk.img.restored"
+cp "$work/before" "$work/disk.img.restored"
 mkdir "$work/unmounted"
 mv "$work"/disk.img* "$work/unmounted"
 says "it isn't completed without the disks' storage" 1 "*disk.img.restored*" ferry start web

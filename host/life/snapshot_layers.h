@@ -1,0 +1,57 @@
+// The contents of a file in a snapshot: a whole copy, or a layer over what the snapshot before it
+// has (docs/internals/disks.md).
+//
+//   N                  a whole copy. If it exists, the other two mean nothing
+//   N.layer, N.map     the clusters that the map marks, each at its offset. A hole there is zero
+//
+// N is the file's number in its snapshot. A layer has the size of what is below it.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "devices/block/block_map.h"
+
+// Each open layer takes a descriptor. After so many, the next snapshot is a whole copy.
+enum { SNAPSHOT_LAYERS_LIMIT = 256, SNAPSHOT_FILE_NAME_SIZE = 32 };
+
+struct snapshot_layer {
+    int fd;
+    unsigned number;
+    bool is_whole;
+    struct block_map map;
+    uint64_t hole_begin, hole_end; // the last hole that was found
+};
+
+// Begins as {0}. It is complete when its last layer is whole.
+struct snapshot_layers {
+    struct snapshot_layer layers[SNAPSHOT_LAYERS_LIMIT]; // the newest first
+    unsigned count;
+    uint64_t size;
+};
+
+// Writes "N" with a suffix to `out`, and returns `out`.
+char *snapshot_layers_name(unsigned number, const char *suffix, char out[SNAPSHOT_FILE_NAME_SIZE]);
+// Whether the snapshot in the directory `dir` has this file as a layer: 1, 0 or -errno.
+int snapshot_layers_is_layer(int dir, unsigned number);
+// Opens a file of the snapshot in `dir`, and puts it below the others. `flags` are O_RDONLY or
+// O_RDWR. Returns 0 or -errno with a message.
+int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number, int flags,
+                        struct error *err);
+void snapshot_layers_close(struct snapshot_layers *layers);
+
+// The following functions take complete layers, and return 0 or -errno.
+
+// Writes the contents to an empty file.
+int snapshot_layers_extract(struct snapshot_layers *layers, int to);
+// Makes the files of a layer without clusters in `dir`, for a disk of `size` bytes.
+int snapshot_layers_create(int dir, unsigned number, uint64_t size);
+// Gives that layer each cluster of `disk` that differs from `below`. It isn't synced.
+int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number);
+// Makes the first layer, of the snapshot in `dir`, independent of the second one, of the snapshot
+// in `below_dir`. Both are open for writing. Its contents stay the same at every moment, also after
+// a power failure. `is_last`: nothing else needs the second one, which may be used up.
+int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir, bool is_last);
+// Removes a layer that a whole copy has replaced.
+void snapshot_layers_remove(int dir, unsigned number);

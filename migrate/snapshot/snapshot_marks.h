@@ -1,0 +1,33 @@
+// What the guest has written to each disk since a point, such as the last snapshot. So the next
+// snapshot needs to read only that (docs/internals/disks.md).
+//
+// A point is a random text. The marks are in memory: they end with the process, and a migration
+// ends them, too. Whoever takes marks renews the point first. So a point that is still there proves
+// that no mark is missing.
+//
+// Threads: the main thread.
+#pragma once
+
+#include "base/ids.h"
+#include "devices/block/block_changes.h"
+#include "vmm/machine.h"
+
+struct disk_marks {
+    struct block_changes changes;
+    uint64_t size; // of the disk's file
+    char point[UUID_TEXT_SIZE];
+};
+
+struct snapshot_marks {
+    struct machine *machine;
+    struct disk_marks disks[MACHINE_DISKS_LIMIT]; // in any order: disks come and go
+};
+
+// Returns the marks of the disk `index`, whose file has `size` bytes. They begin now, with a new
+// point, if it has none for this size, or if `anew` is set. Returns NULL with errno.
+struct disk_marks *snapshot_marks_get(struct snapshot_marks *marks, unsigned index, uint64_t size,
+                                      bool anew);
+// Gives the marks a new point. Returns 0 or -errno.
+int snapshot_marks_renew(struct disk_marks *marks);
+// Ends all marks. No snapshot or migration is in progress.
+void snapshot_marks_end(struct snapshot_marks *marks);
