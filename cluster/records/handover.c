@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/records/pending_cleanup.h"
 #include "cluster/records/tombstones.h"
 
 // The source chooses its epoch, but must not reach those of the next generation here.
@@ -49,10 +50,13 @@ enum departure_action departure_step(const struct machine_entry *entry, const ch
     return entry->owner.migration.stage == MIGRATION_RESERVED ? DEPARTURE_OFFER : DEPARTURE_WAIT;
 }
 
-void departure_begin(const struct machine_entry *entry, const char *to, const char *id,
-                     struct change *change)
+void departure_begin(const struct record_view *view, const struct machine_entry *entry,
+                     const char *to, const char *id, struct change *change)
 {
-    struct migration_record *migration = &handover_change_owner(entry, change)->migration;
+    struct owner_record *owner = handover_change_owner(entry, change);
+    struct migration_record *migration = &owner->migration;
+    if (migration->copies) // the target of an aborted one may have some left
+        cleanup_hosts_add_migration(view, &owner->pending_cleanup, migration);
     *migration = (struct migration_record){.stage = MIGRATION_RESERVED};
     snprintf(migration->id, sizeof(migration->id), "%s", id);
     snprintf(migration->target, sizeof(migration->target), "%s", to);

@@ -44,8 +44,8 @@ enum departure_action {
 enum departure_action departure_step(const struct machine_entry *entry, const char *id);
 
 // These add to *change.
-void departure_begin(const struct machine_entry *entry, const char *to, const char *id,
-                     struct change *change);
+void departure_begin(const struct record_view *view, const struct machine_entry *entry,
+                     const char *to, const char *id, struct change *change);
 // After DEPARTURE_OFFER: the target has given a ticket, and its host at `address` listens.
 void departure_accept(const struct machine_entry *entry, const char *ticket, const char *address,
                       const char *token, struct change *change);

@@ -444,7 +444,7 @@ static void between_operate(struct between *b, struct between_side *side)
     } else if (owner->stage == OWNER_STARTED && !host_is_cluster(owner->host) &&
                !migration_is_under_way(owner) && owner->migration.stage != MIGRATION_DONE) {
         snprintf(side->departure, sizeof(side->departure), "%lu", ++b->ids);
-        departure_begin(entry, side->other->name, side->departure, &change);
+        departure_begin(&side->store, entry, side->other->name, side->departure, &change);
     }
     if (change.put_count)
         between_apply(side, &change);
