@@ -30,6 +30,7 @@ enum {
 // A file of an OVF description, or a disk, which refers to a file.
 struct reference {
     char id[ID_SIZE], target[APPLIANCE_PATH_SIZE];
+    uint64_t size; // of a disk; 0: unknown
 };
 
 struct item {
@@ -87,12 +88,15 @@ static void omit_device(struct appliance *a, const char *what)
     snprintf(a->omitted + used, sizeof(a->omitted) - used, "%s%s", used ? ", " : "", what);
 }
 
-static void appliance_add_disk(struct description *d, const char *path)
+static void appliance_add_disk(struct description *d, const char *path, uint64_t empty_size)
 {
-    if (d->appliance->disk_count == APPLIANCE_DISKS_LIMIT)
+    struct appliance *a = d->appliance;
+    if (a->disk_count == APPLIANCE_DISKS_LIMIT) {
         d->fault = "it has more than 8 disks";
-    else
-        appliance_copy(d->appliance->disks[d->appliance->disk_count++], APPLIANCE_PATH_SIZE, path);
+        return;
+    }
+    a->empty_sizes[a->disk_count] = empty_size;
+    appliance_copy(a->disks[a->disk_count++], APPLIANCE_PATH_SIZE, path);
 }
 
 // "byte * 2^20", "MegaBytes", "KiB": the beginning of the word decides. Without a unit, OVF counts
@@ -127,32 +131,48 @@ static uint64_t appliance_memory_of(uint64_t quantity, uint64_t unit)
 // ---- OVF ----
 
 static void add_reference(struct reference *list, unsigned *count, const char *id,
-                          const char *target)
+                          const char *target, uint64_t size)
 {
     if (*count == FILES_LIMIT || !id)
         return;
+    list[*count].size = size;
     appliance_copy(list[*count].id, ID_SIZE, id);
     appliance_copy(list[(*count)++].target, APPLIANCE_PATH_SIZE, target);
 }
 
-static const char *find_reference(const struct reference *list, unsigned count, const char *id)
+static const struct reference *find_reference(const struct reference *list, unsigned count,
+                                              const char *id)
 {
+    static const struct reference none;
     for (unsigned i = 0; i < count; i++)
         if (strcmp(list[i].id, id) == 0)
-            return list[i].target;
-    return "";
+            return &list[i];
+    return &none;
 }
 
-// "ovf:/disk/vmdisk1" names a disk, which names a file.
+// The capacity may also name a property, which has no value here.
+static uint64_t appliance_capacity_of(const char **attributes)
+{
+    const char *capacity = attribute(attributes, "capacity");
+    const char *units = attribute(attributes, "capacityAllocationUnits");
+    return capacity ? appliance_memory_of(strtoull(capacity, NULL, 10),
+                                          unit_bytes(units ? units : "", 0))
+                    : 0;
+}
+
+// "ovf:/disk/vmdisk1" names a disk, which names a file. The first disk is what the machine boots
+// from, so it can't be empty.
 static void add_ovf_disk(struct description *d)
 {
     const char *slash = strrchr(d->item.resource, '/');
     const char *id = slash ? slash + 1 : d->item.resource;
-    const char *file =
-        strstr(d->item.resource, "/file/") ? id : find_reference(d->disks, d->disk_count, id);
-    const char *path = find_reference(d->files, d->file_count, file);
+    const struct reference *disk = find_reference(d->disks, d->disk_count, id);
+    const char *file = strstr(d->item.resource, "/file/") ? id : disk->target;
+    const char *path = find_reference(d->files, d->file_count, file)->target;
     if (*path)
-        appliance_add_disk(d, path);
+        appliance_add_disk(d, path, 0);
+    else if (!*file && disk->size && d->appliance->disk_count)
+        appliance_add_disk(d, disk->target, disk->size);
     else
         omit_device(d->appliance, "an empty disk");
 }
@@ -207,10 +227,10 @@ static void begin_ovf(struct description *d, const char *name, const char **attr
     const char *value = attribute(attributes, "value"), *key = attribute(attributes, "key");
     if (strcmp(name, "File") == 0) {
         add_reference(d->files, &d->file_count, attribute(attributes, "id"),
-                      attribute(attributes, "href"));
+                      attribute(attributes, "href"), 0);
     } else if (strcmp(name, "Disk") == 0) {
         add_reference(d->disks, &d->disk_count, attribute(attributes, "diskId"),
-                      attribute(attributes, "fileRef"));
+                      attribute(attributes, "fileRef"), appliance_capacity_of(attributes));
     } else if (strcmp(name, "VirtualSystem") == 0) {
         appliance_copy(d->appliance->name, sizeof(d->appliance->name), attribute(attributes, "id"));
         if (d->systems++)
@@ -315,7 +335,7 @@ static void end_libvirt(struct description *d, const char *name)
     if (d->depth != 2 || !d->in_devices)
         return;
     if (strcmp(d->device, "disk") == 0 && *d->source)
-        appliance_add_disk(d, d->source);
+        appliance_add_disk(d, d->source, 0);
     else if (strcmp(d->device, "disk") == 0)
         omit_device(a, "a disk that is no file");
     else if (strcmp(d->device, "interface") == 0)

@@ -23,6 +23,7 @@ struct appliance {
     bool uefi;
     unsigned disk_count;
     char disks[APPLIANCE_DISKS_LIMIT][APPLIANCE_PATH_SIZE]; // in the order of the guest
+    uint64_t empty_sizes[APPLIANCE_DISKS_LIMIT]; // bytes of a disk without a file, else 0
     char omitted[400]; // devices that ferry has no counterpart for, as a list for people
 };
 

@@ -245,19 +245,21 @@ static int open_beside(const struct machine_import *import, const char *name, st
     return import_open_file(whole, err);
 }
 
-static int import_open_disk(const struct machine_import *import, const char *name,
-                            struct error *err)
+static int import_open_disk(const struct machine_import *import, unsigned index, struct error *err)
 {
-    if (!import->is_archive)
+    const char *name = import->appliance.disks[index];
+    const uint64_t empty_size = import->appliance.empty_sizes[index];
+    if (!import->is_archive && !empty_size)
         return open_beside(import, name, err);
     const char *const arguments[] = {TAR, "-xOf", "-", "--occurrence=1", "--", name, NULL};
     int fd = openat(import->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
     if (fd < 0)
         return error_set_errno(err, errno, "making a file in '%s'", import->store->path);
     struct sparse_writer writer = {.fd = fd, .limit = import->limit};
-    int r = read_member(import, arguments, import_take_member, &writer, err);
-    if (!r)
-        r = sparse_end(&writer);
+    writer.offset = (empty_size + 511) / 512 * 512;
+    int r = empty_size ? 0 : read_member(import, arguments, import_take_member, &writer, err);
+    if (!r && (r = sparse_end(&writer)))
+        error_set_errno(err, -r, "making a file in '%s'", import->store->path);
     if (r)
         close(fd);
     return r ? r : fd;
@@ -267,7 +269,7 @@ static int import_disk(const struct machine_import *import, unsigned index, cons
                        struct image_record *record, struct image *image, struct error *err)
 {
     const char *disk = import->appliance.disks[index];
-    int fd = import_open_disk(import, disk, err);
+    int fd = import_open_disk(import, index, err);
     if (fd < 0)
         return fd;
     int r = image_store_import_file(import->store, fd, name, import->limit, import->report, record,
@@ -285,6 +287,12 @@ static int import_machine(struct machine_import *import, const char *name,
     int r = import_read_description(import, err);
     for (unsigned i = 1; i < a->disk_count && !r; i++) {
         struct image_record other = {.source = record->source, .image.added = record->image.added};
+        if (a->empty_sizes[i] > import->limit) {
+            log_warning(
+                "'%s' also had an empty disk above the limit of %llu MiB: add one with --disk",
+                import->file, (unsigned long long)import->limit >> 20);
+            continue;
+        }
         r = import_disk(import, i, "", &other, image, err);
         if (!r) {
             json_array_append_new(others, json_string(image->digest));

@@ -66,6 +66,26 @@ ferry image inspect sizes >"$work/sizes"
 check "of several sizes, it has the default one" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576' "$work/sizes"
 check "and its firmware" grep -i uefi "$work/sizes"
 
+# Disks without a file: one that ferry makes, one whose size is a property, and one that no host could have.
+{
+    sed -n '1,/<.References>/p' "$work/vm/vm.ovf"
+    # shellcheck disable=SC2016 # a property of OVF
+    echo '<Disk ovf:diskId="d1" ovf:fileRef="file1"/>
+<Disk ovf:diskId="data" ovf:capacity="5" ovf:capacityAllocationUnits="byte * 2^30"/>
+<Disk ovf:diskId="asked" ovf:capacity="${size}"/><Disk ovf:diskId="huge" ovf:capacity="18446744073709551615"/>
+</DiskSection><VirtualSystem ovf:id="empty">'
+    for id in d1 data asked huge data; do
+        item 17 "HostResource>ovf:/disk/$id" "ElementName>disk"
+    done
+    echo '</VirtualSystem></Envelope>'
+} >"$work/vm/empty.ovf"
+says "empty disks that ferry can't make are named" 0 "*an empty disk above the limit*doesn't have: an empty disk*" \
+    ferry image import -q "$work/vm/empty.ovf" --name empty
+ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
+says "the others have their size" 0 "5368709120 5368709120" \
+    sh -c 'ferry inspect roomy | jq -r ".disks[] | select(.read_only | not) | .path" | tail -n +2 | xargs stat -c %s | xargs'
+ferry kill roomy >/dev/null
+
 domain() { # PATH
     echo "<domain><name>old</name><memory unit='KiB'>131072</memory><vcpu>3</vcpu><devices>
 <disk type='file' device='disk'><source file='$1'/></disk><interface><mac/></interface><hostdev/></devices>
