@@ -64,12 +64,8 @@ static int type_run(const struct subcommand *command, void *values, struct error
 }
 
 static const struct option_spec options[] = {
-    {.name = "timeout",
-     .letter = 't',
-     .kind = OPTION_TIMEOUT,
-     .offset = offsetof(struct type_options, timeout_ns),
-     .argument = "TIME",
-     .help = "how long the guest may need for one key (60s)"},
+    TIMEOUT_OPTION("timeout", "TIME", struct type_options, timeout_ns,
+                   "how long the guest may need for one key (60s)", .letter = 't'),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},

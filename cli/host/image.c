@@ -56,11 +56,7 @@ void image_print(const struct image *image, const char *state, int format)
 }
 
 // Here --cluster has no value, so only the environment can name a cluster elsewhere.
-#define IMAGE_OPTION_CLUSTER(text)                                                                 \
-    {                                                                                              \
-        .name = "cluster", .kind = OPTION_FLAG,                                                    \
-        .offset = offsetof(struct image_options, in_cluster), .help = (text)                       \
-    }
+#define IMAGE_OPTION_CLUSTER(text) FLAG_OPTION("cluster", struct image_options, in_cluster, text)
 
 // Runs `ls` or `rm`, here or with --cluster.
 static int image_run_anywhere(const struct subcommand *command, void *values, struct error *err)
@@ -227,11 +223,7 @@ static int image_remove_one(const struct image_options *o, struct image_store *s
 
 static const struct option_spec rm_options[] = {
     IMAGE_OPTION_CLUSTER("one image, from all hosts of the cluster (see FERRY_CLUSTER)"),
-    {.name = "host",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct image_options, host),
-     .argument = "HOST",
-     .help = "with --cluster: only from this host"},
+    TEXT_OPTION("host", "HOST", struct image_options, host, "with --cluster: only from this host"),
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,

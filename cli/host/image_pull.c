@@ -4,15 +4,8 @@
 #include "cli/text/image_progress.h"
 
 #define OPTIONS_TRANSFER                                                                           \
-    {.name = "max-size",                                                                           \
-     .kind = OPTION_SIZE,                                                                          \
-     .offset = offsetof(struct image_options, limit),                                              \
-     .argument = "SIZE",                                                                           \
-     .help = "refuse larger disks (256G)"},                                                        \
-    {                                                                                              \
-        .name = "quiet", .letter = 'q', .kind = OPTION_FLAG,                                       \
-        .offset = offsetof(struct image_options, quiet), .help = "show no progress"                \
-    }
+    SIZE_OPTION("max-size", "SIZE", struct image_options, limit, "refuse larger disks (256G)"),    \
+        FLAG_OPTION("quiet", struct image_options, quiet, "show no progress", .letter = 'q')
 
 // Downloads an image, or reads it from a file.
 static int image_transfer(const struct image_options *o, struct image_store *store,
@@ -37,10 +30,8 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
 }
 
 static const struct option_spec pull_options[] = {
-    {.name = "allow-http",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct image_options, http),
-     .help = "also download by http, without encryption"},
+    FLAG_OPTION("allow-http", struct image_options, http,
+                "also download by http, without encryption"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
@@ -59,11 +50,8 @@ const struct subcommand image_pull = {
 };
 
 static const struct option_spec import_options[] = {
-    {.name = "name",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct image_options, name),
-     .argument = "NAME",
-     .help = "how machines refer to the image (its digest does, too)"},
+    TEXT_OPTION("name", "NAME", struct image_options, name,
+                "how machines refer to the image (its digest does, too)"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,

@@ -105,7 +105,7 @@ static int piece_list_write(int dir, const struct piece_list *list, struct error
     auto_close int fd =
         openat(dir, "pieces.new", O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
     int r = fd < 0 ? -errno
-                   : work_file_write(fd, list->entries, (size_t)list->count * PIECE_ENTRY_SIZE);
+                   : file_stream_write(fd, list->entries, (size_t)list->count * PIECE_ENTRY_SIZE);
     if (!r && (fsync(fd) != 0 || renameat(dir, "pieces.new", dir, "pieces") != 0))
         r = -errno;
     return r ? error_set_errno(err, -r, "writing the list of an image's pieces") : 0;
@@ -333,7 +333,7 @@ int arriving_image_ask(int store, const char *digest, const uint32_t *pieces, ui
     if (fd < 0)
         return -errno;
     piece_indices_encode(&bytes, pieces, count);
-    int r = bytes.failed ? -ENOMEM : work_file_write(fd, bytes.data, bytes.length);
+    int r = bytes.failed ? -ENOMEM : file_stream_write(fd, bytes.data, bytes.length);
     free(bytes.data);
     return r;
 }

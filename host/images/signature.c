@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/sandbox/confined_program.h"
 #include "base/text/text_list.h"
 #include "host/images/armour.h"
@@ -35,7 +36,7 @@ static int add_key(int ring, const char *name, struct error *err)
                          name);
     auto_free uint8_t *binary = malloc(length + 1);
     long n = binary ? armour_decode(text, length, binary) : -ENOMEM;
-    int r = n < 0 ? (int)n : work_file_write(ring, binary, (size_t)n);
+    int r = n < 0 ? (int)n : file_stream_write(ring, binary, (size_t)n);
     if (r)
         error_set_errno(err, -r, "reading the key '%s'", name);
     free(file);

@@ -6,6 +6,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/file_range.h"
 
 int work_box_open(const struct image_work *work, struct error *err)
 {
@@ -24,21 +25,10 @@ void work_box_close(const struct image_work *work, int box)
     image_remove_tree(work->fd, "box");
 }
 
-int work_file_write(int fd, const void *bytes, size_t length)
-{
-    for (size_t done = 0; done < length;) {
-        ssize_t n = write(fd, (const char *)bytes + done, length - done);
-        if (n < 0 && errno != EINTR)
-            return -errno;
-        done += n > 0 ? (size_t)n : 0;
-    }
-    return 0;
-}
-
 int work_file_create(int dir, const char *name, const void *bytes, size_t length, struct error *err)
 {
     int fd = openat(dir, name, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
-    int r = fd < 0 ? -errno : work_file_write(fd, bytes, length);
+    int r = fd < 0 ? -errno : file_stream_write(fd, bytes, length);
     if (fd >= 0 && close(fd) != 0 && !r)
         r = -errno;
     return r ? error_set_errno(err, -r, "writing '%s' in the image directory", name) : 0;

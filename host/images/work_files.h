@@ -12,8 +12,6 @@ int work_box_open(const struct image_work *work, struct error *err);
 // Closes the box and removes it with its files.
 void work_box_close(const struct image_work *work, int box);
 
-// Writes all bytes. Returns 0 or -errno.
-int work_file_write(int fd, const void *bytes, size_t length);
 // Creates a file. Returns 0, or -errno with a message.
 int work_file_create(int dir, const char *name, const void *bytes, size_t length,
                      struct error *err);

@@ -10,9 +10,9 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/file_range.h"
 #include "base/text/base64.h"
 #include "devices/net/net_mac.h"
-#include "host/images/work_files.h"
 #include "host/make/iso9660.h"
 
 enum { USER_LIMIT = 32 };
@@ -192,7 +192,7 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
     int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return error_set_errno(err, -fd, "making the seed '%s'", path);
-    int r = work_file_write(fd, image, length);
+    int r = file_stream_write(fd, image, length);
     if (close(fd) != 0 && !r)
         r = -errno;
     if (!r)
