@@ -414,6 +414,29 @@ static const struct api_field machine_now[] = {
     {"net_sent", API_INTEGER, "", OPTIONAL},
     {0},
 };
+#define SNAPSHOT                                                                                   \
+    {                                                                                              \
+        "snapshot", API_STRING, "its name, without a dot", .min = 1, .max = NAME_LIMIT             \
+    }
+#define SNAPSHOTS_HERE                                                                             \
+    {                                                                                              \
+        "here", API_BOOLEAN, "don't pass the call on to another host (false)", OPTIONAL            \
+    }
+#define SNAPSHOTS_DONE                                                                             \
+    {                                                                                              \
+        "done", API_BOOLEAN,                                                                       \
+            "false: it goes on; follow `busy` and `failure` of `vm.snapshot.list`"                 \
+    }
+static const struct api_field snapshot_fields[] = {
+    {"name", API_STRING, ""},
+    {"created", API_INTEGER, "seconds since 1970"},
+    {"created_ns", API_INTEGER, "the same in nanoseconds"},
+    {"bytes", API_INTEGER, "the space that it takes"},
+    {"memory", API_BOOLEAN, "it has the memory, too"},
+    {"parent", API_STRING, "the snapshot that its disks came from, or \"\""},
+    {"present", API_BOOLEAN, "the machine's disks come from this one"},
+    {0},
+};
 static const struct api_field finding_fields[] = {
     {"kind", API_STRING, "what it is about, for programs"},
     {"weight", API_NUMBER, "how much it slows the machine down: from 0 (not at all) to 1"},

@@ -173,6 +173,7 @@ api_method api_host_history, api_vm_history;
 enum { API_DEVICE_SECONDS = 60 }; // how long a method waits until a device has come or gone
 api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set;
 api_method api_vm_cpu, api_vm_addresses;
+api_method api_vm_snapshot_list, api_vm_snapshot_create, api_vm_snapshot_remove;
 // Calls the machine's own method with the same parameters.
 api_method api_vm_forward;
 api_method api_cluster_audit, api_audit_write;

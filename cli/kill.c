@@ -78,9 +78,8 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
 }
 
 // The cluster would start the machine again, so it gets to know first that it should stop.
-static int kill_in_cluster(const char *name, void *opaque, struct error *err)
+int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err)
 {
-    const struct common_options *common = opaque;
     const struct vm_options o = {.common = *common};
     struct error ignored = {0};
     struct machine_link link;
@@ -90,8 +89,13 @@ static int kill_in_cluster(const char *name, void *opaque, struct error *err)
         machine_link_call(&link, "kill", NULL, NULL, &ignored);
         machine_link_close(&link);
     }
-    if (!r)
-        r = vm_await_state(&o, name, "stopped", false, err);
+    return r ? r : vm_await_state(&o, name, "stopped", false, err);
+}
+
+static int kill_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct common_options *common = opaque;
+    int r = kill_cluster_machine(common, name, err);
     if (!r)
         output_ended(name, "killed", common->format);
     return r;

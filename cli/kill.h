@@ -6,3 +6,5 @@
 
 // Kills the machine and waits until its process has ended. Returns 0, or -errno with a message.
 int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err);
+// The same for a machine of the cluster, which stays stopped.
+int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err);

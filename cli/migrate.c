@@ -182,7 +182,7 @@ static void warn_of_networks(const char *name, const json_t *status)
 static void warn_of_snapshots(const char *runtime_dir, const char *name)
 {
     struct error ignored = {0};
-    json_auto_t *snapshots = snapshot_list(runtime_dir, name, &ignored);
+    json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(runtime_dir, name), &ignored);
     if (json_array_size(snapshots))
         fprintf(stderr,
                 "ferry: migrate: %s: its snapshots stay on this host, and `ferry rm %s` deletes "

@@ -3,15 +3,18 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/ids.h"
 #include "cli/access/daemon_access.h"
-#include "cli/cluster/vm.h"
+#include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
+#include "cli/kill.h"
 #include "cli/options/grant_options.h"
 #include "cli/options/lease_option.h"
 #include "cli/snapshots.h"
 #include "cli/text/output.h"
 #include "host/life/saved_machine.h"
+#include "host/life/snapshots.h"
 #include "host/process/machine_launch.h"
 #include "host/process/machine_process.h"
 
@@ -62,6 +65,67 @@ static const struct option_spec options[] = {
     {0},
 };
 
+// ---- machines of a cluster ----
+
+// A file has only memory. A snapshot's disks replace those of the machine, which ends first.
+static int restore_request(const struct vm_options *o, const char *machine, const char *from,
+                           struct error *err)
+{
+    bool is_named = snapshot_name_is_valid(from);
+    int r = is_named ? vm_snapshots_check(&o->common, machine, from, err) : 0;
+    if (!r && is_named)
+        r = snapshots_make_sure(machine, from, o->yes, err);
+    if (!r && is_named)
+        r = kill_cluster_machine(&o->common, machine, err);
+    return r ? r
+             : daemon_call(&o->common, "vm.restore",
+                           json_pack("{s:s, s:s, s:b}", "name", machine,
+                                     is_named ? "snapshot" : "file", from, "force", o->force),
+                           NULL, err);
+}
+
+static int restore_in_cluster(const struct subcommand *command, const struct vm_options *o,
+                              char **arguments)
+{
+    struct error err = {0};
+    int r = restore_request(o, arguments[0], arguments[1], &err);
+    if (!r && o->wait)
+        r = vm_await_state(o, arguments[0], "running", false, &err);
+    if (r)
+        return command_fail(command, &err);
+    output_name(arguments[0], o->wait ? "running" : "restoring", o->common.format);
+    return STATUS_OK;
+}
+
+// ---- ferry restore ----
+
+// Returns OPTIONS_GO if the first argument is no machine.
+static int restore_machine(const struct subcommand *command, struct restore_options *o,
+                           char **arguments)
+{
+    struct common_options *common = &o->granted.common;
+    struct error err = {0};
+    if (!arguments[1] || access(arguments[0], F_OK) == 0 || !name_is_valid(arguments[0]))
+        return OPTIONS_GO;
+    if (machine_access_find(command, common, arguments[0], &err))
+        return command_fail(command, &err);
+    if (common->in_cluster && o->name)
+        return options_usage_error(command, "--name is only for machines of this host");
+    if (common->in_cluster) {
+        const struct vm_options cluster = {.common = *common,
+                                           .wait = true,
+                                           .shows = true,
+                                           .force = o->force,
+                                           .yes = o->yes,
+                                           .timeout = 24 * 3600 * NSEC_PER_SEC}; // for the disks
+        return restore_in_cluster(command, &cluster, arguments);
+    }
+    if (!saved_machine_exists(common->runtime_dir, arguments[0]))
+        return OPTIONS_GO;
+    return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name)
+                   : snapshots_restore(command, common, arguments[0], arguments[1], o->yes);
+}
+
 static int cli_restore(const struct subcommand *command, int argc, char **argv)
 {
     struct restore_options o = {0};
@@ -74,18 +138,10 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
-    if (arguments[1] && access(arguments[0], F_OK) != 0 &&
-        saved_machine_exists(o.granted.common.runtime_dir, arguments[0])) {
+    status = restore_machine(command, &o, arguments);
+    if (status != OPTIONS_GO) {
         grants_free(&o.granted.grants);
-        return o.name
-                   ? snapshots_clone(command, &o.granted.common, arguments[0], arguments[1], o.name)
-                   : snapshots_restore(command, &o.granted.common, arguments[0], arguments[1],
-                                       o.yes);
-    }
-    if (arguments[1] && access(arguments[0], F_OK) != 0 &&
-        snapshots_refuse_cluster(command, &o.granted.common, arguments[0], &err)) {
-        grants_free(&o.granted.grants);
-        return command_fail(command, &err);
+        return status;
     }
     const char *name = o.name ? o.name : arguments[1];
     if (name && !(o.lease.epoch ? name_is_valid : name_is_free)(name)) {
@@ -129,33 +185,26 @@ const struct subcommand command_restore = {
     .run = cli_restore,
 };
 
-// ---- machines of a cluster ----
+// ---- ferry vm restore ----
 
 static int vm_restore_run(const struct subcommand *command, int argc, char **argv)
 {
     struct vm_options o = {0};
-    struct error err = {0};
     char **arguments;
     int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    int r = daemon_call(
-        &o.common, "vm.restore",
-        json_pack("{s:s, s:s, s:b}", "name", arguments[0], "file", arguments[1], "force", o.force),
-        NULL, &err);
-    if (!r && o.wait)
-        r = vm_await_state(&o, arguments[0], "running", false, &err);
-    if (r)
-        return command_fail(command, &err);
-    output_name(arguments[0], o.wait ? "running" : "restoring", o.common.format);
-    return STATUS_OK;
+    return status == OPTIONS_GO ? restore_in_cluster(command, &o, arguments) : status;
 }
 
 static const struct option_spec vm_restore_options[] = {
     {.name = "force",
      .kind = OPTION_FLAG,
      .offset = offsetof(struct vm_options, force),
-     .help = "restore even if a disk has changed since the snapshot"},
+     .help = "with FILE: restore even if a disk has changed since the snapshot"},
+    {.name = "yes",
+     .letter = 'y',
+     .kind = OPTION_FLAG,
+     .offset = offsetof(struct vm_options, yes),
+     .help = "with SNAPSHOT: don't ask before later changes are lost"},
     VM_OPTIONS_WAIT("return when it runs"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -164,11 +213,15 @@ static const struct option_spec vm_restore_options[] = {
 };
 const struct subcommand vm_restore = {
     .name = "vm restore",
-    .arguments = "NAME FILE",
-    .summary = "starts a stopped machine from a snapshot of it",
-    .details = "Hosts find FILE by an absolute path, which is the same on all of them, or as "
-               "POOL:FILE. If the\n"
-               "snapshot can't be restored, the machine is stopped, and `ferry vm show` says why.",
+    .arguments = "NAME SNAPSHOT|FILE",
+    .summary = "brings a machine back to a snapshot",
+    .details =
+        "The machine gets the disks of SNAPSHOT, and continues with its memory, or boots.\n"
+        "FILE has only the memory, and needs a stopped machine. Hosts find it by an absolute "
+        "path, which is\n"
+        "the same on all of them, or as POOL:FILE. If the memory can't be loaded, the "
+        "machine is stopped, and\n"
+        "`ferry vm show` says why.",
     .options = vm_restore_options,
     .run = vm_restore_run,
 };

@@ -43,8 +43,11 @@ static int snapshot_to(struct machine_link *link, const char *path, json_t **res
 static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
 {
     const struct subcommand *other = argc > 1 ? snapshots_command(argv[1]) : NULL;
-    if (other)
-        return command_execute(other, argc - 1, argv + 1);
+    if (other) {
+        struct subcommand member = *other;
+        member.cluster_only = command->cluster_only;
+        return command_execute(&member, argc - 1, argv + 1);
+    }
     struct snapshot_options o = {0};
     struct error err = {0};
     struct machine_link link;
@@ -55,8 +58,6 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         return status;
     int r = machine_access_find(command, &o.common, arguments[0], &err);
     struct guest_freeze freeze = {.common = &o.common, .machine = arguments[0], .choice = o.freeze};
-    if (r == 0 && o.common.in_cluster && (snapshot_name_is_valid(arguments[1]) || o.disks_only))
-        r = snapshots_refuse_cluster(command, &o.common, arguments[0], &err);
     if (r == 0 && snapshot_name_is_valid(arguments[1]))
         return snapshots_take(command, &freeze, arguments[1], o.disks_only);
     if (r == 0 && o.disks_only)
@@ -119,9 +120,9 @@ const struct subcommand command_snapshot = {
         "but not the disks:\n"
         "copy them while the machine is paused, or `ferry restore` refuses them once they "
         "have changed.\n"
-        "Machines of a cluster can only be saved to a file. If the machine is on another "
-        "host, that host needs\n"
-        "as much free space in /var/tmp (or TMPDIR of ferryd) as the machine uses memory.",
+        "If the machine is on another host, a file needs as much free space in /var/tmp there (or "
+        "TMPDIR of\n"
+        "ferryd) as the machine uses memory.",
     .options = options,
     .run = cli_snapshot,
 };

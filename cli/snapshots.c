@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/units.h"
+#include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
 #include "cli/start.h"
@@ -19,21 +20,6 @@
 #include "host/make/snapshot_export.h"
 #include "host/process/machine_launch.h"
 #include "host/process/receiver.h"
-
-int snapshots_refuse_cluster(const struct subcommand *command, struct common_options *common,
-                             const char *machine, struct error *err)
-{
-    struct error ignored = {0}; // the command reports an unknown name itself
-    if (!common->in_cluster && name_is_valid(machine) &&
-        !saved_machine_exists(common->runtime_dir, machine))
-        machine_access_find(command, common, machine, &ignored);
-    if (!common->in_cluster)
-        return 0;
-    return error_set(err, ENOTSUP,
-                     "machines of a cluster have no named snapshots. `ferry vm snapshot %s ./FILE` "
-                     "saves the memory without the disks, and `ferry vm restore` loads that",
-                     machine);
-}
 
 // ---- ferry snapshot MACHINE SNAPSHOT ----
 
@@ -69,7 +55,8 @@ static int copy_machine(struct guest_freeze *freeze, struct control_client *clie
         return error_set(err, ENOMEM, "out of memory");
     int r = find_description(common, client, freeze->machine, &config, err);
     if (!r) {
-        r = snapshot_copy_begin(&copy, common->runtime_dir, &config, name, err);
+        r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(common->runtime_dir, config.name), &config,
+                                name, err);
         if (!r)
             r = client ? snapshot_copy_running(&copy, client, !disks_only, snapshots_freeze, freeze,
                                                err)
@@ -97,13 +84,14 @@ static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_
     if (!is_saved)
         return error_set(err, ENOENT,
                          "'%s' has no data directory for snapshots, because it was started without "
-                         "a name, or belongs to a cluster: name a file (ferry snapshot %s ./%s)",
+                         "a name, or is named by its UUID: name a file (ferry snapshot %s ./%s)",
                          machine, machine, name);
     int r = machine_client_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     if (r == -ESRCH) { // no other command may start it meanwhile
         *err = (struct error){0};
         record = saved_migration_open(common->runtime_dir, machine, false, err);
-        r = record < 0 ? record : snapshot_restore_finish(common->runtime_dir, machine, err);
+        r = record < 0 ? record
+                       : snapshot_restore_finish(SNAPSHOTS_OF(common->runtime_dir, machine), err);
     }
     if (!r)
         r = copy_machine(freeze, client, name, disks_only, err);
@@ -119,8 +107,13 @@ int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze
     const struct common_options *common = freeze->common;
     struct runtime_dir dir;
     struct error err = {0};
-    int r = runtime_dir_open(&dir, common->runtime_dir, &err);
-    if (!r) {
+    int r = common->in_cluster
+                ? vm_snapshots_change(common, "vm.snapshot.create", freeze->machine, name,
+                                      json_pack("{s:b, s:s}", "disks_only", disks_only, "freeze",
+                                                freeze_choice_names[freeze->choice]),
+                                      &err)
+                : runtime_dir_open(&dir, common->runtime_dir, &err);
+    if (!r && !common->in_cluster) {
         r = cli_snapshots_take(freeze, &dir, name, disks_only, &err);
         runtime_dir_close(&dir);
     }
@@ -132,7 +125,7 @@ int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze
 
 // ---- ferry restore MACHINE SNAPSHOT ----
 
-static int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err)
+int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err)
 {
     char line[16] = "";
     if (yes)
@@ -178,7 +171,8 @@ static int continue_from(const struct common_options *common, const struct runti
                          struct error *err)
 {
     char state[PATH_MAX];
-    int r = snapshot_file_path(common->runtime_dir, machine, name, "state", state, err);
+    int r =
+        snapshot_file_path(SNAPSHOTS_OF(common->runtime_dir, machine), name, "state", state, err);
     if (!r && access(state, F_OK) != 0) {
         output_name(machine, "stopped", common->format);
         return 0;
@@ -194,14 +188,14 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
                                  const char *machine, const char *name, bool yes, struct error *err)
 {
     struct snapshot_restore restore;
-    if (!snapshot_is_saved(common->runtime_dir, machine, name))
+    if (!snapshot_is_saved(SNAPSHOTS_OF(common->runtime_dir, machine), name))
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
                          name, machine);
     int r = snapshots_make_sure(machine, name, yes, err);
     if (r)
         return r;
     int record = -1;
-    r = snapshot_restore_begin(&restore, common->runtime_dir, machine, name, err);
+    r = snapshot_restore_begin(&restore, SNAPSHOTS_OF(common->runtime_dir, machine), name, err);
     if (!r && runtime_dir_is_alive(dir, machine) == 1)
         r = kill_machine(dir, machine, err);
     if (!r)
@@ -272,9 +266,11 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
-    if (snapshots_refuse_cluster(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
-    json_t *list = snapshot_list(common->runtime_dir, arguments[0], err);
+    json_t *list = common->in_cluster
+                       ? vm_snapshots_list(common, arguments[0], err)
+                       : snapshot_list(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
     if (!list)
         return -err->code;
     if (common->format == OUTPUT_JSON)
@@ -282,8 +278,8 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
     else
         print_snapshots(list);
     json_decref(list);
-    if (common->format != OUTPUT_JSON && !common->in_cluster &&
-        snapshot_count_unmerged(common->runtime_dir, arguments[0]))
+    if (common->format != OUTPUT_JSON && !common->in_cluster && !common->in_cluster &&
+        snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,
                 "ferry: snapshot ls: removed snapshots take space until they are merged. `ferry "
                 "snapshot rm %s --wait` completes that\n",
@@ -298,7 +294,7 @@ static const struct subcommand snapshot_ls = {
     .details =
         "AFTER is the snapshot that the disks came from. The present disks come from the one "
         "with *.\nSIZE counts the memory, and what has changed on the disks since AFTER.",
-    .options = options_here,
+    .options = options_common,
     .act = list_snapshots,
 };
 
@@ -311,7 +307,9 @@ struct remove_options {
 static int snapshots_merge(const struct remove_options *o, struct error *err)
 {
     pid_t child = o->wait ? -1 : receiver_fork();
-    int r = child > 0 ? 0 : snapshot_merge(o->common.runtime_dir, o->common.arguments[0], err);
+    int r = child > 0
+                ? 0
+                : snapshot_merge(SNAPSHOTS_OF(o->common.runtime_dir, o->common.arguments[0]), err);
     if (child == 0)
         _exit(r ? STATUS_FAILED : STATUS_OK);
     return r;
@@ -324,27 +322,28 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
     char **arguments = common->arguments;
     if (!arguments[1] && !o->wait)
         return options_usage_error(command, "name a snapshot, or say --wait");
-    if (snapshots_refuse_cluster(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
     int status = STATUS_OK;
     bool merges = !arguments[1];
     for (char **name = arguments + 1; *name; name++) {
         struct error why = {0};
-        if (snapshot_discard(common->runtime_dir, arguments[0], *name, &why) != 0)
+        if (common->in_cluster
+                ? vm_snapshots_change(common, "vm.snapshot.remove", arguments[0], *name, NULL, &why)
+                : snapshot_discard(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), *name, &why))
             status = command_fail(command, &why);
         else
             output_name(*name, "removed", common->format);
         merges |= !why.code;
     }
-    int r = merges ? snapshots_merge(o, err) : 0;
+    int r = merges && !common->in_cluster ? snapshots_merge(o, err) : 0;
     return r ? r : status;
 }
 
 static const struct option_spec remove_options[] = {
     FLAG_OPTION("wait", struct remove_options, wait,
                 "return when all removed snapshots are merged, and their space is free"),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    OPTIONS_COMMON,
     {0},
 };
 
@@ -362,8 +361,12 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
-    if (snapshots_refuse_cluster(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
+    if (common->in_cluster)
+        return error_set(err, ENOTSUP,
+                         "snapshots of a cluster's machine can't be exported: copy its disks from "
+                         "its pool while it is stopped");
     int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], err);
     if (r)
         return r;

@@ -7,15 +7,14 @@
 // Finds `ferry snapshot ls`, `rm`, `export` and `import`. Returns NULL for other words, which may
 // be names of machines.
 const struct subcommand *snapshots_command(const char *word);
-// Fails if the name is that of a machine of the cluster, and of none of this host.
-int snapshots_refuse_cluster(const struct subcommand *command, struct common_options *common,
-                             const char *machine, struct error *err);
-// Makes a snapshot of the machine of `freeze`, on this host. Returns the command's exit status.
+// Makes a snapshot of the machine of `freeze`, wherever it is. Returns the command's exit status.
 int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
                    bool disks_only);
 // Makes a second machine `name` from a snapshot, and starts it.
 int snapshots_clone(const struct subcommand *command, const struct common_options *common,
                     const char *machine, const char *snapshot, const char *name);
+// Without `yes`, asks whether all that came after the snapshot may be lost.
+int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err);
 // Brings a machine of this host back to a snapshot. Without `yes`, asks before it throws away what
 // came later.
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,

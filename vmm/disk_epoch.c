@@ -174,6 +174,19 @@ enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid)
                                                                 : DISK_COPY_NONE;
 }
 
+int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err)
+{
+    struct record record = {0};
+    bool is_known = read_beside(path, &record) > 0 && uuid_equal(&record.uuid, uuid);
+    *epoch = record.epoch;
+    if (is_known && !disk_epoch_find_copy(path, uuid))
+        return 0;
+    return error_set(err, ESTALE,
+                     "'%s': it can't be found out when the machine has used it last: start the "
+                     "machine once (pools with sanlock never tell)",
+                     path);
+}
+
 static int disk_epoch_write_record(int fd, unsigned slot, const struct uuid *uuid, uint64_t epoch)
 {
     uint8_t bytes[RECORD_SIZE];

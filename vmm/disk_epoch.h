@@ -37,6 +37,10 @@ bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
 // `epoch` on has used it.
 bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t epoch);
 
+// Reads the epoch under which the machine has used the image last. Returns 0, or -ESTALE with a
+// message if the image has none of this machine, or is a copy.
+int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err);
+
 // What a migration has noted about a copy of a disk.
 enum disk_copy {
     DISK_COPY_NONE,       // nothing

@@ -175,6 +175,19 @@ void machine_disks_flush_and_unlock(struct machine *m)
     machine_disks_unlock(m);
 }
 
+// The restore of a snapshot may have replaced the file between its opening and its lock. Then all
+// that the guest writes would be lost.
+static int machine_disks_check_names(const struct machine *m, struct error *err)
+{
+    struct stat st;
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        if (is_to_be_flushed(&m->config.disks[i]) &&
+            (fstat(m->lock_fds[i], &st) != 0 || !st.st_nlink))
+            return error_set(err, ESTALE, "disk '%s' was replaced during the start",
+                             m->config.disks[i].path);
+    return 0;
+}
+
 static int claim_all(struct machine *m, uint64_t epoch, uint64_t most, struct error *err)
 {
     unsigned new_disks = machine_lease_new_disks(m);
@@ -217,7 +230,9 @@ int machine_disks_take(struct machine *m, uint64_t epoch, uint64_t most, struct 
     int r = lock_all(m, err);
     if (r < 0)
         return r;
-    if (m->managed)
+    if (m->managed && m->state == MACHINE_CREATED)
+        r = machine_disks_check_names(m, err);
+    if (m->managed && r == 0)
         r = claim_all(m, epoch, most, err);
     // The previous owner may write until the claim succeeds, so nothing that was read before
     // counts.

@@ -3,42 +3,19 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <unistd.h>
 
+#include "api/ask_worker.h"
 #include "api/methods.h"
 #include "base/json_fields.h"
-#include "base/run_program.h"
 #include "base/text/hex.h"
 #include "host/make/cluster_machine.h"
-#include "host/make/worker_program.h"
-
-enum { LIMIT_MS = 60000 };
 
 // Returns the worker's result, or NULL with an error. Takes ownership of `request`.
 static json_t *api_images_ask_worker(struct api_call *call, const char *task, json_t *request)
 {
-    char file[40], *output = NULL;
-    int fd = memfd_create("request", MFD_CLOEXEC);
-    int r = fd < 0 || json_dumpfd(request, fd, JSON_COMPACT) != 0
-                ? error_set(&call->err, ENOMEM, "out of memory")
-                : 0;
-    json_decref(request);
-    snprintf(file, sizeof(file), "/proc/%d/fd/%d", getpid(), fd);
-    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, task, file, NULL};
-    if (!r)
-        r = run_program_within(words, "ferry", LIMIT_MS, &output, &call->err);
-    if (r == -ETIMEDOUT)
-        error_set(&call->err, ETIMEDOUT, "looking up the image takes too long");
-    json_t *answer = r ? NULL : json_loads(output, 0, NULL);
-    json_t *result = json_incref(json_object_get(answer, "result"));
-    const char *text = json_string_value(json_object_get(answer, "text"));
-    if (!r && !result)
-        error_set(&call->err, EINVAL, "%s", text ? text : "the worker has sent no answer");
-    json_decref(answer);
-    free(output);
-    if (fd >= 0)
-        close(fd);
+    json_t *result = api_ask_worker(call, task, request, "looking up the image");
+    if (!result && call->err.code != ETIMEDOUT)
+        call->err.code = EINVAL; // the caller has named the image
     return result;
 }
 

@@ -12,6 +12,8 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "host/life/snapshots.h"
+#include "host/make/cluster_snapshots.h"
 #include "host/pools/pools.h"
 
 enum { LIST_LIMIT = 1000 }; // of one answer, which is a line
@@ -386,16 +388,25 @@ int api_vm_delete(struct api_call *call, struct change *change)
     return 0;
 }
 
-int api_vm_restore(struct api_call *call, struct change *change)
+static int api_vm_check_restore(struct api_call *call, const char *snapshot, const char *file)
 {
-    const struct machine_entry *entry = api_find_machine(call);
-    const char *file = api_text(call, "file");
-    if (!entry)
-        return -call->err.code;
-    if (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file)))
+    if (!snapshot == !file)
+        return error_set(&call->err, EINVAL, "give either \"snapshot\" or \"file\"");
+    if (snapshot && !snapshot_name_is_valid(snapshot))
+        return error_set(&call->err, EINVAL, "'%s' is not a name of a snapshot", snapshot);
+    if (file && (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file))))
         return error_set(&call->err, EINVAL,
                          "'%.60s': hosts find the snapshot by an absolute path, or as POOL:FILE",
                          file);
+    return 0;
+}
+
+int api_vm_restore(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    const char *snapshot = api_text(call, "snapshot"), *file = api_text(call, "file");
+    if (!entry || api_vm_check_restore(call, snapshot, file))
+        return -call->err.code;
     if (entry->owner.offline)
         return error_set(&call->err, EBUSY, "'%s' is migrating offline: restore it afterwards",
                          entry->machine.name);
@@ -407,8 +418,12 @@ int api_vm_restore(struct api_call *call, struct change *change)
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
     *machine = entry->machine;
-    snprintf(machine->restore, sizeof(machine->restore), "%s", file);
-    machine->restore_force = json_is_true(json_object_get(call->params, "force"));
+    if (snapshot)
+        cluster_restore_format(snapshot, entry->owner.epoch, machine->restore,
+                               sizeof(machine->restore));
+    else
+        snprintf(machine->restore, sizeof(machine->restore), "%s", file);
+    machine->restore_force = file && json_is_true(json_object_get(call->params, "force"));
     free(call->text);
     machine->origins = call->text = origins_follow(&entry->machine, machine, api_origin(call));
     if (!call->text)

@@ -1,27 +1,6 @@
 #include "cli/access/agent_access.h"
 
-#include <sys/socket.h>
-#include <unistd.h>
-
 #include "cli/access/machine_access.h"
-
-static int agent_access_connect_socket(struct control_client *control, bool thaw, int timeout_ms,
-                                       struct agent_client **client, struct error *err)
-{
-    int ends[2];
-    if (!control_client_has_feature(control, "agent"))
-        return error_set(err, ENOTSUP, "its ferry is too old for guest agents");
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "making a socket");
-    int r = control_client_call(control, "agent.connect",
-                                json_pack("{s:{s:i}, s:b}", "socket", "fd", 0, "thaw", thaw), ends,
-                                1, timeout_ms, NULL, err);
-    close(ends[0]);
-    if (r == 0)
-        return agent_client_create(client, ends[1], err);
-    close(ends[1]);
-    return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "other clients use its guest agent") : r;
-}
 
 int agent_access_connect(const struct runtime_dir *dir, const char *name, bool thaw, int timeout_ms,
                          struct agent_client **client, struct error *err)
@@ -30,7 +9,7 @@ int agent_access_connect(const struct runtime_dir *dir, const char *name, bool t
     int r = machine_client_connect(dir, name, timeout_ms, &control, err);
     if (r)
         return r;
-    r = agent_access_connect_socket(control, thaw, timeout_ms, client, err);
+    r = agent_client_connect(control, thaw, timeout_ms, client, err);
     control_client_close(control);
     return r ? error_prefix(err, "'%s'", name) : 0;
 }
@@ -55,9 +34,9 @@ int agent_link_open(struct agent_link *agent, const struct common_options *commo
     int r = machine_link_open(&agent->link, common, name, err);
     if (r)
         return r;
-    r = agent->link.is_relayed ? connect_relayed(agent, thaw, err)
-                               : agent_access_connect_socket(agent->link.client, thaw,
-                                                             AGENT_TURN_MS, &agent->client, err);
+    r = agent->link.is_relayed
+            ? connect_relayed(agent, thaw, err)
+            : agent_client_connect(agent->link.client, thaw, AGENT_TURN_MS, &agent->client, err);
     if (r)
         machine_link_close(&agent->link);
     return r ? error_prefix(err, "'%s'", name) : 0;

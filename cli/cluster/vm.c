@@ -66,11 +66,12 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
     why = why[0] ? why : output_text_of(machine, "reason");
     error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
     vm_show_status(awaited, err);
+    bool is_given_up =
+        strcmp(state, "failed") == 0 && strcmp(output_text_of(machine, "desired"), "stopped") == 0;
     // A machine whose start has failed is on no host once it is to be stopped.
-    if (strcmp(wanted, "stopped") == 0 && strcmp(state, "failed") == 0 &&
-        strcmp(output_text_of(machine, "desired"), "stopped") == 0)
+    if (strcmp(wanted, "stopped") == 0 && is_given_up)
         return output_text_of(machine, "host")[0] != 0;
-    if (strcmp(wanted, "running") == 0 && is_hopeless(awaited, machine))
+    if (strcmp(wanted, "running") == 0 && (is_given_up || is_hopeless(awaited, machine)))
         return -EIO;
     return strcmp(state, wanted) != 0;
 }

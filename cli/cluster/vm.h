@@ -10,7 +10,7 @@
 struct vm_options {
     struct common_options common;
     const char *host;
-    bool wait, cancel, all, keep_disks, force, offline;
+    bool wait, cancel, all, keep_disks, force, offline, yes;
     bool shows;       // vm_await_state() shows what the machine waits for
     uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
 };

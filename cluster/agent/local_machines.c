@@ -18,6 +18,7 @@
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/handover.h"
 #include "cluster/records/origins.h"
+#include "host/make/cluster_snapshots.h"
 #include "host/make/worker_program.h"
 #include "host/process/machine_program.h"
 #include "vmm/control/migration_sockets.h"
@@ -544,6 +545,8 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     int r = 0;
     if (!start->restore || !start->restore[0])
         origin = json_object();
+    else if (cluster_restore_is_named(start->restore))
+        origin = json_pack("{s:s}", "restore", start->restore);
     else if (!(r = origins_resolve(machines->facts, start->origins, start->restore, snapshot, err)))
         origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
     if (start->holder)

@@ -9,12 +9,14 @@
 
 #include "base/clock.h"
 #include "cluster/records/facts.h"
+#include "host/make/cluster_snapshots.h"
 #include "host/make/early_start.h"
 #include "host/pools/pools.h"
 
 #define FILL_AGAIN_NS (2 * NSEC_PER_SEC)
 
-// Returns the description of the next start, with "volumes" if some must be made.
+// Returns the description of the next start, with "volumes" if some must be made, and "restore" if
+// a snapshot replaces its disks.
 static json_t *preparation_describe(const struct local_machines *machines,
                                     const struct machine_entry *entry)
 {
@@ -27,6 +29,9 @@ static json_t *preparation_describe(const struct local_machines *machines,
     if (json_array_size(volumes))
         json_object_set(description, "volumes", volumes);
     json_decref(volumes);
+    json_object_del(description, "restore");
+    if (cluster_restore_is_named(machine->restore))
+        json_object_set_new(description, "restore", json_string(machine->restore));
     if (owner->ran)
         json_object_del(description, "image");
     return description;
@@ -40,7 +45,11 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
     if (preparation->mod == entry->machine.mod && preparation->done)
         return false;
     json_t *description = preparation_describe(machines, entry);
-    bool needed = json_object_get(description, "image") || json_object_get(description, "volumes");
+    bool restores = json_object_get(description, "restore");
+    bool needed = restores || json_object_get(description, "image") ||
+                  json_object_get(description, "volumes");
+    if (restores && preparation->mod != entry->machine.mod)
+        preparation->done = false; // that was for another request
     json_decref(description);
     return needed;
 }
@@ -99,6 +108,7 @@ void preparation_follow(struct preparation *preparation, struct local_machines *
     if (!preparation->pid && now >= preparation->fill_again_ns && entry->machine.description) {
         json_t *description = json_loads(entry->machine.description, 0, NULL);
         json_object_del(description, "volumes");
+        json_object_del(description, "restore");
         json_object_set_new(json_object_get(description, "image"), "only_fills", json_true());
         preparation->fills = true;
         preparation->fill_again_ns = now + FILL_AGAIN_NS;

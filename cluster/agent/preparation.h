@@ -23,7 +23,7 @@ struct preparation {
 };
 
 // Whether the machine has never run and starts from an image, or needs volumes that it hasn't used
-// before; and this hasn't been done yet.
+// before, or gets the disks of a snapshot; and this hasn't been done yet.
 bool preparation_is_needed(struct preparation *preparation, const struct local_machines *machines,
                            const struct machine_entry *entry);
 // Does nothing if it runs already.

@@ -183,7 +183,8 @@ struct machine_record {
     // What the machine will be from its next start on, if that differs: its description (owned),
     // and its sizes. NULL and 0: nothing changes.
     char *next;
-    // The snapshot that it continues from at its next start, as hosts find it, or "".
+    // The snapshot that it continues from at its next start, or "": a file as hosts find it, or
+    // NAME@EPOCH (host/make/cluster_snapshots.h).
     char restore[RECORD_FILES_SIZE];
     bool restore_force; // also if a disk has changed since
     uint32_t next_cpus;

@@ -7,6 +7,7 @@
 #include <sys/statvfs.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "host/life/snapshot_tree.h"
 #include "migrate/snapshot/snapshot.h"
 
@@ -87,9 +88,10 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
     struct stat st;
     for (unsigned i = 0; i < json_array_size(copy->files); i++) {
         const json_t *file = json_array_get(copy->files, i);
-        auto_close int from = open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC);
+        auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
         if (from < 0 || fstat(from, &st) != 0)
-            return error_set_errno(err, errno, "copying '%s'", snapshot_path_of(file));
+            return error_set_errno(err, from < 0 ? -from : errno, "copying '%s'",
+                                   snapshot_path_of(file));
         if (plan_can_share(copy, from))
             continue;
         int r = layers > 0 && copy->parent_record && json_is_true(json_object_get(file, "disk"))

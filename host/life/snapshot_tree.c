@@ -73,8 +73,11 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
 
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
 {
-    char path[ENTRY_SIZE];
-    return snapshot_tree_read_file(snapshots, tree_entry(name, RECORD, path), err);
+    auto_close int dir = tree_open_directory(snapshots, name);
+    if (dir >= 0)
+        return snapshot_tree_read_file(dir, RECORD, err);
+    error_set_errno(err, -dir, "reading '%s/" RECORD "'", name);
+    return NULL;
 }
 
 int snapshot_tree_write(int dir, const char *file, const json_t *record)

@@ -13,10 +13,13 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
+#include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
+#include "base/json_fields.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/life/saved_machine.h"
@@ -35,22 +38,49 @@ bool snapshot_name_is_valid(const char *text)
     return name_is_valid(text) && !strchr(text, '.');
 }
 
-int snapshot_file_path(const char *runtime_dir, const char *machine, const char *name,
-                       const char *file, char *out, struct error *err)
+// `file` may be NULL.
+static int snapshots_path(const struct snapshot_home *home, const char *file, char *out,
+                          struct error *err)
+{
+    if (!home->directory)
+        return saved_machine_path(home->runtime_dir, home->machine, file, out, err);
+    return snprintf(out, PATH_MAX, "%s/%s", home->directory, file ? file : ".") < PATH_MAX
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%s'", home->directory);
+}
+
+// Reads a record by its path. Returns NULL with a message if that fails.
+static json_t *snapshots_read_record(const char *path, struct error *err)
+{
+    char directory[PATH_MAX];
+    const char *file = strrchr(path, '/') + 1;
+    snprintf(directory, sizeof(directory), "%.*s.", (int)(file - path), path);
+    auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    if (dir < 0) {
+        error_set_errno(err, -dir, "reading '%s'", path);
+        return NULL;
+    }
+    json_t *record = snapshot_tree_read_file(dir, file, err);
+    if (!record)
+        error_prefix(err, "'%.*s'", (int)(file - 1 - path), path);
+    return record;
+}
+
+int snapshot_file_path(const struct snapshot_home *home, const char *name, const char *file,
+                       char *out, struct error *err)
 {
     char entry[NAME_LIMIT * 2 + 32];
     snprintf(entry, sizeof(entry), "snapshots/%.*s%s%.32s", NAME_LIMIT, name, *file ? "/" : "",
              file);
-    return saved_machine_path(runtime_dir, machine, entry, out, err);
+    return snapshots_path(home, entry, out, err);
 }
 
-bool snapshot_is_saved(const char *runtime_dir, const char *machine, const char *name)
+bool snapshot_is_saved(const struct snapshot_home *home, const char *name)
 {
     char path[PATH_MAX];
-    return snapshot_name_is_valid(name) && name_is_valid(machine) &&
-           snapshot_file_path(runtime_dir, machine, name, "snapshot.json", path, NULL) == 0 &&
-           access(path, F_OK) == 0 &&
-           snapshot_file_path(runtime_dir, machine, name, "removed", path, NULL) == 0 &&
+    return snapshot_name_is_valid(name) && name_is_valid(home->machine) &&
+           snapshot_file_path(home, name, "snapshot.json", path, NULL) == 0 &&
+           access(path, F_OK) == 0 && snapshot_file_path(home, name, "removed", path, NULL) == 0 &&
            access(path, F_OK) != 0;
 }
 
@@ -60,28 +90,28 @@ static int snapshots_refuse_unknown(const char *machine, const char *name, struc
                      machine);
 }
 
-static int open_snapshots(const char *runtime_dir, const char *machine, bool create,
-                          struct error *err)
+static int open_snapshots(const struct snapshot_home *home, bool create, struct error *err)
 {
     char path[PATH_MAX];
-    int r = saved_machine_path(runtime_dir, machine, "snapshots", path, err);
-    if (!r && create && mkdir(path, 0700) != 0 && errno != EEXIST)
-        r = error_set_errno(err, errno, "making '%s'", path);
+    int r = snapshots_path(home, "snapshots", path, err);
     if (r)
         return r;
-    int fd = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    return fd >= 0 ? fd : error_set_errno(err, errno, "'%s'", path);
+    r = create ? path_make_directory(path, 0700) : 0;
+    if (r && r != -EEXIST)
+        return error_set_errno(err, -r, "making '%s'", path);
+    int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
+    return fd >= 0 ? fd : error_set_errno(err, -fd, "'%s'", path);
 }
 
 // Only one command works on the snapshots of a machine at a time.
-static int lock_snapshots(const char *runtime_dir, const char *machine, struct error *err)
+static int lock_snapshots(const struct snapshot_home *home, struct error *err)
 {
-    int fd = open_snapshots(runtime_dir, machine, true, err);
+    int fd = open_snapshots(home, true, err);
     if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
         return fd;
     close(fd);
     return error_set(err, EBUSY, "another command is working on snapshots of '%s': wait for it",
-                     machine);
+                     home->machine);
 }
 
 static uint64_t nanoseconds_of(const struct timespec *time)
@@ -95,8 +125,9 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
                               bool is_disk, struct error *err)
 {
     struct stat st;
-    if (stat(path, &st) != 0)
-        return error_set_errno(err, errno, "%s '%s'", what, path);
+    auto_close int fd = path_open(path, O_PATH | O_CLOEXEC, 0);
+    if (fd < 0 || fstat(fd, &st) != 0)
+        return error_set_errno(err, fd < 0 ? -fd : errno, "%s '%s'", what, path);
     if (!S_ISREG(st.st_mode))
         return error_set(err, EINVAL,
                          "%s '%s' is no file, so ferry can't copy it. Let its storage make a "
@@ -105,6 +136,12 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
                          what, path, copy->machine);
     json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
     return 0;
+}
+
+bool snapshot_has_map(const struct disk_config *disk)
+{
+    char map[PATH_MAX];
+    return disk->base && block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0;
 }
 
 static int find_files(struct snapshot_copy *copy, const struct machine_config *config,
@@ -136,9 +173,10 @@ const char *snapshot_path_of(const json_t *file)
 static int open_partial(struct snapshot_copy *copy, struct error *err)
 {
     int r = image_remove_tree(copy->snapshots, PARTIAL);
-    if (!r && mkdir(copy->partial, 0700) != 0)
+    if (!r && mkdirat(copy->snapshots, PARTIAL, 0700) != 0)
         r = -errno;
-    copy->fd = r ? -1 : open(copy->partial, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    copy->fd =
+        r ? -1 : openat(copy->snapshots, PARTIAL, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
 }
 
@@ -161,27 +199,27 @@ static int snapshots_find_parent(struct snapshot_copy *copy, struct error *err)
     return 0;
 }
 
-int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
+int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
                         const struct machine_config *config, const char *name, struct error *err)
 {
-    *copy = (struct snapshot_copy){.machine = config->name,
+    *copy = (struct snapshot_copy){.machine = home->machine,
                                    .name = name,
                                    .snapshots = -1,
                                    .layers = -1,
                                    .fd = -1,
                                    .files = json_array(),
                                    .description = machine_config_to_json(config)};
-    copy->snapshots = lock_snapshots(runtime_dir, config->name, err);
+    copy->snapshots = lock_snapshots(home, err);
     if (copy->snapshots < 0)
         return copy->snapshots;
-    if (snapshot_is_saved(runtime_dir, config->name, name))
+    if (snapshot_is_saved(home, name))
         return error_set(err, EEXIST,
                          "'%s' has a snapshot '%s' already: choose another name, or remove it "
                          "(ferry snapshot rm %s %s)",
-                         config->name, name, config->name, name);
-    int r = snapshot_file_path(runtime_dir, config->name, name, "", copy->directory, err);
+                         home->machine, name, home->machine, name);
+    int r = snapshot_file_path(home, name, "", copy->directory, err);
     if (!r)
-        r = snapshot_file_path(runtime_dir, config->name, PARTIAL, "", copy->partial, err);
+        r = snapshot_file_path(home, PARTIAL, "", copy->partial, err);
     if (!r)
         r = open_partial(copy, err);
     if (!r)
@@ -297,8 +335,8 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
     json_t *file = json_array_get(copy->files, number);
     char name[SNAPSHOT_FILE_NAME_SIZE];
     struct stat st;
-    auto_close int from = open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC);
-    int r = from < 0 || fstat(from, &st) != 0 ? -errno : 0;
+    auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
+    int r = from < 0 ? from : fstat(from, &st) != 0 ? -errno : 0;
     if (!r && !snapshot_plan_is_layer(file)) {
         auto_close int to = snapshots_open_copy(copy, snapshot_layers_name(number, "", name));
         r = to < 0 ? -errno
@@ -354,10 +392,10 @@ static int snapshots_complete(struct snapshot_copy *copy)
         r = snapshot_tree_write(copy->fd, "snapshot.json", record);
     if (!r && fsync(copy->fd) != 0)
         r = -errno;
-    if (!r && rename(copy->partial, copy->directory) != 0)
+    if (!r && renameat(copy->snapshots, PARTIAL, copy->snapshots, copy->name) != 0)
         r = -errno;
     if (!r)
-        r = sync_directory_of(copy->directory);
+        r = fsync(copy->snapshots) != 0 ? -errno : 0;
     if (!r)
         r = snapshot_tree_set_present(copy->snapshots, copy->name);
     return r;
@@ -369,7 +407,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
     if (r && !result)
         error_set_errno(err, -r, "saving the snapshot '%s'", copy->name);
     if (r && copy->fd >= 0)
-        image_remove_tree(AT_FDCWD, copy->partial);
+        image_remove_tree(copy->snapshots, PARTIAL);
     if (copy->fd >= 0)
         close(copy->fd);
     snapshot_tree_unlock(copy->layers);
@@ -393,8 +431,8 @@ int snapshot_copy_file(const char *from_path, const char *to_path, const struct 
 static int snapshots_write_file(struct snapshot_layers *from, const char *to_path,
                                 const struct timespec *changed, struct error *err)
 {
-    auto_close int to = open(to_path, O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
-    int r = to < 0 ? -errno : snapshot_layers_extract(from, to);
+    auto_close int to = path_open(to_path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int r = to < 0 ? to : ftruncate(to, 0) != 0 ? -errno : snapshot_layers_extract(from, to);
     if (!r && changed && futimens(to, (const struct timespec[]){*changed, *changed}) != 0)
         r = -errno;
     if (!r && fsync(to) != 0)
@@ -423,10 +461,10 @@ static int snapshots_extract(int snapshots, const char *name, const char *path, 
     return r;
 }
 
-int snapshot_extract(const char *runtime_dir, const char *machine, const char *name,
-                     const json_t *record, const char *path, const char *to, struct error *err)
+int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
+                     const char *path, const char *to, struct error *err)
 {
-    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, err);
+    auto_close int snapshots = open_snapshots(home, false, err);
     int lock = snapshots < 0 ? snapshots : snapshot_tree_lock(snapshots, LOCK_SH, err);
     if (lock < 0)
         return lock;
@@ -440,34 +478,95 @@ int snapshot_extract(const char *runtime_dir, const char *machine, const char *n
     return r;
 }
 
+// Returns the disk of a description that has this image or map, or NULL.
+static const json_t *snapshots_find_disk(const json_t *description, const char *path)
+{
+    const json_t *disks = json_object_get(description, "disks");
+    for (size_t i = 0; i < json_array_size(disks); i++) {
+        const char *image = json_field_text(json_array_get(disks, i), "path");
+        size_t length = strlen(image);
+        if (strncmp(path, image, length) == 0 &&
+            (!path[length] || strcmp(path + length, ".map") == 0))
+            return json_array_get(disks, i);
+    }
+    return NULL;
+}
+
+// Finds the file that a copy replaces. Returns NULL if there is none. The hosts of a cluster have a
+// pool at different paths, and its records prove nothing. So there only the machine's description
+// names files.
+static const char *snapshots_place_of(const struct snapshot_home *home, const json_t *record,
+                                      const json_t *file, char out[PATH_MAX])
+{
+    const json_t *description = json_object_get(record, "description");
+    const char *path = snapshot_path_of(file);
+    if (!path || !home->config)
+        return path;
+    if (strcmp(path, json_field_text(description, "firmware_vars")) == 0)
+        return home->config->firmware_vars;
+    const json_t *then = snapshots_find_disk(description, path);
+    const char *image = json_field_text(then, "path");
+    for (unsigned i = 0; then && i < home->config->disk_count; i++) {
+        const struct disk_config *disk = &home->config->disks[i];
+        char id[24];
+        snprintf(id, sizeof(id), "disk%u", disk->number);
+        if (!disk->read_only && strcmp(id, json_field_text(then, "id")) == 0 &&
+            strcmp(basename(disk->path), basename(image)) == 0 &&
+            snprintf(out, PATH_MAX, "%s%s", disk->path, path + strlen(image)) < PATH_MAX)
+            return out;
+    }
+    return NULL;
+}
+
+// The copy gets the owner and the mode of the file that it replaces, if there is one.
+static int snapshots_copy_access(const char *from_path, const char *to_path)
+{
+    struct stat st;
+    auto_close int from = path_open(from_path, O_PATH | O_CLOEXEC, 0);
+    if (from < 0 || fstat(from, &st) != 0)
+        return 0;
+    auto_close int to = path_open(to_path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC, 0);
+    if (to < 0)
+        return to;
+    return fchown(to, st.st_uid, st.st_gid) != 0 || fchmod(to, st.st_mode & 07777) != 0 ? -errno
+                                                                                        : 0;
+}
+
 // Copies a file beside the one that it will replace. Snapshots of memory know their disks by size
 // and time (migrate/snapshot/snapshot.h).
-static int copy_back(int snapshots, const char *name, const json_t *file, struct error *err)
+static int copy_back(int snapshots, const char *name, const json_t *file, const char *place,
+                     struct error *err)
 {
     char path[PATH_MAX];
-    const char *place = snapshot_path_of(file);
     uint64_t changed = (uint64_t)json_integer_value(json_object_get(file, "changed_ns"));
     const struct timespec time = {(time_t)(changed / NSEC_PER_SEC), (long)(changed % NSEC_PER_SEC)};
-    struct stat st;
     if (!place || snprintf(path, sizeof(path), "%s" NEW, place) >= PATH_MAX)
         return error_set(err, EINVAL, "the snapshot's record is damaged");
-    int r = snapshots_extract(snapshots, name, place, path, &time, err);
-    if (!r && stat(place, &st) == 0 &&
-        (chown(path, st.st_uid, st.st_gid) != 0 || chmod(path, st.st_mode & 07777) != 0))
-        r = error_set_errno(err, errno, "copying to '%s'", path);
+    int r = snapshots_extract(snapshots, name, snapshot_path_of(file), path, &time, err);
+    if (!r && (r = snapshots_copy_access(place, path)))
+        error_set_errno(err, -r, "copying to '%s'", path);
     return r;
 }
 
-static void remove_copies(const json_t *files)
+static void remove_copies(const struct snapshot_restore *restore)
 {
-    const json_t *file;
-    size_t i;
-    json_array_foreach (files, i, file) {
-        char path[PATH_MAX];
-        const char *place = snapshot_path_of(file);
+    const json_t *files = json_object_get(restore->record, "files");
+    for (size_t i = 0; i < json_array_size(files); i++) {
+        char path[PATH_MAX], buffer[PATH_MAX];
+        const char *place =
+            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
         if (place && snprintf(path, sizeof(path), "%s" NEW, place) < PATH_MAX)
             unlink(path);
     }
+}
+
+void snapshot_remove_copies_of(const char *disk)
+{
+    char path[PATH_MAX];
+    if (snprintf(path, sizeof(path), "%s" NEW, disk) < PATH_MAX)
+        unlink(path);
+    if (snprintf(path, sizeof(path), "%s.map" NEW, disk) < PATH_MAX)
+        unlink(path);
 }
 
 static int replace_text(char **text, const char *with, struct error *err)
@@ -498,12 +597,12 @@ static int take_disk_paths(struct machine_config *config, void *opaque, struct e
 
 // After a migration to another host and back, the machine's disks have other paths than those of
 // the snapshot (host/life/arrival.h).
-static int use_restored_disks(const char *runtime_dir, const char *machine, const json_t *record,
+static int use_restored_disks(const struct snapshot_home *home, const json_t *record,
                               struct error *err)
 {
     const json_t *description = json_object_get(record, "description");
     struct machine_config snapshot, config;
-    if (!description) // the snapshot is of an older version
+    if (!description || home->config) // the snapshot is of an older version, or of a cluster
         return 0;
     if (machine_config_init(&snapshot) != 0)
         return error_set(err, ENOMEM, "out of memory");
@@ -511,26 +610,27 @@ static int use_restored_disks(const char *runtime_dir, const char *machine, cons
     if (!r && machine_config_init(&config) != 0)
         r = error_set(err, ENOMEM, "out of memory");
     else if (!r) {
-        r = saved_machine_edit(runtime_dir, machine, &config, take_disk_paths, &snapshot, err);
+        r = saved_machine_edit(home->runtime_dir, home->machine, &config, take_disk_paths,
+                               &snapshot, err);
         machine_config_free(&config);
     }
     machine_config_free(&snapshot);
     return r;
 }
 
-int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct error *err)
+int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
 {
     char marker[PATH_MAX];
-    int r = saved_machine_path(runtime_dir, machine, RESTORING, marker, err);
+    int r = snapshots_path(home, RESTORING, marker, err);
     if (r || access(marker, F_OK) != 0)
         return r;
-    json_t *record = snapshot_tree_read_file(AT_FDCWD, marker, err), *file;
+    json_t *record = snapshots_read_record(marker, err), *file;
     if (!record)
         return -EINVAL;
     size_t i;
     json_array_foreach (json_object_get(record, "files"), i, file) {
-        char path[PATH_MAX];
-        const char *place = snapshot_path_of(file);
+        char path[PATH_MAX], buffer[PATH_MAX];
+        const char *place = snapshots_place_of(home, record, file, buffer);
         if (!place || snprintf(path, sizeof(path), "%s" NEW, place) >= PATH_MAX)
             continue;
         // It may be in place already. If neither is there, their storage is missing.
@@ -540,8 +640,8 @@ int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct
             r = sync_directory_of(place);
     }
     if (!r)
-        r = use_restored_disks(runtime_dir, machine, record, err);
-    int snapshots = r ? -1 : open_snapshots(runtime_dir, machine, false, NULL);
+        r = use_restored_disks(home, record, err);
+    int snapshots = r ? -1 : open_snapshots(home, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)
         snapshot_tree_set_present(snapshots, name);
@@ -555,21 +655,21 @@ int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct
     return r;
 }
 
-json_t *snapshot_read(const char *runtime_dir, const char *machine, const char *name,
+json_t *snapshot_read(const struct snapshot_home *home, const char *name,
                       struct machine_config *config, struct error *err)
 {
     char path[PATH_MAX];
-    if (!snapshot_is_saved(runtime_dir, machine, name)) {
-        snapshots_refuse_unknown(machine, name, err);
+    if (!snapshot_is_saved(home, name)) {
+        snapshots_refuse_unknown(home->machine, name, err);
         return NULL;
     }
-    int r = snapshot_file_path(runtime_dir, machine, name, "snapshot.json", path, err);
-    json_t *record = r ? NULL : snapshot_tree_read_file(AT_FDCWD, path, err);
+    int r = snapshot_file_path(home, name, "snapshot.json", path, err);
+    json_t *record = r ? NULL : snapshots_read_record(path, err);
     json_t *description = json_object_get(record, "description");
     // Without one, the snapshot is of an older version. The machine has probably not changed.
     if (record)
         r = description ? machine_config_from_json(config, description, err)
-                        : saved_machine_read(runtime_dir, machine, config, err);
+                        : saved_machine_read(home->runtime_dir, home->machine, config, err);
     if (!r)
         return record;
     json_decref(record);
@@ -588,56 +688,96 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
     return error_set(err, ENOENT, "the snapshot has no copy of '%s'", path);
 }
 
-int snapshot_restore_begin(struct snapshot_restore *restore, const char *runtime_dir,
-                           const char *machine, const char *name, struct error *err)
+bool snapshot_restore_replaces(const struct snapshot_restore *restore, const char *path)
+{
+    const json_t *files = json_object_get(restore->record, "files");
+    for (size_t i = 0; i < json_array_size(files); i++) {
+        char buffer[PATH_MAX];
+        const char *place =
+            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
+        if (place && strcmp(place, path) == 0)
+            return true;
+    }
+    return false;
+}
+
+// A cluster's machine keeps its description. An overlay without its map would be damaged.
+static int snapshots_check_disks(const struct snapshot_restore *restore, const char *name,
+                                 struct error *err)
+{
+    const struct machine_config *config = restore->home.config;
+    bool any = false;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        char map[PATH_MAX];
+        if (!snapshot_restore_replaces(restore, disk->path))
+            continue;
+        any = true;
+        if (block_overlay_map_path(disk->path, map) != 0 ||
+            snapshot_has_map(disk) != snapshot_restore_replaces(restore, map))
+            return error_set(err, ESTALE,
+                             "disk%u has got or lost its base since the snapshot '%s', so that "
+                             "doesn't fit any more",
+                             disk->number, name);
+    }
+    return any ? 0
+               : error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks", name);
+}
+
+int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
+                           const char *name, struct error *err)
 {
     char path[PATH_MAX];
-    *restore =
-        (struct snapshot_restore){.runtime_dir = runtime_dir, .machine = machine, .layers = -1};
-    restore->snapshots = lock_snapshots(runtime_dir, machine, err);
+    *restore = (struct snapshot_restore){.home = *home, .layers = -1};
+    restore->snapshots = lock_snapshots(home, err);
     if (restore->snapshots < 0)
         return restore->snapshots;
-    if (!snapshot_is_saved(runtime_dir, machine, name))
-        return snapshots_refuse_unknown(machine, name, err);
+    if (!snapshot_is_saved(home, name))
+        return snapshots_refuse_unknown(home->machine, name, err);
     restore->layers = snapshot_tree_lock(restore->snapshots, LOCK_SH, err);
     if (restore->layers < 0)
         return restore->layers;
     // Its copies have the same names. While it isn't finished, the machine doesn't run.
-    int r = snapshot_restore_finish(runtime_dir, machine, err);
+    int r = snapshot_restore_finish(home, err);
     if (!r)
-        r = snapshot_file_path(runtime_dir, machine, name, "snapshot.json", path, err);
-    restore->record = r ? NULL : snapshot_tree_read_file(AT_FDCWD, path, err);
+        r = snapshot_file_path(home, name, "snapshot.json", path, err);
+    restore->record = r ? NULL : snapshots_read_record(path, err);
     if (!restore->record)
         return r ? r : -EINVAL;
     restore->was_running = json_is_true(json_object_get(restore->record, "running"));
     json_object_set_new(restore->record, "snapshot", json_string(name));
-    json_t *file;
-    size_t i;
-    json_array_foreach (json_object_get(restore->record, "files"), i, file) {
-        const char *place = snapshot_path_of(file);
-        if (!r && place)
-            r = saved_machine_check_file(runtime_dir, machine, place, err);
+    const json_t *files = json_object_get(restore->record, "files");
+    r = home->config ? snapshots_check_disks(restore, name, err) : 0;
+    for (size_t i = 0; i < json_array_size(files) && !r; i++) {
+        const json_t *file = json_array_get(files, i);
+        const char *place = snapshots_place_of(home, restore->record, file, path);
+        if (!place && home->config) // the machine has lost this disk since
+            continue;
+        if (place && !home->config)
+            r = saved_machine_check_file(home->runtime_dir, home->machine, place, err);
         if (!r)
-            r = copy_back(restore->snapshots, name, file, err);
+            r = copy_back(restore->snapshots, name, file, place, err);
     }
     return r;
 }
 
-// Keeps other machines from the files until their copies are in place.
-static int claim_files(struct snapshot_restore *restore, struct error *err)
+int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
 {
-    const json_t *files = json_object_get(restore->record, "files"), *file;
-    size_t i;
+    const json_t *files = json_object_get(restore->record, "files");
     restore->claims = calloc(json_array_size(files) + 1, sizeof(*restore->claims));
     if (!restore->claims)
         return error_set(err, ENOMEM, "out of memory");
-    json_array_foreach (files, i, file) {
-        struct error why = {0};
-        const char *path = snapshot_path_of(file);
-        int fd = open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC);
+    for (size_t i = 0; i < json_array_size(files); i++) {
+        char buffer[PATH_MAX];
+        const char *path =
+            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
+        int fd = path ? path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0) : -ENOENT;
         restore->claims[i] = fd;
-        if (fd >= 0 && block_image_claim(fd, path, false, &why) == -EAGAIN)
-            return error_set(err, EBUSY, "%s", why.message);
+        if (fd < 0 && fd != -ENOENT && restore->home.config)
+            return error_set_errno(err, -fd, "locking '%s'", path);
+        int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
+        if (r)
+            return r == -EAGAIN ? -(err->code = EBUSY) : r;
     }
     return 0;
 }
@@ -645,25 +785,28 @@ static int claim_files(struct snapshot_restore *restore, struct error *err)
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
 {
     char directory[PATH_MAX];
-    int r = claim_files(restore, err);
+    int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
     if (!r)
-        r = saved_machine_path(restore->runtime_dir, restore->machine, NULL, directory, err);
+        r = snapshots_path(&restore->home, NULL, directory, err);
     if (r)
         return r;
+    auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    if (dir < 0)
+        return error_set_errno(err, -dir, "'%s'", directory);
     // From here on, the restore will be completed.
     char *text = json_dumps(restore->record, JSON_INDENT(2));
-    r = text ? replace_file_in(directory, RESTORING, text, 0600) : -ENOMEM;
+    r = text ? replace_file(dir, RESTORING, text, 0600) : -ENOMEM;
     free(text);
     restore->is_committed = r == 0;
-    return r ? error_set_errno(err, -r, "restoring '%s'", restore->machine)
-             : snapshot_restore_finish(restore->runtime_dir, restore->machine, err);
+    return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine)
+             : snapshot_restore_finish(&restore->home, err);
 }
 
 void snapshot_restore_end(struct snapshot_restore *restore)
 {
     json_t *files = json_object_get(restore->record, "files");
     if (!restore->is_committed)
-        remove_copies(files);
+        remove_copies(restore);
     for (size_t i = 0; restore->claims && i < json_array_size(files); i++)
         if (restore->claims[i] > 0)
             close(restore->claims[i]);
@@ -675,22 +818,21 @@ void snapshot_restore_end(struct snapshot_restore *restore)
 
 // ---- list and remove ----
 
-json_t *snapshot_list(const char *runtime_dir, const char *machine, struct error *err)
+json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
 {
-    if (!saved_machine_exists(runtime_dir, machine)) {
-        error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", machine);
+    if (!home->directory && !saved_machine_exists(home->runtime_dir, home->machine)) {
+        error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", home->machine);
         return NULL;
     }
-    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, NULL);
+    auto_close int snapshots = open_snapshots(home, false, NULL);
     return snapshots < 0 ? json_array() : snapshot_tree_list(snapshots);
 }
 
-int snapshot_discard(const char *runtime_dir, const char *machine, const char *name,
-                     struct error *err)
+int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err)
 {
-    if (!snapshot_is_saved(runtime_dir, machine, name))
-        return snapshots_refuse_unknown(machine, name, err);
-    int snapshots = lock_snapshots(runtime_dir, machine, err);
+    if (!snapshot_is_saved(home, name))
+        return snapshots_refuse_unknown(home->machine, name, err);
+    int snapshots = lock_snapshots(home, err);
     if (snapshots < 0)
         return snapshots;
     int r = image_remove_tree(snapshots, PARTIAL); // of an interrupted command
@@ -700,17 +842,17 @@ int snapshot_discard(const char *runtime_dir, const char *machine, const char *n
     return r ? error_set_errno(err, -r, "removing the snapshot '%s'", name) : 0;
 }
 
-unsigned snapshot_count_unmerged(const char *runtime_dir, const char *machine)
+unsigned snapshot_count_unmerged(const struct snapshot_home *home)
 {
-    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, NULL);
+    auto_close int snapshots = open_snapshots(home, false, NULL);
     return snapshots < 0 ? 0 : snapshot_tree_count_removed(snapshots);
 }
 
-int snapshot_merge(const char *runtime_dir, const char *machine, struct error *err)
+int snapshot_merge(const struct snapshot_home *home, struct error *err)
 {
     struct error why = {0};
-    auto_close int snapshots = open_snapshots(runtime_dir, machine, false, &why);
-    if (snapshots == -ENOENT && saved_machine_exists(runtime_dir, machine))
+    auto_close int snapshots = open_snapshots(home, false, &why);
+    if (snapshots == -ENOENT && saved_machine_exists(home->runtime_dir, home->machine))
         return 0;
     if (snapshots < 0)
         return error_set(err, why.code, "%s", why.message);
@@ -723,12 +865,11 @@ int snapshot_merge(const char *runtime_dir, const char *machine, struct error *e
                      why.code == ENOSPC || why.code == EDQUOT
                          ? "free some space"
                          : "repair that, or remove the snapshot that it names",
-                     machine);
+                     home->machine);
 }
 
-int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
-                    struct error *err)
+int snapshot_remove(const struct snapshot_home *home, const char *name, struct error *err)
 {
-    int r = snapshot_discard(runtime_dir, machine, name, err);
-    return r ? r : snapshot_merge(runtime_dir, machine, err);
+    int r = snapshot_discard(home, name, err);
+    return r ? r : snapshot_merge(home, err);
 }

@@ -1,4 +1,4 @@
-// Named snapshots of a machine of this host, with its disks.
+// Named snapshots of a machine, with its disks.
 //
 //   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   what it has
 //                              /state           memory and devices (migrate/snapshot/snapshot.h);
@@ -25,20 +25,35 @@
 #include "base/error.h"
 #include "vmm/config/machine_config.h"
 
+// Where the snapshots of a machine are.
+struct snapshot_home {
+    const char *machine;
+    const char *runtime_dir; // as for saved_machine_path()
+    // Only of a cluster's machine (host/make/cluster_snapshots.h): what takes the place of
+    // DIR/NAME, and its description. The paths may be confined (base/files/confined_path.h).
+    const char *directory;
+    const struct machine_config *config;
+};
+// Those of a machine of this host.
+#define SNAPSHOTS_OF(dir, name)                                                                    \
+    (&(const struct snapshot_home){.runtime_dir = (dir), .machine = (name)})
+
+// Whether the disk is an overlay, whose map belongs to it.
+bool snapshot_has_map(const struct disk_config *disk);
 // Whether `text` can name a snapshot. It has no '.' and no '/': those are files.
 bool snapshot_name_is_valid(const char *text);
 // Whether the machine has the snapshot.
-bool snapshot_is_saved(const char *runtime_dir, const char *machine, const char *name);
+bool snapshot_is_saved(const struct snapshot_home *home, const char *name);
 // Writes the path of a file of the snapshot to `out`, which has PATH_MAX bytes.
-int snapshot_file_path(const char *runtime_dir, const char *machine, const char *name,
-                       const char *file, char *out, struct error *err);
+int snapshot_file_path(const struct snapshot_home *home, const char *name, const char *file,
+                       char *out, struct error *err);
 
 struct snapshot_copy {
     const char *machine, *name;
-    char directory[PATH_MAX], partial[PATH_MAX];
-    int snapshots; // the directory of all, locked
-    int layers;    // the lock that keeps merges away
-    int fd;        // of the incomplete snapshot
+    char directory[PATH_MAX], partial[PATH_MAX]; // for messages
+    int snapshots;                               // the directory of all, locked
+    int layers;                                  // the lock that keeps merges away
+    int fd;                                      // of the incomplete snapshot
     char parent[NAME_LIMIT + 1];
     json_t *parent_record; // NULL: it has no parent
     json_t *files;         // "path", and later "size" and "changed_ns"
@@ -48,7 +63,7 @@ struct snapshot_copy {
 
 // Prepares a snapshot: finds the files to copy, and waits for merges. Returns 0 or -errno
 // with a message.
-int snapshot_copy_begin(struct snapshot_copy *copy, const char *runtime_dir,
+int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
                         const struct machine_config *config, const char *name, struct error *err);
 // Lets a machine copy its files while it runs, and its memory and devices if `memory` is set. Calls
 // `prepare` when most is copied, just before the snapshot's moment. Its failure is the snapshot's.
@@ -63,7 +78,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 
 // Reads a snapshot: its record, and the description that the machine had. Returns NULL with a
 // message if there is none.
-json_t *snapshot_read(const char *runtime_dir, const char *machine, const char *name,
+json_t *snapshot_read(const struct snapshot_home *home, const char *name,
                       struct machine_config *config, struct error *err);
 // Returns the path in an entry of a record's "files", or NULL.
 const char *snapshot_path_of(const json_t *file);
@@ -71,8 +86,8 @@ const char *snapshot_path_of(const json_t *file);
 int snapshot_find_file(const json_t *record, const char *path, struct error *err);
 // Writes what the snapshot of `record` has of the file `path` to the file `to`, which then needs no
 // layer. It is on the disk when this returns 0; otherwise -errno with a message.
-int snapshot_extract(const char *runtime_dir, const char *machine, const char *name,
-                     const json_t *record, const char *path, const char *to, struct error *err);
+int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
+                     const char *path, const char *to, struct error *err);
 // Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
 // otherwise -errno with a message. `changed` is the time of its last change; NULL: now.
 int snapshot_copy_file(const char *from, const char *to, const struct timespec *changed,
@@ -82,7 +97,7 @@ int snapshot_copy_open_file(int from, const char *to, const struct timespec *cha
                             struct error *err);
 
 struct snapshot_restore {
-    const char *runtime_dir, *machine;
+    struct snapshot_home home;
     int snapshots;    // the directory of all, locked
     int layers;       // the lock that keeps merges away
     json_t *record;   // snapshot.json
@@ -93,29 +108,33 @@ struct snapshot_restore {
 
 // Copies the files of a snapshot beside those of the machine, which can still run. So nothing is
 // lost if there is no space. Returns 0 or -errno with a message.
-int snapshot_restore_begin(struct snapshot_restore *restore, const char *runtime_dir,
-                           const char *machine, const char *name, struct error *err);
-// Puts the copies in their place. The caller holds the machine's record (saved_migration_open()),
-// and the machine doesn't run. If this is interrupted, the machine has either all its present files
-// or, after its next start, all those of the snapshot.
+int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
+                           const char *name, struct error *err);
+// Whether the snapshot has a copy for this file of the machine.
+bool snapshot_restore_replaces(const struct snapshot_restore *restore, const char *path);
+// Locks the files that will be replaced. Returns 0 or -errno with a message.
+int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
+// Puts the copies in their place, and first claims them if the caller hasn't. The caller holds the
+// machine's record (saved_migration_open()), and the machine doesn't run. If this is interrupted,
+// the machine has either all its present files or, after its next start, all those of the snapshot.
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
 // Unlocks the files, and removes the copies if they weren't used. Call it also after a failure.
 void snapshot_restore_end(struct snapshot_restore *restore);
+// Removes what a restore that was killed may have left beside a deleted machine's disk.
+void snapshot_remove_copies_of(const char *disk);
 // Completes an interrupted restore. Call it before the machine's disks are used.
-int snapshot_restore_finish(const char *runtime_dir, const char *machine, struct error *err);
+int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 
 // Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
 // oldest first, or NULL with a message.
-json_t *snapshot_list(const char *runtime_dir, const char *machine, struct error *err);
+json_t *snapshot_list(const struct snapshot_home *home, struct error *err);
 // Removes a snapshot at once. Its files stay until they are merged. Returns 0 or -errno with a
 // message.
-int snapshot_discard(const char *runtime_dir, const char *machine, const char *name,
-                     struct error *err);
+int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err);
 // How many removed snapshots aren't merged yet.
-unsigned snapshot_count_unmerged(const char *runtime_dir, const char *machine);
+unsigned snapshot_count_unmerged(const struct snapshot_home *home);
 // Gives what they have to the snapshots after them, and deletes them. The machine may run. Returns
 // 0 or -errno with a message.
-int snapshot_merge(const char *runtime_dir, const char *machine, struct error *err);
+int snapshot_merge(const struct snapshot_home *home, struct error *err);
 // Both steps.
-int snapshot_remove(const char *runtime_dir, const char *machine, const char *name,
-                    struct error *err);
+int snapshot_remove(const struct snapshot_home *home, const char *name, struct error *err);

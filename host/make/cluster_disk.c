@@ -15,6 +15,7 @@
 #include "devices/block/block_image.h"
 #include "host/images/sparse.h"
 #include "host/make/cluster_machine.h"
+#include "host/make/cluster_snapshots.h"
 #include "host/make/disk_filler.h"
 #include "host/make/early_start.h"
 #include "host/pools/pools.h"
@@ -285,12 +286,16 @@ static int pull_and_make(struct preparation *p, struct error *err)
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err)
 {
     struct preparation p = {.source = source};
+    json_auto_t *restore = json_incref(json_object_get(description, "restore"));
+    json_object_del(description, "restore");
     int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
                                            : cluster_disk_read_description(&p, description, err);
     if (!r)
         r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
     if (!r && p.image)
         r = pull_and_make(&p, err);
+    if (!r && json_is_string(restore))
+        r = cluster_restore_disks(&p.config, json_string_value(restore), err);
     machine_config_free(&p.config);
     json_decref(p.image);
     json_decref(p.volumes);
@@ -358,7 +363,9 @@ int cluster_disk_remove(json_t *made, struct error *err)
     const char *directory = json_string_value(json_object_get(made, "directory"));
     if (!machine || uuid_parse(machine, &uuid))
         return error_set(err, EINVAL, "'%s' is not a UUID", machine ? machine : "");
-    int r = directory ? remove_directory(directory, &uuid, err) : 0;
+    int r = cluster_snapshots_remove_all(json_object_get(made, "disks"), &uuid, err);
+    if (!r && directory)
+        r = remove_directory(directory, &uuid, err);
     if (!r)
         r = volumes_remove(json_object_get(made, "pools"), &uuid, err);
     if (!r)

@@ -19,7 +19,8 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
                                  const struct image_pull_options *options, struct image *image,
                                  struct error *err);
 
-// `description` is the machine's, with "volumes" to make in pools. Changes it. Writes a line to
+// `description` is the machine's, with "volumes" to make in pools, and what to "restore"
+// (cluster_snapshots.h). Changes it. Writes a line to
 // standard output for each step. If the description has "cluster", its image comes from `source`,
 // which may be NULL. If its "image" has "only_fills", this only completes a disk. Returns 0 or
 // -errno with a message.

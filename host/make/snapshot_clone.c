@@ -23,7 +23,8 @@ struct clone {
 static int clone_copy_file(const struct clone *c, const char *path, const char *to,
                            struct error *err)
 {
-    return snapshot_extract(c->runtime_dir, c->machine, c->snapshot, c->record, path, to, err);
+    return snapshot_extract(SNAPSHOTS_OF(c->runtime_dir, c->machine), c->snapshot, c->record, path,
+                            to, err);
 }
 
 // Keeps the image from being removed while the new machine's disk needs it.
@@ -154,7 +155,7 @@ int snapshot_clone(const char *runtime_dir, const char *machine, const char *sna
                          "there is already a machine named '%s': choose another --name", name);
     if (machine_config_init(&c.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    c.record = snapshot_read(runtime_dir, machine, snapshot, &c.config, err);
+    c.record = snapshot_read(SNAPSHOTS_OF(runtime_dir, machine), snapshot, &c.config, err);
     int r = c.record ? 0 : -err->code;
     int lock = r ? -1 : saved_migration_open(runtime_dir, name, true, err);
     if (!r)

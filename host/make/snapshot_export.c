@@ -69,7 +69,8 @@ static int apply_overlay(const char *image, const char *map_path, int whole, str
 static int export_extract(const struct export *e, const char *path, const char *to,
                           struct error *err)
 {
-    return snapshot_extract(e->runtime_dir, e->machine, e->snapshot, e->record, path, to, err);
+    return snapshot_extract(SNAPSHOTS_OF(e->runtime_dir, e->machine), e->snapshot, e->record, path,
+                            to, err);
 }
 
 static int merge_disk(const struct export *e, const struct disk_config *disk, const char *whole,
@@ -206,7 +207,7 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
         return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
     if (machine_config_init(&e.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    e.record = snapshot_read(runtime_dir, machine, snapshot, &e.config, err);
+    e.record = snapshot_read(SNAPSHOTS_OF(runtime_dir, machine), snapshot, &e.config, err);
     int r = e.record ? 0 : -err->code;
     bool has_folder = !r && mkdtemp(e.folder);
     if (!r && !has_folder)

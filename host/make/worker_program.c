@@ -11,6 +11,7 @@
 #include "host/images/catalogue.h"
 #include "host/make/cluster_disk.h"
 #include "host/make/cluster_machine.h"
+#include "host/make/cluster_snapshots.h"
 #include "host/pools/volumes.h"
 
 enum { PATH_SIZE = 32 };
@@ -170,6 +171,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"version", .ask = worker_find_version},
                  {"remove", .run = cluster_disk_remove},
                  {"space", .run = worker_print_space},
+                 {"snapshots", .ask = cluster_snapshots_ask},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};
     struct error err = {0};

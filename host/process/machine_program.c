@@ -7,6 +7,7 @@
 
 #include "base/json_fields.h"
 #include "base/options.h"
+#include "host/make/cluster_snapshots.h"
 #include "host/process/image_check.h"
 #include "host/process/machine_launch.h"
 #include "host/process/receiver.h"
@@ -114,8 +115,13 @@ static int machine_program_start(json_t *document, json_t *answer, struct error 
     if (!r)
         r = machine_config_from_json(&grants.devices, json_object_get(document, "description"),
                                      err);
+    char state[PATH_MAX] = "";
+    if (!r && !place)
+        r = cluster_restore_before_start(&grants.devices, text_of(document, "restore"), state, err);
     if (r)
         return STATUS_FAILED;
+    if (*state)
+        snapshot = state;
     json_object_del(document, "description"); // the machine's process doesn't need it any more
     grants.config = "the start request";
     // In a cluster, a machine's process has its UUID as name.

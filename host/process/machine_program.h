@@ -12,6 +12,7 @@
 //                in struct machine_lease_params. `unbounded`: the machine has no deadline, and the
 //                one here is for its start.
 //   snapshot     a file: the machine continues from there
+//   restore      instead: NAME@EPOCH, a named snapshot whose disks it has got (cluster_snapshots.h)
 //   force        with a snapshot: even if a disk has changed since
 //   receive      {listen, certificate, key, ca, peer, disk_bytes}: waits for the machine from
 //                another host. `disk_bytes`: its new disks are at most this large together.

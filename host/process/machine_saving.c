@@ -108,7 +108,7 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
     int r =
         request->force ? 0 : saved_migration_check(request->runtime_dir, saving->config->name, err);
     if (!r)
-        r = snapshot_restore_finish(request->runtime_dir, saving->config->name, err);
+        r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, saving->config->name), err);
     if (!r)
         r = machine_saving_record(saving, SAVED_AT_HOME, err);
     if (r)

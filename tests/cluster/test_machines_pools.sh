@@ -128,9 +128,6 @@ report "and needs no base" finds_data_on h1
 on 1 vm set still --host h1 >"$work/output" 2>&1
 report "a drain says if such a machine can't leave" says "still: it can't leave 'h1'" on 1 cluster drain h1 --wait
 on 1 cluster undrain h1
-report "it has no named snapshots" says "machines of a cluster have no named snapshots" on 1 snapshot still before
-report "to list" says "machines of a cluster have no named snapshots" on 1 snapshot ls still
-report "or to restore" says "machines of a cluster have no named snapshots" on 1 restore still before
 on 1 vm delete still --wait >"$work/output" 2>&1
 
 if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$group/probe"; then

@@ -39,7 +39,7 @@ LAYERS = {
 # Each file that starts programs, and what it starts. ferry's own are named by their entries, such as MACHINE_PROGRAM. The
 # header that defines an entry must be one that the file may include, so started programs point down, too.
 STARTS_PROGRAMS = {
-    "api/methods/api_images.c": "WORKER_PROGRAM",
+    "api/ask_worker.c": "WORKER_PROGRAM",
     "api/streams/stream_process.c": "STREAM_PROGRAM",
     "cli/access/ssh_target.c": "ssh",
     "cli/host/disk_server.c": "nbdkit",

@@ -15,7 +15,7 @@ const ELSEWHERE = {
     'vm.screenshot': 'a stream for `ferry screenshot`',
     'vm.agent.connect': 'a connection for `ferry exec` and `ferry cp`',
     'vm.ssh.connect': 'a connection for `ferry ssh`',
-    'vm.snapshot': 'a stream with all memory; the page shows its command',
+    'vm.snapshot': 'a stream with all memory; the page has named snapshots',
 };
 
 const { FERRY_SCREENSHOTS } = process.env;
@@ -146,10 +146,18 @@ await check('a network card is added and disconnected', async () => {
     await use('Disconnect net1', 'Disconnect');
     await button('Connect net1').waitFor();
 });
-await check('it is switched off, and restored from a snapshot', async () => {
-    commands.push(await page.locator('.command code').textContent());
+await check('a snapshot is made, restored and removed', async () => {
+    await link('Snapshots').click();
+    same(await use('New snapshot', 'Make snapshot'), 'ferry vm snapshot web snapshot-2');
+    same(await use('Restore snapshot-2', 'Restore'), 'ferry vm restore web snapshot-2 --yes');
+    same(sent('vm.restore'), '{"snapshot":"snapshot-2"}');
+    await use('Remove snapshot-2', 'Remove');
+    await page.getByRole('rowheader', { name: 'snapshot-2' }).waitFor({ state: 'detached' });
+});
+await check('it is switched off', async () => {
+    await button('Start').click();
+    await state('running');
     same(await use('Stop', 'Stop', { 'Switch off': true }), 'ferry vm kill web');
-    await use('Restore', 'Restore', { Snapshot: 'images:web.snap' });
 });
 await check('a migration begins, and is cancelled', async () => {
     await openMachine('mail');

@@ -165,6 +165,17 @@ function ofDevices(method, machine, what, body) {
     return {};
 }
 
+// ---- snapshots ----
+
+function ofSnapshots(method, machine, what, { snapshot: name, disks_only }) {
+    machine.snapshots ??= [{ name: long('installed'), created: 1790000000, bytes: 3 * GIB, memory: false, parent: '', present: true }];
+    const parent = machine.snapshots.at(-1)?.name || '';
+    if (method === 'GET') return { snapshots: machine.snapshots, busy: '', failure: '' };
+    if (what === 'snapshots') machine.snapshots.push({ name, created: Date.now() / 1000, bytes: GIB, memory: !disks_only, parent });
+    else machine.snapshots = machine.snapshots.filter((one) => one.name !== name);
+    return { done: true };
+}
+
 // ---- migrations ----
 
 function migrate(machine, to) {
@@ -248,6 +259,7 @@ function ofMachine(method, name, what, body, search) {
     if (what === 'addresses') return { addresses: ['10.0.3.17', '2001:db8:85a3:1234:5054:ff:fe12:3456'] };
     if (what === 'type') return { rest: body.text.slice(4), taken: true };
     if (what === 'why') return { findings: [{ text: why('its vCPUs waited for a CPU 40 % of the time'), action: 'raise its weight, or migrate it' }] };
+    if (/snapshot/.test(what)) return ofSnapshots(method, machine, what, body);
     if (/device|disk/.test(what)) return ofDevices(method, machine, what, body);
     if (what === 'cpu') {
         machine.description.cpu_time = { ...machine.description.cpu_time, ...body.cpu_time };

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { Browser, PHONE, axeFinds, check, expect, serve } from './browser.mjs';
 
 const MACHINES = 10000;
-const VIEWS = ['', 'machines', 'machines/web', 'machines/web/console', 'machines/build/console', 'machines/web/devices', 'machines/web/events', 'images', 'pools', 'networks', 'operations', 'hosts/alpha', 'events', 'cluster', 'tenants', 'tokens', 'usage', 'audit', 'new'];
+const VIEWS = ['', 'machines', 'machines/web', 'machines/web/console', 'machines/build/console', 'machines/web/devices', 'machines/web/snapshots', 'machines/web/events', 'images', 'pools', 'networks', 'operations', 'hosts/alpha', 'events', 'cluster', 'tenants', 'tokens', 'usage', 'audit', 'new'];
 
 // The view has what it shows.
 async function ready(page) {

@@ -156,14 +156,14 @@ static void write_disk(void)
 static int take(const char *name)
 {
     struct snapshot_copy copy;
-    int r = snapshot_copy_begin(&copy, root, &config, name, &err);
+    int r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(root, config.name), &config, name, &err);
     return snapshot_copy_end(&copy, r ? r : snapshot_copy_stopped(&copy, &err), &err);
 }
 
 static int merge(const char *name)
 {
     (void)name;
-    return snapshot_merge(root, "web", &err);
+    return snapshot_merge(SNAPSHOTS_OF(root, "web"), &err);
 }
 
 static void check_file(const char *path, const uint8_t *expected, const char *what)
@@ -180,7 +180,7 @@ static void check_file(const char *path, const uint8_t *expected, const char *wh
 static void restore(unsigned i)
 {
     struct snapshot_restore restore;
-    int r = snapshot_restore_begin(&restore, root, "web", names[i], &err);
+    int r = snapshot_restore_begin(&restore, SNAPSHOTS_OF(root, "web"), names[i], &err);
     ck_assert_msg(!r && snapshot_restore_commit(&restore, &err) == 0, "%s", err.message);
     snapshot_restore_end(&restore);
     memcpy(disk, contents[i], USED);
@@ -191,10 +191,12 @@ static int extract(const char *name)
 {
     struct machine_config then;
     ck_assert_int_eq(machine_config_init(&then), 0);
-    json_auto_t *record = snapshot_read(root, "web", name, &then, &err);
+    json_auto_t *record = snapshot_read(SNAPSHOTS_OF(root, "web"), name, &then, &err);
     machine_config_free(&then);
     unlink(copy_path);
-    return record ? snapshot_extract(root, "web", name, record, disk_path, copy_path, &err) : -1;
+    return record ? snapshot_extract(SNAPSHOTS_OF(root, "web"), name, record, disk_path, copy_path,
+                                     &err)
+                  : -1;
 }
 
 static void check_snapshot(const char *name, const uint8_t *expected)
@@ -234,7 +236,7 @@ START_TEST(contents_survive_failures)
         unsigned i = (unsigned)random() % NAMES;
         for (long writes = random() % 4; writes > 0; writes--)
             write_disk();
-        if (!snapshot_is_saved(root, "web", names[i])) {
+        if (!snapshot_is_saved(SNAPSHOTS_OF(root, "web"), names[i])) {
             memcpy(contents[i], disk, USED);
             fail_during(take, names[i]);
             continue;
@@ -244,22 +246,23 @@ START_TEST(contents_survive_failures)
             continue;
         }
         check_snapshot(names[i], contents[i]);
-        ck_assert_msg(snapshot_discard(root, "web", names[i], &err) == 0, "%s", err.message);
+        ck_assert_msg(snapshot_discard(SNAPSHOTS_OF(root, "web"), names[i], &err) == 0, "%s",
+                      err.message);
         if (random() % 4)
             fail_during(merge, NULL);
         for (i = 0; i < NAMES; i++)
-            if (snapshot_is_saved(root, "web", names[i]))
+            if (snapshot_is_saved(SNAPSHOTS_OF(root, "web"), names[i]))
                 check_snapshot(names[i], contents[i]);
     }
     ck_assert_msg(merge(NULL) == 0, "%s", err.message);
-    ck_assert_uint_eq(snapshot_count_unmerged(root, "web"), 0);
+    ck_assert_uint_eq(snapshot_count_unmerged(SNAPSHOTS_OF(root, "web")), 0);
 }
 END_TEST
 
 static char *path_of(const char *name, const char *file)
 {
     static char path[PATH_MAX];
-    ck_assert_int_eq(snapshot_file_path(root, "web", name, file, path, &err), 0);
+    ck_assert_int_eq(snapshot_file_path(SNAPSHOTS_OF(root, "web"), name, file, path, &err), 0);
     return path;
 }
 
@@ -297,10 +300,10 @@ START_TEST(what_is_missing_is_never_guessed)
     ck_assert_int_eq(take("d"), 0);
     ck_assert_int_eq(take("e"), 0);
     ck_assert_int_eq(truncate(path_of("e", "snapshot.json"), 10), 0);
-    ck_assert_int_ne(snapshot_remove(root, "web", "d", &err), 0);
+    ck_assert_int_ne(snapshot_remove(SNAPSHOTS_OF(root, "web"), "d", &err), 0);
     ck_assert_int_eq(access(path_of("d", "0"), F_OK), 0);
-    ck_assert_msg(snapshot_remove(root, "web", "e", &err) == 0, "%s", err.message);
-    ck_assert_uint_eq(snapshot_count_unmerged(root, "web"), 0);
+    ck_assert_msg(snapshot_remove(SNAPSHOTS_OF(root, "web"), "e", &err) == 0, "%s", err.message);
+    ck_assert_uint_eq(snapshot_count_unmerged(SNAPSHOTS_OF(root, "web")), 0);
 }
 END_TEST
 

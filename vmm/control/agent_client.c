@@ -40,6 +40,24 @@ int agent_client_create(struct agent_client **client, int fd, struct error *err)
     return 0;
 }
 
+int agent_client_connect(struct control_client *control, bool thaw, int timeout_ms,
+                         struct agent_client **client, struct error *err)
+{
+    int ends[2];
+    if (!control_client_has_feature(control, "agent"))
+        return error_set(err, ENOTSUP, "its ferry is too old for guest agents");
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "making a socket");
+    int r = control_client_call(control, "agent.connect",
+                                json_pack("{s:{s:i}, s:b}", "socket", "fd", 0, "thaw", thaw), ends,
+                                1, timeout_ms, NULL, err);
+    close(ends[0]);
+    if (r == 0)
+        return agent_client_create(client, ends[1], err);
+    close(ends[1]);
+    return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "other clients use its guest agent") : r;
+}
+
 void agent_client_close(struct agent_client *c)
 {
     if (!c)

@@ -12,12 +12,18 @@
 
 #include <jansson.h>
 
+#include "base/control/control_client.h"
 #include "base/error.h"
 
 struct agent_client;
 
 // Takes ownership of the stream socket, also on failure. Returns 0 or -ENOMEM.
 int agent_client_create(struct agent_client **client, int fd, struct error *err);
+// Connects through the control socket of a machine of this host. Waits up to `timeout_ms` while
+// other clients use the agent. With `thaw`, the machine thaws the guest's file systems after this
+// connection, also if this process is killed.
+int agent_client_connect(struct control_client *control, bool thaw, int timeout_ms,
+                         struct agent_client **client, struct error *err);
 void agent_client_close(struct agent_client *client);
 
 // Calls a command and waits for its answer. Takes ownership of `arguments` (NULL for none). *result

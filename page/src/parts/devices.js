@@ -1,11 +1,11 @@
-// A machine's disks, network cards, addresses and snapshots.
+// A machine's disks, network cards and addresses.
 import { html } from '../html.js';
 import { path } from '../http.js';
 import { hosts } from '../live.js';
 import { bytes, count, parseSize, rate, sizeText } from '../format.js';
 import { mayHosts, session } from '../session.js';
-import { Ask, Command, SIZE, ferry, isFilled, isNumber, orEmpty } from './ask.js';
-import { change, restore } from './machine_actions.js';
+import { Ask, SIZE, ferry, isFilled, isNumber, orEmpty } from './ask.js';
+import { change } from './machine_actions.js';
 import { fullName } from './names.js';
 import { Card, Icon, Table } from './ui.js';
 import { useAnswer } from './use.js';
@@ -150,24 +150,12 @@ function Nets({ machine, list }) {
     <//>`;
 }
 
-function Snapshots({ machine }) {
-    const stopped = machine.state === 'stopped';
-    return html`<${Card} title="Snapshots" actions=${stopped && html`<${Ask} dialog=${() => restore(machine)}>Restore<//>`}>
-        <p>
-            In a cluster, a snapshot is a file with the machine’s memory, without its disks. The command line writes it to your computer, so the cluster has no
-            list of them.${!stopped && ' To restore one, stop the machine first.'}
-        </p>
-        <${Command} label="To make one" of=${ferry('vm', 'snapshot', fullName(machine), `${machine.name}.snap`)} />
-    <//>`;
-}
-
 export function Devices({ machine }) {
     const reports = hasProcess(machine) && !session.value.tenant; // the list has paths of the host
     const { answer } = useAnswer(reports ? path('machines', machine.uuid, 'devices') : null, [machine]);
     return html`<div class="cards">
         <${Disks} machine=${machine} list=${devicesOf(machine, 'disks', answer?.devices)} />
         <${Nets} machine=${machine} list=${devicesOf(machine, 'nets', answer?.devices)} />
-        ${mayHosts() && html`<${Snapshots} machine=${machine} />`}
     </div>`;
 }
 

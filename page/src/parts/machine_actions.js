@@ -22,7 +22,7 @@ export async function change(machine, verb, body = {}, method = 'POST') {
     }
 }
 
-async function awaitOperation({ operation }) {
+export async function awaitOperation({ operation }) {
     for (;;) {
         const { state, message } = await get(path('operations', operation));
         if (state === 'done') return;
@@ -176,18 +176,6 @@ export const rules = (machine) => ({
     ],
     command: ({ host, restart: when }) => ferry('vm', 'set', fullName(machine), host ? ['--host', host] : '--any-host', '--restart', when),
     run: (values) => change(machine, 'rules', values, 'PATCH'),
-});
-
-export const restore = (machine) => ({
-    title: `Restore ${machine.name}`,
-    text: 'It continues with the memory of the snapshot. Its disks must be as they were then.',
-    verb: 'Restore',
-    fields: [
-        { key: 'file', label: 'Snapshot', hint: 'POOL:FILE, or a path that all hosts have', check: isFilled },
-        { key: 'force', label: 'Also if a disk has changed since. This can damage its file systems', initial: false },
-    ],
-    command: ({ file, force }) => ferry('vm', 'restore', fullName(machine), file || 'FILE', force && '--force'),
-    run: (values) => change(machine, 'restore', values),
 });
 
 // As on the command line, the operator types the name: a wrong click would let a machine run twice.

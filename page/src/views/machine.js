@@ -10,6 +10,7 @@ import { Ask, Command, ferry } from '../parts/ask.js';
 import { Addresses, Devices, hasProcess } from '../parts/devices.js';
 import { fullName } from '../parts/names.js';
 import { Screen } from '../parts/screen.js';
+import { Snapshots } from '../parts/snapshots.js';
 import { Action, Card, Empty, Facts, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
 import { CpuTime } from '../parts/cpu_time.js';
@@ -183,12 +184,13 @@ const TABS = [
     ['Console', 'console'],
     ['Screen', 'screen'],
     ['Disks and networks', 'devices'],
+    ['Snapshots', 'snapshots'],
     ['Events', 'events'],
 ];
 
 function Tabs({ name, now, hasScreen }) {
     return html`<nav class="tabs" aria-label="About this machine">
-        ${TABS.filter(([, part]) => hasScreen || part !== 'screen').map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
+        ${TABS.filter(([, part]) => ({ screen: hasScreen, snapshots: !session.value.tenant })[part] ?? true).map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
     </nav>`;
 }
 
@@ -204,10 +206,10 @@ export function Machine({ name }) {
         <//>`;
     if (error && !machine) return html`<${Page} title=${name}><${Problem} error=${error} again=${read} /><//>`;
     if (!machine) return html`<${Page} title=${name}><${Loading} /><//>`;
-    const view = { console: ConsoleView, screen: ScreenView, devices: Devices, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
+    const view = { console: ConsoleView, screen: ScreenView, devices: Devices, snapshots: Snapshots, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
     return html`<${Page} title=${machine.name} state=${machine.state} actions=${html`<${MachineActions} machine=${machine} />`}>
         <${Reason} machine=${machine} toOutput=${tab !== 'console' && to('machines', name, 'console')} />
-        <${Tabs} name=${name} now=${tab} hasScreen=${machine.description?.screen} />
+        <${Tabs} name=${name} now=${tab} hasScreen=${Boolean(machine.description?.screen)} />
         <${view} machine=${machine} />
     <//>`;
 }

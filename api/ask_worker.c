@@ -1,0 +1,39 @@
+#include "api/ask_worker.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/run_program.h"
+#include "host/make/worker_program.h"
+
+enum { LIMIT_MS = 60000 };
+
+json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request, const char *doing)
+{
+    char file[40];
+    auto_free char *output = NULL;
+    auto_close int fd = memfd_create("request", MFD_CLOEXEC);
+    int r = fd < 0 || json_dumpfd(request, fd, JSON_COMPACT) != 0
+                ? error_set(&call->err, ENOMEM, "out of memory")
+                : 0;
+    json_decref(request);
+    snprintf(file, sizeof(file), "/proc/%d/fd/%d", getpid(), fd);
+    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, task, file, NULL};
+    if (!r)
+        r = run_program_within(words, "ferry", LIMIT_MS, &output, &call->err);
+    if (r == -ETIMEDOUT)
+        error_set(&call->err, ETIMEDOUT, "%s takes too long", doing);
+    if (r)
+        return NULL;
+    json_auto_t *answer = json_loads(output, 0, NULL);
+    json_t *result = json_incref(json_object_get(answer, "result"));
+    const char *text = json_string_value(json_object_get(answer, "text"));
+    int code = (int)json_integer_value(json_object_get(answer, "code"));
+    if (!result)
+        error_set(&call->err, code > 0 ? code : EIO, "%s",
+                  text ? text : "the worker has sent no answer");
+    return result;
+}

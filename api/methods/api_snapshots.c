@@ -1,0 +1,128 @@
+// vm.snapshot.list, create and remove. The snapshots are beside the machine's disks
+// (host/make/cluster_snapshots.h), so a host that has these answers. vm.restore is a change of the
+// machine's record, which the agent carries out.
+#include <stdio.h>
+#include <string.h>
+
+#include "api/ask_worker.h"
+#include "api/methods.h"
+#include "api/reach.h"
+#include "cluster/records/own_disks.h"
+#include "vmm/runtime_dir.h"
+
+// Adds a host to the view, which has only those that the machine's owner record names.
+static int api_snapshots_read_host(struct api_call *call, const char *name)
+{
+    static const enum record_kind kinds[] = {RECORD_HOST, RECORD_HOST_STATUS};
+    int r = 0;
+    for (size_t i = 0; i < 2 && !r && name[0]; i++) {
+        struct record record;
+        r = record_client_get(&call->records, kinds[i], name, &record, &call->err);
+        if (!r && record.value.mod && record_view_add(&call->view, &record))
+            r = error_set(&call->err, ENOMEM, "out of memory");
+    }
+    return r;
+}
+
+// Returns the host that has the machine's disks, or NULL with an error.
+static const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name;
+    const char *last = owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
+    if (api_snapshots_read_host(call, last) || api_snapshots_read_host(call, call->api->host))
+        return NULL;
+    const struct host_entry *host = record_view_host(&call->view, last);
+    if (entry->tombstone.mod)
+        error_set(&call->err, EBUSY, "it is being deleted");
+    else if (host && host->host.mod && !host->status.fenced)
+        return last;
+    else if (owner->stage == OWNER_NONE && !owner->holder.host[0])
+        return call->api->host; // all hosts with the pool have the disks
+    else
+        error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but can't be reached", last,
+                  name);
+    return NULL;
+}
+
+// Returns the machine's description with the files of this host, or NULL with an error.
+static json_t *api_snapshots_describe(struct api_call *call, const struct machine_entry *entry)
+{
+    const struct host_entry *host = record_view_host(&call->view, call->api->host);
+    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
+    if (!description) {
+        error_set(&call->err, EINVAL, "the machine's description can't be read");
+        return NULL;
+    }
+    if (origins_resolve_description(facts, entry->machine.origins, description, &call->err))
+        return NULL;
+    json_object_del(description, "image"); // only for cluster_disk_make()
+    json_object_set_new(description, "name", json_string(entry->uuid));
+    json_object_set_new(description, "uuid", json_string(entry->uuid));
+    return json_incref(description);
+}
+
+static int api_snapshots_ask_worker(struct api_call *call, const struct machine_entry *entry,
+                                    const char *action)
+{
+    json_t *description = api_snapshots_describe(call, entry);
+    if (!description)
+        return -call->err.code;
+    json_t *request =
+        json_pack("{s:s, s:s, s:s, s:o, s:b}", "action", action, "machine", entry->machine.name,
+                  "runtime_dir", call->api->dir->path, "description", description, "runs",
+                  entry->owner.stage == OWNER_STARTED);
+    json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
+    call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");
+    return call->result ? 0 : -call->err.code;
+}
+
+// A snapshot needs a machine that runs or is stopped, and has disks by now.
+static int api_snapshots_refuse_state(struct api_call *call, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name;
+    if (!owner->ran)
+        return error_set(&call->err, EBUSY, "'%s' hasn't run yet, so there is nothing to save",
+                         name);
+    if (migration_is_under_way(owner) || owner->offline)
+        return error_set(&call->err, EBUSY, "'%s' is migrating: try again afterwards", name);
+    if (entry->machine.restore[0] || owner->stage == OWNER_ASSIGNED)
+        return error_set(&call->err, EBUSY, "'%s' is starting: try again afterwards", name);
+    return 0;
+}
+
+static int api_snapshots_call(struct api_call *call, const char *action)
+{
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    if (!host)
+        return -call->err.code;
+    if (strcmp(action, "create") == 0 && api_snapshots_refuse_state(call, entry))
+        return -call->err.code;
+    if (strcmp(host, call->api->host) == 0)
+        return api_snapshots_ask_worker(call, entry, action);
+    if (json_is_true(json_object_get(call->params, "here")))
+        return error_set(&call->err, EAGAIN, "'%s' has changed its host: try again",
+                         entry->machine.name);
+    json_t *params = json_copy((json_t *)(uintptr_t)call->params);
+    json_object_del(params, "request");
+    json_object_update_new(params, json_pack("{s:s, s:b}", "name", entry->uuid, "here", true));
+    return reach_host(call, host, call->method->name, params);
+}
+
+int api_vm_snapshot_list(struct api_call *call)
+{
+    return api_snapshots_call(call, "list");
+}
+
+int api_vm_snapshot_create(struct api_call *call)
+{
+    return api_snapshots_call(call, "create");
+}
+
+int api_vm_snapshot_remove(struct api_call *call)
+{
+    return api_snapshots_call(call, "remove");
+}

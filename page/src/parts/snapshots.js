@@ -1,0 +1,82 @@
+// A machine's snapshots. Its host makes and removes them in the background.
+import { html, useEffect } from '../html.js';
+import { path } from '../http.js';
+import { bytes, sentence, time } from '../format.js';
+import { mayHosts } from '../session.js';
+import { Ask, ferry } from './ask.js';
+import { hasProcess } from './devices.js';
+import { awaitOperation, change } from './machine_actions.js';
+import { NAME, fullName } from './names.js';
+import { Card, Icon, Loading, Problem, Table } from './ui.js';
+import { useAnswer } from './use.js';
+
+const BUSY_MS = 1000;
+
+const isSnapshotName = (text) => (!NAME.test(text) || text.includes('.')) && 'Small letters, digits, hyphens and underscores, up to 40.';
+
+function freeName(list) {
+    let number = list.length + 1;
+    while (list.some(({ name }) => name === `snapshot-${number}`)) number++;
+    return `snapshot-${number}`;
+}
+
+const create = (machine, list, read) => ({
+    title: `Make a snapshot of ${machine.name}`,
+    text: hasProcess(machine) ? 'It has the disks and the memory of one moment. The machine runs meanwhile.' : 'It has the disks of the stopped machine.',
+    verb: 'Make snapshot',
+    fields: [
+        { key: 'snapshot', label: 'Name', initial: freeName(list), check: isSnapshotName },
+        hasProcess(machine) && { key: 'disks_only', label: 'Leave the memory out', initial: false },
+    ],
+    command: ({ snapshot, disks_only }) => ferry('vm', 'snapshot', fullName(machine), snapshot || 'NAME', disks_only && '--disks-only'),
+    run: (values) => change(machine, 'snapshots', values).finally(read),
+});
+
+const restore = (machine, { name, memory }) => ({
+    title: `Bring ${machine.name} back to ${name}?`,
+    text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'boots from the disks of the snapshot'}.`,
+    verb: 'Restore',
+    danger: true,
+    done: `${machine.name} starts from ${name}.`,
+    command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
+    run: async () => {
+        const stopping = await change(machine, 'stop');
+        await change(machine, 'kill').catch(() => {}); // it may have ended already
+        if (stopping.operation) await awaitOperation(stopping);
+        await change(machine, 'restore', { snapshot: name });
+    },
+});
+
+const remove = (machine, { name }, read) => ({
+    title: `Remove the snapshot ${name}?`,
+    text: 'The machine and its other snapshots stay as they are.',
+    verb: 'Remove',
+    danger: true,
+    command: () => ferry('vm', 'snapshot', 'rm', fullName(machine), name),
+    run: () => change(machine, 'remove-snapshot', { snapshot: name }).finally(read),
+});
+
+export function Snapshots({ machine }) {
+    const { answer, error, read } = useAnswer(path('machines', machine.uuid, 'snapshots'), [machine.state]);
+    useEffect(() => {
+        const timer = answer?.busy && setTimeout(read, BUSY_MS);
+        return () => clearTimeout(timer);
+    }, [answer]);
+    if (error) return html`<${Problem} error=${error} again=${read} />`;
+    if (!answer) return html`<${Loading} />`;
+    const { snapshots, busy, failure } = answer;
+    const may = mayHosts() && !busy;
+    const row = (snapshot) => [
+        html`${snapshot.name}${snapshot.present && html`<p class="hint">the disks come from this one</p>`}`,
+        time(snapshot.created * 1000),
+        `${bytes(snapshot.bytes)}, ${snapshot.memory ? 'with' : 'without'} memory`,
+        snapshot.parent || '–',
+        html`<div class="row-actions">
+            ${may && [['Restore', restore], ['Remove', remove]].map(([name, dialog]) => html`<${Ask} key=${name} class="quiet" label=${`${name} ${snapshot.name}`} dialog=${() => dialog(machine, snapshot, read)}>${name}<//>`)}
+        </div>`,
+    ];
+    return html`<${Card} title="Snapshots" actions=${may && html`<${Ask} dialog=${() => create(machine, snapshots, read)}><${Icon} name="plus" />New snapshot<//>`}>
+        <p role="status" class="muted">${busy ? sentence(`its host is ${busy}`) : failure && sentence(failure)}</p>
+        <${Table} label="List of snapshots" columns=${['Snapshot', 'Made', 'Size', 'After', '']} rows=${snapshots.map(row)} none="It has no snapshots." />
+    <//>`;
+}
