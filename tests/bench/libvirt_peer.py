@@ -23,7 +23,7 @@ DOMAIN = """<domain type='kvm' xmlns:qemu='http://libvirt.org/schemas/domain/qem
   <memory unit='KiB'>{memory}</memory>
   <vcpu>1</vcpu>
   <os>
-    <type arch='x86_64' machine='microvm'>hvm</type>
+    <type arch='x86_64' machine='{machine}'>hvm</type>
     <kernel>{kernel}</kernel>
     <cmdline>{append} exit=debug</cmdline>
   </os>
@@ -40,7 +40,7 @@ DOMAIN = """<domain type='kvm' xmlns:qemu='http://libvirt.org/schemas/domain/qem
     <memballoon model='none'/>{disk}
   </devices>
   <qemu:commandline>
-    <qemu:arg value='-machine'/><qemu:arg value='{machine_options}'/>
+    {machine_options}
     <qemu:arg value='-device'/><qemu:arg value='isa-debug-exit,iobase=0xf4'/>
   </qemu:commandline>
 </domain>
@@ -50,7 +50,7 @@ DISK_DEVICE = f"""
       <driver name='qemu' type='raw' discard='unmap'/>
       <source file='{DISK}'/>
       <target dev='vda' bus='virtio'/>
-      <address type='virtio-mmio'/>
+      <address type='pci' bus='0' slot='3'/>
     </disk>"""
 
 
@@ -115,17 +115,19 @@ class Daemons:
 
     def start(self, append, memory, disk=False):
         path = os.path.join(self.hosts.folder, "domain.xml")
-        machine, machine_options = peers.MICROVM.split(",", 1)
-        assert machine == "microvm"
+        # The test guest needs its disk on PCI, which libvirt doesn't offer with microvm.
+        machine, _, options = (peers.Q35 if disk else peers.MICROVM).partition(",")
+        machine_options = options and f"<qemu:arg value='-machine'/><qemu:arg value='{options}'/>"
         with open(path, "w", encoding="utf-8") as file:
             file.write(DOMAIN.format(memory=bytes_of(memory) >> 10, kernel=GUEST, append=append, qemu=peers.QEMU,
-                                     console=CONSOLE, machine_options=machine_options, disk=DISK_DEVICE if disk else ""))
+                                     console=CONSOLE, machine=machine, machine_options=machine_options,
+                                     disk=DISK_DEVICE if disk else ""))
         self.client(0, "start", self.connection(0), path)
 
     def move(self, **options):
-        """From the first host to the second; libvirt's figures."""
+        """From the first host to the second; libvirt's figures. It takes the ports from 49152 on for the copies of disks."""
         return json.loads(self.client(1, "move", self.connection(0), "bench", self.connection(1),
-                                      f"tcp://{ADDRESSES[1]}:49152", *[f"{name}={value}" for name, value in options.items()]))
+                                      f"tcp://{ADDRESSES[1]}:49200", *[f"{name}={value}" for name, value in options.items()]))
 
     def client(self, concerned, *command):
         """`concerned`: whose log is shown when it fails."""
