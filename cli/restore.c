@@ -27,36 +27,24 @@ struct restore_options {
 };
 
 static const struct option_spec options[] = {
-    {.name = "detach",
-     .letter = 'd',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct restore_options, detach),
-     .help = "run in the background: return when the machine runs"},
-    {.name = "preload",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct restore_options, preload),
-     .help = "read the whole file first. Without this, the file must not change while the machine "
-             "runs"},
-    {.name = "keep-clock",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct restore_options, keep_clock),
-     .help = "continue the guest's clock from the time of the snapshot, not from now"},
-    {.name = "yes",
-     .letter = 'y',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct restore_options, yes),
-     .help = "with MACHINE SNAPSHOT: don't ask before later changes are lost"},
-    {.name = "name",
-     .kind = OPTION_TEXT,
-     .offset = offsetof(struct restore_options, name),
-     .argument = "NAME",
-     .help = "with MACHINE SNAPSHOT: make a second machine with this name, which boots from copies "
-             "of the disks"},
-    {.name = "force",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct restore_options, force),
-     .help = "restore even if a disk has changed since the snapshot, or if the machine or a disk "
-             "belongs to a cluster"},
+    FLAG_OPTION("detach", struct restore_options, detach,
+                "run in the background: return when the machine runs", .letter = 'd'),
+    FLAG_OPTION(
+        "preload", struct restore_options, preload,
+        "read the whole file first. Without this, the file must not change while the machine "
+        "runs"),
+    FLAG_OPTION("keep-clock", struct restore_options, keep_clock,
+                "continue the guest's clock from the time of the snapshot, not from now"),
+    FLAG_OPTION("yes", struct restore_options, yes,
+                "with MACHINE SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
+    TEXT_OPTION(
+        "name", "NAME", struct restore_options, name,
+        "with MACHINE SNAPSHOT: make a second machine with this name, which boots from copies "
+        "of the disks"),
+    FLAG_OPTION(
+        "force", struct restore_options, force,
+        "restore even if a disk has changed since the snapshot, or if the machine or a disk "
+        "belongs to a cluster"),
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct restore_options, sandbox),
@@ -196,15 +184,10 @@ static int vm_restore_run(const struct subcommand *command, int argc, char **arg
 }
 
 static const struct option_spec vm_restore_options[] = {
-    {.name = "force",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct vm_options, force),
-     .help = "with FILE: restore even if a disk has changed since the snapshot"},
-    {.name = "yes",
-     .letter = 'y',
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct vm_options, yes),
-     .help = "with SNAPSHOT: don't ask before later changes are lost"},
+    FLAG_OPTION("force", struct vm_options, force,
+                "with FILE: restore even if a disk has changed since the snapshot"),
+    FLAG_OPTION("yes", struct vm_options, yes,
+                "with SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
     VM_OPTIONS_WAIT("return when it runs"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,

@@ -87,17 +87,12 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
 }
 
 static const struct option_spec options[] = {
-    {.name = "disks-only",
-     .kind = OPTION_FLAG,
-     .offset = offsetof(struct snapshot_options, disks_only),
-     .help = "leave the memory out: the machine then starts from its disks"},
-    {.name = "freeze",
-     .kind = OPTION_CHOICE,
-     .offset = offsetof(struct snapshot_options, freeze),
-     .argument = "auto|on|off",
-     .choices = freeze_choice_names,
-     .help = "freeze the guest's file systems for the moment, through its agent, so that they are "
-             "complete on its disks (auto: if it has an agent)"},
+    FLAG_OPTION("disks-only", struct snapshot_options, disks_only,
+                "leave the memory out: the machine then starts from its disks"),
+    CHOICE_OPTION(
+        "freeze", "auto|on|off", freeze_choice_names, struct snapshot_options, freeze,
+        "freeze the guest's file systems for the moment, through its agent, so that they are "
+        "complete on its disks (auto: if it has an agent)"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
