@@ -19,21 +19,15 @@
 enum { ADDRESSES_MAX = 16, RETRY_NS = 50000000, SILENCE_MS = 30000, PATIENCE_MAX = 3 };
 #define CALM_NS (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends
 
-enum link_state {
-    LINK_IDLE,
-    LINK_HANDSHAKE, // of TLS, which isn't complete
-    LINK_OWED,      // the answer to its last request is late
-};
-
 // A connection to one member.
 struct store_link {
     char address[MEMBER_ADDRESS_SIZE];
     struct tls_stream stream; // plain to the member of this host
-    enum link_state state;
-    uint64_t owed_until;   // then a late answer is given up
-    uint64_t request;      // the id of the last one
-    struct byte_writer in; // received bytes
-    size_t taken;          // length of the last returned frame in `in`
+    bool is_shaking;          // its TLS handshake isn't complete
+    uint64_t owed_until;      // an answer is late, and is given up at this time; 0: none is
+    uint64_t request;         // the id of the last one
+    struct byte_writer in;    // received bytes
+    size_t taken;             // length of the last returned frame in `in`
 };
 
 struct store_client {
@@ -145,7 +139,8 @@ static void link_close(struct store_link *link)
     tls_stream_end(&link->stream);
     byte_writer_free(&link->in);
     link->taken = 0;
-    link->state = LINK_IDLE;
+    link->is_shaking = false;
+    link->owed_until = 0;
 }
 
 static void client_disconnect(struct store_client *client)
@@ -205,9 +200,9 @@ static void client_note_late_answer(struct store_client *client)
     uint64_t now = clock_monotonic_ns();
     if (now - client->gave_up_at > CALM_NS)
         client->patience = 0;
-    client->link.state = LINK_OWED;
     bool local = is_local(client->link.address);
-    client->link.owed_until = now + ((local ? 1 : 4) * client->timeout << client->patience);
+    if (!client->link.owed_until)
+        client->link.owed_until = now + ((local ? 1 : 4) * client->timeout << client->patience);
     if (local && !client->patience)
         client_give_up_answer(client);
     client_set_aside(client);
@@ -270,39 +265,39 @@ static int begin_tls(struct store_client *client)
     if (client->pinned)
         tls_session_pin(stream->session, client->pin);
     gnutls_transport_set_int(stream->session, stream->fd);
-    client->link.state = LINK_HANDSHAKE;
+    client->link.is_shaking = true;
     return 0;
 }
 
-// Waits until the link can take a request. So a client never has two of them at a slow member.
+// Goes on with the link's handshake, if that isn't complete.
 static int client_await_link(struct store_client *client, uint64_t deadline)
 {
     struct store_link *link = &client->link;
-    struct byte_reader late;
-    uint16_t type;
-    uint64_t now = clock_monotonic_ns();
-    int r = 0;
-    if (link->state == LINK_HANDSHAKE)
-        r = tls_handshake(link->stream.session, link->stream.fd, deadline, link->stream.fault);
-    if (link->state == LINK_OWED) {
-        uint64_t end = link->owed_until < deadline ? link->owed_until : deadline;
-        r = store_client_next(client, now < end ? end - now : 0, &type, &late, NULL);
-        if (r == -ETIMEDOUT && end == link->owed_until)
-            client_give_up_answer(client);
-    }
-    if (!r)
-        link->state = LINK_IDLE;
-    else if (r == -ETIMEDOUT)
+    int r = link->is_shaking
+                ? tls_handshake(link->stream.session, link->stream.fd, deadline, link->stream.fault)
+                : 0;
+    link->is_shaking = r == -ETIMEDOUT;
+    if (r == -ETIMEDOUT)
         client_set_aside(client);
-    else
+    else if (r)
         client_disconnect(client);
     return r;
 }
 
-// Whether the member has closed the link. A request over it would have an unknown outcome.
-static bool link_has_ended(const struct store_link *link)
+// Whether a kept link can take a request. If the member has closed it, the outcome would be
+// unknown. The request doesn't wait for a late answer, because it needs all its time for its own.
+static bool client_may_resume(struct store_client *client)
 {
-    return poll(&(struct pollfd){.fd = link->stream.fd, .events = POLLRDHUP}, 1, 0) > 0;
+    struct store_link *link = &client->link;
+    struct byte_reader late;
+    uint16_t type;
+    if (poll(&(struct pollfd){.fd = link->stream.fd, .events = POLLRDHUP}, 1, 0) > 0)
+        return false;
+    if (link->owed_until)
+        store_client_next(client, 0, &type, &late, NULL);
+    if (link->owed_until && clock_monotonic_ns() >= link->owed_until)
+        client_give_up_answer(client);
+    return link->stream.fd >= 0;
 }
 
 static int client_connect_to(struct store_client *client, const char *where, uint64_t deadline)
@@ -310,7 +305,7 @@ static int client_connect_to(struct store_client *client, const char *where, uin
     struct store_link *link = &client->link;
     bool is_unix = is_local(where);
     client_disconnect(client);
-    if (client_take_kept(client, where) && !link_has_ended(link))
+    if (client_take_kept(client, where) && client_may_resume(client))
         return client_await_link(client, deadline);
     client_disconnect(client);
     link->stream.fault[0] = 0;
@@ -406,6 +401,7 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
         }
         if (length > 0) {
             client->link.taken = (size_t)length;
+            client->link.owed_until = 0;
             byte_reader_init(payload, in->data + CONNECTION_HEADER,
                              (size_t)length - CONNECTION_HEADER);
             if (byte_reader_u64(payload) == client->link.request && !payload->failed)
@@ -445,6 +441,7 @@ static bool tries_elsewhere(enum store_status status)
 }
 
 // If the leader is slow, this member is asked again, because another one would cost a handshake.
+// This host's member comes before it: it costs none, and may be the leader.
 static void take_hint(struct store_client *client, struct byte_reader answer)
 {
     char asked[MEMBER_ADDRESS_SIZE];
@@ -456,10 +453,10 @@ static void take_hint(struct store_client *client, struct byte_reader answer)
     client_set_aside(client);
     for (unsigned i = 0; client->hint[0] && i < client->count; i++)
         if (strcmp(client->addresses[i], asked) == 0)
-            client->next = i;
+            client->next = is_local(client->addresses[0]) ? 0 : i;
 }
 
-// The pause grows with the time of the outage, and differs between clients: thousands of them would
+// The pause grows after a second of an outage, and differs between clients: thousands of them would
 // otherwise keep the members from electing a leader.
 //
 // A request that is sent just before the deadline gets no answer in time, so its outcome would be
@@ -468,11 +465,11 @@ static void client_pause(const struct store_client *client, uint64_t deadline)
 {
     uint64_t now = clock_monotonic_ns(), left = now < deadline ? deadline - now : 0;
     uint64_t outage = now - client->failing_since, random = 0, pause = left;
-    if (outage > client->timeout || outage > 2 * NSEC_PER_SEC)
-        outage = client->timeout < 2 * NSEC_PER_SEC ? client->timeout : 2 * NSEC_PER_SEC;
+    uint64_t most = client->timeout < 2 * NSEC_PER_SEC ? client->timeout : 2 * NSEC_PER_SEC;
+    uint64_t growth = outage < NSEC_PER_SEC ? 0 : outage < most ? outage : most;
     random_bytes(&random, sizeof(random));
     if (left >= 2 * RETRY_NS) {
-        pause = RETRY_NS / 2 + random % (RETRY_NS + outage / 4);
+        pause = RETRY_NS / 2 + random % (RETRY_NS + growth / 4);
         pause = pause < left - RETRY_NS ? pause : left - RETRY_NS;
     }
     poll(NULL, 0, (int)(pause / NSEC_PER_MSEC + 1));
