@@ -6,20 +6,25 @@
 #include "cluster/member/backend.h"
 
 enum { READING_BYTES_MAX = 64 << 20 }; // waiting reads of all clients
+enum { CONTINUATIONS_IN_A_ROW = 32 };  // then a client may begin, whatever the others ask for
+
+enum read_size { READ_SMALL, READ_BULK, READ_CONTINUATION };
 
 struct reading {
     TAILQ_ENTRY(reading) link;
     uint64_t number;
     uint64_t position; // that the copy must have reached; 0: not known yet
     read_handler *answer;
-    bool bulk;
+    enum read_size size;
     struct request request;
     size_t length;
     uint8_t body[];
 };
 
 struct reads {
-    TAILQ_HEAD(, reading) list; // in the order of their arrival
+    TAILQ_HEAD(, reading) list;  // in the order of their arrival
+    struct reading *unconfirmed; // the first one without a position; those behind it have none
+    unsigned continuations;      // answered since the last READ_BULK
     uint64_t last_number;
     size_t bytes;
 };
@@ -34,6 +39,8 @@ bool member_reads_create(struct member *member)
 
 static void reading_free(struct member *member, struct reading *reading)
 {
+    if (member->reads->unconfirmed == reading)
+        member->reads->unconfirmed = TAILQ_NEXT(reading, link);
     TAILQ_REMOVE(&member->reads->list, reading, link);
     member->reads->bytes -= reading->length;
     if (reading->request.client)
@@ -52,7 +59,7 @@ static void reading_finish(struct member *member, struct reading *reading, enum 
 }
 
 static enum store_status reading_add(struct member *member, const struct request *request,
-                                     read_handler *answer, bool bulk, const void *body,
+                                     read_handler *answer, enum read_size size, const void *body,
                                      size_t length)
 {
     struct reads *reads = member->reads;
@@ -65,12 +72,14 @@ static enum store_status reading_add(struct member *member, const struct request
     }
     *reading = (struct reading){.number = ++reads->last_number,
                                 .answer = answer,
-                                .bulk = bulk,
+                                .size = size,
                                 .request = *request,
                                 .length = length};
     memcpy(reading->body, body, length);
     reads->bytes += length;
     TAILQ_INSERT_TAIL(&reads->list, reading, link);
+    if (!reads->unconfirmed)
+        reads->unconfirmed = reading;
     enum store_status status = member->backend->confirm(member, reading->number);
     if (status != STORE_OK)
         reading_free(member, reading);
@@ -80,49 +89,65 @@ static enum store_status reading_add(struct member *member, const struct request
 enum store_status member_read(struct member *member, const struct request *request,
                               read_handler *answer, const void *body, size_t length)
 {
-    return reading_add(member, request, answer, false, body, length);
+    return reading_add(member, request, answer, READ_SMALL, body, length);
 }
 
 enum store_status member_read_bulk(struct member *member, const struct request *request,
-                                   const void *txn, size_t length)
+                                   bool continues, const void *txn, size_t length)
 {
-    return reading_add(member, request, member_answer_read, true, txn, length);
+    return reading_add(member, request, member_answer_read,
+                       continues ? READ_CONTINUATION : READ_BULK, txn, length);
 }
 
 void member_reads_confirm(struct member *member, uint64_t number, uint64_t position)
 {
-    struct reading *reading, *next;
-    TAILQ_FOREACH_SAFE(reading, &member->reads->list, link, next)
-    {
-        if (reading->number > number)
-            return;
-        if (reading->position)
-            continue;
+    struct reading *reading;
+    while ((reading = member->reads->unconfirmed) && reading->number <= number) {
+        member->reads->unconfirmed = TAILQ_NEXT(reading, link);
         reading->position = position;
         if (!position)
             reading_finish(member, reading, STORE_NOT_LEADER);
     }
 }
 
+// Answers one large read. Clients that have begun come first: if all took turns, each would need so
+// long that its revision is compacted before it has everything.
+static void member_reads_answer_large(struct member *member, struct reading *bulk,
+                                      struct reading *continuation)
+{
+    struct reads *reads = member->reads;
+    bool continues = continuation && (!bulk || reads->continuations < CONTINUATIONS_IN_A_ROW);
+    reads->continuations = continues ? reads->continuations + 1 : 0;
+    reading_finish(member, continues ? continuation : bulk, STORE_OK);
+}
+
 bool member_reads_answer(struct member *member, uint64_t reached)
 {
-    struct reading *reading, *next;
+    struct reading *reading, *next, *first[READ_CONTINUATION + 1] = {NULL};
     uint64_t began = clock_monotonic_ns();
-    unsigned bulks = 0; // that could be answered
+    unsigned large = 0; // that could be answered
     TAILQ_FOREACH_SAFE(reading, &member->reads->list, link, next)
     {
         if (!reading->position)
             break; // those behind it came later
         const struct client *client = reading->request.client;
-        if (reading->position > reached || (client && !member_client_has_capacity(client)))
+        if (reading->position > reached)
             continue;
-        if (client && reading->bulk && (!member_clients_keep_up(member) || ++bulks > 1))
-            continue;
-        reading_finish(member, reading, STORE_OK);
-        if (clock_monotonic_ns() - began > MEMBER_TURN_NS)
-            return false;
+        if (client && reading->size != READ_SMALL) {
+            if (!first[reading->size] && !member_client_has_capacity(client))
+                continue;
+            first[reading->size] = first[reading->size] ? first[reading->size] : reading;
+            large++;
+        } else if (!client || member_client_has_capacity(client)) {
+            reading_finish(member, reading, STORE_OK);
+            if (clock_monotonic_ns() - began > MEMBER_TURN_NS)
+                return false;
+        }
     }
-    return bulks <= 1;
+    if (!large || !member_clients_keep_up(member))
+        return true;
+    member_reads_answer_large(member, first[READ_BULK], first[READ_CONTINUATION]);
+    return large == 1;
 }
 
 void member_reads_give_up(struct member *member, uint64_t reached)

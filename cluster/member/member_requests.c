@@ -59,15 +59,15 @@ enum store_status member_request_txn(struct member *member, const struct request
     if (of_client_host && (!client_host_may_txn(subject, &member->txn->txn) ||
                            !client_host_may_put(member, subject, &member->txn->txn)))
         return STORE_DENIED;
+    bool is_past = reads_past(member->txn->txn.then, member->txn->txn.then_count);
     if (store_txn_is_read_only(&member->txn->txn))
         return flags & PROTOCOL_STALE ? member_answer_read(member, request, bytes, length)
                : of_client_host && reads_ranges(&member->txn->txn)
-                   ? member_read_bulk(member, request, bytes, length)
+                   ? member_read_bulk(member, request, is_past, bytes, length)
                    : member_read(member, request, member_answer_read, bytes, length);
     // If etcd doesn't have the earlier state, only the member that was asked refuses the
     // transaction. The others carry it out, and etcd's data differs from then on.
-    if (reads_past(member->txn->txn.then, member->txn->txn.then_count) ||
-        reads_past(member->txn->txn.otherwise, member->txn->txn.otherwise_count))
+    if (is_past || reads_past(member->txn->txn.otherwise, member->txn->txn.otherwise_count))
         return STORE_INVALID;
     return member->backend->write(member, &member->txn->txn, request);
 }

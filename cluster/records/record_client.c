@@ -285,6 +285,8 @@ int record_client_read(struct record_client *records, struct record_view *view, 
     store_client_set_timeout(records->client, TURN_NS);
     r = read_ranges(records, view, ops, count, err);
     store_client_set_timeout(records->client, records->timeout_ns);
+    if (r == -EAGAIN)
+        record_client_close(records); // or the member would still send its large answer
     return r;
 }
 

@@ -99,11 +99,14 @@ struct mvcc_key *mvcc_next(const struct mvcc *mvcc, struct store_bytes prefix,
                            const struct mvcc_key *after)
 {
     struct mvcc_key *key = after ? mvcc_following(after) : mvcc_lower_bound(mvcc, prefix);
-    while (key && !mvcc_newest(key))
-        key = mvcc_following(key);
-    bool begins = key && key->key.length >= prefix.length &&
-                  memcmp(key->key.data, prefix.data, prefix.length) == 0;
-    return begins ? key : NULL;
+    for (; key; key = mvcc_following(key)) {
+        if (key->key.length < prefix.length ||
+            memcmp(key->key.data, prefix.data, prefix.length) != 0)
+            return NULL;
+        if (mvcc_newest(key))
+            break;
+    }
+    return key;
 }
 
 static int events_reserve(struct mvcc *mvcc)
