@@ -2,6 +2,7 @@
 #include <check.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "store/wal/wal.h"
 #include "tests/unit/model_disk.h"
@@ -869,6 +870,42 @@ START_TEST(test_a_real_disk)
 }
 END_TEST
 
+// As Linux counts them for this process; 0 if it doesn't.
+static unsigned long bytes_written(void)
+{
+    char line[80];
+    unsigned long bytes = 0;
+    FILE *file = fopen("/proc/self/io", "re");
+    while (file && fgets(line, sizeof(line), file))
+        if (strncmp(line, "write_bytes:", 12) == 0)
+            bytes = strtoul(line + 12, NULL, 10);
+    if (file)
+        fclose(file);
+    return bytes;
+}
+
+// A new segment must not be in the page cache, where its pages may be large.
+START_TEST(test_small_writes_count_as_small)
+{
+    char path[] = "/tmp/ferry-wal.XXXXXX", command[64];
+    ck_assert_ptr_nonnull(mkdtemp(path));
+    ck_assert_int_eq(files_posix_open(&files, path), 0);
+    struct wal_options options = test_options();
+    options.segment_bytes = 4 << 20;
+    ck_assert_int_eq(create(&options), 0);
+    struct wal *wal = open_log(&options);
+    ck_assert_int_eq(wal_maintain(wal), 0); // fills a spare segment
+    unsigned long before = bytes_written();
+    write_many(wal, 1, 100);
+    unsigned long written = bytes_written() - before;
+    wal_close(wal);
+    files_posix_close(&files);
+    snprintf(command, sizeof(command), "rm -rf '%s'", path);
+    ck_assert_int_eq(system(command), 0);
+    ck_assert_uint_le(written, 100 * 8 * WAL_BLOCK);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("wal");
@@ -879,6 +916,7 @@ int main(void)
     tcase_add_loop_test(tests, test_torn_write_at_every_sector, 0, 2);
     tcase_add_test(tests, test_commits_that_are_begun);
     tcase_add_test(tests, test_a_real_disk);
+    tcase_add_test(tests, test_small_writes_count_as_small);
     tcase_add_test(tests, test_torn_write_at_every_byte);
     tcase_add_test(tests, test_crash_in_recovery);
     tcase_add_test(tests, test_failed_sync_ends_the_member);
