@@ -17,8 +17,9 @@ TIMEFORMAT='%R s, CPU time %U s in the program and %S s in the kernel'
 for round in 1 2 3; do
     printf 'qemu-img: '
     time qemu-img convert -t writeback -f raw -O raw "$work/disk" "$work/copy"
+    rm "$work/copy" # so that both get memory that was just used, which is faster in a guest
     printf 'ferry:    '
     time "$ferry" image import "$work/disk" --quiet --image-dir "$work/images" >/dev/null
-    rm -rf "$work/copy" "$work/images"
+    rm -rf "$work/images"
 done 2>&1
 echo "load $(cat /proc/loadavg)"

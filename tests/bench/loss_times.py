@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """loss_times: a host with machines loses its power; where the time goes until each runs elsewhere.
 
-    tests/bench/loss_times.py [--machines N] [--leader]
+    tests/bench/loss_times.py [--machines N] [--leader] [--default-lease]
 
 Three hosts with a lease of 2 s (tests/cluster/hosts.py), all N (8) machines on one of them; with --leader it leads the
 store. A line a machine, in seconds since the power went: the host is fenced, the machine is given to another host, its
@@ -45,7 +45,7 @@ def gather(hosts, count):
         if host != VICTIM:
             hosts.call_any("cluster.drain", host=f"h{host}")
     names = [f"m{number}" for number in range(count)]
-    uuids = {name: hosts.create(name, "test=idle pulse=20") for name in names}
+    uuids = {name: hosts.create(name, f"test=idle pulse={max(20, 2 * count)}") for name in names}
     if why := hosts.await_settled(names):
         raise RuntimeError(why)
     for host in hosts.numbers():
@@ -54,6 +54,7 @@ def gather(hosts, count):
 
 
 def measure(hosts, count, leader):
+    rows = []
     uuids = gather(hosts, count)
     wanted = f"h{VICTIM if leader else 1}"
     while hosts.sh("leader") != wanted:
@@ -75,16 +76,20 @@ def measure(hosts, count, leader):
         times = (fenced, first(lines, f"machine {uuid} is assigned to", lost), first(lines, f"({uuid}): starting", lost),
                  first_run(hosts, uuid))
         print(f"{name:9}" + "".join(f"{time_of - lost:8.2f}" for time_of in times))
+        rows.append(times)
+    print("# the last one, seconds since the fence: given {:.2f}, start committed {:.2f}, runs {:.2f}".format(
+        *(max(row[step] for row in rows) - fenced for step in (1, 2, 3))))
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--machines", type=int, default=8)
     parser.add_argument("--leader", action="store_true")
+    parser.add_argument("--default-lease", action="store_true", help="10 s, which many machines on few CPUs need")
     arguments = parser.parse_args()
     end_properly()
     try:
-        with Hosts(3, options="--host-memory 4G --host-cpus 32") as hosts:
+        with Hosts(3, lease="" if arguments.default_lease else None, options="--host-memory 64G --host-cpus 1000") as hosts:
             measure(hosts, arguments.machines, arguments.leader)
     except Skipped as why:
         print(why)

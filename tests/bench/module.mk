@@ -27,3 +27,11 @@ placement-sim: $(B)/tests/bench/placement_sim
 
 -include $(B)/obj/tests/bench/placement_sim.d
 .PHONY: placement-sim
+
+# What the kernel alone takes (docs/reference/benchmarks.md).
+$(B)/tests/bench/kernel_floor: $(B)/obj/tests/bench/kernel_floor.o
+	@mkdir -p $(@D)
+	@echo "LINK $@"
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^
+
+-include $(B)/obj/tests/bench/kernel_floor.d

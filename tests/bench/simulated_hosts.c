@@ -231,13 +231,15 @@ static bool simulated_has_lease(struct simulated_host *host)
 static void simulated_start_all(struct simulated_host *hosts, unsigned count, const char *boot_id,
                                 const struct settings_record *settings)
 {
-    uint64_t began = clock_monotonic_ns();
+    uint64_t began = clock_monotonic_ns(), leased = began;
     struct error err = {0};
     for (unsigned i = 0; i < count; i++)
         if (simulated_start(&hosts[i], boot_id, settings, &err))
             simulated_fail(&err);
     for (unsigned leases = 0, views = 0; leases < count || views < count;) {
         usleep(500000);
+        if (leases < count)
+            leased = clock_monotonic_ns();
         leases = views = 0;
         for (unsigned i = 0; i < count; i++) {
             leases += simulated_has_lease(&hosts[i]);
@@ -246,8 +248,8 @@ static void simulated_start_all(struct simulated_host *hosts, unsigned count, co
         fprintf(stderr, "after %lu s, %u hosts have a lease, and %u the records\n",
                 (clock_monotonic_ns() - began) / NSEC_PER_SEC, leases, views);
     }
-    printf("%u hosts have a lease and the records after %lu s\n", count,
-           (clock_monotonic_ns() - began) / NSEC_PER_SEC);
+    printf("%u hosts have a lease after %lu s, and the records after %lu s\n", count,
+           (leased - began) / NSEC_PER_SEC, (clock_monotonic_ns() - began) / NSEC_PER_SEC);
     fflush(stdout);
 }
 

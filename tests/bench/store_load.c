@@ -6,6 +6,7 @@
 // time between two writes that were done, for tests that kill the leader meanwhile. "watch" has
 // CLIENTS watches of one key, over ten connections: the time from a put to the last of them.
 // "renew" has CLIENTS hosts that renew their lease once a second, at members of ferry in turn.
+// "fill" writes 10,000 keys for each of the CLIENTS, in transactions of 100, and then ends.
 #include <errno.h>
 #include <inttypes.h>
 #include <netdb.h>
@@ -24,7 +25,7 @@
 #include "store/net/connection.h"
 
 enum { CLIENTS_MAX = 1024, VALUE_BYTES = 256, KEYS = 10000, WATCH_CONNECTIONS = 10 };
-enum { RETRY_US = 5000 };
+enum { RETRY_US = 5000, FILL_KEYS = 100 };
 
 struct load {
     pthread_t thread;
@@ -159,7 +160,7 @@ static size_t encode_grpc(uint8_t *out, const char *key)
 struct grpc {
     int fd;
     nghttp2_session *session;
-    uint8_t body[1024];
+    uint8_t body[FILL_KEYS * 2 * VALUE_BYTES];
     size_t length, sent, received;
     bool closed; // the stream of the request
 };
@@ -274,6 +275,61 @@ static void run_etcd(struct load *load)
         note(load, started, fine);
         if (!fine)
             break;
+    }
+    nghttp2_session_del(grpc.session);
+    close(grpc.fd);
+}
+
+// ---- Filling ----
+
+static void fill_ferry(struct load *load, unsigned clients)
+{
+    static const uint8_t value[VALUE_BYTES] = {1};
+    struct store_client *client;
+    struct store_op ops[FILL_KEYS];
+    char keys[FILL_KEYS][32];
+    if (store_client_create(&client, address, NULL))
+        return;
+    for (unsigned n = 0; n < clients * KEYS;) {
+        for (unsigned i = 0; i < FILL_KEYS; i++, n++) {
+            make_key(keys[i], n / KEYS, n);
+            ops[i] = (struct store_op){
+                .kind = STORE_PUT, .key = store_string(keys[i]), .value = {value, sizeof(value)}};
+        }
+        measure(load, client, &(struct store_txn){.then = ops, .then_count = FILL_KEYS});
+    }
+    store_client_destroy(client);
+}
+
+// The head of field 2 of a protobuf, with 128 to 16,383 bytes.
+static void fill_encode_field(uint8_t *out, size_t length)
+{
+    out[0] = 2 << 3 | 2;
+    out[1] = 0x80 | (length & 0x7f);
+    out[2] = (uint8_t)(length >> 7);
+}
+
+// Field 2 of a transaction has its operations, and field 2 of each of them a put.
+static void fill_etcd(struct load *load, unsigned clients)
+{
+    struct grpc grpc = {.fd = -1};
+    char key[32];
+    if (!grpc_connect(&grpc, address))
+        return;
+    for (unsigned n = 0; n < clients * KEYS;) {
+        grpc.length = 5;
+        for (unsigned i = 0; i < FILL_KEYS; i++, n++) {
+            uint8_t *op = grpc.body + grpc.length;
+            make_key(key, n / KEYS, n);
+            size_t put = encode_grpc(op + 1, key) - 5; // the two heads replace that of gRPC
+            fill_encode_field(op, put + 3);
+            fill_encode_field(op + 3, put);
+            grpc.length += put + 6;
+        }
+        grpc.body[3] = (uint8_t)((grpc.length - 5) >> 8);
+        grpc.body[4] = (uint8_t)(grpc.length - 5);
+        uint64_t started = clock_monotonic_ns();
+        note(load, started, grpc_call(&grpc, "/etcdserverpb.KV/Txn"));
     }
     nghttp2_session_del(grpc.session);
     close(grpc.fd);
@@ -630,8 +686,8 @@ int main(int argc, char **argv)
     static struct load loads[CLIENTS_MAX];
     unsigned clients = client_count = argc == 6 ? (unsigned)atoi(argv[4]) : 0;
     if (clients == 0 || clients > CLIENTS_MAX) {
-        fprintf(stderr,
-                "usage: store_load ferry|etcd ADDRESS put|read|gap|watch|renew CLIENTS SECONDS\n");
+        fprintf(stderr, "usage: store_load ferry|etcd ADDRESS put|read|gap|watch|renew|fill "
+                        "CLIENTS SECONDS\n");
         return 2;
     }
     system_name = argv[1];
@@ -647,6 +703,11 @@ int main(int argc, char **argv)
         printf("{\"system\": \"%s\", \"work\": \"gap\", \"gap_ms\": %.1f}\n", system_name,
                (double)longest / 1e6);
         return longest == 0;
+    }
+    if (strcmp(work_name, "fill") == 0) {
+        (etcd ? fill_etcd : fill_ferry)(&loads[0], clients);
+        print_result(loads, 1, (double)seconds);
+        return loads[0].count != clients * (KEYS / FILL_KEYS);
     }
     if (strcmp(work_name, "watch") == 0) {
         watch_count = clients;

@@ -134,7 +134,7 @@ class Field:
         # etcd's client here knows one address: the leader's, where it needs no second hop either.
         address = members.clients() if system == "ferry" or work == "gap" else members.client(members.leader())
         run = subprocess.run([LOAD, system, address, work, str(clients), seconds], capture_output=True, text=True,
-                             check=True, timeout=120)
+                             check=True, timeout=900 if work == "fill" else 120)
         return json.loads(run.stdout)
 
 
@@ -152,6 +152,23 @@ def load_case(work, clients, count, title, goals=True):
     name = f"store-{work}-{clients}" + ("" if count == 1 else f"-of-{count}")
     return Case(name, title, metrics, {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
                 needs_kvm=False, rounds=5, begin=field.begin, end=field.end)
+
+
+def million_case():
+    field = Field(1)
+
+    def measure(system):
+        if system not in field.systems:
+            field.load(system, "fill", 100)
+        result = field.load(system, "put", 32, "15")
+        if result["errors"]:
+            raise RuntimeError(f"{result['errors']} requests failed")
+        return {key: result[key] for key in ("per_second", "p50_us", "p999_us")}
+
+    return Case("store-million", "Durable puts of 256 bytes with a million keys, 32 clients, one member",
+                [Metric("per_second", ""), Metric("p50_us", "us"), Metric("p999_us", "us", goal=(1, "etcd"))],
+                {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
+                needs_kvm=False, rounds=3, begin=field.begin, end=field.end)
 
 
 def memory_case():
@@ -195,6 +212,7 @@ CASES = [
     *[load_case("put", clients, 3, f"Durable puts of 256 bytes, {clients} clients, three members on one disk")
       for clients in (1, 32)],
     *[load_case("watch", count, 1, f"A put until the last of {count} watches has it", goals=False) for count in (100, 1000)],
+    million_case(),
     memory_case(),
     failover_case(),
 ]
