@@ -404,8 +404,10 @@ static int snapshots_complete(struct snapshot_copy *copy)
 int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 {
     int r = result ? result : snapshots_complete(copy);
-    if (r && !result)
+    if (r && !result) {
         error_set_errno(err, -r, "saving the snapshot '%s'", copy->name);
+        snapshot_explain_lack_of_space(err);
+    }
     if (r && copy->fd >= 0)
         image_remove_tree(copy->snapshots, PARTIAL);
     if (copy->fd >= 0)

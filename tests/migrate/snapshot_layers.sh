@@ -107,7 +107,10 @@ for number in 2 3; do # it is started again, so that it has no marks
     ferry start web >/dev/null
     take "with$number" --disks-only >/dev/null
 done
+requests() { sed -n 's/.*blk loop requests=\([0-9]*\).*/\1/p' "$log" | tail -1; }
+has_made() { [ "$(requests)" -gt "$1" ]; }
 goes_on
+await has_made $(($(requests) + 100)) # more than will fit
 fill_up
 truncate -s -64K "$work/small/filler"
 says "there is no space for a layer" 1 "*No space left on device. The machine and its older snapshots are as before*" \
