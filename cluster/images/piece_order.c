@@ -4,8 +4,6 @@
 #include "base/files/file_range.h"
 #include "cluster/images/image_wire.h"
 
-enum { READ_AHEAD = 3 }; // pieces behind the last one that was asked for
-
 static void piece_order_ask(struct piece_order *order, uint32_t piece)
 {
     if (piece >= order->count || order->is_asked[piece])
@@ -60,7 +58,8 @@ size_t piece_order_list_urgent(struct piece_order *order, const uint8_t *wanted,
     urgent_list_add_all(&list, order->have, order->asked, order->asked_count, &order->asked_next);
     urgent_list_add_all(&list, order->have, order->boot, order->boot_count, &order->boot_next);
     const uint32_t last = order->asked[order->asked_count - 1];
-    for (uint32_t piece = last + 1; piece <= last + READ_AHEAD && piece < order->count; piece++)
+    for (uint32_t piece = last + 1; piece <= last + PIECES_READ_AHEAD && piece < order->count;
+         piece++)
         urgent_list_add(&list, piece);
     return 4 * list.count;
 }

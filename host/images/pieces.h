@@ -20,6 +20,7 @@ enum {
     PIECE_ENTRY_SIZE = 40,
     PIECES_LIMIT = 1 << 22, // a terabyte of data
     BOOT_PIECES_LIMIT = 2048,
+    PIECES_READ_AHEAD = 32, // behind the last one that a guest has used
 };
 
 struct piece_list {

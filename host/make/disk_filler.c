@@ -240,7 +240,7 @@ static bool disk_filler_lacks(const struct disk_filler *filler, uint32_t piece)
 static void disk_filler_consider(const struct disk_filler *filler, uint32_t piece,
                                  struct filler_batch *batch)
 {
-    if (filler->have[piece] && disk_filler_lacks(filler, piece))
+    if (batch->count < BATCH && filler->have[piece] && disk_filler_lacks(filler, piece))
         batch->pieces[batch->count++] = piece;
 }
 
@@ -251,9 +251,14 @@ static void disk_filler_choose(struct disk_filler *filler, struct filler_batch *
         filler->copied++;
     for (uint32_t i = filler->copied; i < filler->used_count && batch->count < BATCH; i++)
         disk_filler_consider(filler, filler->used[i], batch);
-    for (uint32_t i = 0; i < filler->list.count && batch->count < BATCH; i++)
+    const uint32_t last = filler->used_count ? filler->used[filler->used_count - 1] : 0;
+    for (uint32_t i = last + 1; i <= last + PIECES_READ_AHEAD && i < filler->list.count; i++)
         if (!filler->is_used[i])
             disk_filler_consider(filler, i, batch);
+    if (batch->count) // other pieces would only make its sync longer
+        return;
+    for (uint32_t i = 0; i < filler->list.count && batch->count < BATCH; i++)
+        disk_filler_consider(filler, i, batch);
 }
 
 static int disk_filler_copy(struct disk_filler *filler, uint32_t piece, struct error *err)

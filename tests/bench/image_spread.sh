@@ -61,6 +61,6 @@ for hosts_wanted in "$@"; do
     for subject in $subjects; do
         "measure_$subject" $((hosts_wanted + 1)) || { echo "$subject has failed with $hosts_wanted hosts" && continue; }
         printf '%3s hosts, %-10s %6s ms, the first host has sent %s copies, load %s\n' "$hosts_wanted" "$subject" "$ms" \
-            "$(jq -n "$sent / $mib / 104857.6 | round / 10")" "$(cut -d ' ' -f 1 /proc/loadavg)"
+            "$(jq -n "$sent / $mib / 104857.6 | round / 10")" "$(awk '{ print $1 }' /proc/loadavg)"
     done
 done

@@ -40,5 +40,5 @@ for round in 1 2 3; do
     without=$(measure 3) && wait_until holders_are demo "h2 h3" && on 1 vm delete guest --wait >/dev/null || exit 1
     on 1 image rm demo --cluster --host h3 >/dev/null
     echo "with the image $with ms, without it $without ms, ratio $(jq -n "$without / $with * 100 | round / 100")," \
-        "load $(cut -d ' ' -f 1 /proc/loadavg)"
+        "load $(awk '{ print $1 }' /proc/loadavg)"
 done
