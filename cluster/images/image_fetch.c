@@ -17,6 +17,7 @@
 enum {
     LINKS = 8,
     LINKS_TO_PEER = 3, // if there are no other peers
+    EMPTY_ANSWERS = 4, // until a link changes its peer. The first link does so at once
     PEERS_LIMIT = 128, // a sample of larger clusters
 };
 #define PATIENCE_NS (30 * NSEC_PER_SEC) // without any piece. A turn comes sooner
@@ -285,6 +286,7 @@ static bool fetch_link_prepare(struct fetch_link *link)
 // -errno.
 static int fetch_link_receive(struct fetch_link *link, struct error *err)
 {
+    unsigned empty = 0; // answers in a row
     int r = fetch_link_get_boot(link, err);
     r = r ? r : fetch_link_get_list(link, err);
     for (bool continues = true; continues && !r && fetch_link_prepare(link);) {
@@ -293,8 +295,14 @@ static int fetch_link_receive(struct fetch_link *link, struct error *err)
         int answer = image_wire_send(link->stream, IMAGE_WANT, link->wanted, link->wanted_length);
         if (!answer)
             answer = image_wire_receive(link->stream, offer, sizeof(offer), &length);
-        if (answer == IMAGE_NOTHING)
+        // The peer is receiving, too. Waiting for it is cheaper than a new connection.
+        empty = answer == IMAGE_NOTHING ? empty + 1 : 0;
+        if (empty >= (link == link->fetch->links ? 1 : EMPTY_ANSWERS))
             break;
+        if (empty) {
+            continues = fetch_link_note(link, PEER_IDLE);
+            continue;
+        }
         if (answer != IMAGE_OFFER && answer != IMAGE_CHOKED)
             return fetch_link_fail(answer, err);
         continues = fetch_link_note(link, answer == IMAGE_OFFER ? PEER_SENDING : PEER_CHOKED);
