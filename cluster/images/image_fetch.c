@@ -421,7 +421,7 @@ static bool fetch_is_hopeless(const struct fetch *fetch, bool knows_peers, uint6
 // Reads the copies now and then, most often at the beginning, when other hosts begin too.
 static void fetch_supervise(struct fetch *fetch)
 {
-    uint64_t refresh_ns = 0, interval = TICK_NS;
+    uint64_t refresh_ns = 0, report_ns = 0, interval = TICK_NS;
     for (bool ends = false, knows_peers = false; !ends;) {
         uint64_t now = clock_monotonic_ns();
         if (now >= refresh_ns) {
@@ -432,7 +432,10 @@ static void fetch_supervise(struct fetch *fetch)
             refresh_ns = now + interval;
             interval = interval < REFRESH_NS ? 2 * interval : interval;
         }
-        fetch_report(fetch);
+        if (now >= report_ns) {
+            fetch_report(fetch);
+            report_ns = now + NSEC_PER_SEC;
+        }
         pthread_mutex_lock(&fetch->lock);
         if (!fetch->ends)
             fetch_wait(fetch, now + TICK_NS);

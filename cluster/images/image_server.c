@@ -21,7 +21,7 @@
 enum { TURNS = 3 };
 #define TURN_NS (2 * NSEC_PER_SEC) // a slower receiver doesn't keep others waiting
 #define WAIT_NS NSEC_PER_SEC // for a piece or a turn, until the answer says that there is none
-#define POLL_NS (25 * NSEC_PER_MSEC) // for pieces of an image that is arriving
+#define POLL_NS (25 * NSEC_PER_MSEC) // for pieces of an image that is arriving; it grows
 // Between two pieces while a machine migrates: about 1 MiB/s from a host, and at most that to one.
 #define PACE_HERE_NS (250 * NSEC_PER_MSEC)
 #define PACE_PEER_NS (2 * NSEC_PER_SEC)
@@ -228,12 +228,14 @@ static int image_sender_offer(struct image_sender *sender, size_t length)
     sender->urgent_count = (uint32_t)(length - bits) / 4;
     for (size_t i = 0; i < sender->urgent_count; i++)
         sender->urgent[i] = bytes_get_u32(sender->buffer + bits + 4 * i);
+    uint64_t pause = POLL_NS;
     for (image_sender_choose(sender, sender->buffer); !sender->offer_count;
          image_sender_choose(sender, sender->buffer)) {
         uint64_t now = clock_monotonic_ns();
         // The receiver sends nothing before the answer, so only its end makes the socket ready.
-        if (now > deadline || wait_ready(sender->stream.fd, POLLIN, now + POLL_NS) == 0)
+        if (now > deadline || wait_ready(sender->stream.fd, POLLIN, now + pause) == 0)
             return image_wire_send(&sender->stream, IMAGE_NOTHING, NULL, 0);
+        pause += POLL_NS;
     }
     if (!image_sender_await_turn(sender, clock_monotonic_ns() + WAIT_NS)) {
         sender->offer_count = 0;

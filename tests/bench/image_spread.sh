@@ -33,7 +33,7 @@ measure_ferry() { # LAST-HOST
     on 1 api image.remove name=demo $(seq -f 'hosts=h%g' 3 "$1") >/dev/null && wait_until holders_are demo h2
 }
 
-all_say() { [ "$(cat "$work"/torrent/said* | grep -c "^$1")" = "$2" ]; }
+all_say() { [ "$(cat "$work"/torrent/said* 2>/dev/null | grep -c "^$1")" = "$2" ]; }
 measure_libtorrent() { # LAST-HOST
     mkdir "$work/torrent"
     ln -s ../seed "$work/torrent/2"
