@@ -28,7 +28,10 @@ no_servers() { [ -z "$(servers)" ]; }
 run pc agent >/dev/null
 ferry wait pc >/dev/null 2>&1 # the guest finds no port
 says "ferry set adds a screen" 0 "pc: a screen: at the next start" ferry set pc --screen
-says "but not both ways" 2 "*not both*" ferry set pc --screen --no-screen
+says "and removes it" 0 "pc: no screen: at the next start" ferry set pc --no-screen
+check "from the description" [ "$(ferry inspect pc | jq 'has("screen")')" = false ]
+says "but not both at once" 2 "*not both*" ferry set pc --screen --no-screen
+ferry set pc --screen >/dev/null
 await ferry start pc
 check "the machine has it after its next start" ferry screenshot pc "$work/black.ppm"
 says "no PNG gets the name of another format" 2 "*writes no .JPG files*" ferry screenshot pc "$work/x.JPG"
@@ -59,10 +62,13 @@ says "one with another password doesn't" 1 "wrong password" env VNC_CA="$work/ca
 says "nor one without TLS" 1 "*has closed*" env VNC_PASSWORD='My word!' $viewer "$port"
 
 # ---- the clipboard ----
-serve unix --socket "$work/vnc"
 check "the guest has the port of spice-vdagent" await grep -aq 'port=com.redhat.spice.0' "$work/a/pc/console.log"
 await grep -aq 'agent ready' "$work/a/pc/console.log"
-tests/devices/clipboard.py "$work/a/pc/console.sock" "$work/vnc" || not_ok "the test of the clipboard ends"
+receive b
+check "the machine migrates with the open port" ferry migrate pc "$place" --downtime 3s
+FERRY_RUNTIME_DIR=$work/b
+serve unix --socket "$work/vnc"
+tests/devices/clipboard.py "$work/b/pc/console.sock" "$work/vnc" || not_ok "the test of the clipboard ends"
 
 # ---- the VNC server ----
 check "no server outlives its viewer" await no_servers
@@ -80,6 +86,4 @@ else
 fi
 ferry kill pc >/dev/null
 check "it ends with its machine, although a viewer keeps it busy" await gone "$server"
-says "ferry set removes the screen" 0 "pc: no screen: at the next start" ferry set pc --no-screen
-check "from the description" [ "$(ferry inspect pc | jq 'has("screen")')" = false ]
 finish
