@@ -402,6 +402,12 @@ static const struct api_field machine_samples[] = {
     {"net_sent", API_INTEGERS, "bytes per second"},
     {0},
 };
+
+static const struct api_field machine_history[] = {
+    {"uuid", API_STRING, ""},
+    {"samples", API_OBJECT, "as in `vm.history`", .fields = machine_samples},
+    {0},
+};
 static const struct api_field machine_now[] = {
     {"uuid", API_STRING, ""},
     {"name", API_STRING, ""},

@@ -63,7 +63,7 @@ on 1 vm migrate web h2 --wait >/dev/null
 on 1 vm stop web --wait --timeout 60s >/dev/null
 ferryd_kill 1
 ferryd_start 1
-rm -f "$work/data2/history/$uuid"
+rm -f "$work"/data2/history*/"$uuid"
 report "the last host of a machine may have none" wait_until gives '.samples.time_ms == []' viewer 2 "machines/web/history?period=week&here=true"
 check "but its earlier host does, also after a restart of ferryd" has_numbers "machines/web/history?period=week"
 

@@ -1,6 +1,6 @@
 // Run by cluster.sh: cluster.mjs ADDRESS. Descriptor 3 takes the name of a host that should lose its power.
 import { writeSync } from 'node:fs';
-import { Browser, check } from './browser.mjs';
+import { Browser, check, expect } from './browser.mjs';
 
 const { FERRY_TOKEN, FERRY_GUEST, FERRY_SCREENSHOTS } = process.env;
 const NAME = 'web';
@@ -87,6 +87,29 @@ await check('its screen is shown', async () => {
 await check('the clipboard is typed, as far as the guest takes it', async () => {
     await button('Type the clipboard').click();
     await page.getByText('The guest takes no keys.').waitFor();
+});
+// tests/devices/screen_access.sh has a guest with an agent. Here the page's own socket plays that part.
+await check('the clipboard is shared in UTF-8', async () => {
+    await page.evaluate(() => {
+        const send = WebSocket.prototype.send;
+        WebSocket.prototype.send = function (data) {
+            if (typeof data !== 'string' && new TextDecoder().decode(data).includes('to the guest →')) window.sharing = this;
+            send.call(this, data);
+        };
+        return navigator.clipboard.writeText('to the guest →');
+    });
+    await button('Share the clipboard').click();
+    await page.waitForFunction(() => window.sharing);
+});
+await check('the guest’s text needs a click', async () => {
+    await page.evaluate(() => window.sharing.dispatchEvent(new MessageEvent('message', { data: Uint8Array.of(3, 0, 0, 0, 0, 0, 0, 2, 104, 105).buffer })));
+    const read = () => page.evaluate(() => navigator.clipboard.readText());
+    await button('Copy the guest’s clipboard').waitFor();
+    expect((await read()) !== 'hi', 'it came by itself');
+    await button('Copy the guest’s clipboard').click();
+    let text;
+    for (let tries = 0; tries < 100 && (text = await read()) !== 'hi'; tries++) await page.waitForTimeout(100);
+    expect(text === 'hi', text);
 });
 await picture('screen');
 

@@ -218,6 +218,12 @@ await check('a host is drained, and the drain is cancelled', async () => {
     await button('Accept machines again').click();
     await button('Drain').waitFor();
 });
+await check('a lost host still has its graphs', async () => {
+    await place('Cluster');
+    await link('gamma').first().click();
+    await Promise.all([page.waitForResponse(/hosts\/gamma\/history\?period=day/), button('Day').click()]);
+    await page.locator('.chart canvas').first().waitFor();
+});
 await check('a lost host is declared dead, and removed', async () => {
     await place('Machines');
     await page.getByRole('searchbox').fill('gamma');

@@ -190,7 +190,7 @@ for (const colorScheme of ['light', 'dark'])
 
 // With the longest names and reasons.
 const phones = await Browser.start(await serve({ LONG: '1' }, MACHINES));
-const phone = await phones.open(PHONE);
+const phone = await phones.open({ ...PHONE, reducedMotion: 'reduce' });
 await check('no view is wider than a phone', async () => {
     const wide = [];
     for (const view of VIEWS) {
@@ -200,16 +200,14 @@ await check('no view is wider than a phone', async () => {
     }
     expect(!wide.length, wide.join(', '));
 });
-await check('each field and button has a name', async () => {
-    const nameless = [];
+await check('axe finds nothing to improve in any view (360 pixels)', async () => {
+    const found = [];
     for (const view of VIEWS) {
         await phones.go(phone, view);
         await ready(phone);
-        nameless.push(...(await phone.evaluate(() => [...document.querySelectorAll('main input, main select, main textarea, button, a')]
-            .filter((element) => !element.closest('.xterm') && !(element.labels?.length || element.ariaLabel || element.textContent.trim()))
-            .map((element) => element.outerHTML))));
+        found.push(...(await axeFinds(phone, view || 'overview')));
     }
-    expect(!nameless.length, nameless.join('\n'));
+    expect(!found.length, found.join('\n'));
 });
 await phones.chromium.close();
 browser.faults.push(...phones.faults);

@@ -194,11 +194,13 @@ export function useCertificates(names) {
     return Object.fromEntries(names.map((name, i) => [name, list[i]?.certificate_ends]));
 }
 
-// Of one host, or the sum of several.
-export function HostGraphs({ names }) {
+// Of one host, or the sum of several. Hosts that are `lost` only have a history.
+export function HostGraphs({ names, lost = [] }) {
     const list = useSeries(names.map((name) => path('hosts', name, 'stats')));
     const data = useMemo(() => sum(list), [list.map((one) => one.time_ms.at(-1)).join()]);
-    return html`<${Graphs} live=${data} urls=${names.map((name) => path('hosts', name, 'history'))} cpus=${data?.cpus} memory=${data?.memory}
+    const in_history = useTopic(chosen_period).key ? lost : [];
+    const size = (what) => in_history.reduce((all, host) => all + host[what], data?.[what] || 0);
+    return html`<${Graphs} live=${data} runs=${names.length > 0} urls=${[...names, ...lost.map(({ name }) => name)].map((name) => path('hosts', name, 'history'))} cpus=${size('cpus')} memory=${size('memory')}
         cpu=${[['User', 'cpu_user'], ['System', 'cpu_system'], ['Steal', 'cpu_steal']]}
         disk=${[['Read', 'disk_read'], ['Written', 'disk_written']]} net=${NET} />`;
 }

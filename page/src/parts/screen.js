@@ -30,7 +30,13 @@ function keepConnected(RFB, element, uuid, setViewer) {
     };
 }
 
-// The guest shares no clipboard, so the text is typed.
+// For spice-vdagent. noVNC sends one byte for each character, and the server recognises UTF-8.
+async function sendClipboard(viewer) {
+    const bytes = new TextEncoder().encode(await navigator.clipboard.readText());
+    viewer.clipboardPasteFrom(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+}
+
+// For guests without that agent.
 async function typeClipboard(machine) {
     const text = await navigator.clipboard.readText();
     await typeAll(machine, text.replaceAll('\r', '').replaceAll('{', '{{'));
@@ -46,12 +52,15 @@ export function Screen({ machine }) {
         started.catch(() => setError(new Error('The screen’s program could not be loaded. Load the page again.')));
         return () => started.then((end) => end(), () => {});
     }, [element, machine.uuid]);
+    // A guest may be hostile, so only a click changes the clipboard.
+    const [copied, setCopied] = useState('');
+    useEffect(() => viewer?.addEventListener('clipboard', (event) => setCopied(event.detail.text)), [viewer]);
     // Tab belongs to the guest, so there is another way out.
     const leave = (event) => event.ctrlKey && event.shiftKey && event.key === 'Escape' && viewer?.blur();
-    const paste = () => {
+    const act = (action) => () => {
         setError(null);
-        viewer.focus();
-        typeClipboard(machine).catch(setError);
+        viewer?.focus();
+        action().catch(setError);
     };
     return html`${error && html`<${Problem} error=${error} />`}
         <section class="console" aria-label="Screen">
@@ -59,7 +68,9 @@ export function Screen({ machine }) {
                 <p role="status"><span class="state ${viewer ? 'ok' : 'warn'}"><i aria-hidden="true"></i>${viewer ? 'Connected' : 'Connecting'}</span></p>
                 <p class="muted keys">Leave with <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd></p>
                 <button type="button" disabled=${!viewer} onClick=${() => viewer.focus()}>Use the keyboard</button>
-                <button type="button" disabled=${!viewer} onClick=${paste}>Type the clipboard</button>
+                <button type="button" disabled=${!viewer} onClick=${act(() => typeClipboard(machine))}>Type the clipboard</button>
+                <button type="button" disabled=${!viewer} onClick=${act(() => sendClipboard(viewer))} title="The guest needs spice-vdagent">Share the clipboard</button>
+                ${copied && html`<button type="button" onClick=${act(async () => navigator.clipboard.writeText(copied))}>Copy the guest’s clipboard</button>`}
                 <button type="button" disabled=${!viewer} onClick=${() => viewer.sendCtrlAltDel()}>Ctrl+Alt+Del</button>
             </header>
             <div class="display" ref=${setElement} onKeyDownCapture=${leave}></div>

@@ -131,15 +131,14 @@ export function Host({ name }) {
             <${Empty} title="There is no such host"><a href=${to('cluster')}>See all hosts</a><//>
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
-    const use = html`<${Card} title="In use"><${Use} host=${host} /><//>`;
     return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
         ${host.state === 'dead' &&
         html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
-            <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : use}</div>
+            <div><${HostGraphs} names=${up ? [host.name] : []} lost=${up ? [] : [host]} /></div>
             <div>
-                ${up && use}
+                <${Card} title="In use"><${Use} host=${host} /><//>
                 <${Card} title="About"><${About} host=${host} /><//>
             </div>
         </div>
