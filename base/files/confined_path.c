@@ -11,6 +11,8 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+
 #define PRIVATE_MARK ".ferry-private"
 
 enum { DEPTH_LIMIT = 100 };
@@ -108,6 +110,39 @@ int path_make_directory(const char *path, mode_t mode)
     if (mark)
         close(parent);
     return r;
+}
+
+int path_open_parent(const char *path, const char **name)
+{
+    char text[PATH_MAX];
+    const char *mark = strstr(path, CONFINED_MARK), *slash = strrchr(path, '/');
+    if (mark)
+        return open_parent(path, mark, name);
+    *name = slash ? slash + 1 : path;
+    if (snprintf(text, sizeof(text), "%.*s.", (int)(*name - path), path) >= (int)sizeof(text))
+        return -ENAMETOOLONG;
+    int fd = open(text, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    return fd < 0 ? -errno : fd;
+}
+
+int path_remove(const char *path)
+{
+    const char *name;
+    auto_close int parent = path_open_parent(path, &name);
+    return parent < 0 ? parent : unlinkat(parent, name, 0) != 0 ? -errno : 0;
+}
+
+// With two lookups, a guest could put a symbolic link in the directory's place between them.
+int path_rename(const char *from, const char *to)
+{
+    const char *name;
+    auto_close int parent = path_open_parent(from, &name);
+    if (parent < 0)
+        return parent;
+    size_t length = (size_t)(name - from);
+    if (strncmp(from, to, length) != 0 || strchr(to + length, '/'))
+        return -EXDEV;
+    return renameat(parent, name, parent, to + length) != 0 ? -errno : 0;
 }
 
 void private_directory_mark(const char *path)

@@ -20,6 +20,13 @@ int confined_path_make(const char *directory, const char *file, char out[PATH_MA
 int path_open(const char *path, int flags, mode_t mode);
 // Makes the directory of a path, unless it exists. Returns 0, -EEXIST or another -errno.
 int path_make_directory(const char *path, mode_t mode);
+// Opens the directory of a path with O_PATH, for unlinkat() and the like. *name returns the rest of
+// `path`. Returns a descriptor or -errno.
+int path_open_parent(const char *path, const char **name);
+// Like unlink(2). Returns 0 or -errno.
+int path_remove(const char *path);
+// Like rename(2), for two files of one directory. Returns 0 or -errno.
+int path_rename(const char *from, const char *to);
 // Marks an existing directory as ferry's own. Does nothing if that isn't possible: a process that
 // can't write there can't reveal much of it either.
 void private_directory_mark(const char *path);

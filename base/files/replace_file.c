@@ -24,7 +24,9 @@ int replace_file(int dir, const char *name, const char *text, mode_t mode)
     char unfinished[NAME_MAX + 1];
     if (snprintf(unfinished, sizeof(unfinished), "%s.new", name) >= (int)sizeof(unfinished))
         return -ENAMETOOLONG;
-    int fd = openat(dir, unfinished, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
+    // What has this name may be a device, a FIFO or a hard link that a guest has put into a pool.
+    unlinkat(dir, unfinished, 0);
+    int fd = openat(dir, unfinished, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
     int r = replace_file_fill(fd, text, mode);

@@ -124,12 +124,27 @@ struct block_incomplete {
     uint64_t interval_ns;
     struct block_request *held, **held_end;
     bool drained; // nothing may begin before the next kick
+    bool sync_has_failed;
     atomic_bool complete;
 };
 
 static struct block_incomplete *incomplete_from_backend(struct block_backend *backend)
 {
     return (struct block_incomplete *)backend; // its first member
+}
+
+// After a failed sync, the kernel takes the marks for written, and the next sync would succeed
+// without them. So from then on, each mark is written again first.
+static bool incomplete_sync_marks(struct block_incomplete *d, uint32_t first, uint32_t end)
+{
+    for (uint32_t i = first; i < end && d->sync_has_failed; i++)
+        if (d->marks[i] == 1 &&
+            file_range_write(d->chunks_fd, "\1", 1, BLOCK_INCOMPLETE_HEADER + (uint64_t)i) != 0)
+            return false;
+    if (fdatasync(d->chunks_fd) == 0)
+        return true;
+    d->sync_has_failed = true;
+    return false;
 }
 
 // Reads marks, and notes `flags` for their chunks. For writing, it makes the marks durable first.
@@ -139,7 +154,7 @@ static void incomplete_learn(struct block_incomplete *d, uint32_t first, uint32_
 {
     if (file_range_read_all(d->chunks_fd, d->marks + first, end - first,
                             BLOCK_INCOMPLETE_HEADER + (uint64_t)first) != 0 ||
-        (flags & CHUNK_WRITABLE && fdatasync(d->chunks_fd) != 0))
+        (flags & CHUNK_WRITABLE && !incomplete_sync_marks(d, first, end)))
         return;
     for (uint32_t i = first; i < end; i++)
         d->known[i] |= d->marks[i] == 1 ? flags : 0;

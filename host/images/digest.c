@@ -112,11 +112,11 @@ int digest_file(const struct digest_request *request, char *digest, struct image
     int r = image_worker_run(&job->worker, compute, report, err);
     const char *found = job->wants_sha512 ? job->sha512.digits : job->sha256.digits;
     if (!r && checksum && strcmp(found, checksum->digits) != 0)
-        r = error_set(
-            err, EBADMSG,
-            "its checksum is %.16s..., but it should be %.16s...: it was damaged on the way, or "
-            "the server has an old file: try again later",
-            found, checksum->digits);
+        // The checksum that was found would tell about a file that the caller may not read.
+        r = error_set(err, EBADMSG,
+                      "its checksum isn't %.16s...: it was damaged on the way, or the server has "
+                      "an old file: try again later",
+                      checksum->digits);
     if (!r)
         memcpy(digest, job->sha256.digits, IMAGE_DIGEST_SIZE);
     munmap(job, sizeof(*job));

@@ -30,7 +30,14 @@ static int layers_open(int dir, unsigned number, const char *suffix, int flags)
     char name[SNAPSHOT_FILE_NAME_SIZE];
     int fd = openat(dir, snapshot_layers_name(number, suffix, name),
                     flags | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
-    return fd < 0 ? -errno : fd;
+    struct stat st;
+    if (fd < 0)
+        return -errno;
+    // A guest may have put a device or a hard link into a pool.
+    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_nlink <= 1)
+        return fd;
+    close(fd);
+    return -EPERM;
 }
 
 int snapshot_layers_is_layer(int dir, unsigned number)
@@ -261,15 +268,18 @@ int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, un
 // ---- merging ----
 
 // Copies into the first layer what it lacks of the second one. That has no marks yet, so it doesn't
-// count. After a failure its space is freed: a running machine may need it.
+// count. If the space runs out, it is freed: a running machine may need it.
 static int layers_fill(struct snapshot_layers *layers)
 {
     struct snapshot_layer *top = layers->layers, *below = top + 1;
     const struct layers_copy copy = {.from = below, .to = top->fd, .except = &top->map};
+    // On NFS, a process whose host has lost its locks can't write to a file that it had locked.
+    fcntl(top->fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK});
     int r = layers_copy(copy, below->is_whole ? NULL : &below->map, layers->size);
     if (!r && fsync(top->fd) != 0)
         r = -errno;
-    for (uint64_t at = 0, run; r && at < layers->size; at += run) {
+    // After other errors, this process may have lost its lock, and the map may be outdated.
+    for (uint64_t at = 0, run; (r == -ENOSPC || r == -EDQUOT) && at < layers->size; at += run) {
         bool marked;
         run = block_map_run(&top->map, at, layers->size - at, &marked);
         if (!marked)

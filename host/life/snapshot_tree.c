@@ -278,7 +278,8 @@ int snapshot_tree_remove(int snapshots, const char *name)
     auto_close int dir = tree_open_directory(snapshots, name);
     if (dir < 0)
         return dir;
-    auto_close int fd = openat(dir, REMOVED, O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    auto_close int fd =
+        openat(dir, REMOVED, O_RDONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
     return fd < 0 || fsync(fd) != 0 || fsync(dir) != 0 ? -errno : 0;
 }
 
@@ -331,7 +332,8 @@ static int tree_merge_file(const struct tree_merge *m, unsigned number, const ch
         return r ? error_set_errno(err, -r, "the snapshot '%s'", m->child) : 0;
     struct snapshot_layers layers = {0};
     r = tree_open_layers(m->snapshots, m->child, path ? path : "", 2, &layers, err);
-    if (!r && (r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last)))
+    if (!r && layers.count > 1 &&
+        (r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last)))
         error_set_errno(err, -r, "giving its data to '%s'", m->child);
     snapshot_layers_close(&layers);
     return r;

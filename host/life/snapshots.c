@@ -15,21 +15,17 @@
 #include "base/control/descriptor_message.h"
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
-#include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
-#include "base/json_fields.h"
-#include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/life/saved_machine.h"
 #include "host/life/snapshot_plan.h"
 #include "host/life/snapshot_tree.h"
+#include "host/life/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
 
-#define PARTIAL   ".partial"
-#define RESTORING "restoring"
-#define NEW       ".restored"
+#define PARTIAL ".partial"
 
 // ---- places ----
 
@@ -38,9 +34,7 @@ bool snapshot_name_is_valid(const char *text)
     return name_is_valid(text) && !strchr(text, '.');
 }
 
-// `file` may be NULL.
-static int snapshots_path(const struct snapshot_home *home, const char *file, char *out,
-                          struct error *err)
+int snapshots_path(const struct snapshot_home *home, const char *file, char *out, struct error *err)
 {
     if (!home->directory)
         return saved_machine_path(home->runtime_dir, home->machine, file, out, err);
@@ -49,8 +43,7 @@ static int snapshots_path(const struct snapshot_home *home, const char *file, ch
                : error_set(err, ENAMETOOLONG, "'%s'", home->directory);
 }
 
-// Reads a record by its path. Returns NULL with a message if that fails.
-static json_t *snapshots_read_record(const char *path, struct error *err)
+json_t *snapshots_read_record(const char *path, struct error *err)
 {
     char directory[PATH_MAX];
     const char *file = strrchr(path, '/') + 1;
@@ -84,13 +77,13 @@ bool snapshot_is_saved(const struct snapshot_home *home, const char *name)
            access(path, F_OK) != 0;
 }
 
-static int snapshots_refuse_unknown(const char *machine, const char *name, struct error *err)
+int snapshots_refuse_unknown(const char *machine, const char *name, struct error *err)
 {
     return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
                      machine);
 }
 
-static int open_snapshots(const struct snapshot_home *home, bool create, struct error *err)
+int snapshots_open(const struct snapshot_home *home, bool create, struct error *err)
 {
     char path[PATH_MAX];
     int r = snapshots_path(home, "snapshots", path, err);
@@ -103,10 +96,9 @@ static int open_snapshots(const struct snapshot_home *home, bool create, struct 
     return fd >= 0 ? fd : error_set_errno(err, -fd, "'%s'", path);
 }
 
-// Only one command works on the snapshots of a machine at a time.
-static int lock_snapshots(const struct snapshot_home *home, struct error *err)
+int snapshots_lock(const struct snapshot_home *home, struct error *err)
 {
-    int fd = open_snapshots(home, true, err);
+    int fd = snapshots_open(home, true, err);
     if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
         return fd;
     close(fd);
@@ -209,7 +201,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                                    .fd = -1,
                                    .files = json_array(),
                                    .description = machine_config_to_json(config)};
-    copy->snapshots = lock_snapshots(home, err);
+    copy->snapshots = snapshots_lock(home, err);
     if (copy->snapshots < 0)
         return copy->snapshots;
     if (snapshot_is_saved(home, name))
@@ -229,7 +221,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
 
 static int snapshots_open_copy(const struct snapshot_copy *copy, const char *name)
 {
-    return openat(copy->fd, name, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    return openat(copy->fd, name, O_RDWR | O_CREAT | O_NOFOLLOW | O_NOCTTY | O_CLOEXEC, 0600);
 }
 
 // Opens a file of the snapshot, and names it in a request as `key` of `object`.
@@ -420,7 +412,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
     return r;
 }
 
-// ---- the way back ----
+// ---- reading a snapshot ----
 
 int snapshot_copy_file(const char *from_path, const char *to_path, const struct timespec *changed,
                        struct error *err)
@@ -433,8 +425,9 @@ int snapshot_copy_file(const char *from_path, const char *to_path, const struct 
 static int snapshots_write_file(struct snapshot_layers *from, const char *to_path,
                                 const struct timespec *changed, struct error *err)
 {
-    auto_close int to = path_open(to_path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-    int r = to < 0 ? to : ftruncate(to, 0) != 0 ? -errno : snapshot_layers_extract(from, to);
+    path_remove(to_path); // another process may still write to it
+    auto_close int to = path_open(to_path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int r = to < 0 ? to : snapshot_layers_extract(from, to);
     if (!r && changed && futimens(to, (const struct timespec[]){*changed, *changed}) != 0)
         r = -errno;
     if (!r && fsync(to) != 0)
@@ -451,9 +444,8 @@ int snapshot_copy_open_file(int from, const char *to_path, const struct timespec
     return snapshots_write_file(&whole, to_path, changed, err);
 }
 
-// The caller keeps merges away.
-static int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,
-                             const struct timespec *changed, struct error *err)
+int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,
+                      const struct timespec *changed, struct error *err)
 {
     struct snapshot_layers layers = {0};
     int r = snapshot_tree_open(snapshots, name, path, &layers, err);
@@ -466,7 +458,7 @@ static int snapshots_extract(int snapshots, const char *name, const char *path, 
 int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
                      const char *path, const char *to, struct error *err)
 {
-    auto_close int snapshots = open_snapshots(home, false, err);
+    auto_close int snapshots = snapshots_open(home, false, err);
     int lock = snapshots < 0 ? snapshots : snapshot_tree_lock(snapshots, LOCK_SH, err);
     if (lock < 0)
         return lock;
@@ -477,183 +469,6 @@ int snapshot_extract(const struct snapshot_home *home, const char *name, const j
     int r = is_same ? snapshots_extract(snapshots, name, path, to, NULL, err)
                     : error_set(err, ENOENT, "the snapshot '%s' has just been removed", name);
     snapshot_tree_unlock(lock);
-    return r;
-}
-
-// Returns the disk of a description that has this image or map, or NULL.
-static const json_t *snapshots_find_disk(const json_t *description, const char *path)
-{
-    const json_t *disks = json_object_get(description, "disks");
-    for (size_t i = 0; i < json_array_size(disks); i++) {
-        const char *image = json_field_text(json_array_get(disks, i), "path");
-        size_t length = strlen(image);
-        if (strncmp(path, image, length) == 0 &&
-            (!path[length] || strcmp(path + length, ".map") == 0))
-            return json_array_get(disks, i);
-    }
-    return NULL;
-}
-
-// Finds the file that a copy replaces. Returns NULL if there is none. The hosts of a cluster have a
-// pool at different paths, and its records prove nothing. So there only the machine's description
-// names files.
-static const char *snapshots_place_of(const struct snapshot_home *home, const json_t *record,
-                                      const json_t *file, char out[PATH_MAX])
-{
-    const json_t *description = json_object_get(record, "description");
-    const char *path = snapshot_path_of(file);
-    if (!path || !home->config)
-        return path;
-    if (strcmp(path, json_field_text(description, "firmware_vars")) == 0)
-        return home->config->firmware_vars;
-    const json_t *then = snapshots_find_disk(description, path);
-    const char *image = json_field_text(then, "path");
-    for (unsigned i = 0; then && i < home->config->disk_count; i++) {
-        const struct disk_config *disk = &home->config->disks[i];
-        char id[24];
-        snprintf(id, sizeof(id), "disk%u", disk->number);
-        if (!disk->read_only && strcmp(id, json_field_text(then, "id")) == 0 &&
-            strcmp(basename(disk->path), basename(image)) == 0 &&
-            snprintf(out, PATH_MAX, "%s%s", disk->path, path + strlen(image)) < PATH_MAX)
-            return out;
-    }
-    return NULL;
-}
-
-// The copy gets the owner and the mode of the file that it replaces, if there is one.
-static int snapshots_copy_access(const char *from_path, const char *to_path)
-{
-    struct stat st;
-    auto_close int from = path_open(from_path, O_PATH | O_CLOEXEC, 0);
-    if (from < 0 || fstat(from, &st) != 0)
-        return 0;
-    auto_close int to = path_open(to_path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC, 0);
-    if (to < 0)
-        return to;
-    return fchown(to, st.st_uid, st.st_gid) != 0 || fchmod(to, st.st_mode & 07777) != 0 ? -errno
-                                                                                        : 0;
-}
-
-// Copies a file beside the one that it will replace. Snapshots of memory know their disks by size
-// and time (migrate/snapshot/snapshot.h).
-static int copy_back(int snapshots, const char *name, const json_t *file, const char *place,
-                     struct error *err)
-{
-    char path[PATH_MAX];
-    uint64_t changed = (uint64_t)json_integer_value(json_object_get(file, "changed_ns"));
-    const struct timespec time = {(time_t)(changed / NSEC_PER_SEC), (long)(changed % NSEC_PER_SEC)};
-    if (!place || snprintf(path, sizeof(path), "%s" NEW, place) >= PATH_MAX)
-        return error_set(err, EINVAL, "the snapshot's record is damaged");
-    int r = snapshots_extract(snapshots, name, snapshot_path_of(file), path, &time, err);
-    if (!r && (r = snapshots_copy_access(place, path)))
-        error_set_errno(err, -r, "copying to '%s'", path);
-    return r;
-}
-
-static void remove_copies(const struct snapshot_restore *restore)
-{
-    const json_t *files = json_object_get(restore->record, "files");
-    for (size_t i = 0; i < json_array_size(files); i++) {
-        char path[PATH_MAX], buffer[PATH_MAX];
-        const char *place =
-            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
-        if (place && snprintf(path, sizeof(path), "%s" NEW, place) < PATH_MAX)
-            unlink(path);
-    }
-}
-
-void snapshot_remove_copies_of(const char *disk)
-{
-    char path[PATH_MAX];
-    if (snprintf(path, sizeof(path), "%s" NEW, disk) < PATH_MAX)
-        unlink(path);
-    if (snprintf(path, sizeof(path), "%s.map" NEW, disk) < PATH_MAX)
-        unlink(path);
-}
-
-static int replace_text(char **text, const char *with, struct error *err)
-{
-    char *copy = with ? strdup(with) : NULL;
-    if (with && !copy)
-        return error_set(err, ENOMEM, "out of memory");
-    free(*text);
-    *text = copy;
-    return 0;
-}
-
-static int take_disk_paths(struct machine_config *config, void *opaque, struct error *err)
-{
-    const struct machine_config *snapshot = opaque;
-    int r = 0;
-    for (unsigned i = 0; i < config->disk_count; i++)
-        for (unsigned k = 0; k < snapshot->disk_count && !r; k++) {
-            const struct disk_config *disk = &snapshot->disks[k];
-            if (disk->number != config->disks[i].number)
-                continue;
-            r = replace_text(&config->disks[i].path, disk->path, err);
-            if (!r)
-                r = replace_text(&config->disks[i].base, disk->base, err);
-        }
-    return r;
-}
-
-// After a migration to another host and back, the machine's disks have other paths than those of
-// the snapshot (host/life/arrival.h).
-static int use_restored_disks(const struct snapshot_home *home, const json_t *record,
-                              struct error *err)
-{
-    const json_t *description = json_object_get(record, "description");
-    struct machine_config snapshot, config;
-    if (!description || home->config) // the snapshot is of an older version, or of a cluster
-        return 0;
-    if (machine_config_init(&snapshot) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&snapshot, description, err);
-    if (!r && machine_config_init(&config) != 0)
-        r = error_set(err, ENOMEM, "out of memory");
-    else if (!r) {
-        r = saved_machine_edit(home->runtime_dir, home->machine, &config, take_disk_paths,
-                               &snapshot, err);
-        machine_config_free(&config);
-    }
-    machine_config_free(&snapshot);
-    return r;
-}
-
-int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
-{
-    char marker[PATH_MAX];
-    int r = snapshots_path(home, RESTORING, marker, err);
-    if (r || access(marker, F_OK) != 0)
-        return r;
-    json_t *record = snapshots_read_record(marker, err), *file;
-    if (!record)
-        return -EINVAL;
-    size_t i;
-    json_array_foreach (json_object_get(record, "files"), i, file) {
-        char path[PATH_MAX], buffer[PATH_MAX];
-        const char *place = snapshots_place_of(home, record, file, buffer);
-        if (!place || snprintf(path, sizeof(path), "%s" NEW, place) >= PATH_MAX)
-            continue;
-        // It may be in place already. If neither is there, their storage is missing.
-        if (!r && rename(path, place) != 0 && (errno != ENOENT || access(place, F_OK) != 0))
-            r = error_set_errno(err, errno, "putting '%s' in its place", path);
-        if (!r)
-            r = sync_directory_of(place);
-    }
-    if (!r)
-        r = use_restored_disks(home, record, err);
-    int snapshots = r ? -1 : open_snapshots(home, false, NULL);
-    const char *name = json_string_value(json_object_get(record, "snapshot"));
-    if (snapshots >= 0 && name)
-        snapshot_tree_set_present(snapshots, name);
-    if (snapshots >= 0)
-        close(snapshots);
-    // If the marker came back after a power failure, it would count for the next restore's copies.
-    int left = r ? 0 : unlink(marker) != 0 ? -errno : sync_directory_of(marker);
-    if (left)
-        r = error_set_errno(err, -left, "removing '%s'", marker);
-    json_decref(record);
     return r;
 }
 
@@ -690,134 +505,6 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
     return error_set(err, ENOENT, "the snapshot has no copy of '%s'", path);
 }
 
-bool snapshot_restore_replaces(const struct snapshot_restore *restore, const char *path)
-{
-    const json_t *files = json_object_get(restore->record, "files");
-    for (size_t i = 0; i < json_array_size(files); i++) {
-        char buffer[PATH_MAX];
-        const char *place =
-            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
-        if (place && strcmp(place, path) == 0)
-            return true;
-    }
-    return false;
-}
-
-// A cluster's machine keeps its description. An overlay without its map would be damaged.
-static int snapshots_check_disks(const struct snapshot_restore *restore, const char *name,
-                                 struct error *err)
-{
-    const struct machine_config *config = restore->home.config;
-    bool any = false;
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        char map[PATH_MAX];
-        if (!snapshot_restore_replaces(restore, disk->path))
-            continue;
-        any = true;
-        if (block_overlay_map_path(disk->path, map) != 0 ||
-            snapshot_has_map(disk) != snapshot_restore_replaces(restore, map))
-            return error_set(err, ESTALE,
-                             "disk%u has got or lost its base since the snapshot '%s', so that "
-                             "doesn't fit any more",
-                             disk->number, name);
-    }
-    return any ? 0
-               : error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks", name);
-}
-
-int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
-                           const char *name, struct error *err)
-{
-    char path[PATH_MAX];
-    *restore = (struct snapshot_restore){.home = *home, .layers = -1};
-    restore->snapshots = lock_snapshots(home, err);
-    if (restore->snapshots < 0)
-        return restore->snapshots;
-    if (!snapshot_is_saved(home, name))
-        return snapshots_refuse_unknown(home->machine, name, err);
-    restore->layers = snapshot_tree_lock(restore->snapshots, LOCK_SH, err);
-    if (restore->layers < 0)
-        return restore->layers;
-    // Its copies have the same names. While it isn't finished, the machine doesn't run.
-    int r = snapshot_restore_finish(home, err);
-    if (!r)
-        r = snapshot_file_path(home, name, "snapshot.json", path, err);
-    restore->record = r ? NULL : snapshots_read_record(path, err);
-    if (!restore->record)
-        return r ? r : -EINVAL;
-    restore->was_running = json_is_true(json_object_get(restore->record, "running"));
-    json_object_set_new(restore->record, "snapshot", json_string(name));
-    const json_t *files = json_object_get(restore->record, "files");
-    r = home->config ? snapshots_check_disks(restore, name, err) : 0;
-    for (size_t i = 0; i < json_array_size(files) && !r; i++) {
-        const json_t *file = json_array_get(files, i);
-        const char *place = snapshots_place_of(home, restore->record, file, path);
-        if (!place && home->config) // the machine has lost this disk since
-            continue;
-        if (place && !home->config)
-            r = saved_machine_check_file(home->runtime_dir, home->machine, place, err);
-        if (!r)
-            r = copy_back(restore->snapshots, name, file, place, err);
-    }
-    return r;
-}
-
-int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
-{
-    const json_t *files = json_object_get(restore->record, "files");
-    restore->claims = calloc(json_array_size(files) + 1, sizeof(*restore->claims));
-    if (!restore->claims)
-        return error_set(err, ENOMEM, "out of memory");
-    for (size_t i = 0; i < json_array_size(files); i++) {
-        char buffer[PATH_MAX];
-        const char *path =
-            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
-        int fd = path ? path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0) : -ENOENT;
-        restore->claims[i] = fd;
-        if (fd < 0 && fd != -ENOENT && restore->home.config)
-            return error_set_errno(err, -fd, "locking '%s'", path);
-        int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
-        if (r)
-            return r == -EAGAIN ? -(err->code = EBUSY) : r;
-    }
-    return 0;
-}
-
-int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
-{
-    char directory[PATH_MAX];
-    int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
-    if (!r)
-        r = snapshots_path(&restore->home, NULL, directory, err);
-    if (r)
-        return r;
-    auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
-    if (dir < 0)
-        return error_set_errno(err, -dir, "'%s'", directory);
-    // From here on, the restore will be completed.
-    char *text = json_dumps(restore->record, JSON_INDENT(2));
-    r = text ? replace_file(dir, RESTORING, text, 0600) : -ENOMEM;
-    free(text);
-    restore->is_committed = r == 0;
-    return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine)
-             : snapshot_restore_finish(&restore->home, err);
-}
-
-void snapshot_restore_end(struct snapshot_restore *restore)
-{
-    json_t *files = json_object_get(restore->record, "files");
-    if (!restore->is_committed)
-        remove_copies(restore);
-    for (size_t i = 0; restore->claims && i < json_array_size(files); i++)
-        if (restore->claims[i] > 0)
-            close(restore->claims[i]);
-    free(restore->claims);
-    json_decref(restore->record);
-    snapshot_tree_unlock(restore->layers);
-    snapshot_tree_unlock(restore->snapshots);
-}
-
 // ---- list and remove ----
 
 json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
@@ -826,7 +513,7 @@ json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
         error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", home->machine);
         return NULL;
     }
-    auto_close int snapshots = open_snapshots(home, false, NULL);
+    auto_close int snapshots = snapshots_open(home, false, NULL);
     return snapshots < 0 ? json_array() : snapshot_tree_list(snapshots);
 }
 
@@ -834,7 +521,7 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
 {
     if (!snapshot_is_saved(home, name))
         return snapshots_refuse_unknown(home->machine, name, err);
-    int snapshots = lock_snapshots(home, err);
+    int snapshots = snapshots_lock(home, err);
     if (snapshots < 0)
         return snapshots;
     int r = image_remove_tree(snapshots, PARTIAL); // of an interrupted command
@@ -846,14 +533,14 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
 
 unsigned snapshot_count_unmerged(const struct snapshot_home *home)
 {
-    auto_close int snapshots = open_snapshots(home, false, NULL);
+    auto_close int snapshots = snapshots_open(home, false, NULL);
     return snapshots < 0 ? 0 : snapshot_tree_count_removed(snapshots);
 }
 
 int snapshot_merge(const struct snapshot_home *home, struct error *err)
 {
     struct error why = {0};
-    auto_close int snapshots = open_snapshots(home, false, &why);
+    auto_close int snapshots = snapshots_open(home, false, &why);
     if (snapshots == -ENOENT && saved_machine_exists(home->runtime_dir, home->machine))
         return 0;
     if (snapshots < 0)

@@ -110,8 +110,11 @@ struct snapshot_restore {
 // lost if there is no space. Returns 0 or -errno with a message.
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err);
-// Whether the snapshot has a copy for this file of the machine.
-bool snapshot_restore_replaces(const struct snapshot_restore *restore, const char *path);
+// Whether a cluster's machine has used the disks of this snapshot under a later epoch: 1, 0, or
+// -errno with a message if that can't be found out. A restore there notes its "epoch" in its
+// record.
+int snapshot_has_run_since(const struct snapshot_home *home, const json_t *record, uint64_t epoch,
+                           struct error *err);
 // Locks the files that will be replaced. Returns 0 or -errno with a message.
 int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
 // Puts the copies in their place, and first claims them if the caller hasn't. The caller holds the
@@ -120,8 +123,8 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
 // Unlocks the files, and removes the copies if they weren't used. Call it also after a failure.
 void snapshot_restore_end(struct snapshot_restore *restore);
-// Removes what a restore that was killed may have left beside a deleted machine's disk.
-void snapshot_remove_copies_of(const char *disk);
+// Removes the copies that restores in a cluster have left beside a file, because they were killed.
+void snapshot_remove_copies_of(const char *path);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 

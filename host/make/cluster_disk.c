@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
@@ -77,8 +78,8 @@ static int begin_file(const char *path, char unfinished[PATH_MAX], struct error 
     if (fd < 0)
         return fd == -ENOENT ? 0 : error_set_errno(err, -fd, "'%s'", unfinished);
     int r = block_image_lock(fd, unfinished, false, err);
-    if (!r && unlink(unfinished) != 0)
-        r = error_set_errno(err, errno, "removing '%s'", unfinished);
+    if (!r && (r = path_remove(unfinished)))
+        error_set_errno(err, -r, "removing '%s'", unfinished);
     close(fd);
     return r;
 }
@@ -90,11 +91,14 @@ static int finish_file(const char *unfinished, const char *path, struct error *e
     int r = fd < 0 ? fd : fsync(fd) != 0 ? -errno : 0;
     if (fd >= 0)
         close(fd);
+    const char *from = "", *to = strrchr(path, '/') + 1;
+    auto_close int dir = r ? r : path_open_parent(unfinished, &from);
+    r = dir < 0 ? dir : 0;
     // Some file systems, such as NFS, can only do this with a second link.
-    if (!r && renameat2(AT_FDCWD, unfinished, AT_FDCWD, path, RENAME_NOREPLACE) != 0 &&
-        errno != EEXIST && link(unfinished, path) != 0 && errno != EEXIST)
+    if (!r && renameat2(dir, from, dir, to, RENAME_NOREPLACE) != 0 && errno != EEXIST &&
+        linkat(dir, from, dir, to, 0) != 0 && errno != EEXIST)
         r = -errno;
-    unlink(unfinished);
+    path_remove(unfinished);
     if (!r)
         r = sync_directory_of(path);
     return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
@@ -198,7 +202,7 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
     if (!r)
         r = cluster_disk_copy_image(p, image, fd, size, err);
     if (r)
-        unlink(unfinished);
+        path_remove(unfinished);
     else
         r = finish_file(unfinished, path, err);
     close(fd);

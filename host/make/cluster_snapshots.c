@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -55,15 +56,18 @@ static int place_find(struct place *place, const struct machine_config *config, 
                      machine, machine);
 }
 
+// The paths aren't confined. Only a directory with this machine's UUID shows that it has had the
+// disk.
 int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, struct error *err)
 {
     char directory[PATH_MAX];
     for (size_t i = 0; i < json_array_size(disks); i++) {
         const char *disk = json_string_value(json_array_get(disks, i));
-        if (!disk || *disk != '/' || place_name(disk, machine, directory, NULL))
+        if (!disk || *disk != '/' || place_name(disk, machine, directory, NULL) ||
+            access(directory, F_OK) != 0)
             continue;
         snapshot_remove_copies_of(disk);
-        int r = access(directory, F_OK) == 0 ? image_remove_tree(AT_FDCWD, directory) : 0;
+        int r = image_remove_tree(AT_FDCWD, directory);
         if (r)
             return error_set_errno(err, -r, "removing the snapshots in '%s'", directory);
     }
@@ -76,7 +80,12 @@ static int job_open(const struct place *place, int flags)
 {
     char path[PATH_MAX + 8];
     snprintf(path, sizeof(path), "%s/job", place->directory);
-    return path_open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
+    struct stat st;
+    int fd = path_open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
+    if (fd < 0 || (fstat(fd, &st) == 0 && S_ISREG(st.st_mode)))
+        return fd;
+    close(fd);
+    return -EPERM;
 }
 
 // The text always has the same size. So a full file system can't keep a failure from its report.
@@ -349,23 +358,7 @@ bool cluster_restore_is_named(const char *request)
     return restore_parse(request, name, &epoch);
 }
 
-// Returns 1 if the machine has run since `epoch`, 0 if it hasn't, or -errno with a message.
-static int restore_is_late(const struct snapshot_restore *restore, uint64_t epoch,
-                           struct error *err)
-{
-    const struct machine_config *config = restore->home.config;
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        uint64_t last;
-        if (!snapshot_restore_replaces(restore, config->disks[i].path))
-            continue;
-        int r = disk_epoch_read(config->disks[i].path, &config->uuid, &last, err);
-        if (r || last > epoch)
-            return r ? r : 1;
-    }
-    return 0;
-}
-
-static int restore_replace(const struct place *place, const char *name, uint64_t epoch,
+static int restore_replace(const struct place *place, int job, const char *name, uint64_t epoch,
                            struct error *err)
 {
     struct snapshot_restore restore;
@@ -373,7 +366,12 @@ static int restore_replace(const struct place *place, const char *name, uint64_t
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // with the locks, no start can come between this and the new files
-        r = restore_is_late(&restore, epoch, err);
+        r = snapshot_has_run_since(&place->home, restore.record, epoch, err);
+    // If this host was cut off from NFS for long, another one may have removed the copies.
+    if (!r && (pwrite(job, "b", 1, 0) != 1 || fdatasync(job) != 0))
+        r = error_set_errno(err, errno, "the lock of the snapshots may be lost");
+    if (!r && json_object_set_new(restore.record, "epoch", json_integer((json_int_t)epoch)) != 0)
+        r = error_set(err, ENOMEM, "out of memory");
     if (!r)
         r = snapshot_restore_commit(&restore, err);
     snapshot_restore_end(&restore);
@@ -395,7 +393,7 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
         return job;
     printf("copies the disks of the snapshot '%s'\n", name);
     fflush(stdout);
-    return job_end(job, restore_replace(&place, name, epoch, err), err);
+    return job_end(job, restore_replace(&place, job, name, epoch, err), err);
 }
 
 // Whether the memory of a snapshot fits the machine as it is now.
@@ -429,7 +427,9 @@ int cluster_restore_before_start(const struct machine_config *config, const char
         return error_set(err, ENOMEM, "out of memory");
     json_auto_t *record = snapshot_read(&place.home, name, &then, err);
     r = record ? 0 : -err->code;
-    if (json_is_true(json_object_get(record, "memory")) && restore_fits(&then, config))
+    // If an earlier start has claimed the disks, its guest may have changed them.
+    if (json_is_true(json_object_get(record, "memory")) && restore_fits(&then, config) &&
+        snapshot_has_run_since(&place.home, record, epoch, NULL) == 0)
         r = snapshot_file_path(&place.home, name, "state", state, err);
     machine_config_free(&then);
     return r;

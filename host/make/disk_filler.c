@@ -52,7 +52,7 @@ static int disk_filler_open_file(const char *path, const char *suffix, int flags
 static void disk_filler_remove_file(const char *path, const char *suffix)
 {
     char name[PATH_MAX];
-    unlink(block_incomplete_path(path, suffix, name));
+    path_remove(block_incomplete_path(path, suffix, name));
 }
 
 static int disk_filler_lock(struct disk_filler *filler, int flags, struct error *err)
@@ -66,6 +66,14 @@ static int disk_filler_lock(struct disk_filler *filler, int flags, struct error 
                ? error_set(err, EAGAIN, "another process, perhaps on another host, fills '%s'",
                            filler->path)
                : r;
+}
+
+// NFS refuses a process whose host has lost its locks only the files that it had locked. The mark
+// is such a lock, and doesn't keep the machine away.
+static void disk_filler_take_disk(struct disk_filler *filler, int fd)
+{
+    filler->disk = fd;
+    block_image_mark(fd, false, 0);
 }
 
 static void disk_filler_count(struct disk_filler *filler)
@@ -91,7 +99,7 @@ int disk_filler_open(struct disk_filler *filler, struct error *err)
     r = disk_filler_open_file(filler->path, BLOCK_INCOMPLETE_DATA, 0);
     if (r < 0)
         return error_set_errno(err, -r, "'%s" BLOCK_INCOMPLETE_DATA "'", filler->path);
-    filler->disk = r;
+    disk_filler_take_disk(filler, r);
     disk_filler_count(filler);
     return 0;
 }
@@ -116,11 +124,12 @@ static int disk_filler_write_files(struct disk_filler *filler, uint64_t size)
         filler->marks[disk_filler_chunk_of(filler, i)] = 0;
     disk_filler_count(filler);
     r = file_range_write(filler->chunks, filler->marks, header->chunks, BLOCK_INCOMPLETE_HEADER);
-    r = r ? r : disk_filler_open_file(filler->path, BLOCK_INCOMPLETE_DATA, O_CREAT | O_TRUNC);
+    r = r ? r : disk_filler_open_file(filler->path, BLOCK_INCOMPLETE_DATA, O_CREAT);
     if (r < 0)
         return r;
-    filler->disk = r;
-    return ftruncate(filler->disk, (off_t)size) || fsync(filler->disk) || fsync(filler->chunks)
+    disk_filler_take_disk(filler, r);
+    return ftruncate(filler->disk, 0) || ftruncate(filler->disk, (off_t)size) ||
+                   fsync(filler->disk) || fsync(filler->chunks)
                ? -errno
                : sync_directory_of(filler->path);
 }
@@ -129,10 +138,12 @@ static int disk_filler_write_files(struct disk_filler *filler, uint64_t size)
 bool disk_filler_create(struct disk_filler *filler, uint64_t size)
 {
     struct stat st;
-    if (disk_filler_lock(filler, O_CREAT, &(struct error){0}) == 0 &&
+    const char *name;
+    auto_close int dir = path_open_parent(filler->path, &name);
+    if (dir >= 0 && disk_filler_lock(filler, O_CREAT, &(struct error){0}) == 0 &&
         lstat(filler->path, &st) != 0 && errno == ENOENT &&
         disk_filler_write_files(filler, size) == 0 &&
-        symlink(BLOCK_INCOMPLETE_LINK, filler->path) == 0 && sync_directory_of(filler->path) == 0)
+        symlinkat(BLOCK_INCOMPLETE_LINK, dir, name) == 0 && sync_directory_of(filler->path) == 0)
         return true;
     cleanup_close(&filler->disk);
     cleanup_close(&filler->chunks);
@@ -159,8 +170,10 @@ void disk_filler_tidy(const char *path)
 int disk_filler_finish(struct disk_filler *filler, struct error *err)
 {
     char data[PATH_MAX];
-    if (rename(block_incomplete_path(filler->path, BLOCK_INCOMPLETE_DATA, data), filler->path) != 0)
-        return error_set_errno(err, errno, "renaming '%s'", data);
+    int r =
+        path_rename(block_incomplete_path(filler->path, BLOCK_INCOMPLETE_DATA, data), filler->path);
+    if (r)
+        return error_set_errno(err, -r, "renaming '%s'", data);
     disk_filler_tidy(filler->path);
     return 0;
 }

@@ -97,7 +97,7 @@ says "no such file" 1 "*none.qcow2': the server answers with status 404 (not fou
     echo '{\"images\": {\"none\": {\"url\": \"$url/none.qcow2\", \"checksum\": \"sha256:$(printf '%064d' 1)\", \"http\": true}}}' \
         >'$XDG_CONFIG_HOME/ferry/images.d/none.json'; ferry image pull -q none"
 entry wrong "\"url\": \"$url/one.qcow2\", \"checksum\": \"sha256:$(printf '%064d' 1)\","
-says "a wrong checksum" 1 "*verifying '*one.qcow2': its checksum is *, but it should be 0000*" ferry image pull -q wrong
+says "a wrong checksum" 1 "*verifying '*one.qcow2': its checksum isn't 0000*" ferry image pull -q wrong
 check "nothing is kept" [ ! -e "$FERRY_IMAGE_DIR/work/pull-wrong" ]
 entry bsd "\"url\": \"$url/one.qcow2\", \"checksums\": \"BSD\","
 check "BSD's checksums" ferry image pull -q bsd

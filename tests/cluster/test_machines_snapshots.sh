@@ -79,8 +79,15 @@ report "changes nothing" test "$(digest)" = "$later"
 mv "$(disk).epoch" "$work/epoch"
 report "nor does one that can't find out about the last start" says "can't be found out" restore_at 1000
 mv "$work/epoch" "$(disk).epoch"
+FERRY_FAILURE_POINT=restore-committed restore_at 1000 >/dev/null 2>&1
+marker=$(echo "$(disk)".ferry-*/restoring)
+jq '.epoch = 1' "$marker" >"$work/marker" && cp "$work/marker" "$marker"
+report "the marker of a restore is older than the last start" quiet on 1 snapshot web fourth
+report "so it changes nothing either" test "$(digest)" = "$later"
+report "and is removed, with its copy" sh -c "[ ! -e '$marker' ] && ! ls '$work/pool' | grep restored"
+mkfifo "$marker.new"
 report "a request from after the last start" quiet restore_at 1000
-report "replaces the disk" test "$(digest)" = "$at_rest"
+report "replaces the disk, although a FIFO is in the way" test "$(digest)" = "$at_rest"
 record=$(echo "$(disk)".ferry-*/snapshots/second/snapshot.json)
 sed -i "s|\"[^\"]*/web-[0-9a-f]*\"|\"$work/victim\"|g" "$record"
 report "a forged snapshot can't name other files" says "has none of the machine's disks" restore_at 1000

@@ -120,6 +120,23 @@ START_TEST(makes_directories_only_below)
 }
 END_TEST
 
+START_TEST(renames_and_removes_only_below)
+{
+    char directory[PATH_MAX + 32], from[PATH_MAX], to[PATH_MAX];
+    snprintf(directory, sizeof(directory), "%s/offered", root);
+    ck_assert_int_eq(confined_path_make(directory, "up/secret", from), 0);
+    ck_assert_int_eq(confined_path_make(directory, "up/moved", to), 0);
+    ck_assert_int_eq(path_rename(from, to), -ELOOP);
+    ck_assert_int_eq(path_remove(from), -ELOOP);
+    ck_assert_int_eq(confined_path_make(directory, "sub/disk", from), 0);
+    ck_assert_int_eq(path_rename(from, to), -EXDEV);
+    ck_assert_int_eq(confined_path_make(directory, "sub/moved", to), 0);
+    ck_assert_int_eq(path_rename(from, to), 0);
+    ck_assert_int_eq(path_remove(to), 0);
+    ck_assert_int_eq(path_remove(in_root("secret")), 0);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("confined paths");
@@ -128,6 +145,7 @@ int main(void)
     tcase_add_loop_test(tc, opens_only_below, 0, sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tc, opens_other_paths_as_ever);
     tcase_add_test(tc, makes_directories_only_below);
+    tcase_add_test(tc, renames_and_removes_only_below);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -47,6 +47,9 @@ int mount(const char *source, const char *target, const char *type, unsigned lon
 // Requests that virtiofsd handles at the same time, so that small ones overtake large ones.
 #define THREADS "--thread-pool-size=4"
 
+// A guest must not make device files: programs of the host could open them.
+#define NO_DEVICES "-mknod"
+
 enum { START_MS = 10000, ARGUMENTS = 12 };
 
 // The two programs with the same purpose and different options.
@@ -57,11 +60,11 @@ static const struct server {
     // Debian 13: package virtiofsd
     {"/usr/libexec/virtiofsd",
      {"--shared-dir=" FOLDER, "--announce-submounts", "--log-level=warn", "--rlimit-nofile=0",
-      THREADS}},
+      "--modcaps=" NO_DEVICES, THREADS}},
     // Debian 12: package qemu-system-common
     {"/usr/lib/qemu/virtiofsd",
-     {"-f", "-o", "source=" FOLDER, "-o", "announce_submounts", "-o", "log_level=warn",
-      "--rlimit-nofile=0", THREADS}},
+     {"-f", "-o", "source=" FOLDER, "-o", "announce_submounts", "-o", "log_level=warn", "-o",
+      "modcaps=" NO_DEVICES, "--rlimit-nofile=0", THREADS}},
 };
 
 struct share {
