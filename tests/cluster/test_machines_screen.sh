@@ -51,6 +51,9 @@ report "the machine migrates" quiet on 1 vm migrate web --to "h$other" --wait
 check "a viewer finds it at the same socket" views
 kill "$(cat "$work/vnc.pid")"
 
+report "ferry set takes the screen away" quiet on 1 vm set web --no-screen
+report "for the next start" test "$(on 1 api vm.show name=web --format json | jq -c '[.description.screen, .next.cpus, .next.screen]')" = '[true,1,null]'
+
 for method in screenshot type screen.connect; do
     check "the audit has vm.$method" audited "client 'alice'" vm.$method
 done
