@@ -12,6 +12,13 @@ serves() {
     done
     return 1
 }
+makes_no_devices() {
+    for process in $(pgrep -f 'virtiofsd --fd'); do
+        grep -q "$work" "/proc/$process/environ" || continue
+        rights=$(sed -n 's/^CapEff:\s*/0x/p' "/proc/$process/status")
+        [ $((rights >> 27 & 1)) = 0 ] || return 1 # CAP_MKNOD
+    done
+}
 ended() { ! serves; }
 
 says "a missing folder" 1 "*share '/nowhere': *No such file*" run missing hello --share /nowhere
@@ -19,6 +26,7 @@ says "an unknown option" 2 "*'rw' is no option*" run missing hello --share "$wor
 check "a machine with a folder starts" run sh idle --share "$work/folder:/srv,ro"
 check "its description has the folder" has_share sh
 check "virtiofsd runs" serves
+check "without the right to make device files" await makes_no_devices
 says "a snapshot is refused" 1 "*can't have snapshots: it uses the folder '$work/folder'*" ferry snapshot sh "$work/snapshot"
 says "and a migration" 1 "*can't be migrated: it uses the folder '$work/folder'*" ferry migrate sh "tcp://127.0.0.1:9"
 check "the machine ends" ferry kill sh
