@@ -5,7 +5,7 @@
 security=
 . "$(dirname "$0")/hosts.sh"
 . "$(dirname "$0")/images.sh"
-lease_times="--lease 6s --deadline 5s --stop 500ms --renew 500ms"
+lease_times="--lease 30s --deadline 25s --renew 1s" # a machine outlives a slow restart of ferryd
 
 mkdir "$work/pool"
 for i in 1 2 3 4; do
