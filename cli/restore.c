@@ -48,8 +48,7 @@ static const struct option_spec options[] = {
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct restore_options, sandbox),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    OPTIONS_COMMON,
     {0},
 };
 
@@ -76,9 +75,11 @@ static int restore_in_cluster(const struct subcommand *command, const struct vm_
                               char **arguments)
 {
     struct error err = {0};
+    struct vm_options waiting = *o;
+    waiting.or_paused = true; // as it was at the snapshot
     int r = restore_request(o, arguments[0], arguments[1], &err);
     if (!r && o->wait)
-        r = vm_await_state(o, arguments[0], "running", false, &err);
+        r = vm_await_state(&waiting, arguments[0], "running", false, &err);
     if (r)
         return command_fail(command, &err);
     output_name(arguments[0], o->wait ? "running" : "restoring", o->common.format);
@@ -93,10 +94,19 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
 {
     struct common_options *common = &o->granted.common;
     struct error err = {0};
-    if (!arguments[1] || access(arguments[0], F_OK) == 0 || !name_is_valid(arguments[0]))
+    if (access(arguments[0], F_OK) == 0 || !name_is_valid(arguments[0]))
         return OPTIONS_GO;
     if (machine_access_find(command, common, arguments[0], &err))
         return command_fail(command, &err);
+    if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0])) {
+        error_set(&err, ENOENT,
+                  "there is no machine or file '%s': say `ferry restore MACHINE SNAPSHOT`",
+                  arguments[0]);
+        return command_fail(command, &err);
+    }
+    if (!arguments[1])
+        return options_usage_error(command, "name a snapshot of '%s' (ferry snapshot ls %s)",
+                                   arguments[0], arguments[0]);
     if (common->in_cluster && o->name)
         return options_usage_error(command, "--name is only for machines of this host");
     if (common->in_cluster) {
@@ -108,8 +118,6 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                                            .timeout = 24 * 3600 * NSEC_PER_SEC}; // for the disks
         return restore_in_cluster(command, &cluster, arguments);
     }
-    if (!saved_machine_exists(common->runtime_dir, arguments[0]))
-        return OPTIONS_GO;
     return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name)
                    : snapshots_restore(command, common, arguments[0], arguments[1], o->yes);
 }

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/whole_file.h"
 #include "cli/access/screen_link.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -53,6 +54,9 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
         return error_set(err, ENOSYS,
                          "this host has no libpng: install libpng16-16, or name a file that ends "
                          "with .ppm");
+    if (strcmp(path, "-") != 0 &&
+        whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "such picture", err))
+        return -err->code;
     FILE *file = strcmp(path, "-") == 0 ? stdout : fopen(path, "we");
     if (!file)
         return error_set_errno(err, errno, "creating '%s'", path);

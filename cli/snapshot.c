@@ -43,6 +43,10 @@ static int snapshot_to(struct machine_link *link, const char *path, json_t **res
 static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
 {
     const struct subcommand *other = argc > 1 ? snapshots_command(argv[1]) : NULL;
+    if (argc > 3 && argv[2][0] != '-' && argv[3][0] != '-' &&
+        (strcmp(argv[1], "create") == 0 || strcmp(argv[1], "restore") == 0))
+        return options_usage_error(command, "say `ferry %s %s %s`",
+                                   argv[1][0] == 'c' ? "snapshot" : "restore", argv[2], argv[3]);
     if (other) {
         struct subcommand member = *other;
         member.cluster_only = command->cluster_only;
@@ -56,6 +60,11 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
         return status;
+    if (!snapshot_name_is_valid(arguments[1]) && !strpbrk(arguments[1], "./"))
+        return options_usage_error(command,
+                                   "'%s' is not a name for a snapshot: use up to %d small letters, "
+                                   "digits, '-' and '_'. A file needs a dot or a slash",
+                                   arguments[1], NAME_LIMIT);
     int r = machine_access_find(command, &o.common, arguments[0], &err);
     struct guest_freeze freeze = {.common = &o.common, .machine = arguments[0], .choice = o.freeze};
     if (r == 0 && snapshot_name_is_valid(arguments[1]))
@@ -63,6 +72,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     if (r == 0 && o.disks_only)
         return options_usage_error(command,
                                    "--disks-only needs a named snapshot: a file has no disks");
+    if (r == 0)
+        r = whole_file_check_kind(arguments[1], "FERRYSNP", "snapshot", &err);
     if (r == 0)
         r = machine_link_open(&link, &o.common, arguments[0], &err);
     if (r == 0) {
@@ -81,7 +92,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     if (o.common.format == OUTPUT_JSON)
         output_json_line(result);
     else
-        printf("%s: %s written\n", arguments[1], units_format_size(bytes, size, sizeof(size)));
+        printf("%s: a file without the disks, %s written\n", arguments[1],
+               units_format_size(bytes, size, sizeof(size)));
     json_decref(result);
     return STATUS_OK;
 }

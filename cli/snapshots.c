@@ -175,6 +175,10 @@ static int continue_from(const struct common_options *common, const struct runti
         snapshot_file_path(SNAPSHOTS_OF(common->runtime_dir, machine), name, "state", state, err);
     if (!r && access(state, F_OK) != 0) {
         output_name(machine, "stopped", common->format);
+        if (isatty(STDERR_FILENO))
+            fprintf(stderr,
+                    "The snapshot has no memory, so the machine is stopped: ferry start %s\n",
+                    machine);
         return 0;
     }
     if (!r)
@@ -324,6 +328,9 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
         return options_usage_error(command, "name a snapshot, or say --wait");
     if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
+    if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0]))
+        return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)",
+                         arguments[0]);
     int status = STATUS_OK;
     bool merges = !arguments[1];
     for (char **name = arguments + 1; *name; name++) {
@@ -392,7 +399,9 @@ const struct subcommand *snapshots_command(const char *word)
         const char *word;
         const struct subcommand *command;
     } commands[] = {{"ls", &snapshot_ls},
+                    {"list", &snapshot_ls},
                     {"rm", &snapshot_rm},
+                    {"delete", &snapshot_rm},
                     {"export", &snapshot_export_command},
                     {"import", &command_run}};
     for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]); i++)

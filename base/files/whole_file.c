@@ -8,6 +8,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 
 // The file to remove if a signal ends this process, or "". A command writes only one such file at a
@@ -46,7 +48,28 @@ static int check_place(const char *path, struct error *err)
                          "'%s' is there and is no file: it would be replaced by one, so name "
                          "another",
                          path);
+    struct flock lock = {.l_type = F_WRLCK};
+    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    if (fd >= 0 && fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK)
+        return error_set(err, EBUSY,
+                         "'%s' is in use, perhaps as a machine's disk: name another file", path);
     return 0;
+}
+
+int whole_file_check_kind(const char *path, const char *magic, const char *kind, struct error *err)
+{
+    char start[16];
+    struct stat st;
+    if (stat(path, &st) != 0 || !S_ISREG(st.st_mode) || !st.st_size)
+        return 0;
+    auto_close int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    ssize_t length = (ssize_t)strlen(magic);
+    if (fd >= 0 && read(fd, start, sizeof(start)) >= length &&
+        memcmp(start, magic, (size_t)length) == 0)
+        return 0;
+    return error_set(err, EEXIST,
+                     "'%s' exists, and is no %s: name another file, or remove it first", path,
+                     kind);
 }
 
 // Opens and empties the file, and locks it through this open file description. A child that

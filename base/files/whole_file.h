@@ -17,6 +17,9 @@ struct whole_file {
 // other than SIGKILL ends the process before whole_file_end(), the partial file is removed. The
 // next attempt overwrites what a killed one left.
 int whole_file_open(struct whole_file *file, const char *path, struct error *err);
+// Fails with -EEXIST if `path` is a file that isn't empty, and doesn't begin with `magic`. `kind`
+// is for the message, such as "snapshot". So a slip of the user doesn't replace a disk.
+int whole_file_check_kind(const char *path, const char *magic, const char *kind, struct error *err);
 // Ends the file. If `error` is 0, the file gets its name; returns 0, or -errno with a message.
 // Otherwise removes the partial file and returns `error`.
 int whole_file_end(struct whole_file *file, int error, struct error *err);

@@ -22,7 +22,7 @@ enum { FAILED_STARTS = 3 };
 struct awaited {
     const char *state; // NULL: the deletion
     bool shows, terminal;
-    bool begun;
+    bool begun, or_paused;
     uint64_t restarts;  // when the wait began
     struct error shown; // the last status
 };
@@ -73,14 +73,16 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
         return output_text_of(machine, "host")[0] != 0;
     if (strcmp(wanted, "running") == 0 && (is_given_up || is_hopeless(awaited, machine)))
         return -EIO;
-    return strcmp(state, wanted) != 0;
+    return strcmp(state, wanted) != 0 && !(awaited->or_paused && strcmp(state, "paused") == 0);
 }
 
 int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
                    struct error *err)
 {
-    struct awaited awaited = {
-        .state = gone ? NULL : state, .shows = o->shows, .terminal = isatty(STDERR_FILENO)};
+    struct awaited awaited = {.state = gone ? NULL : state,
+                              .shows = o->shows,
+                              .or_paused = o->or_paused,
+                              .terminal = isatty(STDERR_FILENO)};
     int r = daemon_await(&o->common, o->timeout == VM_TIMEOUT_UNSET ? 0 : o->timeout, "vm.show",
                          json_pack("{s:s}", "name", name), vm_check_state, &awaited, err);
     if (awaited.shown.code && awaited.terminal)

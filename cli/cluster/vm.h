@@ -12,6 +12,7 @@ struct vm_options {
     const char *host;
     bool wait, cancel, all, keep_disks, force, offline, yes;
     bool shows;       // vm_await_state() shows what the machine waits for
+    bool or_paused;   // it takes a paused machine for one that runs
     uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
 };
 #define VM_TIMEOUT_UNSET UINT64_MAX

@@ -50,10 +50,11 @@ static int place_find(struct place *place, const struct machine_config *config, 
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && config->disks[i].path[0] == '/')
             return place_name(config->disks[i].path, &config->uuid, place->directory, err);
-    return error_set(err, ENOTSUP,
-                     "'%s' writes to no file, beside which its snapshots could be. Save its memory "
-                     "to a file (ferry snapshot %s ./FILE)",
-                     machine, machine);
+    return error_set(
+        err, ENOTSUP,
+        "a cluster keeps snapshots beside a disk in a file, and '%s' has none. Save its memory "
+        "to a file (ferry snapshot %s ./FILE)",
+        machine, machine);
 }
 
 // The paths aren't confined. Only a directory with this machine's UUID shows that it has had the

@@ -48,6 +48,11 @@ report "another host restores it" quiet on 2 restore web first --yes
 report "the guest finds its disk as it was then" works web
 report "and has continued from its memory" test "$(requests_at_start web)" -gt "$before"
 quiet on 1 vm set web --any-host
+quiet on 1 pause web
+quiet on 1 snapshot web still
+report "the snapshot of a paused machine is restored" quiet on 1 vm restore web still --yes --wait
+report "as it was" machine_is web paused
+quiet on 1 snapshot rm web still
 
 quiet on 1 vm kill web
 at_rest=$(digest)

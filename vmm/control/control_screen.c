@@ -38,7 +38,8 @@ static int control_screen_check(const struct control_screen *s, struct error *er
     return machine_config(s->machine)->screen
                ? 0
                : error_set(err, ENOTSUP,
-                           "the machine has no screen: it has to be started with --screen");
+                           "the machine has no screen: it has to be started with --screen (`ferry "
+                           "set NAME --screen`, then restart it)");
 }
 
 // ---- viewers ----

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
@@ -98,6 +99,11 @@ void set_state(struct machine *m, enum machine_state state)
 }
 
 // What migrate/ and the dirty log ask of vmm/, by the fakes.
+
+int machine_disks_check_complete(const struct machine *machine, struct error *err)
+{
+    return 0;
+}
 
 const struct machine_config *machine_config(const struct machine *m)
 {
