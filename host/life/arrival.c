@@ -465,7 +465,10 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
         created |= r ? 0 : 1u << i;
         const struct disk_config *old_disk = uses_old ? find_old_disk(&old, disk->number) : NULL;
         struct block_files files;
-        if (!r && old_disk && open_old_disk(old_disk, &files))
+        // A machine that comes for the first time is saved by now, with the new disk. A comparison
+        // with that would read the whole disk for nothing.
+        if (!r && old_disk && strcmp(old_disk->path, disk->path) != 0 &&
+            open_old_disk(old_disk, &files))
             migration_target_use_old_disk(target, i, &files);
     }
     if (uses_old)
