@@ -160,8 +160,8 @@ static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *v
     return r < 0 ? error_set(err, -r, "TLS: %s", fault) : 0;
 }
 
-// Agrees on the only kind of security. Viewers of version 3.3, such as that of macOS, are just
-// told.
+// Agrees on the only kind of security. Viewers of version 3.3, such as that of macOS, get no
+// choice.
 static int vnc_login_greet(const struct vnc_login *login, struct vnc_peer *viewer,
                            struct error *err)
 {
