@@ -1,7 +1,7 @@
 #!/bin/sh
 # CPU time of several machines: shares, caps, changes, and machines that start, end, or are killed, stopped or paused. The
 # test compares only ratios of CPU time, which do not change when the host has other work. Each is correct within two
-# slices, and two machines are read some ms apart.
+# runs, and two machines are read some ms apart.
 # needs: kvm
 . "$(dirname "$0")/../cli/lib.sh"
 
@@ -114,7 +114,7 @@ check "and are part of its description" sh -c 'ferry inspect w100 | jq -e ".cpu_
 # ---- killed and stopped in the middle ----
 kill -9 "$(pid_of w400)"
 begin w100 w200
-await_use w100 300 && ok "a killed machine does not delay the others" || not_ok "a killed machine does not delay the others"
+await_use w100 600 && ok "a killed machine does not delay the others" || not_ok "a killed machine does not delay the others"
 share w200 w100 180 220 "the others have their shares"
 stopped=$(pid_of w100)
 kill -STOP "$stopped"
@@ -123,7 +123,7 @@ await_use w200 500 && ok "nor does a stopped one" || not_ok "nor does a stopped 
 kill -CONT "$stopped"
 await sh -c "[ \$(ferry stats w100 --format json | jq '[.vcpus[].runs] | add') -gt 0 ]" # it answers again
 begin w100 w200
-await_use w100 300
+await_use w100 600
 share w200 w100 180 220 "it continues with its share and no more"
 says "pause" 0 "w100: paused" ferry pause w100
 kept=$(ferry_steal w100)
@@ -132,7 +132,7 @@ await_use w200 100 && ok "nor does a paused one" || not_ok "nor does a paused on
 check "a paused machine has no steal time" [ "$(ferry_steal w100)" = "$kept" ]
 says "resume" 0 "*" ferry resume w100
 begin w100 w200
-await_use w100 300
+await_use w100 600
 share w200 w100 180 220 "it has no claim after the pause"
 says "snapshot" 0 "*" ferry snapshot w100 "$work/w100.snapshot"
 ferry kill w100 >/dev/null
@@ -169,6 +169,20 @@ await_use c150 300
 one=$(($(ferry stats c150 --format json | jq '.vcpus[1].cpu_ns') - before))
 check "holds that one" [ "$one" -le $(($(($(now) - began)) / 10 + 40000000)) ]
 ferry kill c150 >/dev/null
+
+# ---- long runs ----
+# ns_for_each_run NAME: the mean CPU time of its next runs.
+ns_for_each_run() {
+    begin "$1"
+    runs_before=$(ferry stats "$1" --format json | jq '.vcpus[0].runs')
+    await_use "$1" 500
+    echo $(($(grown "$1") / ($(ferry stats "$1" --format json | jq '.vcpus[0].runs') - runs_before + 1)))
+}
+own alone
+check "a machine that only computes is seldom interrupted" [ "$(ns_for_each_run alone)" -gt 4000000 ]
+ferry cpu alone --cpu-slice 1ms >/dev/null
+check "but a slice that was asked for is kept" [ "$(ns_for_each_run alone)" -lt 3000000 ]
+ferry kill alone >/dev/null
 
 # ---- a machine without settings ----
 spin plain

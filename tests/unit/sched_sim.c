@@ -43,7 +43,8 @@ void sim_free(struct sim *s)
 
 struct sched_params sim_params(const struct sim_task *t)
 {
-    return (struct sched_params){.weight = t->weight, .slice = t->slice, .affinity = t->affinity};
+    return (struct sched_params){
+        .weight = t->weight, .slice = t->slice, .patient = t->patient, .affinity = t->affinity};
 }
 
 struct sim_task *sim_add(struct sim *s, unsigned weight, uint64_t slice, uint64_t burst,
@@ -190,7 +191,8 @@ void sim_grant(struct sim *s, uint32_t cpu)
         return;
     struct sim_task *t = task_of(s, grant.id);
     uint64_t run = t->burst_mean && t->work < grant.budget ? t->work : grant.budget;
-    ck_assert_uint_le(grant.budget, t->slice);
+    ck_assert_uint_le(grant.budget, t->patient ? SCHED_ROUND_NS : t->slice);
+    t->runs++;
     ck_assert(sched_cpus_has(&t->affinity, cpu));
     if (t->waiting_since && s->now - t->waiting_since > t->worst_wait)
         t->worst_wait = s->now - t->waiting_since;

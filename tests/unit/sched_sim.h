@@ -14,12 +14,13 @@ struct sim_task {
     uint32_t id;
     unsigned weight;
     uint64_t slice;
+    bool patient;
     struct sched_cpus affinity;
     uint64_t burst_mean, sleep_mean; // ns; 0 = never sleeps
     uint64_t work;                   // ns until it sleeps
     uint64_t wake_at;                // valid while it sleeps
     uint64_t waiting_since, worst_wait;
-    uint64_t wakes;
+    uint64_t wakes, runs;
     double served, ideal;
     bool active; // counts in the ideal machine
     double kept; // lag while it does not count

@@ -253,6 +253,63 @@ START_TEST(bursts_are_bounded)
 }
 END_TEST
 
+// ---- long runs ----
+
+static struct sim_task *add_patient(struct sim *s, unsigned weight, uint64_t burst, uint64_t sleep)
+{
+    struct sim_task *t = sim_add(s, weight, 3 * MS, burst, sleep);
+    t->patient = true;
+    struct sched_params params = sim_params(t);
+    sched_policy_set(s->p, t->id, &params, s->now);
+    return t;
+}
+
+static uint64_t runs_in_a_second(struct sim *s, const struct sim_task *t)
+{
+    uint64_t before = t->runs;
+    sim_run(s, s->now + SEC);
+    return t->runs - before;
+}
+
+START_TEST(long_runs_keep_the_shares)
+{
+    struct sim s;
+    unsigned cpus = 1 + (unsigned)_i % 3;
+    sim_init(&s, cpus, (uint64_t)_i + 1);
+    for (unsigned count = 1 + (unsigned)_i; count > 0; count--)
+        add_patient(&s, 50 + (unsigned)(sim_random(&s) % 400), 0, 0);
+    sim_run(&s, SEC);
+    for (unsigned i = 0; i < s.count; i++)
+        ck_assert_uint_le(runs_in_a_second(&s, &s.tasks[i]), SEC / SCHED_ROUND_NS + 3);
+    double round = (double)SCHED_ROUND_NS / (3 * MS);
+    ck_assert_msg(s.worst_lag <= round && s.worst_lead <= round, "seed %d: %.1f, %.1f slices", _i,
+                  s.worst_lag, s.worst_lead);
+    sim_free(&s);
+}
+END_TEST
+
+enum { SLEEPER, CAPPED, OWN_SLICE, HURRIED_KINDS };
+
+START_TEST(runs_are_slices_while_somebody_is_in_a_hurry)
+{
+    struct sim s;
+    sim_init(&s, 1, 1);
+    s.reference = false;
+    struct sim_task *busy = add_patient(&s, 100, 0, 0);
+    ck_assert_uint_le(runs_in_a_second(&s, busy), 35);
+    struct sim_task *other = _i == SLEEPER  ? add_patient(&s, 100, 200000, 40 * MS)
+                             : _i == CAPPED ? add_patient(&s, 100, 0, 0)
+                                            : sim_add(&s, 100, 3 * MS, 0, 0);
+    if (_i == CAPPED)
+        set_cap(&s, other, 5 * MS, 20 * MS, 0);
+    sim_run(&s, s.now + SEC);
+    other->worst_wait = 0;
+    ck_assert_uint_ge(runs_in_a_second(&s, busy), 160);
+    ck_assert_uint_le(other->worst_wait, 6 * MS);
+    sim_free(&s);
+}
+END_TEST
+
 // ---- affinity, joining and leaving ----
 
 static void set_affinity(struct sim *s, struct sim_task *t, uint64_t mask)
@@ -440,6 +497,8 @@ int main(void)
     tcase_add_loop_test(waits, no_entity_starves_and_no_cpu_idles, 0, 8);
     tcase_add_loop_test(waits, wake_up_latency_is_bounded, 0, 7);
     tcase_add_test(waits, short_sleeps_win_nothing);
+    tcase_add_loop_test(waits, long_runs_keep_the_shares, 0, 16);
+    tcase_add_loop_test(waits, runs_are_slices_while_somebody_is_in_a_hurry, 0, HURRIED_KINDS);
     suite_add_tcase(suite, waits);
     TCase *limits = tcase_create("caps");
     tcase_add_loop_test(limits, caps_are_kept_and_reached, 0, sizeof(caps) / sizeof(caps[0]));

@@ -285,6 +285,7 @@ void cpu_settings_resolve(const struct cpu_settings *settings, unsigned index,
         .slice = own->slice       ? own->slice
                  : machine->slice ? machine->slice
                                   : SCHED_SLICE_DEFAULT,
+        .patient = !own->slice && !machine->slice,
         .cap = cpu_cap_limits(own->cap),
     };
     if (own->has_affinity || machine->has_affinity)

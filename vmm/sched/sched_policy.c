@@ -190,6 +190,7 @@ static void set_params(struct sched_policy *p, struct sched_entity *e,
         p->longest_slice = params->slice;
     e->weight = params->weight << SCHED_WEIGHT_SHIFT;
     e->slice = params->slice;
+    e->patient = params->patient;
     e->affinity = params->affinity;
     sched_cap_set(&e->cap, &params->cap, now);
 }
@@ -372,13 +373,19 @@ uint32_t sched_policy_wake(struct sched_policy *p, uint32_t id, uint64_t now)
 {
     struct sched_entity *e = sched_entity(p, id);
     release_due(p, now);
+    bool slept = e->state == SCHED_ASLEEP;
     if (e->state == SCHED_LATE)
         return_late(p, id);
     else if (e->state == SCHED_ASLEEP && e->queued && cap_left(p, e, now))
         e->state = SCHED_WAITING; // it never left the queue
     else if (e->state == SCHED_ASLEEP)
         enter_or_throttle(p, id, now);
-    return e->state == SCHED_WAITING ? idle_cpu(p, e) : SCHED_NONE;
+    if (e->state != SCHED_WAITING)
+        return SCHED_NONE;
+    uint32_t cpu = idle_cpu(p, e);
+    if (slept && cpu == SCHED_NONE)
+        sched_queue(p, e->queue)->hurry_until = now + SCHED_HURRY_NS;
+    return cpu;
 }
 
 // The entity has no more work. With a debt it stays in the queue, without running, until the others
@@ -520,6 +527,22 @@ static bool take_from_other_queue(struct sched_policy *p, uint32_t cpu, uint64_t
     return true;
 }
 
+// The length of a long run for an entity that is next, or 0 if it gets only a slice.
+static uint64_t long_run(struct sched_policy *p, uint32_t id, bool capped, uint64_t now)
+{
+    const struct sched_entity *e = sched_entity(p, id);
+    struct sched_queue *q = sched_queue(p, e->queue);
+    if (!e->patient || capped) {
+        if (q->count > q->cpu_count)
+            q->hurry_until = now + SCHED_HURRY_NS;
+        return 0;
+    }
+    // A time that is further away is corrupt.
+    if (q->hurry_until > now && q->hurry_until - now <= SCHED_HURRY_NS)
+        return 0;
+    return SCHED_ROUND_NS / 1000 * sched_policy_share(p, id);
+}
+
 static void grant_cpu(struct sched_policy *p, uint32_t cpu, uint32_t id, uint64_t left,
                       uint64_t now, struct sched_grant *grant)
 {
@@ -530,6 +553,9 @@ static void grant_cpu(struct sched_policy *p, uint32_t cpu, uint32_t id, uint64_
     uint64_t budget = slice > e->slice          ? e->slice
                       : slice < LEAST_BUDGET_NS ? LEAST_BUDGET_NS
                                                 : slice;
+    uint64_t longer = long_run(p, id, left != UINT64_MAX, now);
+    if (longer > budget)
+        budget = longer;
     e->budget = budget < left ? budget : left;
     sched_cap_use(&e->cap, (int64_t)e->budget);
     sched_cap_use(group_cap(p, e), (int64_t)e->budget);
@@ -606,6 +632,11 @@ uint32_t sched_policy_cpu(const struct sched_policy *p, uint32_t id)
 uint64_t sched_policy_budget(const struct sched_policy *p, uint32_t id)
 {
     return sched_entity(p, id)->budget;
+}
+
+uint64_t sched_policy_slice(const struct sched_policy *p, uint32_t id)
+{
+    return sched_entity(p, id)->slice;
 }
 
 uint32_t sched_policy_current(const struct sched_policy *p, uint32_t cpu)

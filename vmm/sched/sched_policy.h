@@ -18,6 +18,11 @@
 // equal, each CPU has its own queue. An entity is placed on the queue with the least weight, and an
 // idle CPU takes entities from other queues.
 //
+// Each change between entities costs CPU time. So while only patient entities compete, a run may
+// be longer than a slice: it is the entity's share of SCHED_ROUND_NS. Runs are slices again for
+// SCHED_HURRY_NS when an entity wakes and has to wait, or one competes that is capped or not
+// patient.
+//
 // A group (a machine) may have a cap for all its entities together, and each entity may have its
 // own. An entity whose cap is used up leaves the queue until the next period.
 //
@@ -50,6 +55,8 @@ enum {
 #define SCHED_SLICE_LEAST   UINT64_C(100000)
 #define SCHED_SLICE_MOST    UINT64_C(100000000)
 #define SCHED_SLICE_DEFAULT UINT64_C(3000000)
+#define SCHED_ROUND_NS      UINT64_C(30000000)
+#define SCHED_HURRY_NS      UINT64_C(500000000)
 // An entity that is late for longer counts as asleep.
 #define SCHED_LATE_NS UINT64_C(100000000)
 
@@ -73,6 +80,7 @@ static inline void sched_cpus_remove(struct sched_cpus *cpus, unsigned cpu)
 struct sched_params {
     unsigned weight; // SCHED_WEIGHT_LEAST..MOST
     uint64_t slice;  // ns, SCHED_SLICE_LEAST..MOST
+    bool patient;    // accepts long runs, its own and those of others
     struct sched_cap_limits cap;
     struct sched_cpus affinity; // at least one of the policy's CPUs
 };
@@ -135,7 +143,7 @@ bool sched_policy_charge_since(struct sched_policy *p, uint32_t id, uint64_t ran
 
 struct sched_grant {
     uint32_t id;
-    uint64_t budget; // ns of CPU time, at most a slice
+    uint64_t budget; // ns of CPU time: at most a slice, or a long run
 };
 
 // Grants an idle CPU to the entity that is next. False when there is none.
@@ -160,8 +168,9 @@ uint32_t sched_policy_group(const struct sched_policy *p, uint32_t id);
 // The CPUs that the policy grants.
 const struct sched_cpus *sched_policy_cpus(const struct sched_policy *p);
 bool sched_policy_may_use(const struct sched_policy *p, uint32_t id, uint32_t cpu);
-uint32_t sched_policy_cpu(const struct sched_policy *p, uint32_t id);      // of a running entity
-uint64_t sched_policy_budget(const struct sched_policy *p, uint32_t id);   // of its grant
+uint32_t sched_policy_cpu(const struct sched_policy *p, uint32_t id);    // of a running entity
+uint64_t sched_policy_budget(const struct sched_policy *p, uint32_t id); // of its grant
+uint64_t sched_policy_slice(const struct sched_policy *p, uint32_t id);
 uint32_t sched_policy_current(const struct sched_policy *p, uint32_t cpu); // SCHED_NONE: idle
 // The CPUs on which the entity's thread should run. The host's scheduler does not know about
 // grants, so threads are bound: a running entity whose share is a whole CPU to that CPU, and all

@@ -37,6 +37,7 @@ struct slot {
     enum mode mode;
     uint32_t cpu;
     uint64_t budget;
+    uint64_t slice; // the budget, or less in a long run
     // A sleeping vCPU that has used this much CPU time counts as awake. It is half a slice, so that
     // short work runs as soon as its interrupt arrives and is charged later.
     uint64_t awake_after;
@@ -244,11 +245,13 @@ static void begin_run(struct slot *slot, const struct sched_policy *p)
     slot->lost = false;
     slot->cpu = sched_policy_cpu(p, slot->id);
     slot->budget = sched_policy_budget(p, slot->id);
+    uint64_t slice = sched_policy_slice(p, slot->id);
+    slot->slice = slice < slot->budget ? slice : slot->budget;
     slot->began = clock_monotonic_ns();
     slot->interval = slot->budget;
     if (slot->slices_to_check)
         slot->interval =
-            slot->budget / 8 > CHECK_INTERVAL_MIN_NS ? slot->budget / 8 : CHECK_INTERVAL_MIN_NS;
+            slot->slice / 8 > CHECK_INTERVAL_MIN_NS ? slot->slice / 8 : CHECK_INTERVAL_MIN_NS;
     slicer_add(&slot->runs, 1);
 }
 
@@ -266,7 +269,7 @@ static void begin_sleep(struct slot *slot)
     slot->mode = ASLEEP;
     slot->slices_to_check = CHECKED_SLICES;
     disarm(slot->check_timer);
-    slot->awake_after = slot->budget / 2 > AWAKE_MIN_NS ? slot->budget / 2 : AWAKE_MIN_NS;
+    slot->awake_after = slot->slice / 2 > AWAKE_MIN_NS ? slot->slice / 2 : AWAKE_MIN_NS;
     slicer_add(&slot->sleeps, 1);
     watch_sleeper(slot);
 }
