@@ -412,7 +412,9 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
 {
     json_t *status = NULL;
     int r = machine_client_call(dir, name, "migrate.status", &status, err);
-    if (r == -ESRCH) {
+    // Its socket closes a moment before its process ends.
+    bool ends = r == -EAGAIN || r == -ECONNRESET;
+    if (r == -ESRCH || (ends && machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS))) {
         json_t *end = runtime_dir_read_exit(dir, name);
         status = json_incref(json_object_get(end, "migration"));
         json_decref(end);

@@ -3,7 +3,7 @@
 #
 # GUEST is the test guest; `run NAME TEST [OPTION]...` starts it detached.
 cd "$(dirname "$0")/../.." || exit 1
-PATH=${FERRY_BUILD:-$PWD/build}:$PATH
+PATH=${FERRY_BUILD:-$PWD/build}:$PWD/tests/bin:$PATH
 # Its ferry has the failure points (docs/internals/testing.md).
 DEFECTS=${FERRY_BUILD:-$PWD/build}/defects
 GUEST=build/guest/testguest.elf

@@ -10,6 +10,7 @@
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
 build=${FERRY_BUILD:-$root/build}
+PATH=$root/tests/bin:$PATH
 ferry=$build/ferry
 ferryd=${FERRYD:-$build/ferryd}
 work=$(mktemp -d /tmp/ferry-cluster.XXXXXX)

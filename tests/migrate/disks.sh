@@ -87,9 +87,11 @@ works_on a watched
 take b
 move a watched --bandwidth 2M --detach
 watch() {
-    at a ferry migrate watched --status --format json | tee -a "$work/statuses" | jq -e '.phase == "completed" or .error'
+    at a ferry migrate watched --status --format json 2>>"$work/complaints" | tee -a "$work/statuses" |
+        jq -e '.phase == "completed" or .error'
 }
 await watch
+says "there is a status at each moment, also while the process ends" 0 "" cat "$work/complaints"
 # shellcheck disable=SC2016 # for jq
 check "the progress never runs backwards" jq -se '.[-1].percent == 100 and ([.[:-1], .[1:]] | transpose | all(. as [$a, $b] |
     $a.percent <= $b.percent and ($a.round < $b.round or $a.remaining_bytes >= $b.remaining_bytes)))' "$work/statuses"
