@@ -1,15 +1,18 @@
 #!/usr/bin/env python3
-"""screen_installer_lab.py uefi|bios text|gtk [LAST]: installs Debian in the lab, by `ferry screenshot` and `ferry type` alone.
+"""screen_installer_lab.py uefi|bios text|gtk|shell [LAST]: installs Debian in the lab, by `ferry screenshot` and `ferry type`.
 
 The installer has its own, unchanged menu. Tesseract reads each screenshot, and the test answers when it finds the words that
 it expects. LAST names the last step; without it, the test ends after a login to the installed system. The steps after "proxy"
-need the installer's parts (udebs) from the Debian mirror that apt uses. build/tests/boot/screens gets the picture of each
-step, and last.ppm.
+need the installer's parts (udebs) from the Debian mirror that apt uses, and are skipped if it lacks one.
+build/tests/boot/screens gets the picture of each step, and last.ppm.
+
+With `bios shell`, it installs nothing. It starts a shell with the installer's kernel, first in the text mode of a VGA card.
 
 This program runs outside of the lab, because Tesseract would be too slow there.
 """
 
 import difflib
+import lzma
 import os
 import pathlib
 import re
@@ -20,6 +23,7 @@ import sys
 import tempfile
 import time
 import urllib.parse
+import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 FIRMWARE = ["/usr/share/OVMF", "/usr/share/seabios/bios-256k.bin", "/usr/share/seabios/vgabios-ramfb.bin"]
@@ -38,10 +42,56 @@ exec sh <>/dev/${port##*/} >&0
 """
 
 
-def steps(firmware, variant):
+def script_output(*command):
+    return subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
+
+
+def find_missing_part(mirror):
+    """Says why the installer can't load its parts from the mirror. None if it can."""
+    package = pathlib.Path(script_output("scripts/debian-package", "debian-installer-12-netboot-amd64"))
+    kernel = next(package.glob("**/text/debian-installer/amd64/linux")).read_bytes()
+    release = re.search(rb"\d+\.\d+\.\d+-\d+-amd64", kernel)[0].decode()
+    path = "dists/bookworm/main/debian-installer/binary-amd64/Packages.xz"
+    base = f"http://{mirror.netloc}{mirror.path.rstrip('/')}/"
+    try:
+        with urllib.request.urlopen(base + path, timeout=60) as index:
+            records = lzma.decompress(index.read()).decode().strip().split("\n\n")
+        parts = [dict(re.findall(r"^(\S+): (.*)$", record, re.M)) for record in records]
+        if not any(part.get("Kernel-Version") == release for part in parts):
+            return f"the mirror has no modules for the installer's Linux {release}: run apt-get update"
+        for part in parts:
+            if part.get("Priority") == "standard" and part.get("Kernel-Version", release) == release:
+                path = part["Filename"]
+                urllib.request.urlopen(base + path, timeout=60).close()
+    except OSError as error:
+        return f"the mirror doesn't serve {path} ({error})"
+    return None
+
+
+def steps_to_menu(firmware):
     """(name, words on the screen, keys). Words that begin with "?" belong to a question that may not come."""
-    mirror = subprocess.run([ROOT / "scripts/debian-mirror", "bookworm"], stdout=subprocess.PIPE, text=True, check=False)
-    mirror = urllib.parse.urlsplit(mirror.stdout.strip())
+    return [
+        ("firmware", "Booting from Hard Disk" if firmware == "bios" else "BdsDxe: starting", ""),
+        ("loader", "Press Enter for the menu", "{Enter}"),
+    ]
+
+
+def steps_of_shell():
+    """What is typed never contains the words of the next step."""
+    files = "/debian-installer/amd64"
+    return [
+        ("menu", "Advanced options", "c"),
+        ("command", "line editing is supported",
+         f"linux {files}/linux rdinit=/bin/sh quiet {FASTER}; initrd {files}/initrd.gz; set gfxpayload=text; boot{{Enter}}"),
+        ("text-mode", "job control turned off", "a=memory b=scrolls; seq 555; echo the $a $b{Enter}"),
+        ("scrolled", "the memory scrolls",
+         "mount -t proc proc /proc; modprobe -a virtio_pci virtio_input virtio-gpu; cat /proc/fb{Enter}"),
+        ("card", "virtio_gpudrmfb", "grep Name /proc/bus/input/devices{Enter}"),
+        ("shell", "ferry keyboard", ""),
+    ]
+
+
+def steps_of_installer(variant, mirror):
     yes = "{Down}{Enter}" if variant == "gtk" else "{Left}{Enter}"
     # The graphical installer asks some questions at once. A box to show the password follows each field for one.
     next_field = "{Tab}" if variant == "gtk" else "{Enter}"
@@ -52,8 +102,6 @@ def steps(firmware, variant):
         return [(name, words, "secret{Enter}"), (name + "-again", "password again to verify", "secret{Enter}")]
 
     return [
-        ("firmware", "Booting from Hard Disk" if firmware == "bios" else "BdsDxe: starting", ""),
-        ("loader", "Press Enter for the menu", "{Enter}"),
         ("menu", "Advanced options", "e"),
         ("editor", "debian-installer/amd64/initrd.gz", "{Down}{Down}{Down}{End} " + FASTER),
         ("options", "mitigations=off nokaslr", "{Ctrl+x}"),
@@ -189,13 +237,23 @@ def start(lab, firmware):
             "--disk /tmp/new.img,size=5G")
 
 
+def choose_steps(firmware, variant, last):
+    mirror = urllib.parse.urlsplit(script_output("scripts/debian-mirror", "bookworm"))
+    steps = steps_to_menu(firmware) + (steps_of_shell() if variant == "shell" else steps_of_installer(variant, mirror))
+    names = [step[0] for step in steps]
+    end = names.index(last) + 1
+    if "proxy" in names[:end - 1] and (missing := find_missing_part(mirror)):
+        end = names.index("proxy") + 1
+        print(f"ok - the steps from '{names[end]}' to '{last}' # SKIP {missing}", flush=True)
+    return steps[:end]
+
+
 def main(firmware, variant, last="shell"):
-    todo = steps(firmware, variant)
-    del todo[[step[0] for step in todo].index(last) + 1:]
+    todo = choose_steps(firmware, variant, last)
     pictures = ROOT / f"build/tests/boot/screens/{firmware}-{variant}"
     pictures.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as work:
-        subprocess.run([ROOT / "tests/boot/installer_iso", f"{work}/installer.iso", variant], check=True)
+        subprocess.run([ROOT / "tests/boot/installer_iso", f"{work}/installer.iso", variant.replace("shell", "text")], check=True)
         lab = Lab(work, f"{work}/installer.iso")
         screen = Screen(lab, pictures)
         try:
