@@ -257,6 +257,7 @@ static int complain(const struct subcommand *command, char **argv, int code)
         return options_usage_error(command, "option %.*s is ambiguous: several begin with it",
                                    length, shown);
     const char *hint = find_hint(command, shown, (size_t)length);
+    hint = hint ? hint : find_hint(command, "*", 1);
     return options_usage_error(command, "unknown option %.*s%s%s", length, shown, hint ? ": " : "",
                                hint ? hint : "");
 }

@@ -96,7 +96,8 @@ struct option_spec {
 
 enum { OPTIONS_LIMIT = 48 }; // rows of a table
 
-// An option of similar tools, such as "--rm", and what to do here instead.
+// An option of similar tools, such as "--rm", and what to do here instead. "*" stands for all
+// other unknown options.
 struct option_hint {
     const char *option, *hint;
 };

@@ -182,8 +182,9 @@ static int screen_listen(struct screen_server *s, const char *path, struct error
         printf("The screen of '%s' is at %s, until you press Ctrl-C.\n"
                "With TigerVNC (tigervnc-viewer):  vncviewer %s\n"
                "From another computer:            ssh -L 5900:%s HOST, and VNC to localhost there\n"
-               "For a TCP port instead:           --listen 5900\n",
-               o->common.arguments[0], path, path, path);
+               "For a TCP port instead:           --listen 5900\n%s",
+               o->common.arguments[0], path, path, path,
+               o->socket ? "" : "For the same path each time:      --socket PATH\n");
     fflush(stdout);
     int r = screen_serve(s, err);
     unlink(path);

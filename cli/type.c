@@ -77,12 +77,16 @@ const struct subcommand command_type = {
     .details =
         "Each key follows when the guest has taken the last one. Characters are typed as on a US\n"
         "keyboard. Without TEXT, it is read from standard input, which suits passwords.\n"
+        "A text that begins with a dash needs two dashes before it: ferry type web -- '-l{Enter}'\n"
         "\n"
         "Braces name other keys, as in 'root{Enter}' and '{Ctrl+Alt+F2}': Enter, Tab, Esc, Space,\n"
         "Backspace, Delete, Insert, Home, End, PageUp, PageDown, Up, Down, Left, Right, F1 to "
         "F12,\n"
         "Ctrl, Alt, AltGr, Shift, Super, Menu, CapsLock, SysRq. {{ is a brace.",
     .options = options,
+    .hints =
+        (const struct option_hint[]){{"*", "if that is the text, write `ferry type NAME -- TEXT`"},
+                                     {0}},
     OPTION_VALUES(struct type_options, .timeout_ns = 60 * NSEC_PER_SEC),
     .machines = &(const struct machine_command){.on_link = type_one},
     .act = type_run,

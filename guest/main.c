@@ -29,6 +29,7 @@ static const struct test tests[] = {
     {"console", "virtio-console: echo, bulk", test_console},
     {"agent", "connects the port of the guest agent to the serial port", test_agent},
     {"rng", "entropy from virtio-rng", test_rng},
+    {"screen", "fills the screen, in each size that the host asks for", test_screen},
     {"balloon", "gives memory back to the host, and takes it again", test_balloon},
     {"hostile", "attacks every virtio device, and checks whether a reset heals it", test_hostile},
     {"hotplug", "uses disks that come and go", test_hotplug},

@@ -77,6 +77,7 @@ enum {
     LAYOUT_PORT_KEYBOARD = 0x64,      // commands and status; without a screen, only resets work
     LAYOUT_PORT_CMOS = 0x70,
     LAYOUT_PORT_CONTROL_A = 0x92, // system control port A: fast reset
+    LAYOUT_PORT_VGA_CRTC = 0x3d4, // with a screen and a BIOS: index, and data at +1
     LAYOUT_PORT_SERIAL = 0x3f8,
     LAYOUT_PORT_PCI_CONFIG = 0xcf8,
     LAYOUT_PORT_RESET = 0xcf9,

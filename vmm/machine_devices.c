@@ -405,8 +405,8 @@ static int create_screen(struct machine *m, struct error *err)
     struct virtio_environment env = environment(m, m->io_threads[0], NULL);
     int rc = machine_screen_create(m, &env, err);
     // Also after a failure, so that they are destroyed.
-    struct device *devices[] = {m->screen.ps2, m->screen.gpu, m->screen.keyboard, m->screen.tablet,
-                                m->screen.clipboard};
+    struct device *devices[] = {m->screen.ps2,    m->screen.gpu,       m->screen.keyboard,
+                                m->screen.tablet, m->screen.clipboard, m->screen.text};
     for (size_t i = 0; i < sizeof(devices) / sizeof(devices[0]) && devices[i]; i++)
         machine_devices_append(m, devices[i]);
     return rc;

@@ -51,6 +51,7 @@ struct machine_firmware {
 // All zero for a machine without a screen.
 struct machine_screen {
     struct device *gpu, *ps2, *keyboard, *tablet, *clipboard;
+    struct device *text;    // only with a BIOS
     atomic_bool is_watched; // a viewer waits for the next change
     atomic_bool changed;    // set by the devices' thread, taken by the main thread
 };

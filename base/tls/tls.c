@@ -231,7 +231,7 @@ int tls_credentials_load(struct tls_credentials **out, struct tls_source certifi
     int r = make_credentials(&c, err);
     if (r < 0)
         return r;
-    r = use_ca(c, &ca, err);
+    r = ca.name ? use_ca(c, &ca, err) : 0;
     if (r == 0)
         r = use_key(c, &certificate, &key, err);
     if (r < 0)

@@ -22,6 +22,7 @@ static inline struct tls_source tls_source(const char *path)
 }
 
 // Loads PEM files. The certificate may be followed by its chain. The key must not be encrypted.
+// With a CA that has no name, no peer's certificate is trusted.
 // Returns 0, -ENOSYS if the host has no GnuTLS, or another -errno; with a message that names the
 // file.
 int tls_credentials_load(struct tls_credentials **out, struct tls_source certificate,

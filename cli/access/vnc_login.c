@@ -86,12 +86,12 @@ static vnc_encrypt *vnc_login_find_cipher(struct error *err)
     return function;
 }
 
-// Viewers have no certificates, so any file will do as the CA.
+// Viewers have no certificates, so there is no CA.
 static int vnc_login_load(const struct vnc_login *login, struct tls_credentials **credentials,
                           struct error *err)
 {
     return tls_credentials_load(credentials, tls_source(login->certificate), tls_source(login->key),
-                                tls_source(login->certificate), err);
+                                tls_source(NULL), err);
 }
 
 static int vnc_login_read_password(struct vnc_login *login, const char *path, struct error *err)

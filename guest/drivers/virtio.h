@@ -17,6 +17,7 @@ enum virtio_type {
     VIRTIO_CONSOLE = 3,
     VIRTIO_RNG = 4,
     VIRTIO_BALLOON = 5,
+    VIRTIO_GPU = 16,
     VIRTIO_VSOCK = 19,
 };
 

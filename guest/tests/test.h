@@ -31,6 +31,7 @@ bool test_pattern(void);
 bool test_power(void);
 bool test_reset(void);
 bool test_rng(void);
+bool test_screen(void);
 bool test_spin(void);
 bool test_touch(void);
 bool test_vsock(void);

@@ -37,4 +37,4 @@ $(BOOT_DIR)/bios_%.img: tests/boot/bios_%.S
 	$(Q)gcc -m32 -c -o $(@:.img=.o) $<
 	$(Q)objcopy -O binary $(@:.img=.o) $@
 
-lab-tests: $(BOOT_IMAGES) $(BOOT_DIR)/bios_installer.img $(BOOT_DIR)/bios_echo.img
+lab-tests: $(BOOT_IMAGES) $(addprefix $(BOOT_DIR)/,bios_installer.img bios_echo.img bios_text.img)

@@ -82,7 +82,7 @@ def steps_of_shell():
     return [
         ("menu", "Advanced options", "c"),
         ("command", "line editing is supported",
-         f"linux {files}/linux rdinit=/bin/sh quiet {FASTER}; initrd {files}/initrd.gz; set gfxpayload=text; boot{{Enter}}"),
+         f"linux {files}/linux quiet {FASTER} rdinit=/bin/sh; initrd {files}/initrd.gz; set gfxpayload=text; boot{{Enter}}"),
         ("text-mode", "job control turned off", "a=memory b=scrolls; seq 555; echo the $a $b{Enter}"),
         ("scrolled", "the memory scrolls",
          "mount -t proc proc /proc; modprobe -a virtio_pci virtio_input virtio-gpu; cat /proc/fb{Enter}"),

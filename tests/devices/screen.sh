@@ -23,6 +23,7 @@ says "no viewer" 1 "*has no screen*" ferry screen plain
 check "its description doesn't mention a screen, which older versions would refuse" \
     [ "$(ferry inspect plain | jq 'has("screen")')" = false ]
 says "a wrong key is found before anything is typed" 2 "*character 3 of the text: no key has the name*" ferry type plain 'ab{Entre}'
+says "a text that looks like an option gets a hint" 2 "*unknown option -l*ferry type NAME -- TEXT*" ferry type plain -la
 
 # ---- the picture ----
 cp build/tests/boot/bios_echo.img "$work/disk"
@@ -44,6 +45,8 @@ check "the screen has changed" differs "$work/empty.ppm"
 printf '{{{Shift+x}' >"$work/text"
 check "a text from standard input" ferry type pc <"$work/text"
 check "with a brace and two keys together" await shows a pc 'lost!{X'
+check "a text that begins with a dash" ferry type pc -- -l
+check "arrives, too" await shows a pc 'lost!{X-l'
 ferry pause pc >/dev/null
 says "a paused guest takes no keys" 1 "*takes no keys, after 0 characters*" ferry type --timeout 1 pc a
 ferry screenshot pc "$work/paused.ppm"
@@ -57,7 +60,7 @@ says "a viewer learns the name and the size" 0 "pc 1024 768" viewer picture="$wo
 check "it gets the same picture" cmp "$work/vnc.ppm" "$work/paused.ppm"
 ferry resume pc >/dev/null
 changed=$(viewer picture="$work/vnc.ppm" type=vnc scancode=0x10 change | sed -n 's/^changed //p')
-check "its characters and scancodes arrive" await shows a pc '{Xvncq'
+check "its characters and scancodes arrive" await shows a pc '{X-lvncq'
 check "it gets only the part that has changed ($changed pixels)" [ "${changed:-0}" -gt 0 -a "${changed:-0}" -le $((640 * 48)) ]
 viewer picture="$work/vnc.ppm" wait >"$work/viewer.log" &
 waiting=$!
@@ -83,4 +86,22 @@ kill $screen
 wait $screen
 check "ferry screen removes its socket" [ ! -e "$work/vnc" ]
 explain a pc
+
+# ---- a guest that writes to the text memory ----
+has_pixel() { ferry screenshot text "$work/now.ppm" && pixel_is "$work/now.ppm" "$@"; }
+cp build/tests/boot/bios_text.img "$work/text.img"
+truncate -s 1M "$work/text.img"
+ferry run --name text --detach --force --firmware bios --memory 32M --screen --disk "$work/text.img,ro" >/dev/null
+patiently shows a text '^>'
+check "the text mode has a cursor" await has_pixel 640 8 14 ffffff
+check "below a background" has_pixel 640 8 12 00aa00
+check "and a character of the BIOS's font" has_pixel 640 7 13 ffff55
+check "with its own colours" has_pixel 640 7 12 aa0000
+cp "$work/now.ppm" "$work/text.ppm"
+check "the machine migrates" move text a b
+FERRY_RUNTIME_DIR=$work/b
+check "the text is the same there" is_same text "$work/text.ppm"
+ferry type text x
+check "the BIOS gets the screen back when it prints" await has_pixel 1024 1023 767 000000
+explain b text
 finish

@@ -1,8 +1,9 @@
 #!/bin/sh
-# The ways to a screen: TCP with a password and TLS, the clipboard, and the confinement of the VNC server. The test guest draws
-# nothing. tests/devices/screen.sh has a guest that does.
+# The ways to a screen: TCP with a password and TLS, the clipboard, the confinement of the VNC server, and changes of the size.
+# tests/devices/screen.sh has the screen of a BIOS.
 # needs: kvm
 . "$(dirname "$0")/../migrate/lib.sh"
+. tests/boot/phases_lib.sh
 if ! command -v python3 >/dev/null || ! command -v openssl >/dev/null; then
     skip "the ways to a screen" "needs Python and OpenSSL"
     exit
@@ -54,6 +55,8 @@ says "nor one without a password" 1 "*has closed*" $viewer "$port"
 make_ca ca
 make_certificate screen ca
 echo 'My word!' >"$work/password"
+says "a certificate that is missing has that name" 1 "*TLS: certificate '$work/none.pem'*" \
+    ferry screen pc --listen 0 --tls-cert "$work/none.pem" --tls-key "$work/screen.key"
 serve tls --listen 0 --password-file "$work/password" --tls-cert "$work/screen.pem" --tls-key "$work/screen.key"
 says "a viewer with TLS and the file's password" 0 "pc 640 480" \
     env VNC_CA="$work/ca.pem" VNC_PASSWORD='My word!' $viewer "$port" picture="$work/tls.ppm"
@@ -86,4 +89,27 @@ else
 fi
 ferry kill pc >/dev/null
 check "it ends with its machine, although a viewer keeps it busy" await gone "$server"
+
+# ---- the size ----
+has_size() { ferry screenshot pc "$work/size.ppm" && [ "$(sed -n '2{p;q}' "$work/size.ppm")" = "$1" ]; }
+FERRY_RUNTIME_DIR=$work/a
+ferry rm pc >/dev/null 2>&1
+run pc screen --screen >/dev/null
+check "a guest with a driver chooses the first size" await has_size "1280 800"
+serve size
+socket=$(sed -n 's/.* is at \(.*\), until.*/\1/p' "$log")
+check "a socket with a random path comes with a hint" grep -q -- '--socket PATH' "$log"
+$viewer "$socket" picture="$work/other.ppm" size=1601x901 picture="$work/other.ppm" >"$work/other.log" &
+other=$!
+echo $other >>"$work/receivers"
+await [ -s "$work/other.ppm" ]
+check "a viewer asks for a larger screen, and the guest follows" $viewer "$socket" ask=1601x901 size=1601x901 picture="$work/large.ppm"
+check "the viewer gets the new corner" pixel_is "$work/large.ppm" 1601 1600 900 336699
+wait $other
+check "so does another viewer" cmp "$work/other.ppm" "$work/large.ppm"
+check "absurd sizes are ignored, and a smaller one is taken" \
+    $viewer "$socket" ask=0x0 ask=65535x65535 ask=333x222 size=333x222 picture="$work/small.ppm"
+check "a screenshot has that size" has_size "333 222"
+check "and the viewer's picture" cmp "$work/size.ppm" "$work/small.ppm"
+says "the guest has heard of no other size" 0 "1280 1601 333 " sh -c "sed -n 's/.*screen width=\([0-9]*\).*/\1/p' $work/a/pc/console.log | tr '\n' ' '"
 finish

@@ -6,6 +6,8 @@ The environment has the password (VNC_PASSWORD), and the CA of a server with TLS
   type=TEXT       presses the keys of these characters
   scancode=N      presses a key by the extension for scancodes, which the server must have agreed to
   change          waits for a change, and prints how many pixels the server has sent for it
+  ask=WxH         asks the guest for that size
+  size=WxH        waits until the screen has that size
   stall           sends a long message so slowly that it never ends, prints "connected", and waits as below
   wait            prints "connected", and waits until the server closes the connection
 
@@ -21,12 +23,12 @@ import subprocess
 import sys
 import zlib
 
-RAW, KEYS, CLIPBOARD = 0, -258, 0xc0a1e5ce - 2**32
+RAW, KEYS, SIZE, CLIPBOARD = 0, -258, -308, 0xc0a1e5ce - 2**32
 PROVIDE_TEXT = 1 << 28 | 1
 
 
 class Viewer:
-    def __init__(self, place, encodings=(RAW, KEYS)):
+    def __init__(self, place, encodings=(RAW, KEYS, SIZE)):
         self.connection = socket.socket(socket.AF_INET if place.isdigit() else socket.AF_UNIX)
         self.connection.settimeout(120)
         self.connection.connect(("127.0.0.1", int(place)) if place.isdigit() else place)
@@ -75,9 +77,22 @@ class Viewer:
         if self.read("I") != (0,):
             sys.exit(self.receive(*self.read("I")).decode())
 
+    def request(self, incremental):
+        self.send("BBHHHH", 3, incremental, 0, 0, self.width, self.height)
+
+    def take_size(self, width, height):
+        """The extension ExtendedDesktopSize. Its message answers a request, but has no pixels."""
+        self.receive(16 * self.read("B3x")[0])
+        if (width, height) != (self.width, self.height):
+            self.width, self.height, self.screen = width, height, bytearray(4 * width * height)
+        self.request(1)
+
+    def ask_for_size(self, width, height):
+        self.send("BxHHBxI4HI", 251, width, height, 1, 0, 0, 0, width, height, 0)
+
     def update(self, incremental):
         """Returns the number of pixels."""
-        self.send("BBHHHH", 3, incremental, 0, 0, self.width, self.height)
+        self.request(incremental)
         pixels = 0
         while not pixels:
             kind, count = self.read("BxH")
@@ -85,6 +100,9 @@ class Viewer:
             for _ in range(count):
                 x, y, w, h, encoding = self.read("HHHHi")
                 self.encodings.add(encoding)
+                if encoding == SIZE:
+                    self.take_size(w, h)
+                    continue
                 for row in range(y, y + h):
                     self.screen[4 * (row * self.width + x):4 * (row * self.width + x + w)] = self.receive(4 * w)
                 pixels += w * h
@@ -136,6 +154,11 @@ def main(place, *steps):
             viewer.connection.sendall(b"".join(struct.pack(">BBHII", 255, 0, down, 0, int(value, 0)) for down in (1, 0)))
         elif step == "change":
             print("changed", viewer.update(1))
+        elif step == "ask":
+            viewer.ask_for_size(*map(int, value.split("x")))
+        elif step == "size":
+            while f"{viewer.width}x{viewer.height}" != value:
+                viewer.update(1)
         elif step == "stall":
             viewer.send("B3xi", 6, 1 << 19)
             viewer.wait(b"x")

@@ -1,21 +1,23 @@
-// A guest that does anything to the PS/2 keyboard and to the DMA of the firmware configuration
-// device, while the host types and reads the plain framebuffer. The input is also the guest's RAM,
-// and a text for `ferry type`.
+// A guest that does anything to the PS/2 keyboard, to the text mode and to the DMA of the firmware
+// configuration device, while the host types and reads the pictures. The input is also the guest's
+// RAM, and a text for `ferry type`.
 #include <stdlib.h>
 
 #include "devices/firmware/fw_cfg.h"
 #include "devices/screen/key_text.h"
 #include "devices/screen/ps2_keyboard.h"
 #include "devices/screen/ramfb.h"
+#include "devices/screen/vga_text.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { RAM_SIZE = 8192, DATA = 0x60, COMMAND = 0x64, FW_CFG = 0x510, OPERATIONS = 300 };
+enum { CRTC = 0x3d4, CELLS_GPA = 0xb8000, CELLS_SIZE = 0x8000, BIOS_MODE_GPA = 0x449 };
 
-static _Alignas(4096) uint8_t ram[RAM_SIZE];
+static _Alignas(4096) uint8_t ram[RAM_SIZE], cells[CELLS_SIZE];
 static struct guest_memory memory;
 static struct bus ports;
-static struct device *keyboard;
+static struct device *keyboard, *text_mode;
 static struct fw_cfg *settings;
 
 static void irq_line(void *machine, uint32_t gsi, bool level)
@@ -31,6 +33,9 @@ static void read_picture(uint8_t y)
     uint8_t file[RAMFB_FILE_SIZE];
     uint32_t row[PICTURE_SIDE_LIMIT];
     struct ramfb ramfb;
+    struct vga_text text;
+    if (vga_text_find(text_mode, &text))
+        vga_text_read_row(&text, y * (VGA_TEXT_HEIGHT - 1) / UINT8_MAX, row);
     if (fw_cfg_read_file(settings, RAMFB_FILE, file, sizeof(file)) &&
         ramfb_parse(&ramfb, file, &memory))
         ramfb_read_row(&ramfb, y, ramfb.size.width, row);
@@ -57,6 +62,9 @@ static void operate(struct byte_reader *input)
     uint16_t port = what & 8 ? COMMAND : DATA;
     switch (what % 8) {
     case 0:
+        bus_write(&ports, CRTC + (what >> 3 & 1), (uint8_t[]){value, what}, 1 + (what >> 4 & 1));
+        bus_read(&ports, CRTC + (what >> 5 & 1), gpa, 1 + (what >> 6 & 1));
+        break;
     case 1:
         bus_write(&ports, port, &value, 1);
         break;
@@ -74,7 +82,10 @@ static void operate(struct byte_reader *input)
         read_picture(value);
         break;
     default:
-        move_state(what & 8 ? keyboard : fw_cfg_device(settings), value, byte_reader_u8(input));
+        move_state(what & 16  ? text_mode
+                   : what & 8 ? keyboard
+                              : fw_cfg_device(settings),
+                   value, byte_reader_u8(input));
         break;
     }
 }
@@ -89,8 +100,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     memset(ram, 0, sizeof(ram));
     memcpy(ram, data, size < RAM_SIZE ? size : RAM_SIZE - 1);
     key_text_check((const char *)ram, &err);
+    ram[BIOS_MODE_GPA] ^= 3; // short inputs are in text mode
     guest_memory_init(&memory);
     if (guest_memory_add(&memory, 0, ram, RAM_SIZE) || bus_init(&ports) ||
+        guest_memory_add(&memory, CELLS_GPA, cells, CELLS_SIZE) ||
+        vga_text_create(&text_mode, &ports, "text", CRTC, &memory, NULL) ||
         ps2_keyboard_create(&keyboard, &machine, &ports, &config, NULL) ||
         fw_cfg_create(&settings, &ports, "fw", FW_CFG, NULL) ||
         fw_cfg_enable_dma(settings, &memory, RAMFB_FILE, NULL) ||
@@ -100,6 +114,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (unsigned n = 0; n < OPERATIONS && byte_reader_left(&input); n++)
         operate(&input);
     keyboard->ops->destroy(keyboard);
+    text_mode->ops->destroy(text_mode);
     fw_cfg_device(settings)->ops->destroy(fw_cfg_device(settings));
     bus_destroy(&ports);
     guest_memory_destroy(&memory);

@@ -48,7 +48,12 @@ int machine_screen_create(struct machine *m, struct virtio_environment *env, str
     if (r == 0)
         r = virtio_input_create(&s->tablet, env, VIRTIO_INPUT_TABLET, err);
     env->id = "clipboard0";
-    return r < 0 ? r : virtio_serial_create(&s->clipboard, env, &clipboard, err);
+    if (r == 0)
+        r = virtio_serial_create(&s->clipboard, env, &clipboard, err);
+    if (r == 0 && m->config.firmware == FIRMWARE_BIOS)
+        r = vga_text_create(&s->text, &m->ports, "vga-text", LAYOUT_PORT_VGA_CRTC, &m->ram.memory,
+                            err);
+    return r;
 }
 
 // ---- the picture ----
@@ -61,6 +66,11 @@ void machine_screen_picture(struct machine *m, struct machine_picture *picture)
     picture->from_card = virtio_gpu_size(m->screen.gpu, &picture->size);
     if (picture->from_card)
         return;
+    picture->is_text = m->screen.text && vga_text_find(m->screen.text, &picture->text);
+    if (picture->is_text) {
+        picture->size = (struct picture_size){VGA_TEXT_WIDTH, VGA_TEXT_HEIGHT};
+        return;
+    }
     if (m->firmware.settings &&
         fw_cfg_read_file(m->firmware.settings, RAMFB_FILE, file, sizeof(file)) &&
         ramfb_parse(&ramfb, file, &m->ram.memory))
@@ -73,6 +83,8 @@ void machine_screen_read_row(struct machine *m, const struct machine_picture *pi
 {
     if (picture->from_card)
         virtio_gpu_read_row(m->screen.gpu, y, picture->size.width, row);
+    else if (picture->is_text)
+        vga_text_read_row(&picture->text, y, row);
     else
         ramfb_read_row(&picture->ramfb, y, picture->size.width, row);
 }

@@ -1,21 +1,23 @@
 // The screen of a machine, with its keyboard and pointer. Main thread only.
 //
 // Each has a device for firmware and one for operating systems. The screen shows the plain
-// framebuffer until the guest's driver uses the graphics card. Keys go to the PS/2 keyboard until a
-// driver uses the virtio keyboard.
+// framebuffer, or the text mode of a BIOS, until the guest's driver uses the graphics card. Keys go
+// to the PS/2 keyboard until a driver uses the virtio keyboard.
 //
 // All functions need a machine whose description has a screen.
 #pragma once
 
 #include "devices/screen/keys.h"
 #include "devices/screen/ramfb.h"
+#include "devices/screen/vga_text.h"
 #include "vmm/machine.h"
 
 // What the screen shows at one moment. Its rows can be read later, too.
 struct machine_picture {
     struct picture_size size;
-    // The graphics card reports changes by MACHINE_EVENT_SCREEN. The plain framebuffer doesn't.
-    bool from_card;
+    // The graphics card reports changes by MACHINE_EVENT_SCREEN. The others don't.
+    bool from_card, is_text;
+    struct vga_text text;
     struct ramfb ramfb; // without a size if the guest shows nothing
 };
 
