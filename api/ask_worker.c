@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/json_file.h"
 #include "base/run_program.h"
 #include "host/make/worker_program.h"
 
@@ -16,7 +17,7 @@ json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request,
     char file[40];
     auto_free char *output = NULL;
     auto_close int fd = memfd_create("request", MFD_CLOEXEC);
-    int r = fd < 0 || json_dumpfd(request, fd, JSON_COMPACT) != 0
+    int r = fd < 0 || json_file_write(fd, request) != 0
                 ? error_set(&call->err, ENOMEM, "out of memory")
                 : 0;
     json_decref(request);

@@ -549,6 +549,8 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
     daemon->api.more = &daemon->streams;
     struct record_client records = daemon->api.records;
     records.without_renewals = kind == HOST_CLIENT; // it has no manager
+    if (kind == HOST_CLIENT)
+        atomic_store(&daemon->shared.host, daemon->options.host);
     if (kind != HOST_WITNESS)
         r = shared_view_start(&daemon->shared, &records, err);
     if (!r)

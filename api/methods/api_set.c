@@ -9,6 +9,7 @@
 #include "api/methods.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/constraints.h"
+#include "cluster/records/shared_view.h"
 
 static const char *const device_kinds[] = {"disks", "nets"};
 
@@ -109,17 +110,20 @@ static json_t *change_members(const char *text, const json_t *changes)
 
 // Whether some host could start the machine as `record` describes it, if it ended now. Its own host
 // counts as free of it.
-static bool can_start(struct api_call *call, const struct machine_entry *entry,
+static bool can_start(struct record_view *view, const struct machine_entry *entry,
                       const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
 {
-    // The view is the call's own.
-    struct machine_entry *mine = (struct machine_entry *)(uintptr_t)entry;
-    const struct machine_entry before = *entry;
+    struct machine_entry *mine =
+        (struct machine_entry *)(uintptr_t)record_view_machine(view, entry->uuid);
+    if (!mine)
+        return true; // it was deleted meanwhile, so the change will be refused
+    const struct machine_entry before = *mine;
     struct placement_decision decision = {0};
+    *mine = *entry;
     mine->machine = *record;
     mine->owner.stage = OWNER_NONE;
-    snprintf(mine->owner.home, sizeof(mine->owner.home), "%s", owner_last_host(&before.owner));
-    struct placement *placement = placer_create(&call->view);
+    snprintf(mine->owner.home, sizeof(mine->owner.home), "%s", owner_last_host(&entry->owner));
+    struct placement *placement = placer_create(view);
     int r = placement ? placement_decide(placement, entry->uuid, &decision) : -ENOMEM;
     bool can = r || decision.host;
     if (!can)
@@ -129,27 +133,60 @@ static bool can_start(struct api_call *call, const struct machine_entry *entry,
     return can;
 }
 
+static bool api_set_has_rules(const struct machine_record *machine)
+{
+    return machine->placement && strstr(machine->placement, "\"rules\":[{");
+}
+
+// Most changes fit the host that has the machine. To see that, the machines there are enough, and
+// those with rules. Returns false also if it can't tell.
+static bool api_set_fits_own_host(struct api_call *call, const struct machine_entry *entry,
+                                  const struct machine_record *after)
+{
+    const char *host = entry->owner.host;
+    struct record_view all = {0}, few = {0};
+    struct machine_record bound = *after;
+    char reason[RECORD_TEXT_SIZE];
+    struct error err;
+    if (api_set_has_rules(after) || (after->host[0] && strcmp(after->host, host) != 0) ||
+        shared_view_begin(call->api->shared, &call->records, &all, &err))
+        return false;
+    int r = record_view_copy_hosts(&few, &all, host);
+    for (size_t i = 0; i < all.machine_count && !r; i++) {
+        const struct machine_entry *other = &all.machines[i];
+        if (strcmp(other->owner.host, host) == 0 ||
+            strcmp(other->owner.migration.target, host) == 0 || api_set_has_rules(&other->machine))
+            r = record_view_copy_machine(&few, other);
+    }
+    shared_view_end(call->api->shared);
+    memcpy(bound.host, host, sizeof(bound.host));
+    bool fits =
+        !r && record_view_machine(&few, entry->uuid) && can_start(&few, entry, &bound, reason);
+    record_view_free(&few);
+    return fits;
+}
+
 // A machine that runs must not become one that no host can start. It is left alone if that is so
 // already.
 static int api_set_check_start(struct api_call *call, const struct machine_entry *entry,
                                const struct machine_record *after)
 {
     char reason[RECORD_TEXT_SIZE], unused[RECORD_TEXT_SIZE];
-    if (entry->owner.stage == OWNER_NONE || can_start(call, entry, after, reason) ||
-        !can_start(call, entry, &entry->machine, unused))
+    struct api_call all;
+    if (entry->owner.stage == OWNER_NONE || api_set_fits_own_host(call, entry, after))
         return 0;
-    if (call->caller->tenant[0]) // the reason tells what hosts have
-        snprintf(reason, sizeof(reason), "no host fits");
-    return error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again with this change: %s",
-                     after->name, reason);
-}
-
-// Reads all machines only for the check above, which a machine without a host doesn't need.
-static int api_set_read(struct api_call *call)
-{
-    int r = api_read_tenant(call);
-    const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
-    return entry && entry->owner.stage != OWNER_NONE ? api_read(call) : r;
+    api_call_open(&all, call->api, call->records.timeout_ns);
+    int r = api_read(&all);
+    if (r)
+        call->err = all.err;
+    else if (!can_start(&all.view, entry, after, reason) &&
+             can_start(&all.view, entry, &entry->machine, unused))
+        r = error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again with this change: %s",
+                      after->name,
+                      call->caller->tenant[0] ? "no host fits"
+                                              : reason); // it tells what hosts have
+    api_call_close(&all);
+    return r;
 }
 
 static int api_set_check(struct api_call *call, const struct machine_entry *entry,
@@ -306,7 +343,7 @@ int api_set_cpu_time(struct api_call *call)
 int api_vm_set(struct api_call *call)
 {
     struct machine_record changed = {0};
-    call->read = api_set_read;
+    call->read = api_read_tenant;
     call->changed = &changed;
     int r = api_check_description(call, json_object_get(call->params, "now"));
     if (!r)
@@ -328,7 +365,11 @@ static int fill_rules(struct api_call *call, struct change *change)
         return -call->err.code;
     if (entry->tombstone.mod)
         return error_set(&call->err, EBUSY, "it is being deleted");
-    if (host && host[0] && !record_view_host(&call->view, host))
+    struct record status;
+    if (host && host[0] &&
+        record_client_get(&call->records, RECORD_HOST_STATUS, host, &status, &call->err))
+        return -call->err.code;
+    if (host && host[0] && !status.value.mod)
         return api_refuse_host(call, host);
     struct machine_record after = entry->machine;
     if (host)
@@ -347,7 +388,7 @@ static int fill_rules(struct api_call *call, struct change *change)
         if (r)
             return r;
     }
-    int r = api_set_check_start(call, entry, &after);
+    int r = host || changes ? api_set_check_start(call, entry, &after) : 0;
     if (!r)
         r = api_check_texts(call, &after);
     if (r)
@@ -360,10 +401,7 @@ static int fill_rules(struct api_call *call, struct change *change)
 int api_vm_rules(struct api_call *call)
 {
     struct machine_record changed = {0};
-    if (!api_text(call, "host"))
-        call->read = json_object_size(json_object_get(call->params, "placement"))
-                         ? api_set_read
-                         : api_read_machine;
+    call->read = api_read_machine;
     call->changed = &changed;
     int r = api_change(call, fill_rules);
     free(changed.placement);

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/files/json_file.h"
 #include "base/net/tcp.h"
 #include "base/run_program.h"
 #include "base/text/printable.h"
@@ -244,7 +245,7 @@ int ssh_target_open(struct ssh_target *t, const char *host, json_t *login, bool 
     }
     if (!r && login)
         json_object_set(request, "login", login);
-    if (!r && (json_dumpfd(request, t->input, JSON_COMPACT) != 0 || write(t->input, "\n", 1) != 1))
+    if (!r && (json_file_write(t->input, request) != 0 || write(t->input, "\n", 1) != 1))
         r = ssh_target_explain(t, err);
     if (!r)
         r = ssh_target_read_answer(t, &answer, err);

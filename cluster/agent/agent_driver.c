@@ -476,7 +476,7 @@ static void forget_unseen(struct agent_driver *driver)
         struct agent_slot *slot = *at;
         for (int i = 0; i < SLOT_WORKERS && !slot->seen; i++)
             preparation_stop(&slot->workers[i]);
-        if (slot->seen || agent_slot_is_working(slot)) {
+        if (slot->seen || slot->unread || agent_slot_is_working(slot)) {
             slot->seen = false;
             at = &slot->next;
             continue;
@@ -552,12 +552,27 @@ static void take_options(struct agent_driver *driver)
     driver->local.facts = next->facts;
 }
 
+// A client host has only a part of the records. If a machine is missing there, it may still exist.
+static void agent_ask_for_missing(struct agent_driver *driver, const struct record_view *all)
+{
+    json_t *missing = json_array();
+    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
+        bool misses = (slot->seen || slot->known) && !record_view_machine(all, slot->uuid);
+        slot->unread = misses && !shared_view_knows(driver->shared, slot->uuid);
+        if (misses && driver->shared->is_part)
+            json_array_append_new(missing, json_string(slot->uuid));
+    }
+    shared_view_follow_machines(driver->shared, missing);
+}
+
 // Copies what this host needs from the view of all: its own machines, and those that have a process
 // here. The others don't have to wait while the agent waits for a machine or for the store.
 static int refresh_view(struct agent_driver *driver, struct error *err)
 {
     struct record_view all = driver->view;
-    int r = shared_view_begin(driver->shared, &driver->records, &all, err);
+    if (driver->shared->records.without_renewals && host_networks_serve_others())
+        shared_view_follow_all(driver->shared);
+    int r = shared_view_begin_part(driver->shared, &driver->records, &all, err);
     if (r)
         return r;
     record_view_clear(&driver->view);
@@ -577,7 +592,9 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
                               entry->owner.migration.stage == MIGRATION_DONE);
     }
     atomic_store(&driver->shared->migrates, migrates);
-    driver->networks_named = host_networks_name_machines(&all, driver->networks_named);
+    agent_ask_for_missing(driver, &all);
+    driver->networks_named =
+        host_networks_name_machines(&all, driver->shared->is_part, driver->networks_named);
     shared_view_end(driver->shared);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }
@@ -624,7 +641,7 @@ static void agent_poll(struct agent_driver *driver)
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         if (misses_socket && !agent_finds_socket(driver, slot))
             slot->report.settled = false;
-        if (slot->seen && !atomic_load(&driver->stop))
+        if (slot->seen && !slot->unread && !atomic_load(&driver->stop))
             agent_driver_step_machine(driver, slot);
     }
     host_lease_self(driver->lease, &self, trouble);
@@ -685,7 +702,7 @@ static void end_thread(struct agent_driver *driver)
     shared_view_set_follower(driver->shared, FOLLOWS_HOST, NULL);
     sleeper_close(&driver->sleeper);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
-        slot->seen = false;
+        slot->seen = slot->unread = false;
     forget_unseen(driver);
     host_pools_close(&driver->pools);
     record_view_free(&driver->view);

@@ -23,6 +23,7 @@ struct agent_slot {
     uint64_t records; // sum of the revisions of its records in the last step
     bool seen;        // in this poll: a record names this host, or a process is alive here
     bool known;       // it had a record
+    bool unread;      // the view is a part without this machine, so nothing is known about it
     char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;

@@ -16,6 +16,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "devices/net/net_mac.h"
+#include "host/networks/network.h"
 
 enum { LINES_SIZE = 1024 };
 
@@ -164,9 +165,24 @@ static void host_networks_remove_old(int directory, const struct record_view *vi
         closedir(files);
 }
 
+static void note_serving(int directory, const char *name, void *opaque)
+{
+    struct network network;
+    struct error err;
+    *(bool *)opaque |= network_read(&network, name, &err) ||
+                       (network.dhcp && (network.vxlan || !network.own_bridge));
+}
+
+bool host_networks_serve_others(void)
+{
+    bool serves = false;
+    visit_networks(note_serving, &serves);
+    return serves;
+}
+
 struct naming {
     const struct record_view *view;
-    bool complete;
+    bool is_part, complete;
 };
 
 static void name_machines(int network, const char *name, void *opaque)
@@ -174,9 +190,13 @@ static void name_machines(int network, const char *name, void *opaque)
     struct naming *naming = opaque;
     const struct record_view *view = naming->view;
     char lines[LINES_SIZE];
-    int directory = openat(network, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    bool waits = false;
+    if (naming->is_part)
+        note_serving(network, name, &waits);
+    naming->complete &= !waits;
+    int directory = waits ? -1 : openat(network, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (directory < 0)
-        return; // the network gives no names
+        return; // the network gives no names, or needs those of all machines
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
         const char *description = entry->machine.mod ? entry->machine.description : NULL;
@@ -206,14 +226,14 @@ static void mix_network(int network, const char *name, void *opaque)
     *state = mix(*state, (uint64_t)there.st_ctim.tv_nsec);
 }
 
-uint64_t host_networks_name_machines(const struct record_view *view, uint64_t seen)
+uint64_t host_networks_name_machines(const struct record_view *view, bool is_part, uint64_t seen)
 {
     // The revision of a record identifies it.
     uint64_t now = 0xcbf29ce484222325;
     for (size_t i = 0; i < view->machine_count; i++)
         now = mix(now, view->machines[i].machine.mod);
     visit_networks(mix_network, &now);
-    struct naming naming = {view, true};
+    struct naming naming = {view, is_part, true};
     if (now != seen)
         visit_networks(name_machines, &naming);
     return naming.complete ? now : 0; // and then tries again

@@ -14,7 +14,10 @@
 char *host_networks_add(const json_t *facts);
 // Returns for how long no network has been made or removed, in nanoseconds.
 uint64_t host_networks_unchanged_ns(void);
+// Whether this host is the DHCP server of a network that other hosts are connected to.
+bool host_networks_serve_others(void);
 // Writes the machines' names into all networks of this host, and removes those of machines that are
 // gone. Does nothing if neither the machines nor the networks have changed since the call that
-// returned `seen` (0 at first).
-uint64_t host_networks_name_machines(const struct record_view *view, uint64_t seen);
+// returned `seen` (0 at first). If the view has only this host's part of the machines, networks
+// that serve other hosts stay as they are.
+uint64_t host_networks_name_machines(const struct record_view *view, bool is_part, uint64_t seen);

@@ -12,6 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/files/json_file.h"
 #include "base/log.h"
 #include "base/run_program.h"
 #include "cluster/agent/local_links.h"
@@ -132,7 +133,7 @@ static bool start_is_under_way(const struct local_machines *machines, const char
 static void local_machines_read_answer(struct local_spawn *spawn, int status)
 {
     json_t *answer =
-        lseek(spawn->output, 0, SEEK_SET) == 0 ? json_loadfd(spawn->output, 0, NULL) : NULL;
+        lseek(spawn->output, 0, SEEK_SET) == 0 ? json_file_read(spawn->output, 0, NULL) : NULL;
     const char *text = json_string_value(json_object_get(answer, "text"));
     const char *address = json_string_value(json_object_get(answer, "address"));
     const char *token = json_string_value(json_object_get(answer, "token"));
@@ -388,7 +389,7 @@ static json_t *own_description(const struct local_machines *machines,
 static int write_document(json_t *document, struct error *err)
 {
     int fd = memfd_create("request", MFD_CLOEXEC);
-    int r = document && fd >= 0 ? json_dumpfd(document, fd, JSON_COMPACT) : -1;
+    int r = document && fd >= 0 ? json_file_write(fd, document) : -1;
     json_decref(document);
     if (r == 0 && lseek(fd, 0, SEEK_SET) == 0)
         return fd;

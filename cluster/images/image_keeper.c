@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/file_watch.h"
+#include "base/files/json_file.h"
 #include "base/log.h"
 #include "base/run_program.h"
 #include "cluster/images/image_site.h"
@@ -64,7 +65,7 @@ static void keeper_job_start(struct image_keeper *keeper, struct keeper_job *job
     const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, job->task, NULL};
     auto_close int input = memfd_create("request", MFD_CLOEXEC);
     job->errors = memfd_create("errors", MFD_CLOEXEC);
-    int r = input < 0 || job->errors < 0 || json_dumpfd(keeper->cluster, input, 0) != 0 ||
+    int r = input < 0 || job->errors < 0 || json_file_write(input, keeper->cluster) != 0 ||
                     lseek(input, 0, SEEK_SET) != 0
                 ? -ENOMEM
                 : program_start(words, input, -1, job->errors, &job->pid);
@@ -252,18 +253,25 @@ void image_keeper_stop(struct image_keeper *keeper)
     image_keeper_free(keeper);
 }
 
+static bool image_keeper_view_migrates(const struct record_view *view, const char *host)
+{
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct owner_record *owner = &view->machines[i].owner;
+        if (migration_is_under_way(owner) &&
+            (strcmp(owner->host, host) == 0 || strcmp(owner->migration.target, host) == 0))
+            return true;
+    }
+    return false;
+}
+
 // This only sets a pace, so the view needn't be the latest one.
 bool image_keeper_host_migrates(void *context, const char *host)
 {
     struct shared_view *shared = context;
-    bool migrates = false;
     host = host ? host : atomic_load(&shared->host);
     pthread_rwlock_rdlock(&shared->lock);
-    for (size_t i = 0; host && i < shared->view.machine_count && !migrates; i++) {
-        const struct owner_record *owner = &shared->view.machines[i].owner;
-        migrates = migration_is_under_way(owner) &&
-                   (strcmp(owner->host, host) == 0 || strcmp(owner->migration.target, host) == 0);
-    }
+    bool migrates = host && (image_keeper_view_migrates(&shared->view, host) ||
+                             image_keeper_view_migrates(&shared->migrations, host));
     pthread_rwlock_unlock(&shared->lock);
     return migrates;
 }

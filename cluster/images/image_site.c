@@ -7,6 +7,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/json_file.h"
 #include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
 
@@ -163,7 +164,7 @@ int image_site_remove_copy(struct image_site *site, const char *digest, struct e
 static void image_site_describe_image(const struct image *image, struct cluster_image_record *about)
 {
     auto_close int fd = openat(image->lock, "image.json", O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
-    json_auto_t *stored = fd < 0 ? NULL : json_loadfd(fd, 0, NULL);
+    json_auto_t *stored = fd < 0 ? NULL : json_file_read(fd, 0, NULL);
     const char *checksum = json_string_value(json_object_get(stored, "checksum"));
     *about = (struct cluster_image_record){.size = image->size};
     snprintf(about->checksum, sizeof(about->checksum), "%s", checksum ? checksum : "");

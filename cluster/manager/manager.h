@@ -23,7 +23,7 @@
 #include "cluster/records/view.h"
 
 enum {
-    MANAGER_CHANGES = 32,
+    MANAGER_CHANGES = 256,      // a step that places machines costs as much as all machines do
     MANAGER_RETRY_SECONDS = 10, // before a drain tries an aborted migration again
     MANAGER_SILENCE = 3,        // renewal intervals after which a silent manager is replaced
 };

@@ -152,28 +152,32 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     open_operations_check(&driver->operations, view, now);
 }
 
+// All changes wait for the store together, so a step takes the time of one commit.
+static void manager_commit(struct manager_driver *driver)
+{
+    struct manager_changes *changes = driver->changes;
+    enum change_outcome outcomes[MANAGER_CHANGES];
+    unsigned count = atomic_load(&driver->stop) ? 0 : changes->count;
+    if (count)
+        record_client_commit_all(&driver->records, changes->changes, count, outcomes);
+    for (unsigned i = 0; i < changes->count; i++) {
+        if (i < count && outcomes[i] == CHANGE_COMMITTED)
+            log_change(&changes->changes[i]);
+        manager_free_texts(&changes->changes[i]);
+    }
+}
+
 static void manager_manage(struct manager_driver *driver)
 {
     struct record_view view = {0};
     struct error err;
-    uint64_t revision;
     if (shared_view_begin_alone(driver->shared, &driver->records, &view, &err))
         return;
     uint64_t now = clock_boottime_ns(); // must be later than the view
     record_client_learn(&driver->records, &view, &err);
     manager_plan(driver, &view, now);
     shared_view_end(driver->shared);
-    // With a slow store the rest has to wait for the next step. A manager that reads no view for
-    // too long can't tell which hosts are silent, and fences them late.
-    uint64_t limit = now + driver->settings.renew_ns / 4;
-    for (unsigned i = 0; i < driver->changes->count; i++) {
-        struct change *change = &driver->changes->changes[i];
-        bool late = atomic_load(&driver->stop) || (i && clock_boottime_ns() >= limit);
-        if (!late &&
-            record_client_commit(&driver->records, change, &revision, &err) == CHANGE_COMMITTED)
-            log_change(change);
-        manager_free_texts(change);
-    }
+    manager_commit(driver);
     if (atomic_load(&driver->leads))
         open_operations_step(&driver->operations, &driver->records, now,
                              now + driver->settings.renew_ns / 2);

@@ -117,11 +117,12 @@ void member_reads_free(struct member *member);
 // or STORE_OK.
 enum store_status member_read(struct member *member, const struct request *request,
                               read_handler *answer, const void *body, size_t length);
-// The same for a transaction whose answer may be large, and may come later. Other reads pass it,
+// The same for a read that may take long, and may be answered later. Other reads pass it,
 // and the loop answers one at a time. So hosts keep their leases while many others start.
 // `continues`: the client has begun to read that revision.
 enum store_status member_read_bulk(struct member *member, const struct request *request,
-                                   bool continues, const void *txn, size_t length);
+                                   read_handler *answer, bool continues, const void *body,
+                                   size_t length);
 // The back end calls this when it knows the position of the reads up to `number`: an index of the
 // log, or a revision of etcd. If that is 0, the clients have to ask another member.
 void member_reads_confirm(struct member *member, uint64_t number, uint64_t position);

@@ -93,10 +93,11 @@ enum store_status member_read(struct member *member, const struct request *reque
 }
 
 enum store_status member_read_bulk(struct member *member, const struct request *request,
-                                   bool continues, const void *txn, size_t length)
+                                   read_handler *answer, bool continues, const void *body,
+                                   size_t length)
 {
-    return reading_add(member, request, member_answer_read,
-                       continues ? READ_CONTINUATION : READ_BULK, txn, length);
+    return reading_add(member, request, answer, continues ? READ_CONTINUATION : READ_BULK, body,
+                       length);
 }
 
 void member_reads_confirm(struct member *member, uint64_t number, uint64_t position)

@@ -63,7 +63,7 @@ enum store_status member_request_txn(struct member *member, const struct request
     if (store_txn_is_read_only(&member->txn->txn))
         return flags & PROTOCOL_STALE ? member_answer_read(member, request, bytes, length)
                : of_client_host && reads_ranges(&member->txn->txn)
-                   ? member_read_bulk(member, request, is_past, bytes, length)
+                   ? member_read_bulk(member, request, member_answer_read, is_past, bytes, length)
                    : member_read(member, request, member_answer_read, bytes, length);
     // If etcd doesn't have the earlier state, only the member that was asked refuses the
     // transaction. The others carry it out, and etcd's data differs from then on.

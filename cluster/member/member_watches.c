@@ -4,6 +4,7 @@
 
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
+#include "cluster/member/host_part.h"
 #include "cluster/member/member_clients_internal.h"
 #include "cluster/member/subject.h"
 
@@ -26,6 +27,9 @@ struct watch {
     enum store_span span;
     struct store_bytes key, end, except, lazy; // point to memory behind this struct
     uint64_t lazy_next; // the first revision of the lazy key that was not delivered
+    bool has_part;      // PROTOCOL_WATCH_PART
+    bool filtered;      // the part has had to decide about an event in the last search
+    struct host_part part;
 };
 
 static size_t watch_size(const struct watch *watch)
@@ -42,6 +46,7 @@ static void watch_free(struct watch *watch)
     client->member->clients->waiting_bytes -= watch_size(watch);
     LIST_REMOVE(watch, link);
     LIST_REMOVE(watch, member_link);
+    host_part_free(&watch->part);
     free(watch);
 }
 
@@ -57,21 +62,6 @@ static bool watch_sees(const struct watch *watch, struct store_bytes key)
     if (store_bytes_compare(key, watch->key) < 0)
         return false;
     return watch->span == STORE_REST || store_bytes_compare(key, watch->end) < 0;
-}
-
-static void encode_event(struct byte_writer *w, const struct mvcc_key *key,
-                         const struct mvcc_version *version)
-{
-    struct store_key_value kv = {
-        .key = key->key,
-        .value = {version->value, version->length},
-        .create_revision = version->create,
-        .mod_revision = version->mod,
-        .version = version->version,
-        .lease = version->lease,
-    };
-    byte_writer_u8(w, version->value ? STORE_PUT : STORE_DELETE);
-    store_key_value_encode(w, &kv);
 }
 
 static void send_events(struct watch *watch, enum store_status status, uint64_t through,
@@ -101,13 +91,13 @@ static uint32_t watch_add_lazy(const struct watch *watch, const struct mvcc *mvc
     const struct mvcc_version *version = key ? mvcc_at(key, revision) : NULL;
     if (!version || version->mod < watch->lazy_next)
         return 0;
-    encode_event(w, key, version);
+    watch_event_encode(w, STORE_PUT, key, version);
     return 1;
 }
 
 // Writes the events of whole revisions from number `*at` on, as many as a frame should have.
 // Returns their number, and sets `*through` to the last revision.
-static uint32_t watch_collect(const struct watch *watch, const struct mvcc *mvcc, size_t *at,
+static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc, size_t *at,
                               uint64_t *through, struct byte_writer *w)
 {
     uint32_t count = 0;
@@ -116,11 +106,16 @@ static uint32_t watch_collect(const struct watch *watch, const struct mvcc *mvcc
         if (event->revision != *through && w->length > EVENTS_BYTES)
             break;
         *through = event->revision;
-        if (watch_sees(watch, event->key->key) &&
-            !store_bytes_equal(event->key->key, watch->lazy)) {
-            encode_event(w, event->key, mvcc_version_of(event->key, event->revision));
-            count++;
+        if (!watch_sees(watch, event->key->key) || store_bytes_equal(event->key->key, watch->lazy))
+            continue;
+        if (watch->has_part) {
+            watch->filtered = true;
+            count += host_part_write_change(&watch->part, mvcc, event, w);
+            continue;
         }
+        const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
+        watch_event_encode(w, version->value ? STORE_PUT : STORE_DELETE, event->key, version);
+        count++;
     }
     return count;
 }
@@ -155,13 +150,13 @@ static bool serve_watch(struct watch *watch)
             through = mvcc->revision;
         if (count || reports)
             count += watch_add_lazy(watch, mvcc, through, w);
-        if (w->failed)
+        if (w->failed && !watch->has_part) // a part has changed, so it can't try again
             break;
         watch->next = through + 1;
         // All events of a revision are sent together, but a revision that deletes a range can be of
         // any size. If it is too large, the client gets the same answer as after a compaction: it
         // reads the state and watches from there.
-        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX) {
+        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX || w->failed || watch->part.failed) {
             send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
             return false;
         }
@@ -188,53 +183,101 @@ static void watch_keep(struct store_bytes *key, uint8_t **at)
     *at += key->length;
 }
 
-enum store_status member_request_watch(struct member *member, const struct request *request,
-                                       struct byte_reader *body)
+// Reads a request. The caller frees the part, also after a refusal.
+static enum store_status watch_decode(struct watch *wanted, struct byte_reader *body)
 {
-    struct client *client = request->client;
-    struct watch wanted = {.request = *request};
-    wanted.key.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.key.length);
-    wanted.span = (enum store_span)byte_reader_u8(body);
-    wanted.end.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.end.length);
-    uint64_t from = byte_reader_u64(body);
+    const struct client *client = wanted->request.client;
+    wanted->key.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->key.length);
+    wanted->span = (enum store_span)byte_reader_u8(body);
+    wanted->end.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->end.length);
+    wanted->next = byte_reader_u64(body);
     uint8_t flags = byte_reader_left(body) ? byte_reader_u8(body) : 0;
+    wanted->progress = flags & PROTOCOL_WATCH_PROGRESS;
+    wanted->has_part = flags & PROTOCOL_WATCH_PART;
     if (flags & PROTOCOL_WATCH_EXCEPT)
-        wanted.except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.except.length);
+        wanted->except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->except.length);
     if (flags & PROTOCOL_WATCH_LAZY)
-        wanted.lazy.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted.lazy.length);
-    if (body->failed || byte_reader_left(body) || wanted.span > STORE_REST ||
-        (flags & ~(PROTOCOL_WATCH_PROGRESS | PROTOCOL_WATCH_EXCEPT | PROTOCOL_WATCH_LAZY)) ||
-        (wanted.lazy.length && !watch_sees(&wanted, wanted.lazy)))
+        wanted->lazy.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->lazy.length);
+    if (wanted->has_part && (wanted->next || !host_part_decode(&wanted->part, body)))
+        return STORE_INVALID;
+    if (body->failed || byte_reader_left(body) || wanted->span > STORE_REST ||
+        flags >= 2 * PROTOCOL_WATCH_PART ||
+        (wanted->lazy.length && !watch_sees(wanted, wanted->lazy)))
         return STORE_INVALID;
     const struct tls_subject *subject = member_client_subject(client);
     if (subject && subject_is_client_host(subject) &&
-        !client_host_may_watch(wanted.key, wanted.span, wanted.end))
+        !client_host_may_watch(wanted->key, wanted->span, wanted->end))
         return STORE_DENIED;
-    if (client->watch_count >= WATCHES_MAX)
-        return STORE_TOO_LARGE;
-    struct watch *watch =
-        member_client_may_wait(client, watch_size(&wanted)) ? malloc(watch_size(&wanted)) : NULL;
+    // A part needs more memory than other watches.
+    return client->watch_count >= (wanted->has_part ? 1 : WATCHES_MAX) ? STORE_TOO_LARGE : STORE_OK;
+}
+
+// Answers with `answer`, and begins the watch. After STORE_OK it owns the part.
+static enum store_status watch_begin(struct member *member, struct watch *wanted,
+                                     const struct byte_writer *answer)
+{
+    struct client *client = wanted->request.client;
+    struct watch *watch = !answer->failed && member_client_may_wait(client, watch_size(wanted))
+                              ? malloc(watch_size(wanted))
+                              : NULL;
     if (!watch)
         return STORE_BUSY;
-    wanted.next = from ? from : member->state_machine->mvcc.revision + 1;
-    wanted.reported = wanted.next - 1;
-    wanted.lazy_next = wanted.next;
-    wanted.progress = flags & PROTOCOL_WATCH_PROGRESS;
+    wanted->next = wanted->next ? wanted->next : member->state_machine->mvcc.revision + 1;
+    wanted->reported = wanted->next - 1;
+    wanted->lazy_next = wanted->next;
     uint8_t *keys = (uint8_t *)(watch + 1);
-    watch_keep(&wanted.key, &keys);
-    watch_keep(&wanted.end, &keys);
-    watch_keep(&wanted.except, &keys);
-    watch_keep(&wanted.lazy, &keys);
-    *watch = wanted;
+    watch_keep(&wanted->key, &keys);
+    watch_keep(&wanted->end, &keys);
+    watch_keep(&wanted->except, &keys);
+    watch_keep(&wanted->lazy, &keys);
+    *watch = *wanted;
     LIST_INSERT_HEAD(&member->clients->watches, watch, member_link);
     LIST_INSERT_HEAD(&client->watches, watch, link);
     client->watch_count++;
     client->watch_bytes += watch_size(watch);
     member->clients->waiting_bytes += watch_size(watch);
-    member_answer_status(request, STORE_OK);
+    member_answer(&watch->request, answer);
     if (!serve_watch(watch))
         watch_free(watch);
     return STORE_OK;
+}
+
+// The answer has the present state of the part.
+static enum store_status watch_begin_part(struct member *member, const struct request *request,
+                                          const void *bytes, size_t length)
+{
+    struct watch wanted = {.request = *request};
+    struct byte_reader body;
+    byte_reader_init(&body, bytes, length);
+    enum store_status status = watch_decode(&wanted, &body);
+    if (status == STORE_OK) {
+        struct byte_writer *w = member_begin_answer(member);
+        size_t count_at = w->length;
+        byte_writer_u32(w, 0);
+        byte_writer_patch_u32(w, count_at,
+                              host_part_write_state(&wanted.part, &member->state_machine->mvcc, w));
+        status = wanted.part.failed || w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX
+                     ? STORE_TOO_LARGE
+                     : watch_begin(member, &wanted, w);
+    }
+    if (status != STORE_OK)
+        host_part_free(&wanted.part);
+    return status;
+}
+
+enum store_status member_request_watch(struct member *member, const struct request *request,
+                                       struct byte_reader *body)
+{
+    struct watch wanted = {.request = *request};
+    const uint8_t *bytes = body->data + body->offset;
+    size_t length = byte_reader_left(body);
+    enum store_status status = watch_decode(&wanted, body);
+    host_part_free(&wanted.part);
+    if (status != STORE_OK)
+        return status;
+    if (wanted.has_part) // this searches all machines, so it waits for its turn
+        return member_read_bulk(member, request, watch_begin_part, false, bytes, length);
+    return watch_begin(member, &wanted, member_begin_answer(member));
 }
 
 static struct watch *watch_find(const struct client *client, uint64_t id)
@@ -291,14 +334,14 @@ void member_watches_free(struct client *client)
 
 static bool watch_is_alike(const struct watch *one, const struct watch *other)
 {
-    return one->span == other->span && store_bytes_equal(one->key, other->key) &&
-           store_bytes_equal(one->end, other->end) &&
+    return one->has_part == other->has_part && one->span == other->span &&
+           store_bytes_equal(one->key, other->key) && store_bytes_equal(one->end, other->end) &&
            store_bytes_equal(one->except, other->except) &&
            store_bytes_equal(one->lazy, other->lazy);
 }
 
-// All client hosts have the same watch, and most revisions have nothing for it. So if one watch got
-// nothing, those that are alike don't search the events again.
+// The watches of client hosts differ only in their parts, and most revisions have nothing for any
+// part. So if one watch got nothing, those that are alike don't search the events again.
 void member_serve_watches(struct member *member)
 {
     uint64_t revision = member->state_machine->mvcc.revision, quiet_from = 0;
@@ -308,12 +351,13 @@ void member_serve_watches(struct member *member)
     member->clients->watched_revision = revision;
     LIST_FOREACH_SAFE (watch, &member->clients->watches, member_link, next) {
         uint64_t from = watch->next, reported = watch->reported;
+        watch->filtered = false;
         if (quiet && from == quiet_from && watch_is_alike(watch, quiet) &&
             !watch_has_to_report(watch, revision)) {
             watch->next = quiet->next;
         } else if (!serve_watch(watch)) {
             watch_free(watch);
-        } else if (watch->reported == reported && watch->next > revision) {
+        } else if (watch->reported == reported && watch->next > revision && !watch->filtered) {
             quiet = watch;
             quiet_from = from;
         }

@@ -1,6 +1,7 @@
 #include "cluster/records/record_client.h"
 
 #include <errno.h>
+#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -70,6 +71,62 @@ static int record_client_open_client(struct record_client *records, struct error
     return record_client_connect_to(records, records->addresses, &records->client, err);
 }
 
+// A watch that brings nothing while the cluster is idle.
+static struct store_watch record_client_quiet_watch(uint64_t from)
+{
+    return (struct store_watch){.prefix = RECORD_PREFIX,
+                                .except = record_kind_prefix(RECORD_RENEWAL),
+                                .lazy = record_kind_prefix(RECORD_MANAGER),
+                                .from = from};
+}
+
+// If many client hosts start at once, they get the records in turn. A host that gave up would lose
+// its place. So it waits for long, once it knows that the store answers.
+static int record_client_begin_turn(struct record_client *records, struct error *err)
+{
+    uint64_t revision;
+    int r = record_client_revision(records, &revision, err);
+    if (!r)
+        store_client_set_timeout(records->client, TURN_NS);
+    return r;
+}
+
+static int record_client_end_turn(struct record_client *records, int r)
+{
+    store_client_set_timeout(records->client, records->timeout_ns);
+    if (r == -EAGAIN)
+        record_client_close(records); // or the member would still send its large answer
+    return r;
+}
+
+int record_client_watch_part(struct record_client *records, const char *host,
+                             const json_t *machines, struct store_client **client,
+                             struct byte_reader *state, struct error *err)
+{
+    struct store_watch watch = record_client_quiet_watch(0);
+    struct byte_writer part;
+    const json_t *uuid;
+    size_t i;
+    int r = record_client_begin_turn(records, err);
+    if (r)
+        return r;
+    byte_writer_init(&part);
+    byte_writer_string(&part, host);
+    json_array_foreach (machines, i, uuid)
+        byte_writer_string(&part, json_string_value(uuid));
+    watch.part = &part;
+    watch.state = state;
+    r = part.failed ? error_set(err, ENOMEM, "out of memory")
+                    : store_client_watch(records->client, &watch, err);
+    byte_writer_free(&part);
+    if (record_client_end_turn(records, r))
+        return r;
+    *client = records->client;
+    records->client = NULL;
+    store_client_set_sticky(*client, true);
+    return 0;
+}
+
 int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
                         struct error *err)
 {
@@ -85,10 +142,7 @@ int record_client_watch(struct record_client *records, uint64_t from, struct sto
     }
     store_client_set_sticky(*client, true);
     const struct store_watch all = {.prefix = RECORD_PREFIX, .from = from, .progress = true};
-    const struct store_watch few = {.prefix = RECORD_PREFIX,
-                                    .except = record_kind_prefix(RECORD_RENEWAL),
-                                    .lazy = record_kind_prefix(RECORD_MANAGER),
-                                    .from = from};
+    const struct store_watch few = record_client_quiet_watch(from);
     r = store_client_watch(*client, records->without_renewals ? &few : &all, err);
     if (r == -EINVAL) // members of version 0.1.0 can't leave out any
         r = store_client_watch(*client, &all, err);
@@ -277,17 +331,8 @@ int record_client_read(struct record_client *records, struct record_view *view, 
     }
     if (!records->without_renewals)
         return read_ranges(records, view, ops, count, err);
-    // If many client hosts start at once, they get the records in turn. A host that gave up would
-    // lose its place. So it waits for long, once it knows that the store answers.
-    int r = record_client_revision(records, &view->revision, err);
-    if (r)
-        return r;
-    store_client_set_timeout(records->client, TURN_NS);
-    r = read_ranges(records, view, ops, count, err);
-    store_client_set_timeout(records->client, records->timeout_ns);
-    if (r == -EAGAIN)
-        record_client_close(records); // or the member would still send its large answer
-    return r;
+    int r = record_client_begin_turn(records, err);
+    return r ? r : record_client_end_turn(records, read_ranges(records, view, ops, count, err));
 }
 
 // ---- parts of it ----
@@ -608,48 +653,70 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
     return r ? r : more;
 }
 
-enum change_outcome record_client_commit(struct record_client *records, const struct change *change,
-                                         uint64_t *revision, struct error *err)
-{
+// The memory that the transaction of a change refers to.
+struct encoded_change {
     char compare_keys[CHANGE_COMPARES][RECORD_KEY_SIZE], put_keys[CHANGE_PUTS][RECORD_KEY_SIZE];
-    char *values[CHANGE_PUTS] = {NULL};
+    char *values[CHANGE_PUTS];
     struct store_compare compares[CHANGE_COMPARES];
     struct store_op ops[CHANGE_PUTS];
-    struct store_txn txn = {.compares = compares,
-                            .compare_count = change->compare_count,
-                            .then = ops,
-                            .then_count = change->put_count};
-    struct store_result result;
-    enum change_outcome outcome = CHANGE_UNKNOWN;
-    bool complete = true;
+};
+
+// `encoded` is all zero. The caller frees it, also after an error.
+static int change_encode(const struct change *change, struct encoded_change *encoded,
+                         struct store_txn *txn, struct error *err)
+{
     uint64_t now = clock_realtime_ns() / NSEC_PER_MSEC;
-    *err = (struct error){0};
-    if (record_client_open_client(records, err))
-        return CHANGE_UNKNOWN;
+    *txn = (struct store_txn){.compares = encoded->compares,
+                              .compare_count = change->compare_count,
+                              .then = encoded->ops,
+                              .then_count = change->put_count};
     for (unsigned i = 0; i < change->compare_count; i++) {
-        record_key_format(&change->compares[i].key, compare_keys[i]);
-        compares[i] = (struct store_compare){.target = STORE_MOD,
-                                             .relation = STORE_EQUAL,
-                                             .key = store_string(compare_keys[i]),
-                                             .number = change->compares[i].mod};
+        record_key_format(&change->compares[i].key, encoded->compare_keys[i]);
+        encoded->compares[i] = (struct store_compare){.target = STORE_MOD,
+                                                      .relation = STORE_EQUAL,
+                                                      .key = store_string(encoded->compare_keys[i]),
+                                                      .number = change->compares[i].mod};
     }
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct change_put *put = &change->puts[i];
-        record_key_format(&put->key, put_keys[i]);
-        ops[i] = (struct store_op){.kind = put->remove ? STORE_DELETE : STORE_PUT,
-                                   .key = store_string(put_keys[i])};
+        record_key_format(&put->key, encoded->put_keys[i]);
+        encoded->ops[i] = (struct store_op){.kind = put->remove ? STORE_DELETE : STORE_PUT,
+                                            .key = store_string(encoded->put_keys[i])};
         if (put->remove)
             continue;
-        values[i] = record_encode(put->key.kind, &put->value, now);
-        complete = complete && values[i];
-        if (values[i])
-            ops[i].value = store_string(values[i]);
+        encoded->values[i] = record_encode(put->key.kind, &put->value, now);
+        if (!encoded->values[i])
+            return error_set(err, ENOMEM, "out of memory, or a value that isn't JSON");
+        encoded->ops[i].value = store_string(encoded->values[i]);
     }
-    if (!complete) {
-        error_set(err, ENOMEM, "out of memory, or a value that isn't JSON");
-    } else if (store_client_txn(records->client, &txn, false, &result, err) == 0) {
+    return 0;
+}
+
+static void encoded_change_free(struct encoded_change *encoded)
+{
+    for (unsigned i = 0; i < CHANGE_PUTS; i++)
+        free(encoded->values[i]);
+}
+
+static enum change_outcome change_outcome_of(const struct store_result *result)
+{
+    return result->status != STORE_OK ? CHANGE_UNKNOWN
+           : result->succeeded        ? CHANGE_COMMITTED
+                                      : CHANGE_REFUSED;
+}
+
+enum change_outcome record_client_commit(struct record_client *records, const struct change *change,
+                                         uint64_t *revision, struct error *err)
+{
+    struct encoded_change encoded = {0};
+    struct store_txn txn;
+    struct store_result result;
+    enum change_outcome outcome = CHANGE_UNKNOWN;
+    *err = (struct error){0};
+    if (!record_client_open_client(records, err) && !change_encode(change, &encoded, &txn, err) &&
+        !store_client_txn(records->client, &txn, false, &result, err)) {
+        outcome = change_outcome_of(&result);
         if (result.status == STORE_OK) {
-            outcome = result.succeeded ? CHANGE_COMMITTED : CHANGE_REFUSED;
             *revision = result.revision;
             *err = (struct error){0};
         } else {
@@ -657,9 +724,34 @@ enum change_outcome record_client_commit(struct record_client *records, const st
         }
         store_result_free(&result);
     }
-    for (unsigned i = 0; i < change->put_count; i++)
-        free(values[i]);
+    encoded_change_free(&encoded);
     return outcome;
+}
+
+void record_client_commit_all(struct record_client *records, const struct change *changes,
+                              size_t count, enum change_outcome *outcomes)
+{
+    struct encoded_change *encoded = calloc(count, sizeof(*encoded));
+    struct store_txn *txns = calloc(count, sizeof(*txns));
+    struct store_result *results = calloc(count, sizeof(*results));
+    struct error err;
+    size_t ready = 0;
+    if (encoded && txns && results && !record_client_open_client(records, &err))
+        while (ready < count &&
+               !change_encode(&changes[ready], &encoded[ready], &txns[ready], &err))
+            ready++;
+    if (ready)
+        store_client_txns(records->client, txns, ready, results, &err);
+    for (size_t i = 0; i < count; i++) {
+        outcomes[i] = i < ready ? change_outcome_of(&results[i]) : CHANGE_UNKNOWN;
+        if (i < ready)
+            store_result_free(&results[i]);
+        if (encoded)
+            encoded_change_free(&encoded[i]);
+    }
+    free(encoded);
+    free(txns);
+    free(results);
 }
 
 int record_client_report_copy(struct record_client *records, const char *host, const char *address,

@@ -8,6 +8,8 @@
 #include "cluster/records/view.h"
 #include "store/client/client.h"
 
+struct json_t;
+
 struct record_client {
     const char *local; // the address that is tried first; may be NULL
     const char *certificate, *key, *ca;
@@ -87,6 +89,12 @@ int record_client_revision(struct record_client *records, uint64_t *revision, st
 // store_client_ask_progress() asks for it, and it takes over the connection of `records`.
 int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
                         struct error *err);
+// Watches one host's part of the records (cluster/member/host_part.h) from now on, and takes over
+// the connection of `records`. `machines` is an array of UUIDs, or NULL. `state` gets the present
+// records as a frame of the watch. Returns -EINVAL if the host has to watch all records instead.
+int record_client_watch_part(struct record_client *records, const char *host,
+                             const struct json_t *machines, struct store_client **client,
+                             struct byte_reader *state, struct error *err);
 
 // Decodes a key and value of the store, and adds the record to a view.
 int record_view_take(struct record_view *view, const struct store_key_value *kv, struct error *err);
@@ -94,6 +102,10 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
 // Sets `revision` if the change was committed, and `err` if its outcome is unknown.
 enum change_outcome record_client_commit(struct record_client *records, const struct change *change,
                                          uint64_t *revision, struct error *err);
+// Commits changes that may be carried out in any order, all at the same time. Each has its own
+// comparisons, and its own outcome.
+void record_client_commit_all(struct record_client *records, const struct change *changes,
+                              size_t count, enum change_outcome *outcomes);
 
 // Records that the computer at `address` was started with a copy of a host's disk, and was refused.
 // Within a minute it does so once. Returns 0 or a negative errno.

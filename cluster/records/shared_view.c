@@ -16,7 +16,8 @@ enum {
 };
 #define ANSWER_NS (3 * NSEC_PER_SEC) // a watch that was asked and is silent for so long has ended
 #define RETRY_NS  (200 * NSEC_PER_MSEC)
-#define CHECK_NS  (60 * NSEC_PER_SEC) // a watch without any change
+#define CHECK_NS  (60 * NSEC_PER_SEC)  // a watch without any change
+#define ALL_NS    (300 * NSEC_PER_SEC) // a client host follows all records after their last use
 
 // ---- the watch ----
 
@@ -66,12 +67,22 @@ static void report_operation(struct shared_view *shared, const struct record_key
     record_free(key->kind, &record.value);
 }
 
-static int shared_view_take_event(struct shared_view *shared, bool gone,
+static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
                                   const struct store_key_value *kv, struct error *err)
 {
     struct record_key key;
+    bool gone = kind == STORE_DELETE;
     if (record_key_parse(kv->key, &key))
         return 0; // a kind of a later version
+    if (kind == PROTOCOL_EVENT_MIGRATES)
+        return record_view_take(&shared->migrations, kv, err);
+    if (kind == PROTOCOL_EVENT_MIGRATED)
+        record_view_remove(&shared->migrations, &key);
+    if (kind != STORE_PUT && !gone)
+        return 0;
+    // Without memory the machine only counts as unknown.
+    if (gone && shared->is_part && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
+        json_object_set_new(shared->absent, key.name, json_true());
     shared->changes += concerns_machines(key.kind);
     if (!gone && is_order_for_host(shared, &key))
         shared->orders++;
@@ -107,7 +118,7 @@ static int shared_view_take_frame(struct shared_view *shared, struct byte_reader
         struct store_key_value kv;
         uint8_t kind = byte_reader_u8(r);
         if (store_key_value_decode(r, &kv))
-            error = shared_view_take_event(shared, kind != STORE_PUT, &kv, err);
+            error = shared_view_take_event(shared, kind, &kv, err);
     }
     shared->resumes = r->failed || error ? 0 : RESUMES_MAX;
     shared->silent_since = clock_boottime_ns();
@@ -140,41 +151,130 @@ static int take_changes(struct shared_view *shared, struct error *err)
 
 // ---- the thread ----
 
-static int shared_view_read_all(struct shared_view *shared, struct error *err)
+// What replaces the view when a watch begins.
+struct fresh_view {
+    struct record_view view, migrations;
+    json_t *absent;  // NULL: the view has all records
+    bool has_orders; // for this host; only a part shows that
+};
+
+// Replaces the view, unless its read has ended with the error `r`. Frees what isn't needed.
+static int shared_view_replace(struct shared_view *shared, struct fresh_view *fresh, int r,
+                               struct error *err)
 {
-    struct record_view fresh, *view = &shared->view;
-    record_view_init(&fresh);
-    int r = record_client_read(&shared->records, &fresh, err);
+    const struct fresh_view old = {
+        .view = shared->view, .migrations = shared->migrations, .absent = shared->absent};
     // A member of etcd that was paused can show an older state. What others have decided since then
     // would seem not to have happened.
-    if (!r && fresh.revision < view->revision &&
-        fresh.settings.generation == view->settings.generation)
+    if (!r && fresh->view.revision < old.view.revision &&
+        fresh->view.settings.generation == old.view.settings.generation)
         r = error_set(err, EAGAIN, "store: it has an older state than before");
-    if (r) {
-        record_view_free(&fresh);
-        return r;
+    if (!r) {
+        pthread_rwlock_wrlock(&shared->lock);
+        shared->view = fresh->view;
+        shared->migrations = fresh->migrations;
+        shared->absent = fresh->absent;
+        shared->is_part = fresh->absent != NULL;
+        shared->changes++;
+        shared->changes_here++;
+        shared->orders += !shared->is_part || fresh->has_orders;
+        shared->rereads++;
+        pthread_rwlock_unlock(&shared->lock);
+        *fresh = old;
+        record_client_learn(&shared->records, &shared->view, err);
+        shared->resumes = RESUMES_MAX;
     }
-    pthread_rwlock_wrlock(&shared->lock);
-    record_view_free(view);
-    *view = fresh;
-    shared->changes++;
-    shared->changes_here++;
-    shared->orders++;
-    shared->rereads++;
-    pthread_rwlock_unlock(&shared->lock);
-    record_client_learn(&shared->records, view, err);
-    shared->resumes = RESUMES_MAX;
-    return 0;
+    record_view_free(&fresh->view);
+    record_view_free(&fresh->migrations);
+    json_decref(fresh->absent);
+    shared->failures = r ? shared->failures + 1 : 0;
+    return r;
 }
 
-// Returns 1 if a new watch can go on where the last one has ended, 0 if not, or an error. Client
-// hosts do so, because thousands of them lose their watches together with the leader.
+static int shared_view_read_all(struct shared_view *shared, struct error *err)
+{
+    struct fresh_view fresh = {0};
+    int r = record_client_read(&shared->records, &fresh.view, err);
+    return shared_view_replace(shared, &fresh, r, err);
+}
+
+static void shared_view_end_watch(struct shared_view *shared)
+{
+    store_client_destroy(shared->watch);
+    shared->watch = NULL;
+}
+
+static int fresh_view_take_part(struct fresh_view *fresh, struct byte_reader *state,
+                                const json_t *machines, struct error *err)
+{
+    const json_t *uuid;
+    size_t at;
+    fresh->absent = json_object();
+    int r = fresh->absent ? 0 : error_set(err, ENOMEM, "out of memory");
+    json_array_foreach (machines, at, uuid)
+        json_object_set_new(fresh->absent, json_string_value(uuid), json_true());
+    byte_reader_u8(state);
+    fresh->view.revision = byte_reader_u64(state);
+    for (uint32_t left = byte_reader_u32(state); left && !state->failed && !r; left--) {
+        struct store_key_value kv;
+        struct record_key key;
+        uint8_t kind = byte_reader_u8(state);
+        if (!store_key_value_decode(state, &kv) || record_key_parse(kv.key, &key))
+            continue;
+        fresh->has_orders |= key.kind == RECORD_IMAGE_ORDER;
+        if (kind == STORE_PUT || kind == PROTOCOL_EVENT_MIGRATES)
+            r = record_view_take(kind == STORE_PUT ? &fresh->view : &fresh->migrations, &kv, err);
+    }
+    if (!r && state->failed)
+        r = error_set(err, EBADMSG, "the store has sent records that can't be decoded");
+    return r;
+}
+
+// Reads this host's part, and watches it. Returns -EINVAL if the member refuses that.
+static int shared_view_watch_part(struct shared_view *shared, struct error *err)
+{
+    struct fresh_view fresh = {0};
+    struct byte_reader state;
+    pthread_mutex_lock(&shared->progress);
+    json_auto_t *machines = json_deep_copy(shared->machines);
+    pthread_mutex_unlock(&shared->progress);
+    int r = record_client_watch_part(&shared->records, atomic_load(&shared->host), machines,
+                                     &shared->watch, &state, err);
+    if (r == -EINVAL)
+        return r;
+    if (!r)
+        r = fresh_view_take_part(&fresh, &state, machines, err);
+    return shared_view_replace(shared, &fresh, r, err);
+}
+
+static bool shared_view_part_is_enough(const struct shared_view *shared)
+{
+    return shared->records.without_renewals && atomic_load(&shared->host) &&
+           clock_boottime_ns() >= atomic_load(&shared->all_until);
+}
+
+static bool shared_view_has_right_watch(struct shared_view *shared)
+{
+    const json_t *uuid;
+    size_t i;
+    bool right = shared_view_part_is_enough(shared);
+    if (!shared->is_part)
+        return !right || shared->part_refused;
+    pthread_mutex_lock(&shared->progress);
+    json_array_foreach (shared->machines, i, uuid)
+        right = right && shared_view_knows(shared, json_string_value(uuid));
+    pthread_mutex_unlock(&shared->progress);
+    return right;
+}
+
+// Returns 1 if a new watch of all records can go on where the last one has ended, 0 if not, or an
+// error. Client hosts do so, because many of them lose their watches together with the leader.
 static int shared_view_may_resume(struct shared_view *shared, struct error *err)
 {
     const struct settings_record *known = &shared->view.settings;
     struct record now;
     uint64_t revision = 0;
-    if (!shared->records.without_renewals || !shared->resumes)
+    if (!shared->records.without_renewals || !shared->resumes || shared->is_part)
         return 0;
     int r = record_client_get(&shared->records, RECORD_SETTINGS, "", &now, err);
     if (!r)
@@ -187,23 +287,31 @@ static int shared_view_may_resume(struct shared_view *shared, struct error *err)
            strcmp(now.value.settings.cluster, known->cluster) == 0;
 }
 
-static int shared_view_connect(struct shared_view *shared, struct error *err)
+static int shared_view_watch_all(struct shared_view *shared, struct error *err)
 {
     int r = shared_view_may_resume(shared, err);
-    if (r == 0) {
+    if (r == 0)
         r = shared_view_read_all(shared, err);
-        shared->failures = r ? shared->failures + 1 : 0;
-    }
     if (r < 0)
         return r;
-    shared->asked = 0;
     // Without a watch, this is tried again soon.
-    if (record_client_watch(&shared->records, shared->view.revision + 1, &shared->watch, err) ==
-        0) {
+    record_client_watch(&shared->records, shared->view.revision + 1, &shared->watch, err);
+    return 0;
+}
+
+static int shared_view_connect(struct shared_view *shared, struct error *err)
+{
+    bool part = shared_view_part_is_enough(shared);
+    int r = part ? shared_view_watch_part(shared, err) : 0;
+    shared->part_refused = r == -EINVAL;
+    if (!part || shared->part_refused)
+        r = shared_view_watch_all(shared, err);
+    shared->asked = 0;
+    if (!r && shared->watch) {
         sleeper_add(&shared->sleeper, store_client_descriptor(shared->watch));
         record_client_close(&shared->records);
     }
-    return 0;
+    return r;
 }
 
 static void learn_time(struct shared_view *shared)
@@ -227,6 +335,7 @@ static void shared_view_publish(struct shared_view *shared, uint64_t through,
 {
     pthread_mutex_lock(&shared->progress);
     shared->through = through;
+    shared->has_all = !shared->is_part;
     shared->generation = shared->view.settings.generation;
     pthread_cond_broadcast(&shared->progressed);
     for (int i = 0; i < SHARED_VIEW_FOLLOWERS; i++)
@@ -256,6 +365,8 @@ static void shared_view_update(struct shared_view *shared)
     struct error err = {0};
     uint64_t before = shared->changes, before_here = shared->changes_here;
     uint64_t orders = shared->orders;
+    if (shared->watch && !shared_view_has_right_watch(shared))
+        shared_view_end_watch(shared);
     int r = shared->watch ? 0 : shared_view_connect(shared, &err);
     ask_for_wanted(shared);
     pthread_rwlock_wrlock(&shared->lock);
@@ -267,10 +378,8 @@ static void shared_view_update(struct shared_view *shared)
                             [FOLLOWS_ALL] = shared->changes != before,
                             [FOLLOWS_ORDERS] = shared->orders != orders};
     shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
-    if (r) {
-        store_client_destroy(shared->watch);
-        shared->watch = NULL;
-    }
+    if (r)
+        shared_view_end_watch(shared);
 }
 
 // After a power failure, thousands of client hosts may want all records at once. Those that don't
@@ -340,10 +449,12 @@ void shared_view_stop(struct shared_view *shared)
     pthread_join(shared->thread, NULL);
     shared->running = false;
     sleeper_close(&shared->sleeper);
-    store_client_destroy(shared->watch);
-    shared->watch = NULL;
+    shared_view_end_watch(shared);
     record_client_close(&shared->records);
     record_view_free(&shared->view);
+    record_view_free(&shared->migrations);
+    json_decref(shared->absent);
+    json_decref(shared->machines);
     pthread_cond_destroy(&shared->progressed);
     pthread_mutex_destroy(&shared->progress);
     pthread_rwlock_destroy(&shared->lock);
@@ -369,13 +480,39 @@ void shared_view_report_operations(struct shared_view *shared,
     pthread_rwlock_unlock(&shared->lock);
 }
 
+void shared_view_follow_machines(struct shared_view *shared, json_t *uuids)
+{
+    bool any = json_array_size(uuids);
+    pthread_mutex_lock(&shared->progress);
+    json_decref(shared->machines);
+    shared->machines = uuids;
+    pthread_mutex_unlock(&shared->progress);
+    if (any)
+        sleeper_wake(&shared->sleeper);
+}
+
+void shared_view_follow_all(struct shared_view *shared)
+{
+    uint64_t now = clock_boottime_ns();
+    if (atomic_exchange(&shared->all_until, now + ALL_NS) <= now + NSEC_PER_SEC)
+        sleeper_wake(&shared->sleeper);
+}
+
+bool shared_view_knows(const struct shared_view *shared, const char *uuid)
+{
+    return !shared->is_part || record_view_machine(&shared->view, uuid) ||
+           json_object_get(shared->absent, uuid);
+}
+
 // Waits until the view has what the store has now.
 static int await_present(struct shared_view *shared, struct record_client *records,
-                         const struct record_view *last, struct error *err)
+                         const struct record_view *last, bool all, struct error *err)
 {
     uint64_t revision, limit;
     if (!shared->running)
         return error_set(err, EBUSY, "this ferryd doesn't follow the store");
+    if (all)
+        shared_view_follow_all(shared);
     int r = record_client_revision(records, &revision, err);
     if (r)
         return r;
@@ -391,33 +528,45 @@ static int await_present(struct shared_view *shared, struct record_client *recor
         shared->wanted = revision > shared->wanted ? revision : shared->wanted;
         sleeper_wake(&shared->sleeper);
     }
-    while (!r && (!shared->through || shared->through < revision))
+    while (!r && (!shared->through || shared->through < revision || (all && !shared->has_all)))
         r = pthread_cond_timedwait(&shared->progressed, &shared->progress, &end);
     pthread_mutex_unlock(&shared->progress);
     return r ? error_set(err, EBUSY, "this ferryd hasn't read the latest changes of the store yet")
              : 0;
 }
 
+static int shared_view_lock(struct shared_view *shared, struct record_client *records,
+                            struct record_view *view, bool all, int (*lock)(pthread_rwlock_t *lock),
+                            struct error *err)
+{
+    int r = await_present(shared, records, view, all, err);
+    if (r)
+        return r;
+    lock(&shared->lock);
+    if (all && shared->is_part) {
+        pthread_rwlock_unlock(&shared->lock);
+        return error_set(err, EBUSY, "this ferryd hasn't read all records of the store yet");
+    }
+    *view = shared->view;
+    return 0;
+}
+
 int shared_view_begin(struct shared_view *shared, struct record_client *records,
                       struct record_view *view, struct error *err)
 {
-    int r = await_present(shared, records, view, err);
-    if (r)
-        return r;
-    pthread_rwlock_rdlock(&shared->lock);
-    *view = shared->view;
-    return 0;
+    return shared_view_lock(shared, records, view, true, pthread_rwlock_rdlock, err);
 }
 
 int shared_view_begin_alone(struct shared_view *shared, struct record_client *records,
                             struct record_view *view, struct error *err)
 {
-    int r = await_present(shared, records, view, err);
-    if (r)
-        return r;
-    pthread_rwlock_wrlock(&shared->lock);
-    *view = shared->view;
-    return 0;
+    return shared_view_lock(shared, records, view, true, pthread_rwlock_wrlock, err);
+}
+
+int shared_view_begin_part(struct shared_view *shared, struct record_client *records,
+                           struct record_view *view, struct error *err)
+{
+    return shared_view_lock(shared, records, view, false, pthread_rwlock_rdlock, err);
 }
 
 void shared_view_end(struct shared_view *shared)

@@ -2,13 +2,18 @@
 //
 // One thread keeps one view up to date by a watch at this host's own member. It reads everything
 // again only if the watch fails. That happens if its member has lost the leader, or if a compaction
-// overtook the watch. A client host first tries to go on where the watch has ended.
+// overtook the watch.
+//
+// A client host follows only its own part of the records (cluster/member/host_part.h). It follows
+// all of them while shared_view_begin() is called there, and if its member has version 0.1.0. Only
+// shared_view_begin_part() can return a part.
 //
 // shared_view_begin() returns what a linearizable read would have returned. For this it reads the
 // store's present revision, linearizably, and waits until the view has reached it. Reads of etcd
 // may go back to an earlier revision after a pause, but the view never does.
 #pragma once
 
+#include <jansson.h>
 #include <pthread.h>
 #include <stdatomic.h>
 
@@ -27,7 +32,7 @@ enum shared_view_follower {
 struct shared_view {
     // Set before the start.
     struct record_client records;
-    // This host's name, or NULL while it isn't known.
+    // This host's name, or NULL while it isn't known. A client host sets it before the start.
     const char *_Atomic host;
 
     pthread_t thread;
@@ -38,9 +43,14 @@ struct shared_view {
     // A machine migrates from or to this host, so changes of client hosts concern its agent, too.
     // The agent sets this while it reads the view.
     atomic_bool migrates;
+    atomic_ulong all_until; // all records are needed until this time (CLOCK_BOOTTIME)
 
     pthread_rwlock_t lock; // guards these; readers hold it while they use the view
     struct record_view view;
+    bool is_part;
+    json_t *absent; // its keys: machines of the part that may have no records
+    struct record_view
+        migrations;   // beside a part: owner records of machines that send their memory
     uint64_t changes; // of hosts, machines and settings, since the start
     uint64_t rereads; // how often everything was read
     // Gets each operation that is written, because views don't hold these. After everything was
@@ -53,11 +63,14 @@ struct shared_view {
     uint64_t through;    // the view has all changes up to this revision; 0: it was never read
     uint64_t wanted;     // another thread waits for this revision; 0: none
     uint32_t generation; // of the store
+    bool has_all;        // the view is no part
+    json_t *machines;    // that the part must have: an array of UUIDs, or NULL
     const struct sleeper *followers[SHARED_VIEW_FOLLOWERS];
 
     // Only for the thread.
     struct store_client *watch; // NULL: it has ended
     unsigned resumes;           // how many more watches may go on with this view
+    bool part_refused;          // by the member of the present watch
     unsigned failures;          // in a row, to read everything
     uint64_t asked;             // the watch has to report this revision
     uint64_t silent_since;      // when it was asked, or has last brought something (CLOCK_BOOTTIME)
@@ -90,4 +103,16 @@ int shared_view_begin(struct shared_view *shared, struct record_client *records,
 // moment.
 int shared_view_begin_alone(struct shared_view *shared, struct record_client *records,
                             struct record_view *view, struct error *err);
+// The same as shared_view_begin(), but the view may have only this host's part. Then `is_part` is
+// set, and a host or machine that is missing there may exist.
+int shared_view_begin_part(struct shared_view *shared, struct record_client *records,
+                           struct record_view *view, struct error *err);
+// Whether the view has all records of this machine, or shows that it has none. Call it before
+// shared_view_end().
+bool shared_view_knows(const struct shared_view *shared, const char *uuid);
+// Lets the part have these machines soon, though no record may name this host. Takes ownership of
+// the array of UUIDs, which replaces the last one.
+void shared_view_follow_machines(struct shared_view *shared, json_t *uuids);
+// Lets the view have all records soon, and for some minutes.
+void shared_view_follow_all(struct shared_view *shared);
 void shared_view_end(struct shared_view *shared);

@@ -13,6 +13,7 @@
 #include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/files/data_dir.h"
+#include "base/files/json_file.h"
 #include "base/files/regular_file.h"
 #include "base/text/hex.h"
 #include "host/images/catalogue.h"
@@ -167,7 +168,7 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
         return error_set_errno(err, errno, "image '%.12s'", digest);
     *image = (struct image){.lock = dir};
     int file = regular_file_open(dir, "image.json");
-    json_t *json = file < 0 ? NULL : json_loadfd(file, 0, NULL);
+    json_t *json = file < 0 ? NULL : json_file_read(file, 0, NULL);
     bool whole = json && fstatat(dir, "disk", &st, AT_SYMLINK_NOFOLLOW) == 0;
     if (file >= 0)
         close(file);

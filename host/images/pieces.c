@@ -8,6 +8,7 @@
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "base/files/json_file.h"
 #include "base/files/regular_file.h"
 #include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
@@ -432,5 +433,5 @@ size_t piece_source_read_boot(int store, const char *digest, void *bytes)
 json_t *piece_source_read_transfer(int store, const char *digest)
 {
     auto_close int fd = piece_source_open_file(store, digest, "transfer");
-    return fd < 0 ? NULL : json_loadfd(fd, 0, NULL);
+    return fd < 0 ? NULL : json_file_read(fd, 0, NULL);
 }

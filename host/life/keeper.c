@@ -16,6 +16,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
 #include "base/run_program.h"
@@ -67,7 +68,7 @@ static int keeper_request_start(const char *program, const struct keeper_task *t
     auto_close int output = memfd_create("answer", MFD_CLOEXEC);
     int status = 0;
     pid_t child;
-    if (input < 0 || output < 0 || json_dumpfd(request, input, JSON_COMPACT) != 0)
+    if (input < 0 || output < 0 || json_file_write(input, request) != 0)
         return error_set_errno(err, errno, "writing the start request");
     lseek(input, 0, SEEK_SET);
     int r = program_start(arguments, input, output, -1, &child);
@@ -79,7 +80,7 @@ static int keeper_request_start(const char *program, const struct keeper_task *t
     if (status == 0)
         return 0;
     lseek(output, 0, SEEK_SET);
-    json_auto_t *answer = json_loadfd(output, 0, NULL);
+    json_auto_t *answer = json_file_read(output, 0, NULL);
     if (answer)
         return error_set(err, EIO, "%s", json_field_text(answer, "text"));
     bool is_unknown = WIFEXITED(status) && WEXITSTATUS(status) == STATUS_USAGE;

@@ -7,6 +7,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "base/files/json_file.h"
 #include "base/options.h"
 #include "host/images/catalogue.h"
 #include "host/make/cluster_disk.h"
@@ -155,7 +156,7 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
     json_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
                        : json_pack("{s:o}", "result", result);
     *err = (struct error){0}; // the answer has it
-    r = json_dumpfd(answer, STDOUT_FILENO, JSON_COMPACT);
+    r = json_file_write(STDOUT_FILENO, answer);
     json_decref(answer);
     return r ? error_set(err, EIO, "the answer can't be written") : 0;
 }
@@ -177,7 +178,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
     struct error err = {0};
     json_error_t why;
     json_t *object = file ? json_load_file(file, JSON_REJECT_DUPLICATES, &why)
-                          : json_loadfd(STDIN_FILENO, JSON_REJECT_DUPLICATES, &why);
+                          : json_file_read(STDIN_FILENO, JSON_REJECT_DUPLICATES, &why);
     if (!object)
         error_set(&err, EINVAL, "%s: %s", file ? file : "the request", why.text);
     else if (strcmp(task, "make") == 0)

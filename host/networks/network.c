@@ -130,6 +130,12 @@ static int read_network(const char *name, struct network *network, char director
     return r ? error_prefix(err, "'%s'", path) : 0;
 }
 
+int network_read(struct network *network, const char *name, struct error *err)
+{
+    char directory[PATH_MAX];
+    return read_network(name, network, directory, err);
+}
+
 static int write_network(const struct network *network, const char *directory, struct error *err)
 {
     char path[PATH_MAX + 32];

@@ -42,6 +42,8 @@ struct network {
 // Saves the network and brings it up. An empty `bridge` stands for one of its own. Without a
 // subnet, an own bridge with DHCP or NAT gets a free one.
 int network_create(struct network *network, struct error *err);
+// Reads what was saved. This needs no rights.
+int network_read(struct network *network, const char *name, struct error *err);
 // Makes interfaces, rules and the DHCP server again.
 int network_up(const char *name, struct error *err);
 // Returns -EBUSY if a machine is connected.

@@ -5,6 +5,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
 #include "host/make/cluster_snapshots.h"
@@ -135,7 +136,7 @@ int machine_program_run(void)
 {
     struct error err = {0};
     json_error_t why;
-    json_t *document = json_loadfd(STDIN_FILENO, 0, &why), *answer = json_object();
+    json_t *document = json_file_read(STDIN_FILENO, 0, &why), *answer = json_object();
     int status = STATUS_FAILED;
     if (text_of(document, "saved"))
         status = machine_program_start_saved(document, &err);
@@ -145,7 +146,7 @@ int machine_program_run(void)
         error_set(&err, EINVAL, "the start request can't be read: %s", why.text);
     json_object_set_new(answer, "code", json_integer(err.code));
     json_object_set_new(answer, "text", json_string(err.message));
-    if (json_dumpfd(answer, STDOUT_FILENO, JSON_COMPACT) != 0)
+    if (json_file_write(STDOUT_FILENO, answer) != 0)
         status = STATUS_FAILED;
     return status;
 }

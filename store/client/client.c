@@ -26,6 +26,8 @@ struct store_link {
     bool is_shaking;          // its TLS handshake isn't complete
     uint64_t owed_until;      // an answer is late, and is given up at this time; 0: none is
     uint64_t request;         // the id of the last one
+    uint64_t earlier;         // so many requests before it wait for their answers, too
+    uint64_t answered;        // the id in the last returned frame
     struct byte_writer in;    // received bytes
     size_t taken;             // length of the last returned frame in `in`
 };
@@ -404,7 +406,9 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
             client->link.owed_until = 0;
             byte_reader_init(payload, in->data + CONNECTION_HEADER,
                              (size_t)length - CONNECTION_HEADER);
-            if (byte_reader_u64(payload) == client->link.request && !payload->failed)
+            client->link.answered = byte_reader_u64(payload);
+            if (client->link.request - client->link.answered <= client->link.earlier &&
+                !payload->failed)
                 return 0;
             continue; // the answer to an earlier request that was given up
         }
@@ -576,16 +580,20 @@ int store_client_watch(struct store_client *client, const struct store_watch *wa
     byte_writer_u64(&body, watch->from);
     byte_writer_u8(&body, (watch->progress ? PROTOCOL_WATCH_PROGRESS : 0) |
                               (watch->except ? PROTOCOL_WATCH_EXCEPT : 0) |
-                              (watch->lazy ? PROTOCOL_WATCH_LAZY : 0));
+                              (watch->lazy ? PROTOCOL_WATCH_LAZY : 0) |
+                              (watch->part ? PROTOCOL_WATCH_PART : 0));
     if (watch->except)
         byte_writer_string(&body, watch->except);
     if (watch->lazy)
         byte_writer_string(&body, watch->lazy);
-    enum store_status status = store_client_send(client, REQUEST_WATCH, &body, &answer, err);
+    if (watch->part)
+        byte_writer_bytes(&body, watch->part->data, watch->part->length);
+    enum store_status status =
+        store_client_send(client, REQUEST_WATCH, &body, watch->part ? watch->state : &answer, err);
     if (status == STORE_OK)
         return 0;
-    return error_set(err, status == STORE_INVALID ? EINVAL : EAGAIN, "store: %s",
-                     store_status_text(status));
+    bool refused = status == STORE_INVALID || (watch->part && status == STORE_TOO_LARGE);
+    return error_set(err, refused ? EINVAL : EAGAIN, "store: %s", store_status_text(status));
 }
 
 // Sends a request with the id of the last one, and doesn't wait for its answer.
@@ -611,6 +619,25 @@ void store_client_await_access(struct store_client *client, uint32_t sum)
     client_post(client, REQUEST_ACCESS_WAIT, body, sizeof(body));
 }
 
+// The caller frees the body, also if it has failed.
+static void client_encode_txn(struct byte_writer *body, const struct store_txn *txn, bool stale)
+{
+    byte_writer_init(body);
+    byte_writer_u8(body, stale ? PROTOCOL_STALE : 0);
+    store_txn_encode(body, txn);
+}
+
+static int client_decode_result(struct store_result *result, const struct store_txn *txn,
+                                const struct byte_reader *answer, struct error *err)
+{
+    if (store_result_decode(result, answer->data + answer->offset, byte_reader_left(answer)))
+        return error_set(err, EBADMSG, "store: the answer can't be understood");
+    if (store_result_fits(result, txn))
+        return 0;
+    store_result_free(result);
+    return error_set(err, EBADMSG, "store: the answer is to another question");
+}
+
 int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,
                      struct store_result *result, struct error *err)
 {
@@ -619,23 +646,60 @@ int store_client_txn(struct store_client *client, const struct store_txn *txn, b
     *result = (struct store_result){.status = store_txn_check(txn, false)};
     if (result->status != STORE_OK)
         return 0;
-    byte_writer_init(&body);
-    byte_writer_u8(&body, stale ? PROTOCOL_STALE : 0);
-    store_txn_encode(&body, txn);
+    client_encode_txn(&body, txn, stale);
     if (body.failed) {
         byte_writer_free(&body);
         return error_set(err, ENOMEM, "store client: out of memory");
     }
-    enum store_status status =
-        store_client_request(client, REQUEST_TXN, body.data, body.length, &answer, err);
-    byte_writer_free(&body);
-    result->status = status;
-    if (status == STORE_UNKNOWN || tries_elsewhere(status))
+    result->status = store_client_send(client, REQUEST_TXN, &body, &answer, err);
+    if (result->status == STORE_UNKNOWN || tries_elsewhere(result->status))
         return 0;
-    if (store_result_decode(result, answer.data + answer.offset, answer.length - answer.offset))
-        return error_set(err, EBADMSG, "store: the answer can't be understood");
-    if (store_result_fits(result, txn))
-        return 0;
-    store_result_free(result);
-    return error_set(err, EBADMSG, "store: the answer is to another question");
+    return client_decode_result(result, txn, &answer, err);
+}
+
+// Returns how many it has sent.
+static size_t client_send_txns(struct store_client *client, const struct store_txn *txns,
+                               size_t count, uint64_t deadline)
+{
+    size_t sent = 0;
+    while (sent < count && client->link.stream.fd >= 0) {
+        struct byte_writer body;
+        client_encode_txn(&body, &txns[sent], false);
+        client->link.request++;
+        if (body.failed ||
+            client_send_request(client, REQUEST_TXN, body.data, body.length, deadline))
+            client_disconnect(client);
+        else
+            sent++;
+        byte_writer_free(&body);
+    }
+    return sent;
+}
+
+void store_client_txns(struct store_client *client, const struct store_txn *txns, size_t count,
+                       struct store_result *results, struct error *err)
+{
+    uint64_t deadline = clock_monotonic_ns() + client->timeout, first = client->link.request + 1;
+    size_t sent = count > 1 ? client_send_txns(client, txns, count, deadline) : 0;
+    struct byte_reader answer;
+    for (size_t i = 0; i < count; i++)
+        results[i] = (struct store_result){.status = i < sent ? STORE_UNKNOWN : STORE_NO_LEADER};
+    for (size_t left = sent; left; left--) {
+        uint64_t now = clock_monotonic_ns();
+        uint16_t type;
+        client->link.earlier = sent - 1;
+        int r = store_client_next(client, now < deadline ? deadline - now : 0, &type, &answer, err);
+        client->link.earlier = 0;
+        if (r) {
+            client_disconnect(client);
+            break;
+        }
+        size_t at = client->link.answered - first;
+        store_result_free(&results[at]);
+        if (client_decode_result(&results[at], &txns[at], &answer, err))
+            results[at] = (struct store_result){.status = STORE_UNKNOWN};
+    }
+    if (count && tries_elsewhere(results[0].status) &&
+        store_client_txn(client, &txns[0], false, &results[0], err))
+        results[0] = (struct store_result){.status = STORE_UNKNOWN};
 }

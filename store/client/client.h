@@ -57,10 +57,13 @@ struct store_watch {
     const char *lazy;   // a key for PROTOCOL_WATCH_LAZY, or NULL
     uint64_t from;      // the first revision
     bool progress;      // PROTOCOL_WATCH_PROGRESS
+    // What follows PROTOCOL_WATCH_PART, or NULL. `*state` gets the answer, until the next call.
+    const struct byte_writer *part;
+    struct byte_reader *state;
 };
 
 // Asks for changes, which store_client_next() returns. Returns 0, -EINVAL if the member doesn't
-// know such watches, or -EAGAIN.
+// know such watches or the part is too large, or -EAGAIN.
 int store_client_watch(struct store_client *client, const struct store_watch *watch,
                        struct error *err);
 // Asks the watch that was the last request to report when it is complete up to `revision`.
@@ -73,6 +76,11 @@ void store_client_await_access(struct store_client *client, uint32_t sum);
 // Executes a transaction. result->status has its status. The caller must free the result.
 int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,
                      struct store_result *result, struct error *err);
+// Executes transactions that don't depend on each other. It sends all before it waits, so that they
+// share the writes to the log. Each has its own result, which the caller must free. If the member
+// doesn't lead, only the first one is sent to another member.
+void store_client_txns(struct store_client *client, const struct store_txn *txns, size_t count,
+                       struct store_result *results, struct error *err);
 
 // The socket. Something to read there may be the next frame. -1: not connected.
 int store_client_descriptor(const struct store_client *client);

@@ -74,6 +74,17 @@ enum {
     // A key follows whose changes cause no frame. Each frame ends with its value if that has
     // changed. Its deletion isn't reported.
     PROTOCOL_WATCH_LAZY = 4,
+    // Only one host's part of the records (cluster/member/host_part.h), from now on. The host's
+    // name
+    // follows, and then UUIDs of machines. The answer has the present state, in the form of a
+    // frame.
+    PROTOCOL_WATCH_PART = 8,
+};
+// Events of such a watch, besides STORE_PUT and STORE_DELETE. They have the owner record of any
+// machine, and don't add it to the part.
+enum protocol_event {
+    PROTOCOL_EVENT_MIGRATES = 16, // it sends its memory
+    PROTOCOL_EVENT_MIGRATED = 17, // that has ended
 };
 
 enum { MEMBER_NAME_SIZE = 41, MEMBER_ADDRESS_SIZE = 280 };

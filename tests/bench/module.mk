@@ -9,12 +9,12 @@ $(B)/tests/bench/store_load: $(B)/obj/tests/bench/store_load.o $(B)/libferry.a
 
 -include $(B)/obj/tests/bench/store_load.d
 
-# Hosts without machines (idle_cluster.sh, tests/cluster/test_many_hosts.sh).
+# Hosts whose machines have no processes (idle_cluster.sh, tests/cluster/test_many_hosts.sh).
 cluster-tests: $(B)/tests/bench/simulated_hosts
 $(B)/tests/bench/simulated_hosts: $(B)/obj/tests/bench/simulated_hosts.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
-	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS) -Wl,--wrap=record_decode,--wrap=record_view_add
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
 
 -include $(B)/obj/tests/bench/simulated_hosts.d
 

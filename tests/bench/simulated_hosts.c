@@ -1,12 +1,13 @@
-// Many client hosts without machines, in one process. Each joins the cluster, renews its lease,
-// follows the records and polls the leader. It does so with ferryd's code, and with a certificate
-// and connections of its own.
+// Many client hosts in one process. Each joins the cluster, renews its lease, follows its part of
+// the records, polls the leader, and commits the starts of its machines. It does so with ferryd's
+// code, and with a certificate and connections of its own. Only the machines have no processes.
 //
 //   simulated_hosts DIRECTORY FIRST COUNT BOOT-ID ADDRESSES TLS-DIRECTORY
 //
 // The hosts have the numbers from FIRST on, and keep their data in DIRECTORY. TLS-DIRECTORY is that
 // of a member, and is needed for tokens. Prints a line when all have their leases and the records,
-// and then runs until it is killed. All hosts start at once.
+// and then runs until it is killed. All hosts start at once. After SIGUSR1 it prints a line about
+// the deadlines since the line before.
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -16,17 +17,24 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/array.h"
 #include "base/clock.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/records/shared_view.h"
 #include "ferryd/client_host_poll.h"
 #include "store/client/store_admin.h"
 
-enum { BUSY_MS = 200, POLL_MS = 1000 }; // as in ferryd
+enum { BUSY_MS = 200, IDLE_MS = 10000, POLL_MS = 1000 }; // as in ferryd
 enum { FILE_SIZE = 512, JOINS_AT_ONCE = 15 };
 
 struct simulated_tls {
     char certificate[FILE_SIZE], key[FILE_SIZE], ca[FILE_SIZE];
+};
+
+struct simulated_machine {
+    char uuid[UUID_TEXT_SIZE];
+    struct agent_machine agent;
+    struct local_view local;
 };
 
 struct simulated_host {
@@ -37,32 +45,125 @@ struct simulated_host {
     struct client_host_poll poll;
     struct shared_view shared;
     struct host_lease lease;
-    pthread_t thread;
     atomic_bool has_view;
+    bool lapsed; // its deadline has passed since the last line
+    // Of its agent.
+    struct record_client agent;
+    struct sleeper sleeper;
+    struct record_view view;
+    struct simulated_machine *machines;
+    size_t machine_count, machine_capacity;
 };
 
-// ---- in place of the decoding ----
+// ---- the agent ----
 
-// One process can't hold a thousand views. So the hosts receive all records, but drop those of
-// hosts and machines. The linker leads the calls here.
-// NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp)
-__typeof__(record_decode) __real_record_decode, __wrap_record_decode;
-__typeof__(record_view_add) __real_record_view_add, __wrap_record_view_add;
-
-static _Thread_local bool skips; // this thread keeps a view
-
-int __wrap_record_decode(enum record_kind kind, struct store_bytes bytes, union record_value *value,
-                         struct error *err)
+static struct simulated_machine *simulated_machine_of(struct simulated_host *host, const char *uuid)
 {
-    return skips && kind != RECORD_SETTINGS ? 0 : __real_record_decode(kind, bytes, value, err);
+    for (size_t i = 0; i < host->machine_count; i++)
+        if (strcmp(host->machines[i].uuid, uuid) == 0)
+            return &host->machines[i];
+    if (array_reserve(host->machines, host->machine_count, host->machine_capacity))
+        abort();
+    struct simulated_machine *machine = &host->machines[host->machine_count++];
+    *machine = (struct simulated_machine){0};
+    memcpy(machine->uuid, uuid, UUID_TEXT_SIZE);
+    return machine;
 }
 
-int __wrap_record_view_add(struct record_view *view, struct record *record)
+static enum change_outcome simulated_commit(struct simulated_host *host,
+                                            const struct change *change)
 {
-    skips = true; // the settings come first
-    return record->key.kind == RECORD_SETTINGS ? __real_record_view_add(view, record) : 0;
+    struct error err;
+    uint64_t revision;
+    enum change_outcome outcome = record_client_commit(&host->agent, change, &revision, &err);
+    if (outcome == CHANGE_COMMITTED && record_view_apply(&host->view, change, revision))
+        abort();
+    return outcome;
 }
-// NOLINTEND(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp)
+
+// Returns true if the record has this state already.
+static bool simulated_report(struct simulated_host *host, const struct machine_entry *entry,
+                             const char *text)
+{
+    struct change change;
+    if (strcmp(entry->state.state, text) == 0 && strcmp(entry->state.host, host->name) == 0)
+        return true;
+    change_clear(&change);
+    change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct state_record *state = &change_put(&change, RECORD_STATE, entry->uuid)->state;
+    snprintf(state->state, sizeof(state->state), "%s", text);
+    snprintf(state->host, sizeof(state->host), "%s", host->name);
+    simulated_commit(host, &change);
+    return false;
+}
+
+// As agent_driver_step_machine(). A guest runs in the poll after its start. Returns true if nothing
+// is left to do.
+static bool simulated_step(struct simulated_host *host, const struct machine_entry *entry)
+{
+    struct simulated_machine *machine = simulated_machine_of(host, entry->uuid);
+    enum agent_action action = AGENT_COMMIT;
+    char trouble[RECORD_TEXT_SIZE];
+    struct agent_self self;
+    struct change change;
+    machine->local.ran = machine->local.process == LOCAL_LIVE;
+    while (action == AGENT_COMMIT) {
+        host_lease_self(&host->lease, &self, trouble);
+        host->view.time_ms = record_client_time_ms(&host->agent);
+        action = agent_machine_step(&self, &host->view, entry, &machine->local, &machine->agent,
+                                    clock_boottime_ns(), &change);
+        if (action != AGENT_COMMIT)
+            break;
+        enum change_outcome outcome = simulated_commit(host, &change);
+        agent_machine_outcome(&machine->agent, outcome);
+        if (outcome != CHANGE_COMMITTED)
+            return false;
+    }
+    if (action == AGENT_SPAWN) {
+        machine->local =
+            (struct local_view){.process = LOCAL_LIVE, .epoch = machine->agent.to_start};
+        agent_machine_started(&machine->agent, clock_boottime_ns());
+    } else if (action == AGENT_DESTROY || action == AGENT_SHUT_DOWN) {
+        machine->local.process = LOCAL_NONE;
+    }
+    if (self.over || entry->owner.incarnation != self.incarnation ||
+        strcmp(entry->owner.host, host->name) != 0)
+        return action == AGENT_WAIT;
+    return simulated_report(host, entry, machine->local.ran ? "running" : "starting") &&
+           action == AGENT_WAIT && machine->local.ran;
+}
+
+// As agent_poll(). Returns true if nothing is left to do.
+static bool simulated_agent_poll(struct simulated_host *host)
+{
+    struct record_view part = host->view;
+    struct error err;
+    if (shared_view_begin_part(&host->shared, &host->agent, &part, &err))
+        return false;
+    record_view_clear(&host->view);
+    int r = record_view_copy_hosts(&host->view, &part, host->name);
+    for (size_t i = 0; i < part.machine_count && !r; i++)
+        r = record_view_copy_machine(&host->view, &part.machines[i]);
+    shared_view_end(&host->shared);
+    if (r)
+        abort();
+    host->has_view = true;
+    host_lease_learn(&host->lease, &host->view);
+    bool settled = true;
+    for (size_t i = 0; i < host->view.machine_count; i++)
+        settled &= simulated_step(host, &host->view.machines[i]);
+    return settled;
+}
+
+static void *simulated_agent_main(void *opaque)
+{
+    struct simulated_host *host = opaque;
+    for (;;) {
+        uint64_t pause_ms = simulated_agent_poll(host) ? IDLE_MS : BUSY_MS;
+        sleeper_await_changes(&host->sleeper, clock_boottime_ns() + pause_ms * NSEC_PER_MSEC);
+    }
+    return NULL;
+}
 
 // ---- a host ----
 
@@ -88,7 +189,7 @@ static int simulated_join(struct simulated_host *host, struct record_client *mem
     uint64_t revision;
     change_clear(&change);
     change_put(&change, RECORD_HOST, host->name)->host =
-        (struct host_record){.client = true, .cpus = 4, .memory = 1 << 30};
+        (struct host_record){.client = true, .cpus = 4, .memory = UINT64_C(16) << 30};
     enum store_status status =
         record_client_revision(member, &revision, err)
             ? STORE_UNKNOWN
@@ -127,33 +228,18 @@ static int simulated_prepare(struct simulated_host *host, const char *directory,
     return r ? r : client_host_file_load(&host->poll.file, host->data, err);
 }
 
-// Polls the leader, and waits until the next poll is due.
-static void simulated_poll(struct client_host_poll *asking)
+// Polls the leader, as the main thread of an idle ferryd does.
+static void *simulated_poll_main(void *opaque)
 {
-    client_host_poll(asking);
-    if (asking->has_lists)
-        asking->known = asking->lists.sum;
-    usleep(POLL_MS * 1000);
-    if (asking->awaits)
-        poll(&(struct pollfd){.fd = store_client_descriptor(asking->client), .events = POLLIN}, 1,
-             CLIENT_HOST_IDLE_SECONDS * 1000 - POLL_MS);
-}
-
-// Does what the main thread and the agent of an idle ferryd do.
-static void *simulated_main(void *opaque)
-{
-    struct simulated_host *host = opaque;
-    struct record_client own = host->records;
+    struct client_host_poll *asking = opaque;
     for (;;) {
-        struct record_view view = {0};
-        struct error err;
-        host->has_view = shared_view_begin(&host->shared, &own, &view, &err) == 0;
-        if (host->has_view) {
-            shared_view_end(&host->shared);
-            simulated_poll(&host->poll);
-        } else {
-            usleep(BUSY_MS * 1000);
-        }
+        client_host_poll(asking);
+        if (asking->has_lists)
+            asking->known = asking->lists.sum;
+        usleep(POLL_MS * 1000);
+        if (asking->awaits)
+            poll(&(struct pollfd){.fd = store_client_descriptor(asking->client), .events = POLLIN},
+                 1, CLIENT_HOST_IDLE_SECONDS * 1000 - POLL_MS);
     }
     return NULL;
 }
@@ -162,7 +248,10 @@ static int simulated_start(struct simulated_host *host, const char *boot_id,
                            const struct settings_record *settings, struct error *err)
 {
     struct record_client viewing = host->records;
+    pthread_t thread;
     viewing.without_renewals = true;
+    host->agent = host->records;
+    host->shared.host = host->name;
     host->lease = (struct host_lease){.host = host->name,
                                       .identity = host->identity,
                                       .boot_id = boot_id,
@@ -173,9 +262,16 @@ static int simulated_start(struct simulated_host *host, const char *boot_id,
     int r = shared_view_start(&host->shared, &viewing, err);
     if (!r)
         r = host_lease_start(&host->lease, err);
-    if (!r && pthread_create(&host->thread, NULL, simulated_main, host))
-        r = error_set(err, EAGAIN, "no thread");
-    return r;
+    if (!r)
+        r = sleeper_open(&host->sleeper, err);
+    if (r)
+        return r;
+    host_lease_set_agent(&host->lease, &host->sleeper);
+    shared_view_set_follower(&host->shared, FOLLOWS_HOST, &host->sleeper);
+    if (pthread_create(&thread, NULL, simulated_agent_main, host) ||
+        pthread_create(&thread, NULL, simulated_poll_main, &host->poll))
+        return error_set(err, EAGAIN, "no thread");
+    return 0;
 }
 
 // ---- all of them ----
@@ -219,12 +315,14 @@ static void simulated_join_all(struct simulated_joins *joins)
         pthread_join(threads[--count], NULL);
 }
 
-static bool simulated_has_lease(struct simulated_host *host)
+// Until the deadline of the host's machines. 0: it has no lease.
+static uint64_t simulated_time_left_ns(struct simulated_host *host)
 {
     char trouble[RECORD_TEXT_SIZE];
     struct agent_self self;
     host_lease_self(&host->lease, &self, trouble);
-    return self.incarnation && !self.over && clock_boottime_ns() < self.deadline;
+    uint64_t now = clock_boottime_ns();
+    return self.incarnation && !self.over && now < self.deadline ? self.deadline - now : 0;
 }
 
 // Waits until all hosts have a lease and the records.
@@ -242,7 +340,7 @@ static void simulated_start_all(struct simulated_host *hosts, unsigned count, co
             leased = clock_monotonic_ns();
         leases = views = 0;
         for (unsigned i = 0; i < count; i++) {
-            leases += simulated_has_lease(&hosts[i]);
+            leases += simulated_time_left_ns(&hosts[i]) > 0;
             views += hosts[i].has_view;
         }
         fprintf(stderr, "after %lu s, %u hosts have a lease, and %u the records\n",
@@ -253,11 +351,34 @@ static void simulated_start_all(struct simulated_host *hosts, unsigned count, co
     fflush(stdout);
 }
 
+// Watches the deadlines, and prints what has become of them after each signal.
+static void simulated_observe(struct simulated_host *hosts, unsigned count, const sigset_t *signals)
+{
+    uint64_t least = UINT64_MAX;
+    for (unsigned lapsed = 0;;) {
+        bool asked = sigtimedwait(signals, NULL, &(struct timespec){.tv_nsec = 250000000}) > 0;
+        for (unsigned i = 0; i < count; i++) {
+            uint64_t left = simulated_time_left_ns(&hosts[i]);
+            least = left < least ? left : least;
+            lapsed += !left && !hosts[i].lapsed;
+            hosts[i].lapsed = !asked && (hosts[i].lapsed || !left);
+        }
+        if (!asked)
+            continue;
+        printf("%u of %u hosts have missed their deadline; the closest one was %lu ms before it\n",
+               lapsed, count, least / NSEC_PER_MSEC);
+        fflush(stdout);
+        least = UINT64_MAX;
+        lapsed = 0;
+    }
+}
+
 int main(int argc, char **argv)
 {
     struct simulated_tls tls;
     struct record settings;
     struct rlimit files;
+    sigset_t signals;
     struct error err = {0};
     if (argc != 7 || getrlimit(RLIMIT_NOFILE, &files)) {
         fprintf(stderr,
@@ -265,6 +386,9 @@ int main(int argc, char **argv)
         return 2;
     }
     signal(SIGPIPE, SIG_IGN);
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGUSR1);
+    sigprocmask(SIG_BLOCK, &signals, NULL);
     files.rlim_cur = files.rlim_max;
     setrlimit(RLIMIT_NOFILE, &files);
     mkdir(argv[1], 0700);
@@ -280,6 +404,5 @@ int main(int argc, char **argv)
     record_client_close(&member);
     simulated_join_all(&(struct simulated_joins){hosts, argv[1], &member, first, count, 0});
     simulated_start_all(hosts, count, argv[4], &settings.value.settings);
-    for (;;)
-        pause();
+    simulated_observe(hosts, count, &signals);
 }

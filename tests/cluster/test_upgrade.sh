@@ -21,8 +21,15 @@ for i in 1 2 3; do
     report "a machine stays on host $i" create "still$i" --host "h$i" --disk "$work/still$i.img,size=16M"
 done
 report "another one migrates" create mover --disk "$work/mover.img,size=16M"
+# These members can't send a host only its part of the records.
+members=4
+network_add 4
+ferryd=$new_ferryd
+host_boot 4 --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+check "a client host of the new version joins them" hosts_alive 4
+report "and runs a machine" create still4 --host h4
 epochs() {
-    for i in 1 2 3; do machine_field "still$i" epoch 1; done | xargs
+    for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
 }
 before=$(epochs)
 
@@ -60,12 +67,11 @@ upgrade() { # HOST: as the package does it: the machines run on
 ferryd_has_ended() {
     ! ferryd_runs "$1"
 }
-ferryd=$new_ferryd
 for i in 3 2 1; do
     migrated=$(done_so_far migrated)
     created=$(done_so_far created)
     upgrade "$i"
-    check "host $i is back" hosts_alive_at $((i % 3 + 1)) 3
+    check "host $i is back" hosts_alive_at $((i % 3 + 1)) 4
     check "with host $i upgraded, machines migrate" more_than migrated $((migrated + 2))
     check "and new ones start" more_than created $((created + 2))
 done

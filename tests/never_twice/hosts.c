@@ -498,14 +498,18 @@ static void take_over(struct host *host)
     send_change(host, REQUEST_MANAGER_TAKE, &manager->part, &change, 0);
 }
 
-// A manager may have been stopped between its decision and its request.
+// Of each host's last step. They are too large to be cleared with the world.
+static struct manager_changes planned[HOSTS];
+
+// As in ferryd, all changes are under way at once. A manager may have been stopped between its
+// decision and its request.
 static void send_changes(void *owner, uint64_t argument)
 {
     struct host *host = find(owner, argument, true);
     if (!host || waits(host, &host->manager.part, send_changes))
         return;
-    for (unsigned i = 0; i < host->manager.changes.count; i++)
-        send_change(host, REQUEST_MANAGER, &host->manager.part, &host->manager.changes.changes[i],
+    for (unsigned i = 0; i < planned[host->index].count; i++)
+        send_change(host, REQUEST_MANAGER, &host->manager.part, &planned[host->index].changes[i],
                     0);
 }
 
@@ -526,8 +530,8 @@ static void manager_sees(struct host *host, const struct request *request)
     }
     manager->view.time_ms = host_time_ms(host);
     manager_step(&manager->core, &manager->view, host_clock(host), new_id, world,
-                 &manager->changes);
-    manager->committing = manager->changes.count;
+                 &planned[host->index]);
+    manager->committing = planned[host->index].count;
     if (manager->committing) {
         sim_time pause = world->faulty && sim_random_chance(&world->faults, 200000)
                              ? sim_random_between(&world->faults, 0, 8 * SIM_SECOND)

@@ -46,7 +46,6 @@ struct sim_manager {
     struct record_view view;
     bool reading;
     unsigned committing;
-    struct manager_changes changes;
     char instance[UUID_TEXT_SIZE];
     sim_time takes_over_at;
 };

@@ -78,6 +78,14 @@ int record_client_watch(struct record_client *records, uint64_t from, struct sto
     return 0;
 }
 
+// As a member of version 0.1.0 does.
+int record_client_watch_part(struct record_client *records, const char *host,
+                             const json_t *machines, struct store_client **client,
+                             struct byte_reader *state, struct error *err)
+{
+    return -EINVAL;
+}
+
 int record_client_learn(struct record_client *records, const struct record_view *view,
                         struct error *err)
 {

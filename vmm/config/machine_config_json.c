@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/files/json_file.h"
 #include "base/units.h"
 #include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_vsock.h"
@@ -781,5 +782,5 @@ int machine_config_from_fd(struct machine_config *config, int fd, const char *pa
                            struct error *err)
 {
     json_error_t why;
-    return take_json(config, json_loadfd(fd, JSON_REJECT_DUPLICATES, &why), &why, path, err);
+    return take_json(config, json_file_read(fd, JSON_REJECT_DUPLICATES, &why), &why, path, err);
 }

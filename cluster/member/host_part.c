@@ -1,0 +1,260 @@
+#include "cluster/member/host_part.h"
+
+#include <string.h>
+
+#include "cluster/records/records.h"
+#include "store/client/protocol.h"
+
+// Names in a part. It begins with half of them at most, so that it can grow.
+enum { NAMES_MAX = 4096 };
+
+// The events of one revision, while they are written.
+struct part_writer {
+    struct host_part *part;
+    const struct mvcc *mvcc;
+    uint64_t revision;
+    struct byte_writer *w;
+    uint32_t count;
+};
+
+void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,
+                        const struct mvcc_version *version)
+{
+    struct store_key_value kv = {
+        .key = key->key,
+        .value = mvcc_value(version),
+        .create_revision = version->create,
+        .mod_revision = version->mod,
+        .version = version->version,
+        .lease = version->lease,
+    };
+    byte_writer_u8(w, kind);
+    store_key_value_encode(w, &kv);
+}
+
+static size_t part_size(const struct host_part *part)
+{
+    return json_object_size(part->hosts) + json_object_size(part->machines);
+}
+
+// Returns true if the name is new.
+static bool part_add_name(struct host_part *part, json_t *names, const char *name)
+{
+    if (part->failed || json_object_get(names, name))
+        return false;
+    part->failed =
+        part_size(part) == NAMES_MAX || json_object_set_new_nocheck(names, name, json_true());
+    return !part->failed;
+}
+
+bool host_part_decode(struct host_part *part, struct byte_reader *body)
+{
+    char uuid[UUID_TEXT_SIZE];
+    *part = (struct host_part){.hosts = json_object(), .machines = json_object()};
+    if (!byte_reader_string(body, part->host, sizeof(part->host)) || !name_is_valid(part->host))
+        return false;
+    while (byte_reader_left(body) && !part->failed) {
+        if (!byte_reader_string(body, uuid, sizeof(uuid)))
+            return false;
+        part_add_name(part, part->machines, uuid);
+    }
+    return !part->failed;
+}
+
+void host_part_free(struct host_part *part)
+{
+    json_decref(part->hosts);
+    json_decref(part->machines);
+}
+
+// ---- what a record says, without decoding it: a member has to search all for each host ----
+
+static bool version_has(const struct mvcc_version *version, const char *text)
+{
+    return version && version->value && memmem(version->value, version->length, text, strlen(text));
+}
+
+// This may also be true for a record that has the name in another field.
+static bool part_is_named_by(const struct host_part *part, const struct mvcc_version *version)
+{
+    char quoted[NAME_LIMIT + 3] = "\"";
+    stpcpy(stpcpy(quoted + 1, part->host), "\"");
+    return version_has(version, quoted);
+}
+
+static bool version_is_switching(const struct mvcc_version *owner)
+{
+    return version_has(owner, "\"switching\"");
+}
+
+static const struct mvcc_key *part_find(const struct part_writer *out, enum record_kind kind,
+                                        const char *name)
+{
+    char text[RECORD_KEY_SIZE];
+    stpcpy(stpcpy(text, record_kind_prefix(kind)), name);
+    return mvcc_find(out->mvcc, store_string(text));
+}
+
+static bool part_is_client_host(const struct part_writer *out, const char *name)
+{
+    const struct mvcc_key *key = part_find(out, RECORD_HOST, name);
+    return key && version_has(mvcc_at(key, out->revision), "\"client\":true");
+}
+
+// ---- writing ----
+
+static void part_write(struct part_writer *out, uint8_t kind, const struct mvcc_key *key,
+                       const struct mvcc_version *version)
+{
+    watch_event_encode(out->w, kind, key, version);
+    out->count++;
+}
+
+// Writes a record if it exists, and returns it.
+static const struct mvcc_version *part_write_record(struct part_writer *out, enum record_kind kind,
+                                                    const char *name)
+{
+    const struct mvcc_key *key = part_find(out, kind, name);
+    const struct mvcc_version *version = key ? mvcc_at(key, out->revision) : NULL;
+    if (version)
+        part_write(out, STORE_PUT, key, version);
+    return version;
+}
+
+static void part_add_host(struct part_writer *out, const char *name)
+{
+    if (!name[0] || !part_add_name(out->part, out->part->hosts, name))
+        return;
+    part_write_record(out, RECORD_HOST, name);
+    part_write_record(out, RECORD_HOST_STATUS, name);
+}
+
+// Adds the hosts that an owner record or a tombstone names.
+static void part_add_hosts_of(struct part_writer *out, enum record_kind kind,
+                              const struct mvcc_version *version)
+{
+    union record_value value;
+    if (!version || !version->value)
+        return;
+    if (record_decode(kind, mvcc_value(version), &value, NULL)) {
+        out->part->failed = true;
+        return;
+    }
+    const struct owner_record *owner = &value.owner;
+    const struct cleanup_hosts *left =
+        kind == RECORD_OWNER ? &owner->pending_cleanup : &value.tombstone.pending_cleanup;
+    const char *hosts[] = {owner->host, owner->home, owner->holder.host, owner->migration.target,
+                           owner->migration.source};
+    for (size_t i = 0; kind == RECORD_OWNER && i < sizeof(hosts) / sizeof(hosts[0]); i++)
+        part_add_host(out, hosts[i]);
+    for (unsigned i = 0; i < left->count; i++)
+        part_add_host(out, left->hosts[i].host);
+    record_free(kind, &value);
+}
+
+static void part_write_machine(struct part_writer *out, const char *uuid)
+{
+    part_write_record(out, RECORD_MACHINE, uuid);
+    part_write_record(out, RECORD_STATE, uuid);
+    part_add_hosts_of(out, RECORD_OWNER, part_write_record(out, RECORD_OWNER, uuid));
+    part_add_hosts_of(out, RECORD_TOMBSTONE, part_write_record(out, RECORD_TOMBSTONE, uuid));
+}
+
+// Adds the host or machine of a record to the part, if the record is a reason for that.
+static void part_consider(struct part_writer *out, const struct record_key *key,
+                          const struct mvcc_version *version)
+{
+    struct host_part *part = out->part;
+    bool of_host = key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS;
+    if (of_host && !part_is_client_host(out, key->name))
+        part_add_host(out, key->name);
+    if ((key->kind == RECORD_OWNER || key->kind == RECORD_TOMBSTONE) &&
+        part_is_named_by(part, version) && part_add_name(part, part->machines, key->name))
+        part_write_machine(out, key->name);
+}
+
+static void part_search(struct part_writer *out, enum record_kind kind)
+{
+    char prefix[RECORD_KEY_SIZE];
+    struct record_key parsed;
+    char *end = stpcpy(prefix, record_kind_prefix(kind));
+    if (kind == RECORD_IMAGE_ORDER)
+        stpcpy(stpcpy(end, out->part->host), "/");
+    for (const struct mvcc_key *key = NULL;
+         (key = mvcc_next(out->mvcc, store_string(prefix), key));) {
+        const struct mvcc_version *version = mvcc_newest(key);
+        if (kind == RECORD_TENANT || kind == RECORD_IMAGE_ORDER)
+            part_write(out, STORE_PUT, key, version);
+        if (kind == RECORD_OWNER && version_is_switching(version))
+            part_write(out, PROTOCOL_EVENT_MIGRATES, key, version);
+        if (record_key_parse(key->key, &parsed) == 0)
+            part_consider(out, &parsed, version);
+    }
+}
+
+uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
+                               struct byte_writer *w)
+{
+    static const enum record_kind searched[] = {RECORD_TENANT, RECORD_IMAGE_ORDER,
+                                                RECORD_HOST,   RECORD_HOST_STATUS,
+                                                RECORD_OWNER,  RECORD_TOMBSTONE};
+    struct part_writer out = {part, mvcc, mvcc->revision, w, 0};
+    const char *uuid;
+    json_t *value;
+    part_write_record(&out, RECORD_SETTINGS, "");
+    part_write_record(&out, RECORD_MANAGER, "");
+    part_add_host(&out, part->host);
+    json_object_foreach (part->machines, uuid, value)
+        part_write_machine(&out, uuid);
+    for (size_t i = 0; i < sizeof(searched) / sizeof(searched[0]); i++)
+        part_search(&out, searched[i]);
+    part->failed |= w->failed || part_size(part) > NAMES_MAX / 2;
+    return out.count;
+}
+
+static bool part_has(const struct host_part *part, const struct record_key *key)
+{
+    size_t length = strlen(part->host);
+    switch (key->kind) {
+    case RECORD_SETTINGS:
+    case RECORD_MANAGER:
+    case RECORD_TENANT:
+        return true;
+    case RECORD_IMAGE_ORDER:
+        return strncmp(key->name, part->host, length) == 0 && key->name[length] == '/';
+    case RECORD_HOST:
+    case RECORD_HOST_STATUS:
+        return json_object_get(part->hosts, key->name);
+    case RECORD_MACHINE:
+    case RECORD_OWNER:
+    case RECORD_STATE:
+    case RECORD_TOMBSTONE:
+        return json_object_get(part->machines, key->name);
+    default:
+        return false;
+    }
+}
+
+uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
+                                const struct mvcc_event *event, struct byte_writer *w)
+{
+    struct part_writer out = {part, mvcc, event->revision, w, 0};
+    struct record_key key;
+    if (record_key_parse(event->key->key, &key))
+        return 0;
+    const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
+    if (key.kind == RECORD_OWNER && version_is_switching(version))
+        part_write(&out, PROTOCOL_EVENT_MIGRATES, event->key, version);
+    else if (key.kind == RECORD_OWNER &&
+             version_is_switching(mvcc_at(event->key, event->revision - 1)))
+        part_write(&out, PROTOCOL_EVENT_MIGRATED, event->key, version);
+    if (!part_has(part, &key)) {
+        part_consider(&out, &key, version);
+    } else {
+        part_write(&out, version->value ? STORE_PUT : STORE_DELETE, event->key, version);
+        if (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE)
+            part_add_hosts_of(&out, key.kind, version);
+    }
+    part->failed |= w->failed;
+    return out.count;
+}

@@ -1,0 +1,40 @@
+// One host's part of the records, for a watch with PROTOCOL_WATCH_PART. It has:
+//
+//   - the settings, the manager's record, the tenants, and the orders for the host
+//   - each machine whose owner record or tombstone names the host, or that the host has asked for
+//   - the host itself, the hosts that these machines name, and all that aren't known to be client
+//     hosts, because they could fence it
+//
+// A host or machine enters the part with all its records, as they are at that revision. It never
+// leaves it. So after each revision the client has all records of it, or knows nothing about it.
+//
+// Besides, the client hears which machines of the whole cluster are sending their memory.
+#pragma once
+
+#include <jansson.h>
+
+#include "base/ids.h"
+#include "store/state/mvcc.h"
+
+struct host_part {
+    char host[NAME_LIMIT + 1];
+    json_t *hosts, *machines; // their names are the keys
+    // The events are incomplete: the part is too large, memory was short, or a record can't be
+    // decoded. The watch has to end.
+    bool failed;
+};
+
+// Reads the rest of a request. The caller frees the part, also if this returns false.
+bool host_part_decode(struct host_part *part, struct byte_reader *body);
+void host_part_free(struct host_part *part);
+
+// Writes the events that make up the present state, and returns their number. Call it first.
+uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
+                               struct byte_writer *w);
+// Writes the events that follow from a change, and returns their number.
+uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
+                                const struct mvcc_event *event, struct byte_writer *w);
+
+// Writes one event of any watch. `kind` is STORE_PUT, STORE_DELETE, or in enum protocol_event.
+void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,
+                        const struct mvcc_version *version);
