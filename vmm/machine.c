@@ -360,16 +360,9 @@ static int create_vcpus(struct machine *m, const struct cpuid_table *given, stru
     if (rc < 0)
         return rc;
     m->vcpus.lease = &m->lease;
-    cpu_time_create(&m->cpu_time, &m->ram.memory, m->config.cpus, &machine_bus_ops, m);
     m->vcpus.cpu_time = &m->cpu_time;
     cpu_control_init(&m->cpu, &m->vcpus);
     return 0;
-}
-
-static void destroy_vcpus(struct machine *m)
-{
-    vcpus_destroy(&m->vcpus);
-    cpu_time_destroy(&m->cpu_time);
 }
 
 static int open_statistics(struct machine *m)
@@ -396,7 +389,10 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, err);
     if (rc < 0)
         goto close_vm;
-    rc = interrupts_init(&m->interrupts, &m->kvm, err);
+    cpu_time_create(&m->cpu_time, &m->ram.memory, m->config.cpus, &machine_bus_ops, m);
+    rc = kvm_create_chips(&m->kvm, err);
+    if (rc == 0)
+        rc = interrupts_init(&m->interrupts, &m->kvm, err);
     if (rc < 0)
         goto destroy_ram;
     rc = machine_devices_create(m, err);
@@ -413,12 +409,13 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     return open_statistics(m);
 
 destroy_vcpus:
-    destroy_vcpus(m);
+    vcpus_destroy(&m->vcpus);
 destroy_devices:
     machine_devices_destroy(m);
 destroy_interrupts:
     interrupts_destroy(&m->interrupts);
 destroy_ram:
+    cpu_time_destroy(&m->cpu_time);
     ram_destroy(&m->ram);
 close_vm:
     kvm_close(&m->kvm);
@@ -490,9 +487,11 @@ void machine_destroy(struct machine *m)
         return;
     machine_announce_stop(m);
     machine_space_forget(m);
-    destroy_vcpus(m);
+    vcpus_destroy(&m->vcpus);
     machine_devices_destroy(m);
+    interrupts_detach_pit(&m->interrupts);
     interrupts_destroy(&m->interrupts);
+    cpu_time_destroy(&m->cpu_time);
     ram_destroy(&m->ram);
     kvm_close(&m->kvm);
     machine_lease_close(m);

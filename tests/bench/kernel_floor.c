@@ -67,15 +67,27 @@ static void floor_renewals(void)
     wait(NULL);
 }
 
-static void floor_make_vm(void)
+// Makes a VM and closes it. The first figure is for a memory slot just after the interrupt
+// controllers. The second one is for closing, when nothing of the creation is pending any more.
+static void floor_time_vm(bool has_pit, double *slot_ms, double *close_ms)
 {
-    const struct kvm_userspace_memory_region slot = {
-        .memory_size = GUEST_BYTES, .userspace_addr = (uintptr_t)floor_memory(GUEST_BYTES)};
+    void *memory = floor_memory(GUEST_BYTES);
+    const struct kvm_userspace_memory_region slot = {.memory_size = GUEST_BYTES,
+                                                     .userspace_addr = (uintptr_t)memory};
     int kvm = (int)floor_must(open("/dev/kvm", O_RDWR), "/dev/kvm");
     int vm = (int)floor_must(ioctl(kvm, KVM_CREATE_VM, 0), "KVM_CREATE_VM");
-    floor_must(ioctl(vm, KVM_SET_USER_MEMORY_REGION, &slot), "KVM_SET_USER_MEMORY_REGION");
     floor_must(ioctl(vm, KVM_CREATE_IRQCHIP, 0), "KVM_CREATE_IRQCHIP");
-    floor_must(ioctl(vm, KVM_CREATE_VCPU, 0), "KVM_CREATE_VCPU");
+    if (has_pit)
+        floor_must(ioctl(vm, KVM_CREATE_PIT2, &(struct kvm_pit_config){0}), "KVM_CREATE_PIT2");
+    uint64_t began = clock_monotonic_ns();
+    floor_must(ioctl(vm, KVM_SET_USER_MEMORY_REGION, &slot), "KVM_SET_USER_MEMORY_REGION");
+    *slot_ms = (double)(clock_monotonic_ns() - began) / 1e6;
+    usleep(50000);
+    began = clock_monotonic_ns();
+    close(vm);
+    *close_ms = (double)(clock_monotonic_ns() - began) / 1e6;
+    close(kvm);
+    munmap(memory, GUEST_BYTES);
 }
 
 static int floor_compare(const void *one, const void *other)
@@ -84,23 +96,18 @@ static int floor_compare(const void *one, const void *other)
            (*(const double *)one < *(const double *)other);
 }
 
-// A process that makes a VM, and ends without running it.
-static void floor_empty_vm(void)
+// What ferry avoids or shortens (docs/internals/kvm.md, "Grace periods").
+static void floor_empty_vm(bool has_pit)
 {
-    double ms[ROUNDS];
-    for (int i = 0; i < ROUNDS; i++) {
-        int status = 0;
-        uint64_t began = clock_monotonic_ns();
-        if (floor_must(fork(), "fork") == 0) {
-            floor_make_vm();
-            _exit(0);
-        }
-        if (wait(&status) < 0 || status)
-            return;
-        ms[i] = (double)(clock_monotonic_ns() - began) / 1e6;
-    }
-    qsort(ms, ROUNDS, sizeof(*ms), floor_compare);
-    printf("a VM that never runs, until its process has ended: %.1f ms\n", ms[ROUNDS / 2]);
+    double slot_ms[ROUNDS], close_ms[ROUNDS];
+    if (access("/dev/kvm", R_OK | W_OK) != 0)
+        return;
+    for (int i = 0; i < ROUNDS; i++)
+        floor_time_vm(has_pit, &slot_ms[i], &close_ms[i]);
+    qsort(slot_ms, ROUNDS, sizeof(*slot_ms), floor_compare);
+    qsort(close_ms, ROUNDS, sizeof(*close_ms), floor_compare);
+    printf("a VM %s a PIT: %.1f ms for a slot after the interrupt controllers, %.1f ms to close\n",
+           has_pit ? "with" : "without", slot_ms[ROUNDS / 2], close_ms[ROUNDS / 2]);
 }
 
 // A migration without TLS: memory goes through TCP into memory that is new.
@@ -136,7 +143,8 @@ int main(void)
 {
     setlinebuf(stdout);
     floor_renewals();
-    floor_empty_vm();
+    floor_empty_vm(false);
+    floor_empty_vm(true);
     floor_copy();
     return 0;
 }

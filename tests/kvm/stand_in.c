@@ -648,6 +648,7 @@ static int vm_call_locked(struct vm *vm, unsigned request, void *argument)
     case KVM_SET_TSS_ADDR:
         return vm->vcpu_count ? -EINVAL : 0;
     case KVM_CREATE_PIT2:
+    case KVM_REINJECT_CONTROL:
         return vm->has_irqchip ? 0 : -ENOENT;
     default:
         return -EINVAL;

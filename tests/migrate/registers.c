@@ -204,6 +204,7 @@ static int open_vcpu(struct kvm *kvm, const struct cpuid_table *cpuid)
 {
     struct error err = {0};
     need(kvm_create_vm(kvm, LAYOUT_KVM_IDENTITY, &err), "a VM is made", &err);
+    need(kvm_create_chips(kvm, &err), "it gets interrupt controllers", &err);
     int fd = ioctl(kvm->vm_fd, KVM_CREATE_VCPU, 0);
     need(fd < 0 ? fd : cpuid_set(fd, cpuid), "a vCPU is made", &err);
     return fd;

@@ -88,6 +88,31 @@ void interrupts_destroy(struct interrupts *irqs)
     pthread_mutex_destroy(&irqs->lock);
 }
 
+static void *interrupts_end_reinjection(void *opaque)
+{
+    const struct interrupts *irqs = opaque;
+    kvm_vm_ioctl(irqs->kvm, KVM_REINJECT_CONTROL, &(struct kvm_reinject_control){0});
+    return NULL;
+}
+
+// The PIT watches its interrupt, to repeat lost ticks. When that ends, KVM waits for a slow grace
+// period. A write of the routes makes the same grace period a fast one, so it is repeated
+// meanwhile. If something fails here, closing the VM does the work.
+void interrupts_detach_pit(struct interrupts *irqs)
+{
+    pthread_t thread;
+    if (pthread_create(&thread, NULL, interrupts_end_reinjection, irqs) != 0)
+        return;
+    int r = 0;
+    while (!r && pthread_tryjoin_np(thread, NULL) != 0) {
+        pthread_mutex_lock(&irqs->lock);
+        r = write_routes(irqs);
+        pthread_mutex_unlock(&irqs->lock);
+    }
+    if (r)
+        pthread_join(thread, NULL);
+}
+
 void interrupts_line(struct interrupts *irqs, uint32_t gsi, bool level)
 {
     struct kvm_irq_level line = {.irq = gsi, .level = level};

@@ -36,6 +36,8 @@ struct interrupts {
 // Sets the routes of the pins. Returns 0 or -errno with a message.
 int interrupts_init(struct interrupts *irqs, const struct kvm *kvm, struct error *err);
 void interrupts_destroy(struct interrupts *irqs);
+// For a VM that never runs again: does the slowest part of closing it, in less time.
+void interrupts_detach_pit(struct interrupts *irqs);
 
 void interrupts_line(struct interrupts *irqs, uint32_t gsi, bool level);
 int interrupts_msi_new(struct interrupts *irqs, int *event_fd);

@@ -103,19 +103,24 @@ int kvm_create_vm(struct kvm *kvm, uint64_t identity, struct error *err)
     if (kvm->vm_fd < 0)
         return error_set_errno(err, errno, "creating a VM");
     find_xsave_size(kvm);
-    struct kvm_pit_config pit = {.flags = KVM_PIT_SPEAKER_DUMMY};
     int r = kvm_vm_ioctl(kvm, KVM_SET_IDENTITY_MAP_ADDR, &identity);
     if (r == 0)
         r = kvm_vm_ioctl(kvm, KVM_SET_TSS_ADDR, (void *)(identity + LAYOUT_KVM_IDENTITY_SIZE));
-    if (r == 0)
-        r = kvm_vm_ioctl(kvm, KVM_CREATE_IRQCHIP, NULL);
-    if (r == 0)
-        r = kvm_vm_ioctl(kvm, KVM_CREATE_PIT2, &pit);
     if (r < 0) {
         kvm_close(kvm);
-        return error_set_errno(err, -r, "creating the VM's interrupt controllers and timer");
+        return error_set_errno(err, -r, "giving KVM its own pages in the VM");
     }
     return 0;
+}
+
+int kvm_create_chips(const struct kvm *kvm, struct error *err)
+{
+    struct kvm_pit_config pit = {.flags = KVM_PIT_SPEAKER_DUMMY};
+    int r = kvm_vm_ioctl(kvm, KVM_CREATE_IRQCHIP, NULL);
+    if (r == 0)
+        r = kvm_vm_ioctl(kvm, KVM_CREATE_PIT2, &pit);
+    return r < 0 ? error_set_errno(err, -r, "creating the VM's interrupt controllers and timer")
+                 : 0;
 }
 
 void kvm_close(struct kvm *kvm)

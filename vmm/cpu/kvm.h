@@ -30,8 +30,10 @@ struct kvm {
 
 // Checks the API version and every capability that ferry needs. The message names a missing one.
 int kvm_check(struct kvm *kvm, int kvm_fd, struct error *err);
-// Creates the VM with in-kernel LAPICs, IOAPIC, PICs and PIT (with its speaker port).
 int kvm_create_vm(struct kvm *kvm, uint64_t identity, struct error *err);
+// Creates the in-kernel LAPICs, IOAPIC, PICs and PIT (with its speaker port). Set the memory slots
+// before: just after this call, a slot waits several milliseconds (docs/internals/kvm.md).
+int kvm_create_chips(const struct kvm *kvm, struct error *err);
 void kvm_close(struct kvm *kvm);
 // Calls an ioctl of the VM and repeats it after EINTR. Returns its result or -errno.
 int kvm_vm_ioctl(const struct kvm *kvm, unsigned long request, void *argument);
