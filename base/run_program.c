@@ -156,3 +156,19 @@ int run_program_within(const char *const *arguments, const char *package, int li
         r = error_set_errno(err, -unread, "the output of %s", arguments[0]);
     return r;
 }
+
+pid_t program_fork_detached(void)
+{
+    fflush(NULL);
+    pid_t child = fork();
+    if (child != 0)
+        return child;
+    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
+    setsid();
+    dup2(null_fd, STDIN_FILENO);
+    dup2(null_fd, STDOUT_FILENO);
+    dup2(null_fd, STDERR_FILENO);
+    close(null_fd);
+    signal(SIGHUP, SIG_IGN); // there is no terminal that could hang up
+    return 0;
+}

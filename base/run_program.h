@@ -26,6 +26,8 @@ int run_program_within(const char *const *arguments, const char *package, int li
 // The caller waits for *child. This copies none of the caller's memory, however much that is, but
 // the calling thread waits until the program is opened. Returns 0 or -errno.
 int program_start(const char *const *arguments, int input, int output, int errors, pid_t *child);
+// Continues this program in a new process, which has no terminal. Returns like fork().
+pid_t program_fork_detached(void);
 // Reads the line that says why a program failed from the file with its errors, without the newline:
 // the last one. Only ip and nft begin with it, and then show where in the input it is.
 void program_read_reason(int errors, char *line, size_t size);

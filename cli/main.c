@@ -8,7 +8,6 @@
 #include "cli/command_group.h"
 #include "cli/commands.h"
 #include "cli/text/complete.h"
-#include "host/process/machine_program.h"
 
 static const struct subcommand *const commands[] = {
     &command_run,      &command_ps,          &command_ssh,     &command_console,
@@ -84,8 +83,6 @@ static int main_run_command(int argc, char **argv)
     const char *name = argv[1];
     if (strcmp(name, "help") == 0 || strcmp(name, "--help") == 0 || strcmp(name, "-h") == 0)
         return help(argc - 1, argv + 1);
-    if (strcmp(name, MACHINE_PROGRAM) == 0)
-        return machine_program_run();
     if (strcmp(name, "__complete") == 0)
         return complete(commands, argc - 2, argv + 2);
     if (strcmp(name, "--version") == 0 || strcmp(name, "-v") == 0)
@@ -97,10 +94,5 @@ static int main_run_command(int argc, char **argv)
 int main(int argc, char **argv)
 {
     standard_files_occupy();
-    int status = main_run_command(argc, argv);
-    const char *fault = standard_output_end();
-    if (!fault)
-        return status;
-    fprintf(stderr, "ferry: the output can't be written: %s\n", fault);
-    return status == STATUS_OK ? STATUS_FAILED : status;
+    return standard_output_end("ferry", main_run_command(argc, argv));
 }

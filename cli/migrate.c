@@ -22,7 +22,7 @@
 #include "host/life/saved_machine.h"
 #include "host/life/snapshots.h"
 #include "host/make/login.h"
-#include "host/process/machine_launch.h"
+#include "host/process/machine_spawn.h"
 #include "migrate/channel.h"
 #include "migrate/source.h"
 #include "vmm/control/migration_sockets.h"
@@ -344,7 +344,7 @@ static int migrate_open_stopped(const struct runtime_dir *dir, const char *name,
                                 struct error *err)
 {
     struct start_request request = {.runtime_dir = o->vm.common.runtime_dir, .offline = true};
-    if (machine_launch_saved(name, &request, err) != STATUS_OK)
+    if (machine_spawn_saved(name, &request, err) != STATUS_OK)
         return err->code ? -err->code : -EIO;
     return machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
 }

@@ -1,26 +1,19 @@
 // ferry receive: waits for a machine that another host sends, and becomes it.
-#include <poll.h>
-#include <signal.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 #include "base/ids.h"
 #include "base/units.h"
-#include "cli/access/ssh_receiver.h"
 #include "cli/commands.h"
 #include "cli/options/grant_options.h"
 #include "cli/options/lease_option.h"
-#include "host/process/machine_process.h"
-#include "host/process/receiver.h"
-#include "migrate/acceptor.h"
+#include "host/process/machine_spawn.h"
 
 struct receive_options {
     struct grant_options granted; // must be the first member
     struct receiver receiver;
     struct machine_lease_params lease;
-    bool detach, keep, stdio, offline;
+    bool offline;
     int sandbox;
 };
 
@@ -65,11 +58,11 @@ static const struct option_spec options[] = {
     FLAG_OPTION("allow-images", struct receive_options, receiver.allow_images,
                 "make new disks from this host's images and from old copies of the machine's "
                 "disks, so that less is sent. The source can then read both"),
-    FLAG_OPTION("keep", struct receive_options, keep,
+    FLAG_OPTION("keep", struct receive_options, receiver.keep,
                 "receive any number of machines; each runs in the background"),
-    FLAG_OPTION("detach", struct receive_options, detach,
+    FLAG_OPTION("detach", struct receive_options, receiver.detach,
                 "run in the background: return once it listens"),
-    FLAG_OPTION("stdio", struct receive_options, stdio,
+    FLAG_OPTION("stdio", struct receive_options, receiver.stdio,
                 "for `ferry migrate NAME HOST`, which starts this by SSH: read certificates from "
                 "standard input, and print the address"),
     FLAG_OPTION("offline", struct receive_options, offline,
@@ -80,91 +73,6 @@ static const struct option_spec options[] = {
     OPTIONS_RUNTIME_DIR,
     {0},
 };
-
-static int receive_report(int status, const struct error *err)
-{
-    if (err->code)
-        fprintf(stderr, "ferry: receive: %s\n", err->message);
-    return status;
-}
-
-static void print_place(const struct migration_target_params *params)
-{
-    char place[sizeof(params->listen.text)];
-    channel_address_format(&params->listen, place, sizeof(place));
-    printf("listening at %s\n", place);
-    if (params->token[0])
-        printf("token %s\n", params->token);
-    fflush(stdout);
-}
-
-// ---- --keep: a process for each machine ----
-
-// The number of machines that can arrive at the same time. Each has a process, and without
-// certificates anyone can start a migration.
-enum { INCOMING_LIMIT = 16 };
-
-// The processes whose machines haven't arrived yet hold the other ends of these pipes. Waits until
-// there are fewer than INCOMING_LIMIT.
-static void await_place(int incoming[INCOMING_LIMIT], unsigned *count)
-{
-    struct pollfd ends[INCOMING_LIMIT];
-    do {
-        for (unsigned i = 0; i < *count; i++)
-            ends[i] = (struct pollfd){.fd = incoming[i]}; // poll() always reports POLLHUP
-        poll(ends, *count, *count == INCOMING_LIMIT ? -1 : 0);
-        for (unsigned i = *count; i-- > 0;) {
-            if (!ends[i].revents)
-                continue;
-            close(incoming[i]);
-            incoming[i] = incoming[--*count];
-        }
-    } while (*count == INCOMING_LIMIT);
-    while (waitpid(-1, NULL, WNOHANG) > 0)
-        continue;
-}
-
-// Closes the pipe once the machine runs here.
-static void on_arrival(void *opaque, const char *name)
-{
-    int *place = opaque;
-    (void)name;
-    close(*place);
-}
-
-static int receive_many(struct receiver *receiver)
-{
-    int incoming[INCOMING_LIMIT], ends[2];
-    unsigned count = 0;
-    struct channel control;
-    struct migrate_hello hello;
-    struct acceptor *acceptor = acceptor_create(receiver->listen_fd, &receiver->params);
-    signal(SIGPIPE, SIG_IGN);
-    while (acceptor && acceptor_next(acceptor, 0, -1, &control, &hello)) {
-        if (hello.role == MIGRATE_ROLE_QUERY)
-            migration_answer_unauthenticated(&control);
-        await_place(incoming, &count);
-        bool begins = hello.role == MIGRATE_ROLE_CONTROL;
-        pid_t child = begins && pipe2(ends, O_CLOEXEC) == 0 ? fork() : -1;
-        if (child == 0) {
-            struct error err = {0};
-            acceptor_free(acceptor);
-            close(receiver->listen_fd);
-            receiver->request.started = on_arrival;
-            receiver->request.opaque = &ends[1];
-            _exit(receive_report(receiver_take(receiver, &control, &hello, &err), &err));
-        }
-        if (begins && child < 0)
-            fprintf(stderr, "ferry: receive: starting a process: %s\n", strerror(errno));
-        if (child > 0) {
-            close(ends[1]);
-            incoming[count++] = ends[0];
-        }
-        channel_close(&control);
-    }
-    fprintf(stderr, "ferry: receive: out of memory\n");
-    return STATUS_FAILED;
-}
 
 static int cli_receive(const struct subcommand *command, int argc, char **argv)
 {
@@ -181,7 +89,9 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
         return status;
     const char *name = arguments[0];
     receiver->request = (struct start_request){.runtime_dir = o.granted.common.runtime_dir,
-                                               .foreground = !o.detach && !o.keep && !o.stdio,
+                                               .command = command->name,
+                                               .foreground = !receiver->detach && !receiver->keep &&
+                                                             !receiver->stdio,
                                                .name = name,
                                                .grants = &o.granted.grants,
                                                .lease = lease_option_params(&o.lease),
@@ -190,27 +100,20 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
     status = STATUS_USAGE;
     if (name && !name_is_valid(name))
         error_set(&err, EINVAL, "'%s' is not a name for a machine", name);
-    else if (o.lease.epoch && o.keep)
+    else if (o.lease.epoch && receiver->keep)
         error_set(&err, EINVAL, "--keep is for many machines, a lease is of one");
-    else if (o.offline && !o.stdio)
+    else if (o.offline && !receiver->stdio)
         error_set(&err, EINVAL, "--offline is only for `ferry migrate --offline`");
-    else if (name && o.keep)
+    else if (name && receiver->keep)
         error_set(&err, EINVAL, "--keep is for many machines, each with its own name");
-    else if (receiver->token && o.keep)
+    else if (receiver->token && receiver->keep)
         error_set(
             &err, EINVAL,
             "a token is good for one machine; with --keep listen at tls://, or say --insecure");
-    else if (o.stdio)
-        return receive_report(receive_by_ssh(receiver, &err), &err);
     else
-        status = receiver_open(receiver, &err);
-    if (status != STATUS_OK)
-        return receive_report(status, &err);
-    print_place(&receiver->params);
-    pid_t child = o.detach ? receiver_fork() : 0;
-    if (child != 0)
-        return child < 0 ? STATUS_FAILED : STATUS_OK;
-    return o.keep ? receive_many(receiver) : receive_report(receiver_run(receiver, &err), &err);
+        status = machine_spawn_receiver(receiver, &err);
+    fprintf(stderr, "ferry: receive: %s\n", err.message);
+    return status;
 }
 
 const struct subcommand command_receive = {

@@ -15,8 +15,7 @@
 #include "cli/text/output.h"
 #include "host/life/saved_machine.h"
 #include "host/life/snapshots.h"
-#include "host/process/machine_launch.h"
-#include "host/process/machine_process.h"
+#include "host/process/machine_spawn.h"
 
 struct restore_options {
     struct grant_options granted; // must be the first member
@@ -145,6 +144,7 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
         return STATUS_USAGE;
     }
     struct start_request request = {.runtime_dir = o.granted.common.runtime_dir,
+                                    .command = o.detach ? NULL : command->name,
                                     .foreground = !o.detach,
                                     .started = o.detach ? output_running : NULL,
                                     .opaque = &o.granted.common.format,
@@ -155,7 +155,7 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
                                     .force = o.force,
                                     .lease = lease_option_params(&o.lease),
                                     .sandbox_off = o.sandbox == SANDBOX_OFF};
-    status = machine_launch_snapshot(arguments[0], &request, &err);
+    status = machine_spawn_snapshot(arguments[0], &request, &err);
     if (err.code)
         fprintf(stderr, "ferry: restore: %s\n", err.message);
     grants_free(&o.granted.grants);

@@ -24,8 +24,7 @@
 #include "host/make/machine_options.h"
 #include "host/make/new_machine.h"
 #include "host/process/image_check.h"
-#include "host/process/machine_launch.h"
-#include "host/process/machine_process.h"
+#include "host/process/machine_spawn.h"
 #include "vmm/helpers/port_forward.h"
 
 struct run_options {
@@ -147,7 +146,7 @@ static int check_restart(const struct run_options *o, struct error *err)
 // checked at once is checked before. Returns the command's exit status, or OPTIONS_GO.
 static int run_prepare(struct run_options *o, const char *what, struct error *err)
 {
-    int failure = machine_process_failure_status(&o->config);
+    int failure = start_failure_status(&o->config);
     if (publish_ports(o, err) != 0)
         return err->code == EINVAL ? STATUS_USAGE : failure;
     if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
@@ -186,7 +185,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
         return r;
     if (o->new_machine.from_image && !*config->name)
         new_machine_choose_name(&o->new_machine, config);
-    r = machine_launch_manage(config, lease_option_params(&o->lease), err);
+    r = start_request_manage(config, lease_option_params(&o->lease), err);
     if (r)
         return r;
     if (uuid_equal(&config->uuid, &none) && uuid_generate_random(&config->uuid) != 0)
@@ -230,6 +229,7 @@ static int run_start(struct run_options *o, bool detach)
     struct error err = {0};
     const char *boot_files = o->new_machine.boot_files;
     struct start_request request = {.runtime_dir = o->common.runtime_dir,
+                                    .command = detach ? NULL : command_run.name,
                                     .foreground = !detach,
                                     .boot_files = detach && *boot_files ? boot_files : NULL,
                                     .started = detach ? output_running : NULL,
@@ -238,7 +238,7 @@ static int run_start(struct run_options *o, bool detach)
                                     .save = is_saved(o),
                                     .record = detach ? o->new_machine.record : 0,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
-    int status = machine_launch(&o->config, &request, &err);
+    int status = machine_spawn(&o->config, &request, &err);
     if (err.code)
         fprintf(stderr, "ferry: run: %s\n", err.message);
     return status;
@@ -301,7 +301,7 @@ static int run_machine(struct run_options *o)
     if (r) {
         fprintf(stderr, "ferry: run: %s\n", err.message);
         new_machine_end(&o->new_machine, &o->config, false);
-        return machine_process_failure_status(&o->config);
+        return start_failure_status(&o->config);
     }
     // A machine with a disk of its own outlives the command: it may have more to do than one login.
     bool detach = o->detach || o->new_machine.from_image;

@@ -7,6 +7,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/run_program.h"
 #include "base/units.h"
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
@@ -18,8 +19,7 @@
 #include "host/life/snapshots.h"
 #include "host/make/snapshot_clone.h"
 #include "host/make/snapshot_export.h"
-#include "host/process/machine_launch.h"
-#include "host/process/receiver.h"
+#include "host/process/machine_spawn.h"
 
 // ---- ferry snapshot MACHINE SNAPSHOT ----
 
@@ -153,16 +153,9 @@ static int launch(const struct common_options *common, const char *machine, cons
                                     .save = true,
                                     .again = true,
                                     .record = record};
-    int r = snapshot_open(&request.snapshot, state, err);
-    if (r)
-        return r;
-    struct machine_config *config = snapshot_config(request.snapshot);
-    // Since the snapshot, `ferry set` may have changed what doesn't fit the memory.
-    r = saved_machine_write(common->runtime_dir, config, err);
-    if (!r && machine_launch(config, &request, err) != STATUS_OK)
-        r = err->code ? -err->code : -EIO;
-    snapshot_close(request.snapshot);
-    return r ? error_prefix(err, "the disks of '%s' are those of the snapshot now", machine) : 0;
+    if (machine_spawn_snapshot(state, &request, err) == STATUS_OK)
+        return 0;
+    return error_prefix(err, "the disks of '%s' are those of the snapshot now", machine);
 }
 
 // The machine continues from the snapshot's memory, or stays stopped if there is none.
@@ -310,7 +303,7 @@ struct remove_options {
 // If the merge fails in the background, the next command tries it again.
 static int snapshots_merge(const struct remove_options *o, struct error *err)
 {
-    pid_t child = o->wait ? -1 : receiver_fork();
+    pid_t child = o->wait ? -1 : program_fork_detached();
     int r = child > 0
                 ? 0
                 : snapshot_merge(SNAPSHOTS_OF(o->common.runtime_dir, o->common.arguments[0]), err);

@@ -8,8 +8,7 @@
 #include "cli/start.h"
 #include "cli/text/output.h"
 #include "host/life/saved_machine.h"
-#include "host/process/machine_launch.h"
-#include "host/process/machine_process.h"
+#include "host/process/machine_spawn.h"
 
 struct start_options {
     struct vm_options vm;
@@ -41,12 +40,13 @@ static int start_one(const struct start_options *o, const char *name,
     struct error err = {0};
     int format = o->vm.common.format;
     struct start_request request = {.runtime_dir = o->vm.common.runtime_dir,
+                                    .command = o->attach ? command->name : NULL,
                                     .foreground = o->attach,
                                     .started = o->attach ? NULL : output_running,
                                     .opaque = &format,
                                     .force = o->force,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
-    int status = machine_launch_saved(name, &request, &err);
+    int status = machine_spawn_saved(name, &request, &err);
     if (err.code)
         fprintf(stderr, "ferry: %s: %s\n", command->name, err.message);
     return status;

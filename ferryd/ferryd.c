@@ -652,9 +652,5 @@ int ferryd_run(int argc, char **argv, const struct ferryd_test *test)
     }
     reload_free(&daemon.reload);
     command_line_free(&line);
-    const char *fault = standard_output_end();
-    if (!fault)
-        return code;
-    fprintf(stderr, "ferryd: the output can't be written: %s\n", fault);
-    return code == STATUS_OK ? STATUS_FAILED : code;
+    return standard_output_end("ferryd", code);
 }

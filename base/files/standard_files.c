@@ -6,6 +6,8 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/options.h"
+
 void standard_files_occupy(void)
 {
     for (int fd = 0; fd <= STDERR_FILENO; fd++) {
@@ -16,11 +18,13 @@ void standard_files_occupy(void)
     }
 }
 
-const char *standard_output_end(void)
+int standard_output_end(const char *program, int status)
 {
     errno = 0;
     if (fflush(stdout) == 0 && !ferror(stdout))
-        return NULL;
+        return status;
     // If errno is 0, an earlier write failed, and its reason is no longer known.
-    return errno ? strerror(errno) : "the disk is full, or its reader has gone";
+    fprintf(stderr, "%s: the output can't be written: %s\n", program,
+            errno ? strerror(errno) : "the disk is full, or its reader has gone");
+    return status == STATUS_OK ? STATUS_FAILED : status;
 }

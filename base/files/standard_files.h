@@ -5,6 +5,6 @@
 // such as a log or a disk, would get its number, and printed text would go into that file. main()
 // calls this first.
 void standard_files_occupy(void);
-// Flushes standard output. Returns NULL, or a message if some of the output could not be written.
-// main() calls this last.
-const char *standard_output_end(void);
+// Flushes standard output, and prints an error if some of it could not be written. Returns the exit
+// status, which is a failure then. main() calls this last.
+int standard_output_end(const char *program, int status);

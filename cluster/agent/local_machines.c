@@ -26,7 +26,7 @@
 
 enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
 
-// A `ferry __machine` that this agent has started.
+// A ferry-machine that this agent has started.
 struct local_spawn {
     struct local_spawn *next;
     char uuid[UUID_TEXT_SIZE];
@@ -47,15 +47,11 @@ int local_open(struct local_machines *machines, const char *runtime_dir, const c
 {
     *machines = (struct local_machines){0};
     snprintf(machines->boot_id, sizeof(machines->boot_id), "%s", boot_id);
-    if (program) {
+    if (program)
         snprintf(machines->program, sizeof(machines->program), "%s", program);
-    } else {
-        ssize_t n = readlink("/proc/self/exe", machines->program, sizeof(machines->program) - 8);
-        char *slash = n > 0 ? memrchr(machines->program, '/', (size_t)n) : NULL;
-        if (!slash)
-            return error_set(err, ENOENT, "can't find the ferry program beside ferryd");
-        strcpy(slash + 1, "ferry");
-    }
+    int r = program ? 0 : machine_program_find(machines->program, err);
+    if (r)
+        return r;
     if (access(machines->program, X_OK) != 0)
         return error_set_errno(err, errno, "'%s', which starts machines", machines->program);
     return runtime_dir_open(&machines->dir, runtime_dir, err);
@@ -503,13 +499,8 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
     char label[160];
     snprintf(label, sizeof(label), "uuid=%s,%s=%s", start->uuid, machines->host ? "host" : "boot",
              machines->host ? machines->host : machines->boot_id);
-    char *const argv[] = {machines->program,
-                          (char *)MACHINE_PROGRAM,
-                          spawn->uuid,
-                          machines->dir.path,
-                          (char *)"--lease",
-                          label,
-                          NULL};
+    char *const argv[] = {machines->program, spawn->uuid, machines->dir.path,
+                          (char *)"--lease", label,       NULL};
     json_t *description = own_description(machines, start, err);
     json_object_del(description, "image"); // only for cluster_disk_make()
     if (start->offline) { // it needs no ports, which other machines may have by now

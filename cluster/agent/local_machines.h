@@ -24,7 +24,7 @@ struct sleeper;
 
 struct local_machines {
     struct runtime_dir dir;
-    char program[PATH_MAX]; // ferry
+    char program[PATH_MAX]; // ferry-machine
     char boot_id[UUID_TEXT_SIZE];
     const char *host;    // its identity
     const char *trace;   // for tests: directory for execution traces, or NULL
@@ -40,7 +40,7 @@ struct local_machines {
     struct local_lost *lost; // machines without their directory
 };
 
-// If `program` is NULL, machines are started with the ferry beside this program.
+// If `program` is NULL, machines are started with what machine_program_find() finds.
 int local_open(struct local_machines *machines, const char *runtime_dir, const char *program,
                const char *boot_id, struct error *err);
 void local_close(struct local_machines *machines);

@@ -18,7 +18,6 @@
 #include "base/clock.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
-#include "base/options.h"
 #include "base/run_program.h"
 #include "base/units.h"
 #include "devices/block/block_create.h"
@@ -44,24 +43,11 @@ enum { KILL_MS = 1000 };
 
 // ---- programs ----
 
-// The program's name after an update is that of the new version.
-static const char *find_ferry(char *path, size_t size)
-{
-    static const char deleted[] = " (deleted)";
-    ssize_t n = readlink(PROGRAM_SELF, path, size - 1);
-    path[n > 0 ? n : 0] = 0;
-    size_t length = strlen(path), end = strlen(deleted);
-    if (length > end && strcmp(path + length - end, deleted) == 0)
-        path[length - end] = 0;
-    return path;
-}
-
-// Sends the start request to `program`. Returns 0 or -errno with a message: -ENOSYS if the program
-// doesn't know such requests.
+// Sends the start request to `program`. Returns 0 or -errno with a message.
 static int keeper_request_start(const char *program, const struct keeper_task *task,
                                 struct error *err)
 {
-    const char *const arguments[] = {program, MACHINE_PROGRAM, task->config->name, NULL};
+    const char *const arguments[] = {program, task->config->name, NULL};
     json_auto_t *request =
         json_pack("{s:s, s:b}", "saved", task->config->name, "sandbox_off", task->sandbox_off);
     auto_close int input = memfd_create("request", MFD_CLOEXEC);
@@ -83,19 +69,17 @@ static int keeper_request_start(const char *program, const struct keeper_task *t
     json_auto_t *answer = json_file_read(output, 0, NULL);
     if (answer)
         return error_set(err, EIO, "%s", json_field_text(answer, "text"));
-    bool is_unknown = WIFEXITED(status) && WEXITSTATUS(status) == STATUS_USAGE;
-    return error_set(err, is_unknown ? ENOSYS : EIO, "%s has ended without an answer", program);
+    return error_set(err, EIO, "%s has ended without an answer", program);
 }
 
 // Starts the machine with the version that is installed now. After a downgrade to 0.1, which has no
-// start requests, the machine keeps this version. An error goes to the system's log.
+// such program, the machine keeps this version. An error goes to the system's log.
 static int keeper_start_again(const struct keeper_task *task)
 {
     char path[PATH_MAX];
     struct error err = {0};
-    int r = keeper_request_start(find_ferry(path, sizeof(path)), task, &err);
-    if (r == -ENOSYS)
-        r = keeper_request_start(PROGRAM_SELF, task, &err);
+    bool is_installed = machine_program_find(path, NULL) == 0;
+    int r = keeper_request_start(is_installed ? path : PROGRAM_SELF, task, &err);
     if (r)
         syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
     return r;

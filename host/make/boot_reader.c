@@ -11,7 +11,7 @@
 #include "base/cleanup.h"
 #include "host/images/boot_reader.h"
 #include "host/make/machine_options.h"
-#include "host/process/machine_process.h"
+#include "host/process/machine_spawn.h"
 #include "vmm/boot/boot_files.h"
 
 // The machine has the lowest priority, and may need more time than the first one.
@@ -41,10 +41,10 @@ static int run_helper(const struct image_boot_reader *reader, const struct image
 {
     struct machine_config config;
     struct error err = {0};
-    const struct start_request request = {.runtime_dir = reader->directory};
+    const struct start_request request = {.runtime_dir = reader->directory, .command = "run"};
     return boot_reader_describe(&config, reader, image, &err)
                ? STATUS_FAILED
-               : machine_process_run(&config, &request, &err);
+               : machine_spawn(&config, &request, &err);
 }
 
 // Returns whether the machine has run: to its end, or until the limit.

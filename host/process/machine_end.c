@@ -6,7 +6,7 @@
 #include "base/log.h"
 #include "base/options.h"
 #include "base/text/utc.h"
-#include "host/process/machine_process.h"
+#include "host/process/start_request.h"
 #include "vmm/control/control.h"
 
 int machine_end_status(const struct machine_end *end)
@@ -26,7 +26,7 @@ int machine_end_status(const struct machine_end *end)
     case MACHINE_STOP_LEASE_LOST:
         break;
     }
-    return machine_process_failure_status(end->config);
+    return start_failure_status(end->config);
 }
 
 static json_t *time_text(time_t when)

@@ -12,7 +12,6 @@
 #include "base/log.h"
 #include "base/options.h"
 #include "host/life/saved_machine.h"
-#include "host/make/login.h"
 #include "host/process/machine_process.h"
 
 // ---- in a new process ----
@@ -111,14 +110,14 @@ static int await_report(int fd, pid_t child, const struct start_request *request
 
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err)
 {
-    int ends[2], failure = machine_process_failure_status(config);
+    int ends[2], failure = start_failure_status(config);
     const struct machine_lease_params *lease = request->lease;
     // This process was started late. The cluster may have given up this start long ago.
     if (lease && lease->begin_until_ns && clock_boottime_ns() >= lease->begin_until_ns) {
         error_set(err, ETIMEDOUT, "the lease has run out before the machine's start");
         return failure;
     }
-    if (request->foreground)
+    if (request->command)
         return machine_process_run(config, request, err);
     if (pipe2(ends, O_CLOEXEC) != 0) {
         error_set_errno(err, errno, "making a pipe");
@@ -162,22 +161,6 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     return status;
 }
 
-int machine_launch_manage(struct machine_config *config, const struct machine_lease_params *lease,
-                          struct error *err)
-{
-    static const struct uuid none;
-    char text[UUID_TEXT_SIZE];
-    if (!lease)
-        return 0;
-    if (uuid_equal(&config->uuid, &none))
-        config->uuid = lease->uuid;
-    if (!uuid_equal(&config->uuid, &lease->uuid))
-        return error_set(err, EINVAL, "the lease is of another machine: this one is %s",
-                         uuid_format(&config->uuid, text));
-    snprintf(config->network_name, sizeof(config->network_name), "%s", lease->name);
-    return login_add_port(config, err);
-}
-
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err)
 {
@@ -194,7 +177,7 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
                 : 0;
     if (!r)
         r = grants_apply(request->grants, config, origin, command, err);
-    return r ? r : machine_launch_manage(config, request->lease, err);
+    return r ? r : start_request_manage(config, request->lease, err);
 }
 
 // The cluster alone decides where its machines run, and the snapshot doesn't say whether this one
@@ -221,9 +204,14 @@ int machine_launch_snapshot(const char *path, struct start_request *request, str
     if (r)
         return STATUS_FAILED;
     struct machine_config *config = snapshot_config(request->snapshot);
-    r = check_snapshot_cluster(config, request, err);
-    if (!r)
-        r = machine_launch_admit(config, request, "the snapshot", "restore", err);
+    if (request->again) {
+        // Since the snapshot, `ferry set` may have changed what doesn't fit the memory.
+        r = saved_machine_write(request->runtime_dir, config, err);
+    } else {
+        r = check_snapshot_cluster(config, request, err);
+        if (!r)
+            r = machine_launch_admit(config, request, "the snapshot", "restore", err);
+    }
     int status = r ? STATUS_FAILED : machine_launch(config, request, err);
     snapshot_close(request->snapshot);
     return status;

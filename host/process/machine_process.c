@@ -22,13 +22,6 @@
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
 
-const char *const sandbox_choice_names[] = {"on", "off", NULL};
-
-int machine_process_failure_status(const struct machine_config *config)
-{
-    return config->debug_exit ? STATUS_USAGE : STATUS_FAILED;
-}
-
 // Prints a message next to the guest's console.
 static void notify(const struct process *p, const char *text)
 {
@@ -507,10 +500,10 @@ int machine_process_run(struct machine_config *config, const struct start_reques
     int r = uv_loop_init(&p.loop);
     if (r) {
         error_set_errno(err, -r, "preparing the event loop");
-        return machine_process_failure_status(config);
+        return start_failure_status(config);
     }
     r = process_start(&p, err);
-    int status = machine_process_failure_status(config);
+    int status = start_failure_status(config);
     if (!r) {
         malloc_trim(0); // free what only the start needed, such as images and texts
         uv_run(&p.loop, UV_RUN_DEFAULT);

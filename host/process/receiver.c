@@ -1,6 +1,5 @@
 #include "host/process/receiver.h"
 
-#include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
@@ -133,22 +132,6 @@ int receiver_open(struct receiver *receiver, struct error *err)
         return STATUS_USAGE;
     receiver->listen_fd = channel_listen(&receiver->params.listen, err);
     return receiver->listen_fd < 0 ? STATUS_FAILED : STATUS_OK;
-}
-
-pid_t receiver_fork(void)
-{
-    fflush(NULL);
-    pid_t child = fork();
-    if (child != 0)
-        return child;
-    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
-    setsid();
-    dup2(null_fd, STDIN_FILENO);
-    dup2(null_fd, STDOUT_FILENO);
-    dup2(null_fd, STDERR_FILENO);
-    close(null_fd);
-    signal(SIGHUP, SIG_IGN); // there is no terminal that could hang up
-    return 0;
 }
 
 static int receiver_become(struct receiver *receiver, struct migration_target *target,

@@ -1,8 +1,6 @@
 // Waits for a machine that another host sends, and becomes it.
 #pragma once
 
-#include <sys/types.h>
-
 #include "host/process/start_request.h"
 #include "migrate/protocol.h"
 
@@ -13,10 +11,11 @@ struct receiver {
     const char *tls_certificate, *tls_key, *tls_ca; // files, with tls://
     const char *new_disks; // the directory for disks that only the source has; "off": it may bring
                            // none; NULL: the default
-    uint64_t new_disks_size; // of all of a machine's, at most; 0: no limit
-    bool allow_images;       // new disks may begin with what this host has
-    const json_t *login;     // how ferry logs in to the machine (login_export()); NULL: unknown
-    const char *tls_peer;    // the certificate that the source must have; NULL: any
+    uint64_t new_disks_size;  // of all of a machine's, at most; 0: no limit
+    bool allow_images;        // new disks may begin with what this host has
+    const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
+    const char *tls_peer;     // the certificate that the source must have; NULL: any
+    bool keep, detach, stdio; // the options of `ferry receive`
     struct start_request request;
     // Set by receiver_open(). `params` has the token, and the address with the port that was
     // chosen.
@@ -26,8 +25,6 @@ struct receiver {
 
 // Listens. Returns STATUS_OK, or another exit status with a message.
 int receiver_open(struct receiver *receiver, struct error *err);
-// Continues in a new process, which has no terminal. Returns like fork().
-pid_t receiver_fork(void);
 // Waits for a source, and becomes its machine. Returns the exit status.
 int receiver_run(struct receiver *receiver, struct error *err);
 // Becomes the machine of a source that has connected already (migrate/acceptor.h). Call it in a

@@ -1,9 +1,10 @@
-// What a machine's process has to know besides the machine's description. Commands fill this in.
-// ferryd and keepers send it as a document (machine_program.h).
+// What a machine's process has to know besides the machine's description. It gets this as a
+// document (machine_program.h).
 #pragma once
 
 #include <stdbool.h>
 
+#include "base/options.h"
 #include "host/life/arrival.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/target.h"
@@ -13,7 +14,9 @@
 
 struct start_request {
     const char *runtime_dir; // NULL: the default
-    bool foreground;         // standard input and output are the guest's console
+    // The command whose own process becomes the machine, such as "run". NULL: a new process does.
+    const char *command;
+    bool foreground; // with `command`: standard input and output are the guest's console
     // For the first start from an image: the file with which it starts without firmware
     // (vmm/boot/boot_files.h). NULL, or a missing file: by firmware.
     const char *boot_files;
@@ -50,3 +53,15 @@ struct start_request {
     const char *holder;
     bool sandbox_off;
 };
+
+// Gives a machine of a cluster the identity of its lease, and a port for `ferry ssh`. Does nothing
+// without a lease. Returns 0, or -errno with a message: -EINVAL if the machine has another UUID.
+int start_request_manage(struct machine_config *config, const struct machine_lease_params *lease,
+                         struct error *err);
+
+// The exit status when ferry itself fails. It depends on debug_exit, where odd statuses belong to
+// the guest.
+static inline int start_failure_status(const struct machine_config *config)
+{
+    return config->debug_exit ? STATUS_USAGE : STATUS_FAILED;
+}

@@ -217,11 +217,11 @@ check "it is reached although its directory is gone" sh -c '
 # ---- the start request, with which ferryd starts machines ----
 request() { # DESCRIPTION LEASE
     printf '{"runtime_dir":"%s","of-a-later-version":[],"description":{"name":"%s","kernel":"%s","append":"test=idle",%s},"lease":{%s}}' \
-        "$FERRY_RUNTIME_DIR" "$uuid" "$PWD/$GUEST" "$1" "$2" | ferry __machine
+        "$FERRY_RUNTIME_DIR" "$uuid" "$PWD/$GUEST" "$1" "$2" | ferry-machine
 }
 lease_of_request="\"uuid\":\"$uuid\",\"name\":\"web\",\"boot_id\":\"$boot\",\"epoch\":50"
 says "a start request without a deadline starts nothing" 1 '*"code":22,*lease*' request '"memory":33554432' "$lease_of_request"
-says "nor does one that can't be read" 1 '*"code":22,*' ferry __machine
+says "nor does one that can't be read" 2 '*"code":22,*' sh -c 'ferry-machine </dev/null'
 says "the answer says why a machine can't start" 1 '*"code":2,*/nothing*' \
     request '"memory":33554432,"disks":[{"path":"/nothing"}]' "$lease_of_request,\"deadline_ns\":$(in_ms 60000)"
 says "another one starts a machine, and what it doesn't know is ignored" 0 '*"code":0,*' \

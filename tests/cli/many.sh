@@ -7,7 +7,7 @@ count=50
 processes() {
     total=0
     for exe in /proc/[0-9]*/exe; do
-        case $(readlink "$exe" 2>/dev/null) in */ferry) total=$((total + 1)) ;; esac
+        case $(readlink "$exe" 2>/dev/null) in */ferry | */ferry-machine) total=$((total + 1)) ;; esac
     done
     echo $total
 }

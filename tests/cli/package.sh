@@ -9,10 +9,21 @@ check "the units start the programs that were installed" grep -q "^ExecStart=/op
 echo "name = mine" >"$work/root/etc/ferry/ferryd.conf"
 make -s install PREFIX=/opt/ferry DESTDIR="$work/root"
 check "a configuration stays" grep -q "name = mine" "$work/root/etc/ferry/ferryd.conf"
-for file in bin/ferry bin/ferryd share/man/man1/ferryd.1 share/bash-completion/completions/ferryd \
+for file in bin/ferry bin/ferryd libexec/ferry/ferry-machine share/man/man1/ferryd.1 \
+    share/bash-completion/completions/ferryd \
     share/zsh/site-functions/_ferry share/fish/vendor_completions.d/ferryd.fish lib/systemd/system/ferry-machines.service; do
     check "$file" test -s "$work/root/opt/ferry/$file"
 done
+
+# It is ferry-machine that opens a snapshot.
+installed=$work/root/opt/ferry
+says "the installed ferry finds its program for machines" 1 "*'/nothing'*" "$installed/bin/ferry" restore /nothing
+if [ "$(id -u)" = 0 ]; then
+    chown 65533 "$installed/libexec/ferry/ferry-machine"
+    says "but not one of another user" 1 "*ferry-machine*make install*" "$installed/bin/ferry" restore /nothing
+fi
+rm "$installed/libexec/ferry/ferry-machine"
+says "without it, ferry says what is missing" 1 "*ferry-machine*make install*" "$installed/bin/ferry" restore /nothing
 
 version=$(sed -n 's/^VERSION := //p' Makefile)
 check "debian/changelog is about this version" grep -q "^ferry ($version) " debian/changelog

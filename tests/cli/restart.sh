@@ -43,21 +43,19 @@ ferry kill web >/dev/null && ferry rm web
 
 # ---- the program that starts a machine again ----
 mkdir "$work/bin"
-cp "$(command -v ferry)" "$work/bin/ferry"
-# replace_ferry COMMANDS: an update installs this script.
-replace_ferry() {
-    printf '#!/bin/sh\n%s\n' "$1" >"$work/bin/new" && chmod +x "$work/bin/new" && mv "$work/bin/new" "$work/bin/ferry"
-}
+cp "$(command -v ferry)" "$(command -v ferry-machine)" "$work/bin"
 comes_back() { pid=$(pid_of kept) && kill -9 "$pid" && await runs_again kept "$pid"; }
 FERRY_CLUSTER=$work/elsewhere "$work/bin/ferry" run --detach --name kept --kernel "$GUEST" --append test=idle --memory 32M \
     --restart always >/dev/null 2>&1
+check "a machine is a program of its own" grep -q "^$work/bin/ferry-machine" "/proc/$(pid_of kept)/cmdline"
 check "a machine starts again on its host, also if its user works with a cluster" comes_back
-replace_ferry "exit 2"
-check "and after a downgrade to a version without start requests" comes_back
+rm "$work/bin/ferry-machine"
+check "and after a downgrade to a version without that program" comes_back
 check "with the usual name of its process" [ "$(cat "/proc/$(pid_of kept)/comm")" = ferry ]
-replace_ferry "echo \"\$1\" >'$work/updated'; exec '$(command -v ferry)' \"\$@\""
+printf '#!/bin/sh\ntouch "%s"\nexec "%s" "$@"\n' "$work/updated" "$(command -v ferry-machine)" >"$work/bin/ferry-machine"
+chmod +x "$work/bin/ferry-machine"
 check "and after an update" comes_back
-check "by the new version" grep -qx __machine "$work/updated"
+check "by the new version" test -e "$work/updated"
 ferry kill kept >/dev/null && await is_state kept ended && ferry rm kept >/dev/null
 
 # ---- --restart ----

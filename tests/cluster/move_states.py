@@ -58,12 +58,15 @@ SIDE_BY_SIDE = 3  # machines of one cluster that break themselves
 # process shall break.
 WRAPPER = """#!/bin/sh
 unset FERRY_FAILURE_POINT
-point={folder}/$2.$1
+request=$(cat)
+case $request in *'"receive":'*) point={folder}/$1.receive ;; *) point={folder}/$1.run ;; esac
 if mv "$point" "$point.taken" 2>/dev/null; then
     FERRY_FAILURE_POINT=$(cat "$point.taken")
     export FERRY_FAILURE_POINT
 fi
-exec {ferry} "$@"
+exec {program} "$@" <<END
+$request
+END
 """
 
 
@@ -82,9 +85,9 @@ class Lane:
         self.folder = tempfile.mkdtemp(prefix="ferry-points.")
         atexit.register(shutil.rmtree, self.folder, ignore_errors=True)  # also after SIGTERM
         shutil.copy(f"{BUILD}/defects/ferryd", self.folder)
-        with open(f"{self.folder}/ferry", "w", encoding="ascii") as file:
-            file.write(WRAPPER.format(folder=self.folder, ferry=f"{BUILD}/defects/ferry"))
-        os.chmod(f"{self.folder}/ferry", 0o755)
+        with open(f"{self.folder}/ferry-machine", "w", encoding="ascii") as file:
+            file.write(WRAPPER.format(folder=self.folder, program=f"{BUILD}/defects/ferry-machine"))
+        os.chmod(f"{self.folder}/ferry-machine", 0o755)
         self.hosts = Hosts(3, lease=lease, options="--host-memory 4G --host-cpus 32",
                            environment={"FERRYD": f"{self.folder}/ferryd", "failure_points": "yes"})
         self.made, self.unreached, self.lock = 0, 0, threading.Lock()

@@ -4,11 +4,11 @@
 . "$(dirname "$0")/lib.sh"
 . "$(dirname "$0")/hosts.sh"
 
-# ferryd starts machines with the ferry beside it. Here that one is slow, as on a busy host.
+# ferryd starts machines with the ferry-machine beside it. Here that one is slow, as on a busy host.
 mkdir "$work/slow"
 cp "$ferryd" "$work/slow"
-printf '#!/bin/sh\n[ "$1" != __machine ] || sleep 1\nexec "%s" "$@"\n' "$ferry" >"$work/slow/ferry"
-chmod +x "$work/slow/ferry"
+printf '#!/bin/sh\nsleep 1\nexec "%s" "$@"\n' "$build/ferry-machine" >"$work/slow/ferry-machine"
+chmod +x "$work/slow/ferry-machine"
 ferryd=$work/slow/ferryd
 
 events_pid=

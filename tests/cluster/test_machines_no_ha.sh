@@ -120,7 +120,7 @@ ferryd_start "$home" --runtime-dir "$work/other"
 ferryd=$outside
 check "a machine that ferryd can't see is lost" machine_is n lost "$ask"
 report "the missing proof is named" sh -c "'$ferry' vm show n --runtime-dir '$work/run$ask' | grep -q 'reason.*another PID namespace'"
-pkill -KILL -f "ferry .*--lease uuid=$uuid"
+pkill -KILL -f "ferry-machine .*--lease uuid=$uuid"
 report "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
 runs_anew() {
     machine_is n running "$ask" && [ "$(machine_field n epoch "$ask")" -gt "$epoch" ]

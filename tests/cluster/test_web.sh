@@ -6,7 +6,7 @@
 command -v openssl >/dev/null || skip_all "no openssl to make certificates with"
 # ferryd finds the page beside itself.
 mkdir -p "$work/bin/page/assets"
-cp "$build/ferry" "$build/ferryd" "$work/bin"
+cp "$build/ferry" "$build/ferry-machine" "$build/ferryd" "$work/bin"
 ferryd=$work/bin/ferryd
 security=
 . "$(dirname "$0")/hosts.sh"

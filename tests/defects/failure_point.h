@@ -1,5 +1,5 @@
 // Failure points are named places where a test can cause a failure. failure_points.edits puts them
-// into copies of the sources, from which build/defects/ferry and ferryd are built.
+// into copies of the sources, from which the programs in build/defects are built.
 //
 // FERRY_FAILURE_POINT=NAME[:ACTION] in a process's environment selects one. When the process
 // reaches it, the process kills itself (the default), stops itself (stop), waits a moment (delay),

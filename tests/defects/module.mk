@@ -37,8 +37,10 @@ $(B)/tests/unit/test_failure_point: $(FAILURE_POINT_OBJS)
 $(B)/tests/unit/test_migrate $(B)/tests/unit/test_migrate_arbiter: $(filter-out %/snapshot_write.o,$(filter $(B)/defects/migrate/%,$(DEFECT_COPIES))) \
     $(FAILURE_POINT_OBJS)
 
-# ferry and ferryd with the defects, for tests that make processes fail, and tests/cluster/mutants.py.
-DEFECT_PROGRAMS := $(B)/defects/ferry $(B)/defects/ferryd
+# The programs with the defects, for tests that make processes fail, and tests/cluster/mutants.py.
+DEFECT_PROGRAMS := $(B)/defects/ferry $(B)/defects/ferry-machine $(B)/defects/ferryd
+$(B)/defects/ferry-machine: $(MACHINE_MAIN)
+$(B)/defects/ferry $(B)/defects/ferryd: | $(B)/defects/ferry-machine
 $(B)/defects/ferry: $(CLI_OBJS)
 $(B)/defects/ferryd: $(B)/obj/ferryd/ferryd_main.o
 $(DEFECT_PROGRAMS): $(DEFECT_OBJS) $(MUTANT_OBJ) $(B)/libferry.a

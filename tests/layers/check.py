@@ -57,6 +57,7 @@ STARTS_PROGRAMS = {
     "host/networks/network_dns.c": "dnsmasq",
     "host/networks/network_links.c": "ip bridge nft",
     "host/pools/pools.c": "the programs of LVM and other storage",
+    "host/process/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/helper_net.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
 }
@@ -69,6 +70,7 @@ START = re.compile(r"\b(run_program\w*|program_start|confined_program_run|exec[l
 OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
 OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
+OWN_MACHINE = re.compile(r"\bmachine_program_find\b|\bmachines->program\b")
 ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM)_PROGRAM\b")
 
 def layer_of(folder):
@@ -98,6 +100,8 @@ def program_faults(path, text):
     code = re.sub(r"//.*", "", text)
     if path.startswith(("base/run_program.", "base/sandbox/confined_program.")):  # they start what their callers say
         return []
+    # ferry-machine is a program of its own, so its arguments are no command.
+    code = OWN_MACHINE.sub("MACHINE_PROGRAM", code)
     starts, entries = bool(START.search(code)), set(ENTRY.findall(code))
     faults = [f"{path}: runs the command line with {word}: call a function instead"
               for word in OWN_ARGUMENTS.findall(code) if not ENTRY.fullmatch(word)]

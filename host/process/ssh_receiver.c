@@ -1,4 +1,4 @@
-#include "cli/access/ssh_receiver.h"
+#include "host/process/ssh_receiver.h"
 
 #include <fcntl.h>
 #include <jansson.h>
@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/options.h"
+#include "base/run_program.h"
 #include "migrate/channel.h"
 
 enum { REQUEST_LIMIT = 1 << 20 };
@@ -125,7 +126,7 @@ int receive_by_ssh(struct receiver *receiver, struct error *err)
         error_set_errno(err, errno, "making a pipe");
         return STATUS_FAILED;
     }
-    pid_t child = receiver_fork();
+    pid_t child = program_fork_detached();
     if (child < 0)
         return STATUS_FAILED;
     if (child == 0) {

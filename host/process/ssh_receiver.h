@@ -1,4 +1,4 @@
-// The other side of ssh_target.h: `ferry receive --stdio`.
+// The other side of cli/access/ssh_target.h: `ferry receive --stdio`.
 #pragma once
 
 #include "host/process/receiver.h"
