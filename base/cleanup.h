@@ -1,22 +1,31 @@
 // Releases a local variable when its scope ends, on every way out:
 //
-//   auto_close int fd = open(...);      closed, unless it is negative
-//   auto_free char *text = strdup(...); freed
+//   auto_close int fd = open(...);       closed, unless it is negative
+//   auto_fclose FILE *in = fopen(...);   closed, unless it is NULL; only for reading
+//   auto_free char *text = strdup(...);  freed
 //
 // jansson has the same for JSON: json_auto_t. Use them for what never leaves the function.
 // Initialise the variable where it is declared.
 #pragma once
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
-#define auto_close __attribute__((cleanup(cleanup_close)))
-#define auto_free  __attribute__((cleanup(cleanup_free)))
+#define auto_close  __attribute__((cleanup(cleanup_close)))
+#define auto_fclose __attribute__((cleanup(cleanup_fclose)))
+#define auto_free   __attribute__((cleanup(cleanup_free)))
 
 static inline void cleanup_close(const int *fd)
 {
     if (*fd >= 0)
         close(*fd);
+}
+
+static inline void cleanup_fclose(FILE *const *file)
+{
+    if (*file)
+        fclose(*file);
 }
 
 static inline void cleanup_free(void *variable)

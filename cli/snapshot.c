@@ -55,7 +55,7 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     struct snapshot_options o = {0};
     struct error err = {0};
     struct machine_link link;
-    json_t *result = NULL;
+    json_auto_t *result = NULL;
     char **arguments;
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status != OPTIONS_GO)
@@ -83,10 +83,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         guest_freeze_end(&freeze);
         machine_link_close(&link);
     }
-    if (r < 0) {
-        json_decref(result);
+    if (r < 0)
         return command_fail(command, &err);
-    }
     char size[32];
     uint64_t bytes = (uint64_t)json_integer_value(json_object_get(result, "bytes"));
     if (o.common.format == OUTPUT_JSON)
@@ -94,7 +92,6 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     else
         printf("%s: a file without the disks, %s written\n", arguments[1],
                units_format_size(bytes, size, sizeof(size)));
-    json_decref(result);
     return STATUS_OK;
 }
 

@@ -7,6 +7,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/run_program.h"
 #include "base/units.h"
 #include "cli/cluster/vm_snapshots.h"
@@ -28,14 +29,13 @@
 static int find_description(const struct common_options *common, struct control_client *client,
                             const char *machine, struct machine_config *config, struct error *err)
 {
-    json_t *description = NULL;
+    json_auto_t *description = NULL;
     if (!client)
         return saved_machine_read(common->runtime_dir, machine, config, err);
     int r =
         control_client_call(client, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &description, err);
     if (!r)
         r = machine_config_from_json(config, description, err);
-    json_decref(description);
     return r;
 }
 
@@ -74,7 +74,7 @@ static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_
     const struct common_options *common = freeze->common;
     const char *machine = freeze->machine;
     struct control_client *client = NULL;
-    int record = -1;
+    auto_close int record = -1;
     bool is_saved = saved_machine_exists(common->runtime_dir, machine);
     if (!is_saved && runtime_dir_is_alive(dir, machine) != 1)
         return error_set(err, ENOENT,
@@ -96,8 +96,6 @@ static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_
     if (!r)
         r = copy_machine(freeze, client, name, disks_only, err);
     control_client_close(client);
-    if (record >= 0)
-        close(record);
     return r;
 }
 
@@ -191,7 +189,7 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
     int r = snapshots_make_sure(machine, name, yes, err);
     if (r)
         return r;
-    int record = -1;
+    auto_close int record = -1;
     r = snapshot_restore_begin(&restore, SNAPSHOTS_OF(common->runtime_dir, machine), name, err);
     if (!r && runtime_dir_is_alive(dir, machine) == 1)
         r = kill_machine(dir, machine, err);
@@ -204,8 +202,6 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
     snapshot_restore_end(&restore);
     if (!r)
         r = continue_from(common, dir, machine, name, record, restore.was_running, err);
-    if (record >= 0)
-        close(record);
     return r;
 }
 
@@ -265,16 +261,15 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
     char **arguments = common->arguments;
     if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
-    json_t *list = common->in_cluster
-                       ? vm_snapshots_list(common, arguments[0], err)
-                       : snapshot_list(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
+    json_auto_t *list = common->in_cluster
+                            ? vm_snapshots_list(common, arguments[0], err)
+                            : snapshot_list(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
     if (!list)
         return -err->code;
     if (common->format == OUTPUT_JSON)
         output_json(list);
     else
         print_snapshots(list);
-    json_decref(list);
     if (common->format != OUTPUT_JSON && !common->in_cluster && !common->in_cluster &&
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,

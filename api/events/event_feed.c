@@ -100,17 +100,14 @@ static int event_feed_add_event(struct event_feed *feed, struct events *events,
     bool known = false;
     size_t at = event_feed_place_of(feed, key->name, &known);
     const struct known_machine *machine = known ? &feed->machines[at] : NULL;
-    json_t *event =
+    json_auto_t *event =
         event_describe(change, machine ? machine->name : "", machine ? machine->tenant : "");
     if (!event)
         return 0;
-    if (array_reserve(events->list, events->count, events->capacity)) {
-        json_decref(event);
+    if (array_reserve(events->list, events->count, events->capacity))
         return -ENOMEM;
-    }
     struct logged_event *logged = &events->list[events->count];
     *logged = (struct logged_event){.text = json_dumps(event, JSON_COMPACT)};
-    json_decref(event);
     if (!logged->text)
         return -ENOMEM;
     logged->length = strlen(logged->text);

@@ -59,15 +59,12 @@ static bool may_become(const json_t *before, const json_t *now, const json_t *ne
     json_object_del(rest, "cpu_time");
     json_object_del(now_rest, "cpu_time");
     for (int i = 0; i < 2; i++) {
-        json_t *old = fixed_devices(before, device_kinds[i]);
-        json_t *new = fixed_devices(now, device_kinds[i]);
-        json_t *later = fixed_devices(next, device_kinds[i]);
+        json_auto_t *old = fixed_devices(before, device_kinds[i]);
+        json_auto_t *new = fixed_devices(now, device_kinds[i]);
+        json_auto_t *later = fixed_devices(next, device_kinds[i]);
         bool same = old == new || json_equal(old, new);
         *devices = *devices || !same;
         may = may && (same || devices_follow(old, new, later));
-        json_decref(old);
-        json_decref(new);
-        json_decref(later);
         json_object_del(rest, device_kinds[i]);
         json_object_del(now_rest, device_kinds[i]);
     }
@@ -80,9 +77,8 @@ static int check_now(struct api_call *call, const struct machine_entry *entry, c
     const struct owner_record *owner = &entry->owner;
     const char *description = machine->description ? machine->description : "{}";
     json_auto_t *before = json_loads(description, 0, NULL);
-    json_t *next = machine->next ? json_loads(machine->next, 0, NULL) : json_incref(before);
+    json_auto_t *next = machine->next ? json_loads(machine->next, 0, NULL) : json_incref(before);
     bool devices = false, may = may_become(before, now, next, &devices);
-    json_decref(next);
     if (!may)
         return error_set(
             &call->err, EINVAL,
@@ -200,11 +196,9 @@ static int api_set_check(struct api_call *call, const struct machine_entry *entr
     if (!json_is_integer(cpus) || json_integer_value(cpus) < 1 || json_integer_value(cpus) > 1024 ||
         !json_is_integer(memory) || json_integer_value(memory) < 1)
         return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be numbers from 1 on");
-    json_t *placement =
+    json_auto_t *placement =
         entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
-    int r = constraints_check(placement, next, &call->err);
-    json_decref(placement);
-    return r;
+    return constraints_check(placement, next, &call->err);
 }
 
 static char *api_set_text_of(const json_t *object)
@@ -297,7 +291,7 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
 static json_t *change_cpu_time(const char *text, const json_t *changes)
 {
     json_t *object = json_loads(text ? text : "{}", 0, NULL), *value;
-    json_t *settings = json_copy(json_object_get(object, "cpu_time"));
+    json_auto_t *settings = json_copy(json_object_get(object, "cpu_time"));
     const char *key;
     if (!settings)
         settings = json_object();
@@ -311,7 +305,6 @@ static json_t *change_cpu_time(const char *text, const json_t *changes)
         json_object_set(object, "cpu_time", settings);
     else
         json_object_del(object, "cpu_time");
-    json_decref(settings);
     return object;
 }
 
@@ -378,13 +371,11 @@ static int fill_rules(struct api_call *call, struct change *change)
         cluster_restart_parse(restart, &after.restart);
     if (changes) {
         const char *description = after.next ? after.next : after.description;
-        json_t *placement = change_members(after.placement, changes);
-        json_t *machine = json_loads(description ? description : "{}", 0, NULL);
+        json_auto_t *placement = change_members(after.placement, changes);
+        json_auto_t *machine = json_loads(description ? description : "{}", 0, NULL);
         int r = constraints_check(placement, machine, &call->err);
         free(call->changed->placement);
         after.placement = call->changed->placement = api_set_text_of(placement);
-        json_decref(placement);
-        json_decref(machine);
         if (r)
             return r;
     }

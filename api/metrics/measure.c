@@ -6,6 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 
@@ -51,7 +52,7 @@ static bool measure_exists(const char *directory, const char *kind, const char *
 static void measure_cpu(const char *proc, uint64_t *values)
 {
     unsigned long long user, nice, system, idle, iowait, irq, softirq, steal;
-    FILE *file = open_in(proc, "stat");
+    auto_fclose FILE *file = open_in(proc, "stat");
     if (!file)
         return;
     if (fscanf(file, "cpu %llu %llu %llu %llu %llu %llu %llu %llu", &user, &nice, &system, &idle,
@@ -62,19 +63,16 @@ static void measure_cpu(const char *proc, uint64_t *values)
         values[STEAL] = steal * tick;
         values[IDLE] = (idle + iowait) * tick;
     }
-    fclose(file);
 }
 
 static uint64_t measure_read_memory(const char *proc, const char *which)
 {
     char line[128], name[40];
     unsigned long long kib, found = 0;
-    FILE *file = open_in(proc, "meminfo");
+    auto_fclose FILE *file = open_in(proc, "meminfo");
     while (file && !found && fgets(line, sizeof(line), file))
         if (sscanf(line, "%39[^:]: %llu", name, &kib) == 2 && strcmp(name, which) == 0)
             found = kib;
-    if (file)
-        fclose(file);
     return found * 1024;
 }
 
@@ -89,7 +87,7 @@ static void measure_disks(const char *proc, const char *sys, uint64_t *values)
 {
     char line[512], name[64];
     unsigned long long read, written;
-    FILE *file = open_in(proc, "diskstats");
+    auto_fclose FILE *file = open_in(proc, "diskstats");
     while (file && fgets(line, sizeof(line), file))
         if (sscanf(line, "%*u %*u %63s %*u %*u %llu %*u %*u %*u %llu", name, &read, &written) ==
                 3 &&
@@ -97,8 +95,6 @@ static void measure_disks(const char *proc, const char *sys, uint64_t *values)
             values[DISK_READ] += read * SECTOR;
             values[DISK_WRITTEN] += written * SECTOR;
         }
-    if (file)
-        fclose(file);
 }
 
 // Whether what the interface transfers leaves the host, and isn't counted at another one.
@@ -117,7 +113,7 @@ static void measure_networks(const char *proc, const char *sys, uint64_t *values
 {
     char line[512], name[64];
     unsigned long long received, sent;
-    FILE *file = open_in(proc, "net/dev");
+    auto_fclose FILE *file = open_in(proc, "net/dev");
     while (file && fgets(line, sizeof(line), file))
         if (sscanf(line, " %63[^:]: %llu %*u %*u %*u %*u %*u %*u %*u %llu", name, &received,
                    &sent) == 3 &&
@@ -125,8 +121,6 @@ static void measure_networks(const char *proc, const char *sys, uint64_t *values
             values[RECEIVED] += received;
             values[SENT] += sent;
         }
-    if (file)
-        fclose(file);
 }
 
 void measure_host(const char *proc, const char *sys, struct measurement *measurement)

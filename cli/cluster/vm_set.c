@@ -20,10 +20,9 @@ enum { TRIES = 10 }; // others may change the machine at the same time
 static int vm_set_edit(const struct set_options *o, const char *name, const json_t *stored,
                        struct machine_config *config, struct error *err)
 {
-    json_t *description = json_deep_copy(stored);
+    json_auto_t *description = json_deep_copy(stored);
     json_object_del(description, "image"); // only the hosts know it
     int r = machine_config_from_json(config, description, err);
-    json_decref(description);
     snprintf(config->name, sizeof(config->name), "machine"); // the description has none
     if (!r)
         r = set_options_edit(o, config, err);
@@ -66,7 +65,7 @@ static json_t *make_changes(const struct set_options *o, const char *name, const
 static int change_once(const struct set_options *o, const char *name, json_t **result,
                        struct error *err)
 {
-    json_t *machine = NULL;
+    json_auto_t *machine = NULL;
     int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     if (r)
         return r;
@@ -80,7 +79,6 @@ static int change_once(const struct set_options *o, const char *name, json_t **r
                         result, err);
     else
         r = error_prefix(err, "'%s'", name);
-    json_decref(machine);
     return r;
 }
 
@@ -123,23 +121,21 @@ static int set_machine(const struct set_options *o, const char *name, bool *runn
 // Changes where the machine may run, and when it starts again.
 static int vm_set_rules(const struct set_options *o, const char *name, struct error *err)
 {
-    json_t *result = NULL, *params = json_pack("{s:s}", "name", name);
-    json_t *placement = o->no_rules ? json_pack("{s:n, s:n, s:n, s:n, s:n}", "labels",
-                                                "host_labels", "pools", "nets", "rules")
-                                    : json_object();
+    json_auto_t *result = NULL;
+    json_t *params = json_pack("{s:s}", "name", name);
+    json_auto_t *placement = o->no_rules ? json_pack("{s:n, s:n, s:n, s:n, s:n}", "labels",
+                                                     "host_labels", "pools", "nets", "rules")
+                                         : json_object();
     json_object_update(placement, o->placement.constraints);
     if (json_object_size(placement))
         json_object_set(params, "placement", placement);
-    json_decref(placement);
     if (o->placement.host || o->any_host || o->no_rules)
         json_object_set_new(params, "host",
                             json_string(o->placement.host ? o->placement.host : ""));
     if (o->restart)
         json_object_set_new(params, "restart",
                             json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
-    int r = daemon_call(&o->common, "vm.rules", params, &result, err);
-    json_decref(result);
-    return r;
+    return daemon_call(&o->common, "vm.rules", params, &result, err);
 }
 
 // ---- the command ----

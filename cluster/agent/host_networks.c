@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/json_fields.h"
@@ -28,14 +29,14 @@ static void visit_networks(void (*visit)(int directory, const char *name, void *
     struct dirent *entry;
     DIR *all = data_dir_path("networks", path, NULL) == 0 ? opendir(path) : NULL;
     while (all && (entry = readdir(all))) {
-        int directory = entry->d_name[0] == '.'
-                            ? -1
-                            : openat(dirfd(all), entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        auto_close int directory =
+            entry->d_name[0] == '.'
+                ? -1
+                : openat(dirfd(all), entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
         if (directory < 0)
             continue;
         if (faccessat(directory, "description.json", F_OK, 0) == 0)
             visit(directory, entry->d_name, opaque);
-        close(directory);
     }
     if (all)
         closedir(all);
@@ -52,16 +53,13 @@ static void add_name(int directory, const char *name, void *opaque)
 
 char *host_networks_add(const json_t *facts)
 {
-    json_t *whole = facts ? json_deep_copy(facts) : json_object();
-    json_t *names = json_object_get(whole, "nets");
+    json_auto_t *whole = facts ? json_deep_copy(facts) : json_object();
+    json_auto_t *names = json_object_get(whole, "nets");
     names = names ? json_incref(names) : json_array();
     visit_networks(add_name, names);
     if (json_array_size(names))
         json_object_set(whole, "nets", names);
-    json_decref(names);
-    char *text = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
-    json_decref(whole);
-    return text;
+    return json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
 }
 
 uint64_t host_networks_unchanged_ns(void)
@@ -139,13 +137,12 @@ static bool write_lines(int directory, const char *uuid, const char *lines, size
     if (has_text(directory, uuid, lines, length))
         return true;
     // dnsmasq reads a file when it is closed.
-    int fd = openat(directory, uuid, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0644);
+    auto_close int fd =
+        openat(directory, uuid, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0644);
     bool written = fd >= 0 && fchmod(fd, 0644) == 0 && write(fd, lines, length) == (ssize_t)length;
     if (!written)
         log_warning("machine %s: its name can't be written for a network: %s", uuid,
                     strerror(errno));
-    if (fd >= 0)
-        close(fd);
     return written;
 }
 
@@ -194,7 +191,8 @@ static void name_machines(int network, const char *name, void *opaque)
     if (naming->is_part)
         note_serving(network, name, &waits);
     naming->complete &= !waits;
-    int directory = waits ? -1 : openat(network, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_close int directory =
+        waits ? -1 : openat(network, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (directory < 0)
         return; // the network gives no names, or needs those of all machines
     for (size_t i = 0; i < view->machine_count; i++) {
@@ -207,7 +205,6 @@ static void name_machines(int network, const char *name, void *opaque)
             naming->complete = false;
     }
     host_networks_remove_old(directory, view);
-    close(directory);
 }
 
 static uint64_t mix(uint64_t state, uint64_t value)

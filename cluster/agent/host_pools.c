@@ -6,6 +6,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "base/log.h"
@@ -24,7 +25,7 @@ static json_int_t rounded(json_int_t free, json_int_t size)
 
 static void host_pools_take_line(json_t *space, const char *text)
 {
-    json_t *line = json_loads(text, 0, NULL);
+    json_auto_t *line = json_loads(text, 0, NULL);
     const char *name = json_string_value(json_object_get(line, "name"));
     json_int_t size = json_integer_value(json_object_get(line, "size"));
     if (json_object_get(line, "free"))
@@ -33,7 +34,6 @@ static void host_pools_take_line(json_t *space, const char *text)
             json_integer(rounded(json_integer_value(json_object_get(line, "free")), size)));
     if (name)
         json_object_set(space, name, line);
-    json_decref(line);
 }
 
 // Reads all lines that the process has written so far.
@@ -77,17 +77,15 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
     if (!json_array_size(json_object_get(facts, "pools")) ||
         (pools->started_at && !pools->is_stale && now - pools->started_at < INTERVAL_NS))
         return;
-    json_t *named =
+    json_auto_t *named =
         json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
-    char *text = json_dumps(named, JSON_COMPACT);
-    json_decref(named);
+    auto_free char *text = json_dumps(named, JSON_COMPACT);
     pools->started_at = now;
     pools->is_stale = false;
     const struct local_start start = {.uuid = "", .description = text};
     if (text && local_start_helper(machines, &start, "space", &pools->pid, &pools->output,
                                    &pools->errors, &err))
         log_warning("the free space of the pools isn't known: %s", err.message);
-    free(text);
 }
 
 json_t *host_pools_add(const struct host_pools *pools, const json_t *facts)

@@ -7,6 +7,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "cluster/records/facts.h"
 #include "host/make/cluster_snapshots.h"
@@ -24,11 +25,10 @@ static json_t *preparation_describe(const struct local_machines *machines,
     const struct owner_record *owner = &entry->owner;
     json_t *description = json_loads(machine->next ? machine->next : machine->description, 0, NULL);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
-    json_t *volumes = facts_list_volumes(machines->facts, description, disks);
+    json_auto_t *volumes = facts_list_volumes(machines->facts, description, disks);
     json_object_del(description, "volumes"); // whoever made the description can't choose places
     if (json_array_size(volumes))
         json_object_set(description, "volumes", volumes);
-    json_decref(volumes);
     json_object_del(description, "restore");
     if (cluster_restore_is_named(machine->restore))
         json_object_set_new(description, "restore", json_string(machine->restore));
@@ -44,13 +44,12 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
         return false;
     if (preparation->mod == entry->machine.mod && preparation->done)
         return false;
-    json_t *description = preparation_describe(machines, entry);
+    json_auto_t *description = preparation_describe(machines, entry);
     bool restores = json_object_get(description, "restore");
     bool needed = restores || json_object_get(description, "image") ||
                   json_object_get(description, "volumes");
     if (restores && preparation->mod != entry->machine.mod)
         preparation->done = false; // that was for another request
-    json_decref(description);
     return needed;
 }
 
@@ -68,13 +67,12 @@ static int preparation_start_worker(struct preparation *preparation,
     json_object_del(description, "cluster"); // only this host says where its keys are
     if (machines->cluster)
         json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
-    char *text = json_dumps(description, JSON_COMPACT);
+    auto_free char *text = json_dumps(description, JSON_COMPACT);
     const struct local_start start = {
         .uuid = entry->uuid, .description = text, .origins = entry->machine.origins};
     int r = text ? local_start_helper(machines, &start, "make", &preparation->pid,
                                       &preparation->output, &preparation->errors, err)
                  : error_set(err, ENOMEM, "out of memory");
-    free(text);
     json_decref(description);
     return r;
 }
@@ -157,12 +155,11 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err)
 {
-    char *text = json_dumps(removal, JSON_COMPACT);
+    auto_free char *text = json_dumps(removal, JSON_COMPACT);
     const struct local_start start = {.uuid = uuid, .description = text};
     int r = text ? local_start_helper(machines, &start, "remove", &preparation->pid,
                                       &preparation->output, &preparation->errors, err)
                  : error_set(err, ENOMEM, "out of memory");
-    free(text);
     json_decref(removal);
     return r;
 }

@@ -76,10 +76,8 @@ static int check_path(const json_t *holder, const char *key, struct error *err)
     size_t length = path ? pool_name_length(path) : 0;
     if (!length)
         return 0;
-    json_t *pool = json_pack("{s:[{s:s%, s:s}]}", "pools", "name", path, length, "path", "/");
-    int r = facts_resolve(pool, path, out, err);
-    json_decref(pool);
-    return r;
+    json_auto_t *pool = json_pack("{s:[{s:s%, s:s}]}", "pools", "name", path, length, "path", "/");
+    return facts_resolve(pool, path, out, err);
 }
 
 // Checks the CPU model as `ferry run` does. A machine with an invalid one would never find a host.

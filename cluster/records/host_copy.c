@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/replace_file.h"
 #include "base/ids.h"
 #include "base/log.h"
@@ -26,11 +27,9 @@ struct computer {
 
 static void host_copy_read_word(const char *path, char out[WORD_SIZE])
 {
-    FILE *file = fopen(path, "re");
+    auto_fclose FILE *file = fopen(path, "re");
     if (!file || !fgets(out, WORD_SIZE, file))
         out[0] = 0;
-    if (file)
-        fclose(file);
     out[strcspn(out, " \n")] = 0;
 }
 
@@ -54,7 +53,7 @@ static bool computer_read(const char *directory, struct computer *computer, char
 {
     char path[PATH_MAX], line[PATH_MAX];
     int n = snprintf(path, sizeof(path), "%s/" COMPUTER, directory);
-    FILE *file = n < 0 || (size_t)n >= sizeof(path) ? NULL : fopen(path, "re");
+    auto_fclose FILE *file = n < 0 || (size_t)n >= sizeof(path) ? NULL : fopen(path, "re");
     copy[0] = 0;
     if (!file)
         return false;
@@ -65,7 +64,6 @@ static bool computer_read(const char *directory, struct computer *computer, char
         sscanf(line, "dmi %79s", computer->dmi);
         sscanf(line, "machine %79s", computer->machine);
     }
-    fclose(file);
     return true;
 }
 
@@ -124,14 +122,13 @@ void host_starts_read(struct host_starts *starts, const char *directory)
 {
     char path[PATH_MAX];
     int n = snprintf(path, sizeof(path), "%s/" STARTS, directory);
-    FILE *file = n < 0 || (size_t)n >= sizeof(path) ? NULL : fopen(path, "re");
+    auto_fclose FILE *file = n < 0 || (size_t)n >= sizeof(path) ? NULL : fopen(path, "re");
     *starts = (struct host_starts){{0}};
     if (!file)
         return;
     for (int i = 0; i < HOST_STARTS; i++)
         if (fscanf(file, "%" SCNx64, &starts->numbers[i]) != 1)
             break;
-    fclose(file);
 }
 
 uint64_t host_starts_begin(struct host_starts *starts, const char *directory, uint64_t seen)

@@ -52,9 +52,8 @@ static int visit_reach(visit_name *visit, void *opaque, const json_t *net)
         if (r || !text ||
             (net_reach_add(&reach, text, &ignored) == 0 && net_reach_is_usual(&reach)))
             continue;
-        json_t *object = json_pack("{s:O}", "allow", entry);
+        json_auto_t *object = json_pack("{s:O}", "allow", entry);
         r = origins_visit_one(visit, opaque, object, "allow", USE_REACH);
-        json_decref(object);
     }
     return r;
 }
@@ -151,17 +150,15 @@ static int collect_name(void *opaque, json_t *object, const char *key, enum use 
 // Returns all names of a record with their origins. `record` may be NULL.
 static json_t *list_names(const struct machine_record *record)
 {
-    json_t *origins = origins_load(record ? record->origins : NULL);
+    json_auto_t *origins = origins_load(record ? record->origins : NULL);
     struct collection all = {.origins = origins, .names = json_object()};
     const char *texts[] = {record ? record->description : NULL, record ? record->next : NULL};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
-        json_t *description = origins_load(texts[i]);
+        json_auto_t *description = origins_load(texts[i]);
         visit_names(description, collect_name, &all);
-        json_decref(description);
     }
     if (record && record->restore[0])
         origins_collect(&all, USE_READ, record->restore);
-    json_decref(origins);
     return all.names;
 }
 
@@ -344,10 +341,8 @@ static int resolve_name(const json_t *facts, const json_t *origins, enum use use
 int origins_resolve(const json_t *facts, const char *origins, const char *name, char out[PATH_MAX],
                     struct error *err)
 {
-    json_t *all = origins_load(origins);
-    int r = resolve_name(facts, all, USE_READ, name, out, err);
-    json_decref(all);
-    return r;
+    json_auto_t *all = origins_load(origins);
+    return resolve_name(facts, all, USE_READ, name, out, err);
 }
 
 struct resolution {
@@ -382,9 +377,8 @@ int origins_check_reach(const struct machine_record *record, struct error *err)
     struct resolution resolution = {.origins = origins_load(record->origins), .err = err};
     int r = 0;
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]) && !r; i++) {
-        json_t *description = origins_load(texts[i]);
+        json_auto_t *description = origins_load(texts[i]);
         r = visit_names(description, check_member, &resolution);
-        json_decref(description);
     }
     json_decref((json_t *)(uintptr_t)resolution.origins);
     return r;
@@ -393,7 +387,8 @@ int origins_check_reach(const struct machine_record *record, struct error *err)
 int origins_resolve_description(const json_t *facts, const char *origins, json_t *description,
                                 struct error *err)
 {
-    json_t *disk, *all = origins_load(origins);
+    json_t *disk;
+    json_auto_t *all = origins_load(origins);
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const json_t *pool =
@@ -407,9 +402,7 @@ int origins_resolve_description(const json_t *facts, const char *origins, json_t
             json_object_del(disk, "size");
     }
     struct resolution resolution = {.facts = facts, .origins = all, .err = err};
-    int r = visit_names(description, resolve_member, &resolution);
-    json_decref(all);
-    return r;
+    return visit_names(description, resolve_member, &resolution);
 }
 
 void origins_limit_networks(json_t *description, const char *networks)

@@ -86,12 +86,10 @@ int quota_check_limits(const json_t *limits, struct error *err)
 char *quota_text(const struct record_view *view, const char *tenant, const char *key)
 {
     const struct tenant_entry *entry = tenant[0] ? record_view_tenant(view, tenant) : NULL;
-    json_t *limits =
+    json_auto_t *limits =
         entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
     const char *text = json_string_value(json_object_get(limits, key));
-    char *copy = text ? strdup(text) : NULL;
-    json_decref(limits);
-    return copy;
+    return text ? strdup(text) : NULL;
 }
 
 char *quota_networks(const struct record_view *view, const char *tenant)
@@ -130,14 +128,13 @@ static uint64_t disk_size(const json_t *description, bool *unknown)
 
 static void add_labels(json_t *labels, const char *placement)
 {
-    json_t *object = placement ? json_loads(placement, 0, NULL) : NULL;
+    json_auto_t *object = placement ? json_loads(placement, 0, NULL) : NULL;
     const json_t *label;
     size_t i;
     json_array_foreach (json_object_get(object, "labels"), i, label) {
         if (json_object_get(labels, json_string_value(label)))
             quota_add(labels, json_string_value(label), 1);
     }
-    json_decref(object);
 }
 
 static uint64_t larger(uint64_t a, uint64_t b)
@@ -153,10 +150,9 @@ static bool quota_add_machine(json_t *use, const struct machine_record *machine,
     bool unknown = false;
     if (exists) {
         const char *text = machine->next ? machine->next : machine->description;
-        json_t *description = text ? json_loads(text, 0, NULL) : NULL;
+        json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
         quota_add(use, "machines", 1);
         quota_add(use, "disk", disk_size(description, &unknown));
-        json_decref(description);
     }
     if (runs) {
         quota_add(use, "cpus", larger(machine->cpus, machine->next_cpus));
@@ -240,7 +236,7 @@ static int quota_check(const struct record_view *view, const char *uuid,
 {
     const struct machine_entry *entry = record_view_machine(view, uuid);
     bool exists = entry && entry->machine.mod, owned = entry && owner_is_for_guest(&entry->owner);
-    json_t *others = quota_use(view, after->tenant, limits, uuid);
+    json_auto_t *others = quota_use(view, after->tenant, limits, uuid);
     json_t *now = json_deep_copy(others), *then = json_deep_copy(others);
     // Only its desired state tells whether this machine was granted what it needs. A manager may
     // have assigned it to a host just after it was stopped.
@@ -254,7 +250,6 @@ static int quota_check(const struct record_view *view, const char *uuid,
                       "tenant '%s' has a limit for disks, so the size of each disk must be known: "
                       "say --disk-size, or size= with --disk",
                       after->tenant);
-    json_decref(others);
     json_decref(now);
     json_decref(then);
     return r;
@@ -271,7 +266,7 @@ int quota_reserve(const struct record_view *view, const char *uuid,
         return error_set(err, ENOENT,
                          "there is no tenant '%s' (`ferry cluster tenant set %s` creates it)", name,
                          name);
-    json_t *limits = tenant->tenant.limits ? json_loads(tenant->tenant.limits, 0, NULL) : NULL;
+    json_auto_t *limits = tenant->tenant.limits ? json_loads(tenant->tenant.limits, 0, NULL) : NULL;
     int r = json_object_size(limits) ? quota_check(view, uuid, after, limits, err) : 0;
     if (!r)
         change_compare(change, RECORD_TENANT, name, tenant->tenant.mod);
@@ -281,6 +276,5 @@ int quota_reserve(const struct record_view *view, const char *uuid,
         *record = tenant->tenant;
         record->changes++;
     }
-    json_decref(limits);
     return r;
 }

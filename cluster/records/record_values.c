@@ -640,7 +640,7 @@ static int format_of(enum record_kind kind, const union record_value *value)
 
 char *record_encode(enum record_kind kind, const union record_value *value, uint64_t written_ms)
 {
-    json_t *object = encode_fields(kind_fields[kind], value);
+    json_auto_t *object = encode_fields(kind_fields[kind], value);
     if (!object)
         return NULL;
     char *text = NULL;
@@ -649,16 +649,14 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
     if (json_object_set_new(object, "v", json_integer(format_of(kind, value))) == 0 &&
         encode_rest(kind, value, object) == 0)
         text = json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS);
-    json_decref(object);
     return text;
 }
 
 uint64_t record_written_ms(struct store_bytes bytes)
 {
-    json_t *object =
+    json_auto_t *object =
         bytes.length ? json_loadb((const char *)bytes.data, bytes.length, 0, NULL) : NULL;
     json_int_t time = json_integer_value(json_object_get(object, "written_ms"));
-    json_decref(object);
     return time > 0 ? (uint64_t)time : 0;
 }
 
@@ -667,12 +665,10 @@ int record_decode(enum record_kind kind, struct store_bytes bytes, union record_
 {
     json_error_t why;
     memset(value, 0, sizeof(*value));
-    json_t *object = json_loadb(bytes.length ? (const char *)bytes.data : "", bytes.length,
-                                JSON_REJECT_DUPLICATES, &why);
-    if (!json_is_object(object)) {
-        json_decref(object);
+    json_auto_t *object = json_loadb(bytes.length ? (const char *)bytes.data : "", bytes.length,
+                                     JSON_REJECT_DUPLICATES, &why);
+    if (!json_is_object(object))
         return error_set(err, EBADMSG, "not a JSON object");
-    }
     int r = 0;
     const json_t *version = json_object_get(object, "v");
     if (!json_is_integer(version) || json_integer_value(version) < FORMAT_VERSION ||
@@ -683,7 +679,6 @@ int record_decode(enum record_kind kind, struct store_bytes bytes, union record_
         r = decode_fields(kind_fields[kind], object, value, err);
     if (!r)
         r = decode_rest(kind, object, value, err);
-    json_decref(object);
     return r;
 }
 

@@ -103,8 +103,8 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
 {
     if (!machine->next)
         return new_disks;
-    json_t *now = json_loads(machine->description ? machine->description : "{}", 0, NULL);
-    json_t *next = json_loads(machine->next, 0, NULL);
+    json_auto_t *now = json_loads(machine->description ? machine->description : "{}", 0, NULL);
+    json_auto_t *next = json_loads(machine->next, 0, NULL);
     const json_t *disk;
     uint32_t found = 0;
     size_t i;
@@ -113,8 +113,6 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
         if (i < 32 && !has_run_with(now, new_disks, json_object_get(disk, "path")))
             found |= UINT32_C(1) << i;
     }
-    json_decref(now);
-    json_decref(next);
     return found;
 }
 

@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/regular_file.h"
 #include "vmm/control/console_hub.h"
 
@@ -65,11 +66,10 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
                               const struct machine_log_request *request, struct error *err)
 {
     enum { ALIVE_CHECK_MS = 300 };
-    int watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK), r = 0;
+    auto_close int watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
+    int r = 0;
     if (watch_fd < 0 || inotify_add_watch(watch_fd, path, IN_MODIFY) < 0) {
         r = error_set_errno(err, errno, "watching '%s'", path);
-        if (watch_fd >= 0)
-            close(watch_fd);
         return r;
     }
     bool alive = true;
@@ -83,7 +83,6 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
         alive = runtime_dir_is_alive(dir, name) == 1;
         r = machine_log_print_rest(fd, at, request, err);
     }
-    close(watch_fd);
     return r;
 }
 
@@ -93,15 +92,13 @@ static int machine_log_print_earlier(const struct runtime_dir *dir, const char *
                                      struct error *err)
 {
     char path[PATH_MAX];
-    int fd = runtime_dir_path(dir, name, "console.earlier", path) == 0
-                 ? regular_file_open(AT_FDCWD, path)
-                 : -ENOENT;
+    auto_close int fd = runtime_dir_path(dir, name, "console.earlier", path) == 0
+                            ? regular_file_open(AT_FDCWD, path)
+                            : -ENOENT;
     if (fd < 0)
         return 0; // most machines have been here from their start
     off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
-    int r = machine_log_print_rest(fd, &at, request, err);
-    close(fd);
-    return r;
+    return machine_log_print_rest(fd, &at, request, err);
 }
 
 int machine_log_read(const struct runtime_dir *dir, const char *name,
@@ -115,7 +112,7 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
             name);
     if (runtime_dir_path(dir, name, request->vmm ? "log" : "console.log", path) != 0)
         return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
-    int fd = regular_file_open(AT_FDCWD, path);
+    auto_close int fd = regular_file_open(AT_FDCWD, path);
     if (fd < 0)
         return error_set_errno(err, -fd, "opening '%s'", path);
     uint64_t lines = request->tail;
@@ -125,6 +122,5 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
         r = machine_log_print_rest(fd, &at, request, err);
     if (!r && request->follow)
         r = machine_log_follow(dir, name, fd, path, &at, request, err);
-    close(fd);
     return r;
 }

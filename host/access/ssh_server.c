@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/wait_ready.h"
@@ -21,12 +22,11 @@ bool ssh_server_is_reachable(const struct machine_config *config)
 {
     bool found = login_find_port(config) != 0;
     for (unsigned i = 0; i < config->net_count && !found; i++) {
-        json_t *network;
+        json_auto_t *network = NULL;
         if (config->nets[i].kind != NET_NAMED ||
             network_inspect(config->nets[i].interface, &network, NULL) != 0)
             continue;
         found = json_is_true(json_object_get(network, "dhcp"));
-        json_decref(network);
     }
     return found;
 }
@@ -82,16 +82,14 @@ static int connect_once(const struct sockaddr_in *server, uint64_t end)
 static bool greets(const struct sockaddr_in *server, uint64_t end)
 {
     char greeting[4];
-    int fd = connect_once(server, end);
+    auto_close int fd = connect_once(server, end);
     if (fd < 0)
         return false;
     // Closing resets the connection. After a normal end, passt would use a whole CPU until the
     // guest answers.
     setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
-    bool good = send(fd, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0 &&
-                wait_ready(fd, POLLIN, end) == 0 && recv(fd, greeting, sizeof(greeting), 0) > 0;
-    close(fd);
-    return good;
+    return send(fd, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0 &&
+           wait_ready(fd, POLLIN, end) == 0 && recv(fd, greeting, sizeof(greeting), 0) > 0;
 }
 
 // Returns a connection for the caller's SSH client, or -EAGAIN if no server answers yet.

@@ -81,20 +81,15 @@ int catalogue_add(struct catalogue *catalogue, const char *text, size_t length, 
 static int catalogue_add_file(struct catalogue *catalogue, const char *path, struct error *err)
 {
     struct stat st;
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0 || fstat(fd, &st) != 0) {
-        int r = error_set_errno(err, errno, "reading '%s'", path);
-        if (fd >= 0)
-            close(fd);
-        return r;
+        return error_set_errno(err, errno, "reading '%s'", path);
     }
     auto_free char *text =
         S_ISREG(st.st_mode) && st.st_size <= FILE_LIMIT ? malloc(FILE_LIMIT) : NULL;
     ssize_t n = text ? read(fd, text, FILE_LIMIT) : -1;
-    int r = n < 0 ? error_set(err, EINVAL, "'%s' can't be read, or is too large", path)
-                  : catalogue_add(catalogue, text, (size_t)n, path, err);
-    close(fd);
-    return r;
+    return n < 0 ? error_set(err, EINVAL, "'%s' can't be read, or is too large", path)
+                 : catalogue_add(catalogue, text, (size_t)n, path, err);
 }
 
 static int is_catalogue(const struct dirent *entry)

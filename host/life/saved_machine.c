@@ -246,14 +246,11 @@ static int lock_record(int fd, const char *name, struct error *err)
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name)
 {
     char path[PATH_MAX];
-    int fd = -1;
+    auto_close int fd = -1;
     if (!saved_machine_exists(runtime_dir, name) &&
         make_path(runtime_dir, name, "migration", path, NULL) == 0)
         fd = regular_file_open(AT_FDCWD, path);
-    bool locked = fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0;
-    if (fd >= 0)
-        close(fd);
-    return locked;
+    return fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0;
 }
 
 // Also a directory: the machine's snapshots.

@@ -254,12 +254,10 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
     }
     if (!r)
         r = use_restored_disks(home, record, err);
-    int snapshots = r ? -1 : snapshots_open(home, false, NULL);
+    auto_close int snapshots = r ? -1 : snapshots_open(home, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)
         snapshot_tree_set_present(snapshots, name);
-    if (snapshots >= 0)
-        close(snapshots);
     return r;
 }
 
@@ -379,9 +377,8 @@ int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
     if (dir < 0)
         return error_set_errno(err, -dir, "'%s'", directory);
     // From here on, the restore will be completed.
-    char *text = json_dumps(restore->record, JSON_INDENT(2));
+    auto_free char *text = json_dumps(restore->record, JSON_INDENT(2));
     r = text ? replace_file(dir, RESTORING, text, 0600) : -ENOMEM;
-    free(text);
     restore->is_committed = r == 0;
     return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine)
              : snapshot_restore_finish(&restore->home, err);

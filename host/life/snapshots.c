@@ -354,11 +354,8 @@ int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
 
 static int sync_file(int dir, const char *name)
 {
-    int fd = openat(dir, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
-    int r = fd < 0 || fsync(fd) != 0 ? -errno : 0;
-    if (fd >= 0)
-        close(fd);
-    return r;
+    auto_close int fd = openat(dir, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
+    return fd < 0 || fsync(fd) != 0 ? -errno : 0;
 }
 
 static int snapshots_complete(struct snapshot_copy *copy)

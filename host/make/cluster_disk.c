@@ -74,13 +74,12 @@ static int begin_file(const char *path, char unfinished[PATH_MAX], struct error 
     gethostname(host, sizeof(host) - 1);
     if (snprintf(unfinished, PATH_MAX, "%s.%s.new", path, host) >= PATH_MAX)
         return error_set(err, ENAMETOOLONG, "'%s'", path);
-    int fd = path_open(unfinished, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0);
+    auto_close int fd = path_open(unfinished, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0);
     if (fd < 0)
         return fd == -ENOENT ? 0 : error_set_errno(err, -fd, "'%s'", unfinished);
     int r = block_image_lock(fd, unfinished, false, err);
     if (!r && (r = path_remove(unfinished)))
         error_set_errno(err, -r, "removing '%s'", unfinished);
-    close(fd);
     return r;
 }
 
@@ -172,13 +171,11 @@ static int make_seed(struct preparation *p, struct error *err)
 static int cluster_disk_copy_image(const struct preparation *p, const struct image *image, int to,
                                    uint64_t size, struct error *err)
 {
-    int from = open(image->path, O_RDONLY | O_CLOEXEC);
+    auto_close int from = open(image->path, O_RDONLY | O_CLOEXEC);
     struct sparse_writer writer = {.fd = to, .limit = size};
     int r = from < 0 ? -errno : sparse_copy(from, &writer);
     if (!r && ftruncate(to, (off_t)size) != 0)
         r = -errno;
-    if (from >= 0)
-        close(from);
     return r ? error_set_errno(err, -r, "copying the image '%s' to the machine's disk '%s'",
                                p->version.name, p->config.disks[0].path)
              : 0;
@@ -193,7 +190,8 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
     int r = begin_file(path, unfinished, err);
     if (r)
         return r;
-    int fd = path_open(unfinished, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
+    auto_close int fd =
+        path_open(unfinished, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
     if (fd < 0)
         return error_set_errno(err, -fd, "making '%s'", unfinished);
     printf("copies the image %s to the machine's disk\n", p->version.name);
@@ -205,7 +203,6 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
         path_remove(unfinished);
     else
         r = finish_file(unfinished, path, err);
-    close(fd);
     return r;
 }
 
@@ -352,12 +349,10 @@ static int remove_all(int directory, const char *name, const struct uuid *uuid, 
 
 static int remove_directory(const char *name, const struct uuid *uuid, struct error *err)
 {
-    int directory = open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    auto_close int directory = open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (directory < 0)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", name);
-    int r = remove_all(directory, name, uuid, err);
-    close(directory);
-    return r;
+    return remove_all(directory, name, uuid, err);
 }
 
 int cluster_disk_remove(json_t *made, struct error *err)

@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/sync_directory.h"
 #include "base/run_program.h"
 #include "devices/block/block_map.h"
@@ -48,7 +49,8 @@ static int apply_overlay(const char *image, const char *map_path, int whole, str
 {
     struct block_map map = {0};
     struct stat st;
-    int from = open(image, O_RDONLY | O_CLOEXEC), map_fd = open(map_path, O_RDONLY | O_CLOEXEC);
+    auto_close int from = open(image, O_RDONLY | O_CLOEXEC);
+    auto_close int map_fd = open(map_path, O_RDONLY | O_CLOEXEC);
     int r = from < 0 || map_fd < 0 || fstat(from, &st) != 0 || ftruncate(whole, st.st_size) != 0
                 ? export_fail(image, err)
                 : block_map_load(&map, map_fd, map_path, (uint64_t)st.st_size, err);
@@ -59,10 +61,6 @@ static int apply_overlay(const char *image, const char *map_path, int whole, str
             r = export_fail(image, err);
     }
     block_map_free(&map);
-    if (from >= 0)
-        close(from);
-    if (map_fd >= 0)
-        close(map_fd);
     return r;
 }
 
@@ -82,11 +80,9 @@ static int merge_disk(const struct export *e, const struct disk_config *disk, co
     int r = export_extract(e, map, map_copy, err);
     if (!r)
         r = snapshot_copy_file(disk->base, whole, NULL, err);
-    int fd = r ? -1 : open(whole, O_RDWR | O_CLOEXEC);
+    auto_close int fd = r ? -1 : open(whole, O_RDWR | O_CLOEXEC);
     if (!r)
         r = fd < 0 ? export_fail(whole, err) : apply_overlay(image, map_copy, fd, err);
-    if (fd >= 0)
-        close(fd);
     return r;
 }
 

@@ -273,11 +273,9 @@ static bool find_lease(const char *directory, const char *mac, char address[SUBN
     char path[PATH_MAX + 8], line[512], other[NET_MAC_TEXT_SIZE];
     bool found = false;
     snprintf(path, sizeof(path), "%s/leases", directory);
-    FILE *leases = fopen(path, "re");
+    auto_fclose FILE *leases = fopen(path, "re");
     while (leases && !found && fgets(line, sizeof(line), leases))
         found = sscanf(line, "%*s %17s %15s", other, address) == 2 && strcmp(other, mac) == 0;
-    if (leases)
-        fclose(leases);
     return found;
 }
 
@@ -528,12 +526,10 @@ static int networks_network_create(struct network *network, const char *director
 int network_create(struct network *network, struct error *err)
 {
     char directory[PATH_MAX];
-    int lock = lock_networks(err),
-        r = lock < 0 ? lock : find_directory(network->name, directory, err);
+    auto_close int lock = lock_networks(err);
+    int r = lock < 0 ? lock : find_directory(network->name, directory, err);
     if (!r && networks_network_create(network, directory, err) != 0)
         r = error_prefix(err, "network '%s'", network->name);
-    if (lock >= 0)
-        close(lock);
     return r;
 }
 

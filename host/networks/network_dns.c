@@ -60,9 +60,7 @@ static int find_process(const char *directory, const char *wanted)
 
 bool network_dns_is_running(const char *directory)
 {
-    int process = find_process(directory, NULL);
-    if (process >= 0)
-        close(process);
+    auto_close int process = find_process(directory, NULL);
     return process >= 0;
 }
 
@@ -75,9 +73,7 @@ static int send_signal(int process, int number, struct error *err)
 
 bool network_dns_is_current(const char *directory)
 {
-    int process = find_process(directory, BY_MAC);
-    if (process >= 0)
-        close(process);
+    auto_close int process = find_process(directory, BY_MAC);
     return process >= 0;
 }
 

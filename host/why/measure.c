@@ -5,6 +5,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "host/access/machine_client.h"
 #include "host/why/why.h"
 
@@ -17,12 +18,10 @@ static json_int_t major_faults(pid_t pid)
     char path[40], line[512];
     unsigned long faults = 0;
     snprintf(path, sizeof(path), "/proc/%d/stat", (int)pid);
-    FILE *file = fopen(path, "re");
+    auto_fclose FILE *file = fopen(path, "re");
     const char *rest = file && fgets(line, sizeof(line), file) ? strrchr(line, ')') : NULL;
     if (!rest || sscanf(rest, ") %*c %*d %*d %*d %*d %*d %*u %*u %*u %lu", &faults) != 1)
         faults = 0;
-    if (file)
-        fclose(file);
     return (json_int_t)faults;
 }
 
@@ -30,13 +29,11 @@ static json_t *measure_host(void)
 {
     enum { USER, NICE, SYSTEM, IDLE, IOWAIT, IRQ, SOFTIRQ, STEAL, FIELDS };
     unsigned long long ticks[FIELDS] = {0};
-    FILE *file = fopen("/proc/stat", "re");
+    auto_fclose FILE *file = fopen("/proc/stat", "re");
     if (!file || fscanf(file, "cpu %llu %llu %llu %llu %llu %llu %llu %llu", &ticks[USER],
                         &ticks[NICE], &ticks[SYSTEM], &ticks[IDLE], &ticks[IOWAIT], &ticks[IRQ],
                         &ticks[SOFTIRQ], &ticks[STEAL]) != FIELDS)
         ticks[USER] = 0;
-    if (file)
-        fclose(file);
     json_int_t tick = (json_int_t)NSEC_PER_SEC / sysconf(_SC_CLK_TCK);
     json_int_t busy =
         (json_int_t)(ticks[USER] + ticks[NICE] + ticks[SYSTEM] + ticks[IRQ] + ticks[SOFTIRQ]);

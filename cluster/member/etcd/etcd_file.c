@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/text/hex.h"
 #include "cluster/member/host_files.h"
 
@@ -82,7 +83,7 @@ int etcd_file_load(struct etcd_file *file, const char *directory, struct error *
     json_error_t fault;
     snprintf(path, sizeof(path), "%s/etcd.json", directory);
     *file = (struct etcd_file){.id = 0};
-    json_t *json = json_load_file(path, 0, &fault);
+    json_auto_t *json = json_load_file(path, 0, &fault);
     const char *cluster = json_string_value(json_object_get(json, "cluster"));
     const char *id = json_string_value(json_object_get(json, "id"));
     int r = 0;
@@ -98,24 +99,20 @@ int etcd_file_load(struct etcd_file *file, const char *directory, struct error *
                !hex_parse(cluster, file->cluster, sizeof(file->cluster)) ||
                !(file->id = hex_parse_id(id))))
         r = error_set(err, EINVAL, "'%s' is damaged: let this host join anew", path);
-    json_decref(json);
     return r;
 }
 
 int etcd_file_save(const struct etcd_file *file, const char *directory, struct error *err)
 {
     char cluster[2 * sizeof(file->cluster) + 1];
-    json_t *json = json_copy(file->json);
+    json_auto_t *json = json_copy(file->json);
     json_object_set_new(json, "v", json_integer(VERSION));
     json_object_set_new(json, "cluster",
                         json_string(hex_format(file->cluster, sizeof(file->cluster), cluster)));
     json_object_set_new(json, "id", json_sprintf("%016" PRIx64, file->id));
-    char *text = json_dumps(json, JSON_INDENT(2));
-    json_decref(json);
-    int r = text ? host_file_write(directory, "etcd.json", text, err)
-                 : error_set(err, ENOMEM, "out of memory");
-    free(text);
-    return r;
+    auto_free char *text = json_dumps(json, JSON_INDENT(2));
+    return text ? host_file_write(directory, "etcd.json", text, err)
+                : error_set(err, ENOMEM, "out of memory");
 }
 
 void etcd_file_free(struct etcd_file *file)

@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/log.h"
 #include "cluster/member/host_files.h"
 
@@ -21,7 +22,7 @@ enum { FILE_SIZE = 64 };
 static int write_in_place(const char *path, const char *text)
 {
     struct stat there;
-    int fd = open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
+    auto_close int fd = open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0)
         return -errno;
     int r = fstat(fd, &there) == 0 && there.st_size == FILE_SIZE ? 0 : -ENODATA;
@@ -29,7 +30,6 @@ static int write_in_place(const char *path, const char *text)
         r = -EIO;
     if (!r && fdatasync(fd) != 0)
         r = -errno;
-    close(fd);
     return r;
 }
 
@@ -57,10 +57,8 @@ int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct e
     *memory = (struct etcd_memory){.directory = directory};
     pthread_mutex_init(&memory->lock, NULL);
     snprintf(path, sizeof(path), "%s/" NAME, directory);
-    FILE *file = fopen(path, "re");
+    auto_fclose FILE *file = fopen(path, "re");
     int count = file ? fscanf(file, "%lu %lu %7s", &change.revision, &change.mark, word) : 0;
-    if (file)
-        fclose(file);
     if (count >= 1)
         memory->saved = change;
     else
