@@ -1,7 +1,6 @@
 #include "cluster/agent/host_networks.h"
 
 #include <ctype.h>
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <jansson.h>
@@ -14,6 +13,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/data_dir.h"
+#include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "devices/net/net_mac.h"
@@ -26,20 +26,15 @@ static void visit_networks(void (*visit)(int directory, const char *name, void *
                            void *opaque)
 {
     char path[PATH_MAX];
-    struct dirent *entry;
-    DIR *all = data_dir_path("networks", path, NULL) == 0 ? opendir(path) : NULL;
-    while (all && (entry = readdir(all))) {
+    auto_close int all =
+        data_dir_path("networks", path, NULL) == 0 ? open(path, O_PATH | O_CLOEXEC) : -1;
+    auto_free char **names = directory_names(all, ".");
+    for (char **name = names; name && *name; name++) {
         auto_close int directory =
-            entry->d_name[0] == '.'
-                ? -1
-                : openat(dirfd(all), entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-        if (directory < 0)
-            continue;
-        if (faccessat(directory, "description.json", F_OK, 0) == 0)
-            visit(directory, entry->d_name, opaque);
+            **name == '.' ? -1 : openat(all, *name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        if (directory >= 0 && faccessat(directory, "description.json", F_OK, 0) == 0)
+            visit(directory, *name, opaque);
     }
-    if (all)
-        closedir(all);
 }
 
 // ---- facts ----
@@ -149,17 +144,13 @@ static bool write_lines(int directory, const char *uuid, const char *lines, size
 static void host_networks_remove_old(int directory, const struct record_view *view)
 {
     struct uuid uuid;
-    struct dirent *entry;
-    int copy = dup(directory);
-    DIR *files = copy < 0 ? NULL : fdopendir(copy);
-    while (files && (entry = readdir(files))) {
+    auto_free char **names = directory_names(directory, ".");
+    for (char **name = names; name && *name; name++) {
         const struct machine_entry *machine =
-            uuid_parse(entry->d_name, &uuid) == 0 ? record_view_machine(view, entry->d_name) : NULL;
-        if (entry->d_name[0] != '.' && (!machine || !machine->machine.mod))
-            unlinkat(directory, entry->d_name, 0);
+            uuid_parse(*name, &uuid) == 0 ? record_view_machine(view, *name) : NULL;
+        if (**name != '.' && (!machine || !machine->machine.mod))
+            unlinkat(directory, *name, 0);
     }
-    if (files)
-        closedir(files);
 }
 
 static void note_serving(int directory, const char *name, void *opaque)

@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/log.h"
@@ -231,13 +232,11 @@ static struct member *member_create(uv_loop_t *loop, const struct member_options
 
 bool member_exists(const char *directory)
 {
-    DIR *dir = opendir(directory);
+    auto_closedir DIR *dir = opendir(directory);
     const struct dirent *entry = NULL;
     bool found = etcd_file_exists(directory);
     while (dir && !found && (entry = readdir(dir)))
         found = strncmp(entry->d_name, "wal-", 4) == 0;
-    if (dir)
-        closedir(dir);
     return found;
 }
 

@@ -1,6 +1,5 @@
 #include "host/images/catalogue.h"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
@@ -10,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "base/text/word_distance.h"
 #include "host/images/checksum_file.h"
@@ -82,9 +82,8 @@ static int catalogue_add_file(struct catalogue *catalogue, const char *path, str
 {
     struct stat st;
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-    if (fd < 0 || fstat(fd, &st) != 0) {
+    if (fd < 0 || fstat(fd, &st) != 0)
         return error_set_errno(err, errno, "reading '%s'", path);
-    }
     auto_free char *text =
         S_ISREG(st.st_mode) && st.st_size <= FILE_LIMIT ? malloc(FILE_LIMIT) : NULL;
     ssize_t n = text ? read(fd, text, FILE_LIMIT) : -1;
@@ -92,30 +91,25 @@ static int catalogue_add_file(struct catalogue *catalogue, const char *path, str
                  : catalogue_add(catalogue, text, (size_t)n, path, err);
 }
 
-static int is_catalogue(const struct dirent *entry)
+static bool is_catalogue(const char *name)
 {
-    size_t length = strlen(entry->d_name);
-    return entry->d_name[0] != '.' && length > 5 &&
-           strcmp(entry->d_name + length - 5, ".json") == 0;
+    size_t length = strlen(name);
+    return name[0] != '.' && length > 5 && strcmp(name + length - 5, ".json") == 0;
 }
 
 // Adds the files of a directory in alphabetical order. It need not exist.
 static int catalogue_add_directory(struct catalogue *catalogue, const char *directory,
                                    struct error *err)
 {
-    struct dirent **entries;
     char path[PATH_MAX];
-    int r = 0, count = scandir(directory, &entries, is_catalogue, alphasort);
-    if (count < 0)
-        return errno == ENOENT || errno == ENOTDIR
-                   ? 0
-                   : error_set_errno(err, errno, "reading '%s'", directory);
-    for (int i = 0; i < count; i++) {
-        if (!r && snprintf(path, sizeof(path), "%s/%s", directory, entries[i]->d_name) < PATH_MAX)
+    int r = 0;
+    auto_free char **names = directory_names(AT_FDCWD, directory);
+    if (!names && errno != ENOENT && errno != ENOTDIR)
+        return error_set_errno(err, errno, "reading '%s'", directory);
+    for (char **name = names; name && *name && !r; name++)
+        if (is_catalogue(*name) &&
+            snprintf(path, sizeof(path), "%s/%s", directory, *name) < PATH_MAX)
             r = catalogue_add_file(catalogue, path, err);
-        free(entries[i]);
-    }
-    free(entries);
     return r;
 }
 

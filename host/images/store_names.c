@@ -1,4 +1,3 @@
-#include <dirent.h>
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
@@ -6,6 +5,8 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/directory_names.h"
 #include "base/text/hex.h"
 #include "host/images/store_internal.h"
 
@@ -13,16 +14,11 @@
 int image_store_each(int dir, const char *path, int (*visit)(const char *entry, void *opaque),
                      void *opaque)
 {
-    struct dirent **entries;
-    int r = 0, count = scandirat(dir, path, &entries, NULL, alphasort);
-    if (count < 0)
-        return -errno;
-    for (int i = 0; i < count; i++) {
-        if (!r && entries[i]->d_name[0] != '.')
-            r = visit(entries[i]->d_name, opaque);
-        free(entries[i]);
-    }
-    free(entries);
+    auto_free char **names = directory_names(dir, path);
+    int r = names ? 0 : -errno;
+    for (char **name = names; name && *name && !r; name++)
+        if (**name != '.')
+            r = visit(*name, opaque);
     return r;
 }
 

@@ -1,4 +1,3 @@
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -10,31 +9,20 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/directory_names.h"
 #include "host/images/store_internal.h"
-
-// Hidden files, too.
-static int is_content(const struct dirent *entry)
-{
-    return strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0;
-}
 
 int image_remove_tree(int dir, const char *path)
 {
-    struct dirent **entries;
     if (unlinkat(dir, path, 0) == 0 || errno == ENOENT)
         return 0;
-    int fd = openat(dir, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int fd = openat(dir, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0)
         return -errno;
-    int count = scandirat(fd, ".", &entries, is_content, NULL), r = count < 0 ? -errno : 0;
-    for (int i = 0; i < count; i++) {
-        if (!r)
-            r = image_remove_tree(fd, entries[i]->d_name);
-        free(entries[i]);
-    }
-    if (count >= 0)
-        free(entries);
-    close(fd);
+    auto_free char **names = directory_names(fd, ".");
+    int r = names ? 0 : -errno;
+    for (char **name = names; name && *name && !r; name++)
+        r = image_remove_tree(fd, *name);
     return !r && unlinkat(dir, path, AT_REMOVEDIR) != 0 ? -errno : r;
 }
 

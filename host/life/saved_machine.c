@@ -11,6 +11,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/data_dir.h"
+#include "base/files/directory_names.h"
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
@@ -198,19 +199,13 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 // Doesn't follow a symbolic link: `ferry rm` would remove files that aren't the machine's.
 static int visit_files(const char *path, int (*visit)(int dir, const char *file))
 {
-    int fd = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int fd = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0)
         return errno == ENOENT ? 0 : -errno;
-    DIR *dir = fdopendir(fd);
-    if (!dir) {
-        close(fd);
-        return -ENOMEM;
-    }
-    int r = 0;
-    for (struct dirent *entry; !r && (entry = readdir(dir));)
-        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
-            r = visit(dirfd(dir), entry->d_name);
-    closedir(dir);
+    auto_free char **names = directory_names(fd, ".");
+    int r = names ? 0 : -errno;
+    for (char **name = names; name && *name && !r; name++)
+        r = visit(fd, *name);
     return r;
 }
 

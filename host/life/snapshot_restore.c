@@ -1,5 +1,4 @@
 // Replaces the files of a machine by those of a snapshot (snapshots.h).
-#include <dirent.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
+#include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
@@ -141,20 +141,17 @@ void snapshot_remove_copies_of(const char *path)
 {
     char prefix[NAME_MAX + sizeof(NEW)];
     const char *name;
-    struct dirent **entries;
     auto_close int dir = path_open_parent(path, &name);
-    int count = dir < 0 ? -1 : scandirat(dir, ".", &entries, NULL, NULL);
-    if (count < 0)
+    auto_free char **entries = dir < 0 ? NULL : directory_names(dir, ".");
+    if (!entries)
         return;
     size_t length = (size_t)snprintf(prefix, sizeof(prefix), "%.*s" NEW, NAME_MAX, name);
-    for (int i = 0; i < count; i++) {
-        const char *entry = entries[i]->d_name;
+    for (int i = 0; entries[i]; i++) {
+        const char *entry = entries[i];
         if (strncmp(entry, prefix, length) == 0 && entry[length] &&
             !entry[length + strspn(entry + length, "0123456789")])
             unlinkat(dir, entry, 0);
-        free(entries[i]);
     }
-    free(entries);
 }
 
 static int replace_text(char **text, const char *with, struct error *err)

@@ -1,6 +1,5 @@
 #include "host/life/snapshot_tree.h"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
@@ -8,6 +7,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/directory_names.h"
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
 #include "host/images/store_internal.h"
@@ -102,23 +102,14 @@ static const char *tree_parent_of(const json_t *record)
 // Returns the names in a directory that `is_wanted` accepts, or NULL with errno.
 static json_t *tree_names(int dir, bool (*is_wanted)(const char *name))
 {
-    struct dirent **entries;
-    int count = scandirat(dir, ".", &entries, NULL, alphasort);
-    if (count < 0)
-        return NULL;
-    json_t *names = json_array();
-    bool failed = false;
-    for (int i = 0; i < count; i++) {
-        if (is_wanted(entries[i]->d_name))
-            failed |= json_array_append_new(names, json_string(entries[i]->d_name)) != 0;
-        free(entries[i]);
-    }
-    free(entries);
-    if (!failed)
-        return names;
-    json_decref(names);
-    errno = ENOMEM;
-    return NULL;
+    auto_free char **all = directory_names(dir, ".");
+    json_auto_t *names = all ? json_array() : NULL;
+    for (char **name = all; name && *name; name++)
+        if (is_wanted(*name) && json_array_append_new(names, json_string(*name)) != 0) {
+            errno = ENOMEM;
+            return NULL;
+        }
+    return json_incref(names);
 }
 
 static const char *tree_name_at(const json_t *names, size_t index)

@@ -14,6 +14,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/data_dir.h"
+#include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/ids.h"
@@ -162,17 +163,12 @@ static int write_network(const struct network *network, const char *directory, s
 // ferryd has written the names of the cluster's machines.
 static int remove_cluster_names(int directory)
 {
-    struct dirent *entry;
-    int r = 0, fd = openat(directory, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *names = fd < 0 ? NULL : fdopendir(fd);
-    while (names && (entry = readdir(names)))
-        if (entry->d_name[0] != '.')
-            unlinkat(fd, entry->d_name, 0);
-    if (names)
-        closedir(names);
-    if (unlinkat(directory, "cluster", AT_REMOVEDIR) != 0 && errno != ENOENT)
-        r = -errno;
-    return r;
+    auto_close int fd = openat(directory, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_free char **names = directory_names(fd, ".");
+    for (char **name = names; name && *name; name++)
+        if (**name != '.')
+            unlinkat(fd, *name, 0);
+    return unlinkat(directory, "cluster", AT_REMOVEDIR) != 0 && errno != ENOENT ? -errno : 0;
 }
 
 static int network_remove_files(const char *directory, struct error *err)
@@ -206,19 +202,15 @@ static bool network_exists(const char *name)
 static int visit_all(int (*visit)(const char *name, void *opaque), void *opaque, struct error *err)
 {
     char path[PATH_MAX];
-    struct dirent **entries;
-    int r = data_dir_path("networks", path, err),
-        count = r ? 0 : scandir(path, &entries, NULL, alphasort);
+    int r = data_dir_path("networks", path, err);
     if (r)
         return r;
-    if (count < 0)
+    auto_free char **names = directory_names(AT_FDCWD, path);
+    if (!names)
         return error_set_errno(err, errno, "reading '%s'", path);
-    for (int i = 0; i < count; i++) {
-        if (!r && network_exists(entries[i]->d_name))
-            r = visit(entries[i]->d_name, opaque);
-        free(entries[i]);
-    }
-    free(entries);
+    for (char **name = names; *name && !r; name++)
+        if (network_exists(*name))
+            r = visit(*name, opaque);
     return r;
 }
 
@@ -284,7 +276,7 @@ static json_t *list_machines(const char *directory)
     struct port port;
     char address[SUBNET_ADDRESS_SIZE];
     json_t *machines = json_array();
-    DIR *hosts = open_hosts(directory);
+    auto_closedir DIR *hosts = open_hosts(directory);
     while (hosts && next_port(hosts, &port)) {
         json_t *machine = json_pack("{s:s, s:s, s:s}", "name", port.machine, "interface", port.tap,
                                     "mac", port.mac);
@@ -292,8 +284,6 @@ static json_t *list_machines(const char *directory)
             json_object_set_new(machine, "address", json_string(address));
         json_array_append_new(machines, machine);
     }
-    if (hosts)
-        closedir(hosts);
     return machines;
 }
 
@@ -327,7 +317,7 @@ int network_check_mac(const char *name, const uint8_t mac[6], struct error *err)
         return lock;
     int r = find_directory(name, directory, err);
     net_mac_format(mac, text);
-    DIR *hosts = r ? NULL : open_hosts(directory);
+    auto_closedir DIR *hosts = r ? NULL : open_hosts(directory);
     while (hosts && !r && next_port(hosts, &port))
         if (strcmp(port.mac, text) == 0)
             r = error_set(
@@ -335,8 +325,6 @@ int network_check_mac(const char *name, const uint8_t mac[6], struct error *err)
                 "the machine '%s' has the address %s in the network '%s' already: stop it "
                 "first, or use another network or address",
                 port.machine, text, name);
-    if (hosts)
-        closedir(hosts);
     return r;
 }
 
@@ -352,11 +340,9 @@ int network_name_machine(const char *name, const char *tap, const char *machine,
     snprintf(port.tap, sizeof(port.tap), "%s", tap);
     snprintf(port.machine, sizeof(port.machine), "%s", machine);
     net_mac_format(mac, port.mac);
-    DIR *hosts = r ? NULL : open_hosts(directory);
+    auto_closedir DIR *hosts = r ? NULL : open_hosts(directory);
     while (hosts && next_port(hosts, &other))
         continue; // removes the files of machines that have ended
-    if (hosts)
-        closedir(hosts);
     if (!r)
         r = write_port(directory, &port, err);
     if (!r)
@@ -536,10 +522,8 @@ int network_create(struct network *network, struct error *err)
 static int network_check_unused(const char *name, const char *directory, struct error *err)
 {
     struct port port;
-    DIR *hosts = open_hosts(directory);
+    auto_closedir DIR *hosts = open_hosts(directory);
     bool used = hosts && next_port(hosts, &port);
-    if (hosts)
-        closedir(hosts);
     return used ? error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
                             port.machine, name)
                 : 0;

@@ -1,6 +1,5 @@
 // Pools that are directories. A volume is a sparse file. VOLUME.machine-UUID beside it says for
 // which machine it was made.
-#include <dirent.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,6 +9,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/directory_names.h"
 #include "base/files/sync_directory.h"
 #include "host/pools/pools.h"
 
@@ -104,25 +104,22 @@ static int pool_dir_remove_marked(const struct pool *pool, const struct uuid *ma
                                   pool_may_remove *may_remove, struct error *err)
 {
     char mark[sizeof(MARK) + UUID_TEXT_SIZE] = MARK;
-    int r = 0, directory = pool_dir_open_pool(pool, err);
+    int r = 0;
+    auto_close int directory = pool_dir_open_pool(pool, err);
     if (directory < 0)
         return directory;
     uuid_format(machine, mark + strlen(MARK));
-    DIR *files = fdopendir(directory);
-    for (const struct dirent *entry; files && (entry = readdir(files));) {
-        size_t length = strlen(entry->d_name), end = strlen(mark);
+    auto_free char **names = directory_names(directory, ".");
+    for (char **name = names; name && *name; name++) {
+        size_t length = strlen(*name), end = strlen(mark);
         char volume[NAME_MAX + 1];
         struct error why = {0};
-        if (length <= end || strcmp(entry->d_name + length - end, mark) != 0)
+        if (length <= end || strcmp(*name + length - end, mark) != 0)
             continue;
-        snprintf(volume, sizeof(volume), "%.*s", (int)(length - end), entry->d_name);
+        snprintf(volume, sizeof(volume), "%.*s", (int)(length - end), *name);
         if (pool_dir_remove_volume(directory, pool, volume, machine, may_remove, &why))
             r = error_set(err, why.code, "%s", why.message);
     }
-    if (files)
-        closedir(files);
-    else
-        close(directory);
     return r;
 }
 
