@@ -1,9 +1,14 @@
 #include "base/files/bounded_read.h"
 
 #include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
-#include <sys/types.h>
 #include <unistd.h>
+
+#include "base/cleanup.h"
 
 enum { FIRST_BYTES = 4096 };
 
@@ -48,4 +53,20 @@ int bounded_read(int fd, size_t limit, char **text, size_t *length)
     if (length)
         *length = used;
     return 0;
+}
+
+ssize_t bounded_read_file(char *out, size_t size, const char *format, ...)
+{
+    char path[PATH_MAX];
+    va_list arguments;
+    va_start(arguments, format);
+    int length = vsnprintf(path, sizeof(path), format, arguments);
+    va_end(arguments);
+    out[0] = 0;
+    if (length < 0 || length >= PATH_MAX)
+        return -ENAMETOOLONG;
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    ssize_t n = fd < 0 ? -errno : bounded_read_at(fd, out, size - 1, 0);
+    out[n > 0 ? n : 0] = 0;
+    return n;
 }

@@ -12,6 +12,7 @@
 #include "cli/text/table.h"
 #include "cluster/member/member.h"
 #include "store/client/store_admin.h"
+#include "store/state/backup.h"
 #include "store/wal/wal.h"
 
 static int store_admin_print_json(const struct store_options *o, json_t *object)
@@ -223,25 +224,6 @@ const struct subcommand store_snapshot = {
     STORE_COMMAND(snapshot_main),
 };
 
-static uint8_t *store_admin_read_file(const char *path, size_t *length, struct error *err)
-{
-    struct byte_writer w;
-    FILE *in = fopen(path, "rbe");
-    if (!in) {
-        error_set_errno(err, errno, "'%s' can't be opened", path);
-        return NULL;
-    }
-    byte_writer_init(&w);
-    int r = byte_writer_stream(&w, in);
-    fclose(in);
-    *length = w.length;
-    if (r)
-        error_set_errno(err, -r, "'%s' can't be read", path);
-    else if (w.length == 0)
-        error_set(err, EINVAL, "'%s' is empty", path);
-    return w.data;
-}
-
 static int restore_main(const struct subcommand *command, void *values, struct error *err)
 {
     const struct store_options *o = values;
@@ -260,8 +242,8 @@ static int restore_main(const struct subcommand *command, void *values, struct e
             return error_set_errno(err, -r, "no random numbers");
         self.id &= INT64_MAX;
     }
-    uint8_t *bytes = store_admin_read_file(o->common.arguments[0], &length, err);
-    if (bytes && !err->code)
+    uint8_t *bytes = backup_read_file("snapshot", o->common.arguments[0], &length, err);
+    if (bytes)
         member_restore(o->data, NULL, &self, bytes, length, NULL, NULL, err);
     free(bytes);
     return -err->code;

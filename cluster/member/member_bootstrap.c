@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/files/bounded_read.h"
 #include "base/ids.h"
 #include "base/secret_digest.h"
 #include "base/text/hex.h"
@@ -143,20 +144,14 @@ int member_bootstrap(struct member *member, struct error *err)
 // or directory, it becomes another member.
 static int obtain_id(struct member *member, const char *secret, struct error *err)
 {
-    char path[PATH_MAX], line[128] = "", digest[SECRET_DIGEST_SIZE], text[160];
-    uint64_t id = 0;
+    char line[128], digest[SECRET_DIGEST_SIZE], text[160];
     if (!secret_digest(secret, digest))
         return error_set(err, EIO, "no SHA-256");
-    snprintf(path, sizeof(path), "%s/joining", member->options.directory);
-    FILE *in = fopen(path, "re");
-    if (in) {
-        if (fgets(line, sizeof(line), in) && strlen(line) > 17 &&
-            strncmp(line + 17, digest, sizeof(digest) - 1) == 0)
-            id = hex_parse_id(line);
-        fclose(in);
-    }
-    member->self.id = id;
-    if (id)
+    bool same =
+        bounded_read_file(line, sizeof(line), "%s/joining", member->options.directory) > 17 &&
+        strncmp(line + 17, digest, sizeof(digest) - 1) == 0;
+    member->self.id = same ? hex_parse_id(line) : 0;
+    if (member->self.id)
         return 0;
     int r = bootstrap_new_id(&member->self.id, err);
     if (r)

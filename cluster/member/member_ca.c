@@ -30,6 +30,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/files/bounded_read.h"
 #include "base/log.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member_certificates.h"
@@ -154,12 +155,9 @@ int member_ca_load(struct member *member, struct error *err)
     if (!member->options.own_tls)
         return 0;
     snprintf(path, sizeof(path), "%s/tls/ca.key", member->options.directory);
-    FILE *file = fopen(path, "re");
-    if (!file)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s' can't be opened", path);
-    size_t length = fread(text, 1, sizeof(text) - 1, file);
-    fclose(file);
-    text[length] = 0;
+    ssize_t n = bounded_read_file(text, sizeof(text), "%s", path);
+    if (n < 0)
+        return n == -ENOENT ? 0 : error_set_errno(err, (int)-n, "'%s' can't be opened", path);
     if (certificate_key_is_of(member->options.tls_ca, text))
         member->ca->key = strdup(text);
     else

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/files/replace_file.h"
 #include "base/ids.h"
 #include "base/log.h"
@@ -27,9 +28,7 @@ struct computer {
 
 static void host_copy_read_word(const char *path, char out[WORD_SIZE])
 {
-    auto_fclose FILE *file = fopen(path, "re");
-    if (!file || !fgets(out, WORD_SIZE, file))
-        out[0] = 0;
+    bounded_read_file(out, WORD_SIZE, "%s", path);
     out[strcspn(out, " \n")] = 0;
 }
 

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/files/data_dir.h"
 #include "base/run_program.h"
 #include "base/units.h"
@@ -27,12 +28,8 @@ enum { ARGUMENTS_LIMIT = 32, END_MS = 5000 };
 // Whether the process has this argument. So it isn't another one that has got the same number.
 static bool has_argument(pid_t pid, const char *argument)
 {
-    char path[40], line[16384];
-    snprintf(path, sizeof(path), "/proc/%d/cmdline", (int)pid);
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    ssize_t n = fd < 0 ? -1 : read(fd, line, sizeof(line));
-    if (fd >= 0)
-        close(fd);
+    char line[16384];
+    ssize_t n = bounded_read_file(line, sizeof(line), "/proc/%d/cmdline", (int)pid);
     // Each argument ends with a zero byte.
     return n > 0 && memmem(line, (size_t)n, argument, strlen(argument) + 1);
 }
@@ -40,14 +37,11 @@ static bool has_argument(pid_t pid, const char *argument)
 // Returns a pidfd of the server, or -1 if it doesn't run with this argument (NULL: with any).
 static int find_process(const char *directory, const char *wanted)
 {
-    char argument[PATH_MAX + 32], text[16] = "";
+    char argument[PATH_MAX + 32], text[16];
     uint64_t pid;
     snprintf(argument, sizeof(argument), "--pid-file=%s/dnsmasq.pid", directory);
-    int file = open(strchr(argument, '=') + 1, O_RDONLY | O_CLOEXEC);
-    ssize_t n = file < 0 ? -1 : read(file, text, sizeof(text) - 1);
-    if (file >= 0)
-        close(file);
-    text[n > 0 ? strcspn(text, "\n") : 0] = 0;
+    bounded_read_file(text, sizeof(text), "%s/dnsmasq.pid", directory);
+    text[strcspn(text, "\n")] = 0;
     if (units_parse_number(text, INT_MAX, &pid) != 0 || !pid)
         return -1;
     int process = (int)syscall(SYS_pidfd_open, (pid_t)pid, 0);

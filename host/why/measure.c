@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "host/access/machine_client.h"
 #include "host/why/why.h"
 
@@ -15,11 +16,10 @@ enum { ANSWER_MS = 2000 };
 // Returns how often the process had to wait for a page from a disk (proc(5), majflt).
 static json_int_t major_faults(pid_t pid)
 {
-    char path[40], line[512];
+    char line[512];
     unsigned long faults = 0;
-    snprintf(path, sizeof(path), "/proc/%d/stat", (int)pid);
-    auto_fclose FILE *file = fopen(path, "re");
-    const char *rest = file && fgets(line, sizeof(line), file) ? strrchr(line, ')') : NULL;
+    bounded_read_file(line, sizeof(line), "/proc/%d/stat", (int)pid);
+    const char *rest = strrchr(line, ')');
     if (!rest || sscanf(rest, ") %*c %*d %*d %*d %*d %*d %*u %*u %*u %lu", &faults) != 1)
         faults = 0;
     return (json_int_t)faults;

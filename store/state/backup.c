@@ -1,11 +1,15 @@
 #include "store/state/backup.h"
 
 #include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/crc32c.h"
+#include "base/files/bounded_read.h"
 
 static const char magic[8] = {'F', 'E', 'R', 'R', 'Y', 'B', 'A', 'K'};
 
@@ -43,33 +47,25 @@ int backup_end(struct backup_writer *w)
     return r ? r : backup_put(w, tail + 8, 4);
 }
 
-static uint8_t *backup_read_all(const char *path, size_t *length, struct error *err)
+uint8_t *backup_read_file(const char *kind, const char *path, size_t *length, struct error *err)
 {
-    struct byte_writer w;
-    FILE *in = fopen(path, "rbe");
-    if (!in) {
-        error_set_errno(err, errno, "backup '%s' can't be opened", path);
-        return NULL;
-    }
-    byte_writer_init(&w);
-    int r = byte_writer_stream(&w, in);
-    fclose(in);
-    if (!r) {
-        *length = w.length;
-        if (w.data)
-            return w.data;
-        error_set(err, EINVAL, "backup '%s' is empty", path);
-        return NULL;
-    }
-    byte_writer_free(&w);
-    error_set(err, -r, "backup '%s' can't be read", path);
+    char *bytes = NULL;
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    int r = fd < 0 ? -errno : bounded_read(fd, SSIZE_MAX, &bytes, length);
+    if (r)
+        error_set_errno(err, -r, "%s '%s' can't be %s", kind, path, fd < 0 ? "opened" : "read");
+    else if (*length)
+        return (uint8_t *)bytes;
+    else
+        error_set(err, EINVAL, "%s '%s' is empty", kind, path);
+    free(bytes);
     return NULL;
 }
 
 uint8_t *backup_read(const char *path, const uint8_t **snapshot, size_t *length, struct error *err)
 {
     size_t all = 0;
-    uint8_t *bytes = backup_read_all(path, &all, err);
+    uint8_t *bytes = backup_read_file("backup", path, &all, err);
     if (!bytes)
         return NULL;
     if (all < sizeof(magic) || memcmp(bytes, magic, sizeof(magic)) != 0)

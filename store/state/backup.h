@@ -24,3 +24,6 @@ int backup_end(struct backup_writer *w);
 // Reads and checks the whole file. Returns newly allocated memory, and sets *snapshot to the
 // snapshot in it. Returns NULL and sets the error on failure.
 uint8_t *backup_read(const char *path, const uint8_t **snapshot, size_t *length, struct error *err);
+// Returns the contents of a file that isn't empty, which the caller frees, or NULL. `kind` is for
+// the message, such as "snapshot".
+uint8_t *backup_read_file(const char *kind, const char *path, size_t *length, struct error *err);

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/log.h"
 #include "cluster/member/host_files.h"
 
@@ -52,14 +53,13 @@ static int etcd_memory_write_file(struct etcd_memory *memory, struct etcd_change
 
 int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct error *err)
 {
-    char path[PATH_MAX], word[8] = "";
+    char path[PATH_MAX], text[FILE_SIZE + 1], word[8] = "";
     struct etcd_change change = {0}; // older versions of ferry have saved no mark
     *memory = (struct etcd_memory){.directory = directory};
     pthread_mutex_init(&memory->lock, NULL);
     snprintf(path, sizeof(path), "%s/" NAME, directory);
-    auto_fclose FILE *file = fopen(path, "re");
-    int count = file ? fscanf(file, "%lu %lu %7s", &change.revision, &change.mark, word) : 0;
-    if (count >= 1)
+    bounded_read_file(text, sizeof(text), "%s", path);
+    if (sscanf(text, "%lu %lu %7s", &change.revision, &change.mark, word) >= 1)
         memory->saved = change;
     else
         log_info("'%s' is missing or empty, so this host doesn't know what etcd had before", path);
