@@ -199,15 +199,9 @@ int restore_cluster(const struct member_options *options, const char *path, stru
     if (!bytes)
         return -err->code;
     member_fill_record(options, &self);
-    int r = 0;
-    while (!r && !self.id) {
-        r = random_bytes(&self.id, sizeof(self.id));
-        self.id &= INT64_MAX;
-    }
+    int r = member_new_id(&self.id, err);
     restoring.member = self.id;
-    if (r)
-        error_set_errno(err, -r, "no random numbers");
-    else
+    if (!r)
         r = member_restore(options->directory, options->etcd, &self, snapshot, length,
                            restore_change, &restoring, err);
     free(bytes);

@@ -236,12 +236,8 @@ static int restore_main(const struct subcommand *command, void *values, struct e
     snprintf(self.name, sizeof(self.name), "%s", o->name);
     snprintf(self.peer, sizeof(self.peer), "%s", o->peer);
     snprintf(self.client, sizeof(self.client), "%s", o->client);
-    while (!self.id) {
-        int r = random_bytes(&self.id, sizeof(self.id));
-        if (r)
-            return error_set_errno(err, -r, "no random numbers");
-        self.id &= INT64_MAX;
-    }
+    if (member_new_id(&self.id, err))
+        return -err->code;
     uint8_t *bytes = backup_read_file("snapshot", o->common.arguments[0], &length, err);
     if (bytes)
         member_restore(o->data, NULL, &self, bytes, length, NULL, NULL, err);

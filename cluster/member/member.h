@@ -140,3 +140,5 @@ int member_restore(const char *directory, const json_t *etcd, const struct membe
                    struct error *err);
 // Fills in the record of a member with these options, except its id.
 void member_fill_record(const struct member_options *options, struct member_record *record);
+// Chooses the id of a new member at random.
+int member_new_id(uint64_t *id, struct error *err);

@@ -32,18 +32,6 @@ enum { JOIN_TIMEOUT_SECONDS = 5, ETCD_PLACE_MAX = 1 << 20 };
 
 // ---- the first log ----
 
-static int bootstrap_new_id(uint64_t *id, struct error *err)
-{
-    *id = 0;
-    while (*id == 0) {
-        int r = random_bytes(id, sizeof(*id));
-        if (r)
-            return error_set_errno(err, -r, "no random numbers");
-        *id &= INT64_MAX;
-    }
-    return 0;
-}
-
 static int put_ca(struct mvcc *mvcc, const struct certificate_pair *ca, bool with_key)
 {
     const struct store_bytes certificate = {(const uint8_t *)MEMBER_CA_CERTIFICATE_KEY,
@@ -113,7 +101,7 @@ int member_bootstrap(struct member *member, struct error *err)
     struct wal_identity identity;
     struct certificate_pair ca = {0};
     struct uuid cluster;
-    int r = bootstrap_new_id(&identity.member, err);
+    int r = member_new_id(&identity.member, err);
     if (!r && uuid_generate_random(&cluster))
         r = error_set(err, EIO, "no random numbers");
     if (r)
@@ -153,7 +141,7 @@ static int obtain_id(struct member *member, const char *secret, struct error *er
     member->self.id = same ? hex_parse_id(line) : 0;
     if (member->self.id)
         return 0;
-    int r = bootstrap_new_id(&member->self.id, err);
+    int r = member_new_id(&member->self.id, err);
     if (r)
         return r;
     snprintf(text, sizeof(text), "%016" PRIx64 " %s\n", member->self.id, digest);

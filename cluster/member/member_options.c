@@ -1,6 +1,7 @@
 // A file of its own: `ferry` completes ferryd's options, and must not contain the member with its
 // libraries.
 #include "base/clock.h"
+#include "base/ids.h"
 #include "cluster/member/member.h"
 #include "store/state/state_machine.h"
 
@@ -17,4 +18,16 @@ void member_options_default(struct member_options *options)
         .certificate_seconds = UINT64_C(365) * 24 * 3600,
         .newest_command = STORE_COMMAND_VERSION,
     };
+}
+
+int member_new_id(uint64_t *id, struct error *err)
+{
+    *id = 0;
+    while (*id == 0) {
+        int r = random_bytes(id, sizeof(*id));
+        if (r)
+            return error_set_errno(err, -r, "no random numbers");
+        *id &= INT64_MAX;
+    }
+    return 0;
 }
