@@ -63,6 +63,6 @@ bool sleeper_await_changes(const struct sleeper *sleeper, uint64_t until_ns)
     bool woken = sleeper_sleep(sleeper, until_ns);
     uint64_t slept = clock_boottime_ns() - began;
     if (woken && slept < LEAST_NS)
-        nanosleep(&(struct timespec){.tv_nsec = (long)(LEAST_NS - slept)}, NULL);
+        clock_sleep_ns(LEAST_NS - slept);
     return woken;
 }

@@ -150,7 +150,7 @@ static int events_follow_in_cluster(const char *name, void *opaque, struct error
            (!r || ((elsewhere || r == -EREMOTEIO) && since != UINT64_MAX &&
                    !error_is(err, "compacted")))) {
         if (!more || r)
-            nanosleep(&(struct timespec){.tv_nsec = POLL_INTERVAL_MS * (long)NSEC_PER_MSEC}, NULL);
+            clock_sleep_ns(POLL_INTERVAL_MS * NSEC_PER_MSEC);
         *err = (struct error){0};
         r = poll_events(o, name, &since, &more, err);
     }

@@ -95,12 +95,6 @@ static int exec_start_command(const struct common_options *common, char **argume
 
 // ---- its end ----
 
-static void pause_ms(unsigned ms)
-{
-    nanosleep(&(struct timespec){.tv_sec = ms / 1000, .tv_nsec = (long)(ms % 1000 * NSEC_PER_MSEC)},
-              NULL);
-}
-
 // While a machine is paused, also by a snapshot, its commands neither run nor end.
 static bool is_paused(const struct common_options *common, const char *name)
 {
@@ -132,7 +126,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
             answered = clock_monotonic_ns();
         json_decref(*status);
         *status = NULL;
-        pause_ms(wait);
+        clock_sleep_ns(wait * NSEC_PER_MSEC);
         wait = wait * 3 / 2 < POLL_LAST_MS ? wait * 3 / 2 : POLL_LAST_MS;
     }
     return 0;

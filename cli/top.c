@@ -305,10 +305,8 @@ static int top_run_once(const struct runtime_dir *dir, const struct top_options 
                         struct error *err)
 {
     struct sample before = {0}, now = {0};
-    struct timespec pause = {.tv_sec = (time_t)(o->interval_ns / NSEC_PER_SEC),
-                             .tv_nsec = (long)(o->interval_ns % NSEC_PER_SEC)};
     int r = take_sample(dir, &before, err);
-    nanosleep(&pause, NULL);
+    clock_sleep_ns(o->interval_ns);
     if (!r)
         r = take_sample(dir, &now, err);
     if (!r) {

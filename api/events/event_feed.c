@@ -266,7 +266,7 @@ static void *event_feed_run(void *opaque)
         if (r == -ENODATA || r == -ENOMEM)
             begun = false;
         if (r && !atomic_load(&feed->stop))
-            nanosleep(&(struct timespec){.tv_nsec = RETRY_MS * (long)NSEC_PER_MSEC}, NULL);
+            clock_sleep_ns(RETRY_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }

@@ -199,7 +199,7 @@ static int await_log(struct events *events, uint64_t *oldest, uint64_t *newest, 
         if (clock_monotonic_ns() > end)
             return error_set(err, EAGAIN,
                              "the store has no leader now, and so there are no events");
-        nanosleep(&(struct timespec){.tv_nsec = BEHIND_MS * (long)NSEC_PER_MSEC}, NULL);
+        clock_sleep_ns(BEHIND_MS * NSEC_PER_MSEC);
     }
     return 0;
 }

@@ -152,7 +152,7 @@ int daemon_await(const struct common_options *common, uint64_t timeout_ns, const
         json_decref(result);
         now = clock_monotonic_ns();
         if (r == 1 && now + POLL_MS * NSEC_PER_MSEC < limit) {
-            nanosleep(&(struct timespec){.tv_nsec = POLL_MS * (long)NSEC_PER_MSEC}, NULL);
+            clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
             now = clock_monotonic_ns();
             if (now < limit)
                 continue;

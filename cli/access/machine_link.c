@@ -77,7 +77,7 @@ int machine_link_open(struct machine_link *link, const struct common_options *co
     int r = open_once(link, common, err);
     for (int i = 0; r && i < TRIES && machine_link_has_moved(link, common); i++) {
         *link = (struct machine_link){.name = name, .stream = {.fd = -1, .inner = -1}};
-        nanosleep(&(struct timespec){.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC}, NULL);
+        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC);
         r = open_once(link, common, err);
     }
     return r;

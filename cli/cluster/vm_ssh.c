@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/net/byte_relay.h"
 #include "cli/access/daemon_access.h"
@@ -124,7 +125,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
         }
         machine_link_close(&link);
         if (fd == -EAGAIN)
-            usleep(WAIT_US);
+            clock_sleep_ns(WAIT_US * NSEC_PER_USEC);
     }
     return fd < 0 ? fd : 0;
 }

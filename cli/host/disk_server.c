@@ -157,7 +157,7 @@ static int may_remove(const char *path, const struct uuid *machine, struct error
     uint64_t end = in_seconds(REQUEST_LIMIT_S);
     int r;
     while ((r = volumes_may_remove(path, machine, err)) == -EAGAIN && clock_monotonic_ns() < end)
-        usleep(LOCK_CHECK_MS * 1000);
+        clock_sleep_ns(LOCK_CHECK_MS * NSEC_PER_MSEC);
     return r;
 }
 

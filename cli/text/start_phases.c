@@ -213,14 +213,14 @@ static bool await_greeting(struct view *v)
     greet_server(v);
     if (v->ssh < 0 || wait_ready(v->ssh, POLLIN, end) != 0) {
         if (v->ssh < 0)
-            usleep(STEP_MS * 1000);
+            clock_sleep_ns(STEP_MS * NSEC_PER_MSEC);
         else if (now < v->ssh_begin + greeting_limit(v))
             return false;
     } else if (recv(v->ssh, greeting, sizeof(greeting), MSG_WAITALL) == sizeof(greeting) &&
                memcmp(greeting, "SSH-", sizeof(greeting)) == 0) {
         return true;
     } else {
-        usleep(STEP_MS * 1000);
+        clock_sleep_ns(STEP_MS * NSEC_PER_MSEC);
     }
     if (v->ssh >= 0)
         close(v->ssh);

@@ -61,12 +61,12 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
 {
     uint64_t limit =
         timeout_ms < 0 ? UINT64_MAX : clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
-    long pause_ns = NSEC_PER_MSEC;
+    uint64_t pause_ns = NSEC_PER_MSEC;
     while (runtime_dir_is_alive(dir, name) == 1) {
         if (clock_monotonic_ns() >= limit)
             return false;
-        nanosleep(&(struct timespec){.tv_nsec = pause_ns}, NULL);
-        if (pause_ns < (long)(50 * NSEC_PER_MSEC))
+        clock_sleep_ns(pause_ns);
+        if (pause_ns < 50 * NSEC_PER_MSEC)
             pause_ns += pause_ns / 4;
     }
     return true;

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "base/net/curl_library.h"
@@ -203,7 +204,7 @@ static int download_transfer(struct image_worker *worker)
         tries = t->offset != before ? 0 : tries + 1;
         if (tries == TRIES || connections == CONNECTIONS)
             break;
-        nanosleep(&(struct timespec){.tv_sec = tries ? 1 << (tries - 1) : 0}, NULL);
+        clock_sleep_ns(tries ? NSEC_PER_SEC << (tries - 1) : 0);
         r = 0;
     }
     return r;

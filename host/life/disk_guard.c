@@ -51,11 +51,10 @@ static bool answer_claim(int socket, const struct task *task, struct disk_guard 
 
 void disk_guard_await_last_io(const char *path)
 {
-    const struct timespec pause = {.tv_nsec = IO_CHECK_MS * (long)NSEC_PER_MSEC};
     const struct block_file_config writable = {0};
     auto_close int fd = block_nbd_is_address(path) ? -1 : block_image_open(path, &writable, NULL);
     while (fd >= 0 && block_image_lock(fd, path, false, NULL) == -EAGAIN)
-        nanosleep(&pause, NULL);
+        clock_sleep_ns(IO_CHECK_MS * NSEC_PER_MSEC);
 }
 
 static void disk_guard_serve(int socket, const void *opaque)

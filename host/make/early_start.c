@@ -174,7 +174,8 @@ static int early_run_loop(struct early_run *run, struct image *image, struct err
             return image_store_find(filler->store, run->child->digest, image, err) ? -err->code : 1;
         r = r ? r : early_run_step(run, err);
         if (!r)
-            usleep(clock_monotonic_ns() - run->copied_ns < STALL_NS ? 2000 : 50000);
+            clock_sleep_ns((clock_monotonic_ns() - run->copied_ns < STALL_NS ? 2 : 50) *
+                           NSEC_PER_MSEC);
     }
     r = r < 0 ? r : disk_filler_finish(filler, err);
     if (!r) // the child still stores the image, but the machine doesn't need that

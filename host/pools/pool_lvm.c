@@ -112,7 +112,6 @@ enum { LOCK_MS = 240000, LOCK_RETRY_MS = 200 };
 static int pool_lvm_take_lease(const char *file, struct error *err)
 {
     static int socket = -1;
-    const struct timespec pause = {.tv_nsec = LOCK_RETRY_MS * (long)NSEC_PER_MSEC};
     uint64_t give_up = clock_monotonic_ns() + LOCK_MS * NSEC_PER_MSEC;
     if (socket < 0)
         socket = sanlock_lease_register(err);
@@ -120,7 +119,7 @@ static int pool_lvm_take_lease(const char *file, struct error *err)
     while (r == -EAGAIN && clock_monotonic_ns() < give_up) {
         r = sanlock_lease_take(socket, file, err);
         if (r == -EAGAIN)
-            nanosleep(&pause, NULL);
+            clock_sleep_ns(LOCK_RETRY_MS * NSEC_PER_MSEC);
     }
     return r ? r : socket;
 }

@@ -106,7 +106,6 @@ static enum membership find_membership(const char name[SANLK_NAME_LEN])
 
 int sanlock_join(const char *directory, const char *host, struct error *err)
 {
-    const struct timespec pause = {.tv_nsec = JOIN_CHECK_MS * (long)NSEC_PER_MSEC};
     uint64_t give_up = clock_monotonic_ns() + JOIN_MS * NSEC_PER_MSEC,
              number = sanlock_lease_number_of(host);
     struct sanlk_lockspace space = {0};
@@ -134,7 +133,7 @@ int sanlock_join(const char *directory, const char *host, struct error *err)
             if (r < 0 && r != -EEXIST && r != -EINPROGRESS && r != -EAGAIN)
                 return sanlock_lease_fail(r, "joining the lockspace", space.host_id_disk.path, err);
         }
-        nanosleep(&pause, NULL);
+        clock_sleep_ns(JOIN_CHECK_MS * NSEC_PER_MSEC);
     }
 }
 

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "host/access/machine_client.h"
 #include "host/why/why.h"
@@ -98,9 +99,7 @@ json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t in
 {
     json_t *answer = NULL, *after = NULL, *before = why_measure(dir, name, err);
     if (before) {
-        const struct timespec pause = {.tv_sec = (time_t)(interval_ns / NSEC_PER_SEC),
-                                       .tv_nsec = (long)(interval_ns % NSEC_PER_SEC)};
-        nanosleep(&pause, NULL);
+        clock_sleep_ns(interval_ns);
         after = why_measure(dir, name, err);
     }
     if (after)

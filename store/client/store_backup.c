@@ -33,7 +33,7 @@ static int store_backup_await(struct store_client *client, uint64_t wanted, stru
             return r;
         if (clock_monotonic_ns() > limit)
             return error_set(err, ETIMEDOUT, "this host's member is behind: try on another host");
-        nanosleep(&(struct timespec){.tv_nsec = POLL_NS}, NULL);
+        clock_sleep_ns(POLL_NS);
     }
 }
 
