@@ -9,7 +9,6 @@
 #include "api/events/events.h"
 #include "base/array.h"
 #include "base/background.h"
-#include "base/bytes.h"
 #include "base/clock.h"
 #include "base/log.h"
 
@@ -168,32 +167,27 @@ static int take_change(struct event_feed *feed, struct events *events, bool gone
 // ---- the watch ----
 
 // Takes one frame of the watch. It has all changes of some revisions.
-static int event_feed_take_frame(struct event_feed *feed, struct byte_reader *r)
+static int event_feed_take_frame(struct event_feed *feed, struct watch_frame frame)
 {
-    enum store_status status = (enum store_status)byte_reader_u8(r);
-    uint64_t revision = byte_reader_u64(r);
-    if (status != STORE_OK)
-        return status == STORE_COMPACTED ? -ENODATA : -EAGAIN;
-    uint32_t count = byte_reader_u32(r);
     struct events events = {0};
+    struct store_key_value kv;
+    bool gone;
+    if (frame.status != STORE_OK)
+        return frame.status == STORE_COMPACTED ? -ENODATA : -EAGAIN;
     int error = 0;
-    for (uint32_t i = 0; i < count && !r->failed && !error; i++) {
-        struct store_key_value kv;
-        uint8_t kind = byte_reader_u8(r);
-        if (!store_key_value_decode(r, &kv))
-            break;
+    while (!error && watch_frame_next(&frame, &kv, &gone)) {
         // Deletions have no time of their own. Hosts write renewals all the time, so the last
         // change is close.
         uint64_t written_ms = record_written_ms(kv.value);
         feed->written_ms = written_ms ? written_ms : feed->written_ms;
-        error = take_change(feed, &events, kind != STORE_PUT, &kv);
+        error = take_change(feed, &events, gone, &kv);
     }
     if (!error)
-        error = r->failed ? -ENODATA : flush_events(feed, &events);
+        error = frame.bytes.failed ? -ENODATA : flush_events(feed, &events);
     free_events(&events);
     if (!error) {
-        feed->through = revision;
-        event_log_advance(feed->log, revision);
+        feed->through = frame.through;
+        event_log_advance(feed->log, frame.through);
     }
     return error;
 }
@@ -210,7 +204,7 @@ static int event_feed_follow(struct event_feed *feed)
         if (r == -ETIMEDOUT)
             r = 0;
         else if (!r && type == PROTOCOL_EVENTS)
-            r = event_feed_take_frame(feed, &payload);
+            r = event_feed_take_frame(feed, watch_frame_open(payload));
     }
     store_client_destroy(client);
     return r;

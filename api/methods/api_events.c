@@ -3,7 +3,6 @@
 
 #include "api/events/events.h"
 #include "api/methods.h"
-#include "base/bytes.h"
 #include "base/clock.h"
 
 enum { EVENTS_LIMIT = 1000, QUIET_MS = 300 };
@@ -92,33 +91,28 @@ static int api_events_add_event(struct history *history, bool gone,
     return r;
 }
 
-static int api_events_take_frame(struct history *history, struct byte_reader *r)
+static int api_events_take_frame(struct history *history, struct watch_frame frame)
 {
     struct api_call *call = history->call;
-    enum store_status status = (enum store_status)byte_reader_u8(r);
-    uint64_t revision = byte_reader_u64(r);
-    if (status == STORE_COMPACTED && history->since_ms) {
-        history->through = byte_reader_u64(r) - 1;
+    struct store_key_value kv;
+    bool gone;
+    if (frame.status == STORE_COMPACTED && history->since_ms) {
+        history->through = frame.oldest - 1;
         return -ENODATA; // the caller begins there
     }
-    if (status == STORE_COMPACTED)
+    if (frame.status == STORE_COMPACTED)
         return error_refuse(&call->err, "compacted", ENODATA,
                             "the store has no events since that revision any more: its history "
                             "begins with %lu",
-                            byte_reader_u64(r));
-    if (status != STORE_OK)
-        return error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
-    uint32_t count = byte_reader_u32(r);
+                            frame.oldest);
+    if (frame.status != STORE_OK)
+        return error_set(&call->err, EAGAIN, "store: %s", store_status_text(frame.status));
     int error = 0;
-    for (uint32_t i = 0; i < count && !r->failed && !error; i++) {
-        struct store_key_value kv;
-        uint8_t kind = byte_reader_u8(r);
-        if (store_key_value_decode(r, &kv))
-            error = api_events_add_event(history, kind != STORE_PUT, &kv);
-    }
-    if (error || r->failed)
+    while (!error && watch_frame_next(&frame, &kv, &gone))
+        error = api_events_add_event(history, gone, &kv);
+    if (error || frame.bytes.failed)
         return error_set(&call->err, EBADMSG, "the store has sent an event that can't be decoded");
-    history->through = revision;
+    history->through = frame.through;
     return 0;
 }
 
@@ -146,7 +140,7 @@ static int read_history(struct history *history)
             return 0;
         }
         if (!r && type == PROTOCOL_EVENTS)
-            r = api_events_take_frame(history, &payload);
+            r = api_events_take_frame(history, watch_frame_open(payload));
         if (r == -ENODATA && !call->err.code)
             r = api_events_watch(history);
     }

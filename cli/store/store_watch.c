@@ -9,19 +9,18 @@
 #include "cli/store/store.h"
 #include "cli/text/output.h"
 
-static void print_event(const struct store_options *o, uint8_t kind,
-                        const struct store_key_value *kv)
+static void print_event(const struct store_options *o, bool gone, const struct store_key_value *kv)
 {
     if (o->common.format == OUTPUT_JSON) {
         json_t *object = store_json_key_value(kv);
-        json_object_set_new(object, "event", json_string(kind == STORE_PUT ? "put" : "del"));
+        json_object_set_new(object, "event", json_string(gone ? "del" : "put"));
         output_json_line(object);
         json_decref(object);
         return;
     }
-    printf("%" PRIu64 "\t%s\t", kv->mod_revision, kind == STORE_PUT ? "put" : "del");
+    printf("%" PRIu64 "\t%s\t", kv->mod_revision, gone ? "del" : "put");
     store_print_bytes(kv->key);
-    if (kind == STORE_PUT) {
+    if (!gone) {
         putchar('\t');
         store_print_bytes(kv->value);
     }
@@ -31,25 +30,19 @@ static void print_event(const struct store_options *o, uint8_t kind,
 enum { STATUS_ELSEWHERE = -1 }; // the member lost its connection to the leader: use another one
 
 // Prints one frame of events. Returns STATUS_OK if the watch continues.
-static int print_events(const struct store_options *o, struct byte_reader *r, uint64_t *through)
+static int print_events(const struct store_options *o, struct watch_frame frame, uint64_t *through)
 {
-    enum store_status status = (enum store_status)byte_reader_u8(r);
-    uint64_t revision = byte_reader_u64(r);
-    uint64_t oldest = status == STORE_COMPACTED ? byte_reader_u64(r) : 0;
-    uint32_t count = byte_reader_u32(r);
-    if (status == STORE_NO_LEADER)
+    struct store_key_value kv;
+    bool gone;
+    if (frame.status == STORE_NO_LEADER)
         return STATUS_ELSEWHERE;
-    if (status != STORE_OK)
-        return store_fail_status(&store_watch, status, oldest, NULL);
-    for (uint32_t i = 0; i < count && !r->failed; i++) {
-        struct store_key_value kv;
-        uint8_t kind = byte_reader_u8(r);
-        if (store_key_value_decode(r, &kv))
-            print_event(o, kind, &kv);
-    }
+    if (frame.status != STORE_OK)
+        return store_fail_status(&store_watch, frame.status, frame.oldest, NULL);
+    while (watch_frame_next(&frame, &kv, &gone))
+        print_event(o, gone, &kv);
     fflush(stdout);
-    *through = revision;
-    return r->failed || ferror(stdout) ? STATUS_FAILED : STATUS_OK;
+    *through = frame.through;
+    return frame.bytes.failed || ferror(stdout) ? STATUS_FAILED : STATUS_OK;
 }
 
 static int store_watch_begin_watch(struct store_client *client, const struct store_op *op,
@@ -94,7 +87,7 @@ static int store_watch_follow(const struct store_options *o, struct store_client
             if (r)
                 break;
             if (type == PROTOCOL_EVENTS) {
-                status = print_events(o, &payload, &through);
+                status = print_events(o, watch_frame_open(payload), &through);
                 if (status == STATUS_ELSEWHERE)
                     break;
                 if (status != STATUS_OK)

@@ -169,3 +169,23 @@ bool desired_role_parse(const char *role, enum desired_role *desired)
     }
     return false;
 }
+
+struct watch_frame watch_frame_open(struct byte_reader payload)
+{
+    struct watch_frame frame = {.bytes = payload};
+    frame.status = (enum store_status)byte_reader_u8(&frame.bytes);
+    frame.through = byte_reader_u64(&frame.bytes);
+    if (frame.status == STORE_COMPACTED)
+        frame.oldest = byte_reader_u64(&frame.bytes);
+    frame.left = byte_reader_u32(&frame.bytes);
+    return frame;
+}
+
+bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv, bool *gone)
+{
+    if (!frame->left)
+        return false;
+    frame->left--;
+    *gone = byte_reader_u8(&frame->bytes) != STORE_PUT;
+    return store_key_value_decode(&frame->bytes, kv);
+}

@@ -87,6 +87,19 @@ enum protocol_event {
     PROTOCOL_EVENT_MIGRATED = 17, // that has ended
 };
 
+// A frame PROTOCOL_EVENTS while it is read. It has all changes of some revisions, or none.
+struct watch_frame {
+    enum store_status status; // another one than STORE_OK ends the watch
+    uint64_t through;         // with this frame, the watch is complete up to that revision
+    uint64_t oldest;          // with STORE_COMPACTED: where the store's history begins
+    uint32_t left;            // changes that haven't been read
+    struct byte_reader bytes; // `failed` if the frame is damaged
+};
+
+struct watch_frame watch_frame_open(struct byte_reader payload);
+// Reads the next change, which points into the payload. Returns false at the end, or at damage.
+bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv, bool *gone);
+
 enum { MEMBER_NAME_SIZE = 41, MEMBER_ADDRESS_SIZE = 280 };
 
 // The role that a member should have. The store contains these numbers.
