@@ -23,7 +23,7 @@
 #include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "cluster/agent/agent_driver.h"
-#include "cluster/images/image_keeper.h"
+#include "cluster/images/image_driver.h"
 #include "cluster/images/image_server.h"
 #include "cluster/images/image_site.h"
 #include "cluster/manager/manager_driver.h"
@@ -48,7 +48,7 @@ struct host_daemon {
     struct agent_driver agent;
     struct manager_driver manager;
     struct record_cleaner cleaner;
-    struct image_keeper *images;
+    struct image_driver *images;
     struct history_copier *history_copier;
     struct api api;
     struct remote remote;
@@ -312,8 +312,8 @@ static void daemon_start_images(struct host_daemon *daemon)
     if (!cluster)
         return;
     daemon->remote.streams.images =
-        image_server_create(image_keeper_host_migrates, &daemon->shared);
-    if (image_keeper_start(&daemon->images, cluster, &records, &daemon->shared, &err))
+        image_server_create(image_driver_host_migrates, &daemon->shared);
+    if (image_driver_start(&daemon->images, cluster, &records, &daemon->shared, &err))
         log_warning("other hosts don't learn of this host's images: %s", err.message);
 }
 
@@ -601,7 +601,7 @@ static void join_threads(uv_work_t *work)
     atomic_store(&daemon->agent.stop, true);
     atomic_store(&daemon->lease.stop, true);
     atomic_store(&daemon->shared.stop, true);
-    image_keeper_stop(daemon->images);
+    image_driver_stop(daemon->images);
     record_cleaner_stop(&daemon->cleaner);
     manager_driver_stop(&daemon->manager);
     agent_driver_stop(&daemon->agent);

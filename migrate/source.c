@@ -157,7 +157,7 @@ static void note_round(struct migration_source *s, const struct convergence_samp
              s->convergence.throttle);
 }
 
-static void limit_disks_on_main(void *opaque)
+static void source_limit_disks(void *opaque)
 {
     struct migration_source *s = opaque;
     log_info("migration: the guest may change %" PRIu64 " KiB of its disks a second",
@@ -201,7 +201,7 @@ static int run_round(struct migration_source *s, uint64_t *bandwidth,
     if (s->convergence.throttle != throttle_before)
         machine_throttle(s->machine, s->convergence.throttle);
     if (s->convergence.disk_limit != disk_limit_before)
-        loop_call(s->main, limit_disks_on_main, s);
+        loop_call(s->main, source_limit_disks, s);
     note_round(s, &sample);
     return 0;
 }

@@ -31,8 +31,8 @@ static void image_free(struct image *image)
 }
 
 // Checks that `fd` is a file that can be loaded, and fills in image->size.
-static int image_check(struct image *image, int fd, const char *what, const char *path,
-                       struct error *err)
+static int boot_check_image(struct image *image, int fd, const char *what, const char *path,
+                            struct error *err)
 {
     struct stat st;
     if (fstat(fd, &st) < 0)
@@ -137,9 +137,9 @@ static int boot_kernel(struct machine *m, struct error *err)
 {
     struct image kernel = {0}, initrd = {0};
     bool has_initrd = m->files.initrd_fd >= 0;
-    int r = image_check(&kernel, m->files.kernel_fd, "kernel", m->config.kernel, err);
+    int r = boot_check_image(&kernel, m->files.kernel_fd, "kernel", m->config.kernel, err);
     if (r == 0 && has_initrd)
-        r = image_check(&initrd, m->files.initrd_fd, "initrd", m->config.initrd, err);
+        r = boot_check_image(&initrd, m->files.initrd_fd, "initrd", m->config.initrd, err);
     if (r == 0) {
         r = boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory),
                                    err);
@@ -172,7 +172,7 @@ static int read_boot_files(int fd, struct boot_files *files, struct error *err)
 {
     static const char what[] = "boot files";
     struct image file = {0}, header = {.size = BOOT_FILES_HEADER_SIZE};
-    int r = image_check(&file, fd, what, "", err);
+    int r = boot_check_image(&file, fd, what, "", err);
     if (r == 0 && file.size < header.size)
         r = error_set(err, EINVAL, "it is cut off");
     if (r == 0)

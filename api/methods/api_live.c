@@ -278,7 +278,7 @@ static void add_history_of(struct api_call *call, const char *host, const char *
 }
 
 // Asks some hosts except `done`: those that keep copies, or the others.
-static void add_histories(struct api_call *call, bool keepers, const char *done, const char *key,
+static void add_histories(struct api_call *call, bool copiers, const char *done, const char *key,
                           const char *value, json_t *history)
 {
     const uint64_t end = clock_monotonic_ns() + HISTORY_MS * NSEC_PER_MSEC;
@@ -286,7 +286,7 @@ static void add_histories(struct api_call *call, bool keepers, const char *done,
          i < call->view.host_count && asked < HISTORY_HOSTS && clock_monotonic_ns() < end; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         if (!host->host.mod || host->status.fenced || strcmp(host->name, done) == 0 ||
-            history_copier_runs_on(host) != keepers)
+            history_copier_runs_on(host) != copiers)
             continue;
         add_history_of(call, host->name, key, value, history);
         asked++;

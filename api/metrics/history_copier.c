@@ -31,10 +31,10 @@ bool history_copier_runs_on(const struct host_entry *host)
     return host->host.mod && host->host.format && !host->host.client && !host->status.fenced;
 }
 
-// The keeper with the highest hash wins. So few hosts get another one when members change.
+// The copier with the highest hash wins. So few hosts get another one when members change.
 static bool history_copier_keeps(const struct record_view *view, const char *me, const char *host)
 {
-    const char *keeper = "";
+    const char *chosen = "";
     uint64_t highest = 0;
     for (size_t i = 0; i < view->host_count; i++) {
         const char *name = view->hosts[i].name;
@@ -45,10 +45,10 @@ static bool history_copier_keeps(const struct record_view *view, const char *me,
                         UINT64_C(0x9e3779b97f4a7c15);
         if (hash >= highest) {
             highest = hash;
-            keeper = name;
+            chosen = name;
         }
     }
-    return strcmp(keeper, me) == 0;
+    return strcmp(chosen, me) == 0;
 }
 
 // Returns false if the thread should end.

@@ -1,7 +1,7 @@
 // Copies of the graphs of other hosts and their machines, so that they survive the loss of a host.
 //
-// Each host has one keeper: another host with a member of the store. Once in each step of the
-// history, a keeper asks its hosts for their newest samples. Nothing is written to the store.
+// Each host has one copier: another host with a member of the store. Once in each step of the
+// history, a copier asks its hosts for their newest samples. Nothing is written to the store.
 #pragma once
 
 #include "api/api.h"

@@ -114,7 +114,7 @@ static void connection_watch(struct connection *connection)
     uv_poll_start(&connection->poll, events, on_connection);
 }
 
-static void connection_send(struct connection *connection)
+static void control_connection_send(struct connection *connection)
 {
     while (!connection->dead && connection->output_sent < connection->output_length) {
         ssize_t n =
@@ -142,7 +142,7 @@ static void control_server_connection_free(uv_handle_t *handle)
     free(connection);
 }
 
-static void connection_close(struct connection *connection)
+static void control_connection_close(struct connection *connection)
 {
     struct control_server *server = connection->server;
     struct connection **link = &server->connections;
@@ -164,9 +164,9 @@ static void connection_close(struct connection *connection)
 // Sends as much as possible. Then closes the connection if it is marked for closing.
 static void connection_settle(struct connection *connection)
 {
-    connection_send(connection);
+    control_connection_send(connection);
     if (connection->dead)
-        connection_close(connection);
+        control_connection_close(connection);
     else
         connection_watch(connection);
 }
@@ -650,7 +650,7 @@ void control_server_destroy(struct control_server *server)
     if (!server)
         return;
     while (server->connections)
-        connection_close(server->connections);
+        control_connection_close(server->connections);
     uv_poll_stop(&server->listener);
     close(server->listen_fd);
     uv_close((uv_handle_t *)&server->listener, control_server_on_closed);

@@ -26,7 +26,7 @@ static json_int_t major_faults(pid_t pid)
     return (json_int_t)faults;
 }
 
-static json_t *measure_host(void)
+static json_t *why_measure_host(void)
 {
     enum { USER, NICE, SYSTEM, IDLE, IOWAIT, IRQ, SOFTIRQ, STEAL, FIELDS };
     unsigned long long ticks[FIELDS] = {0};
@@ -42,8 +42,8 @@ static json_t *measure_host(void)
                      "busy_ns", busy * tick, "steal_ns", (json_int_t)ticks[STEAL] * tick);
 }
 
-static int measure_machine(const struct runtime_dir *dir, const char *name, json_t *machines,
-                           struct error *err)
+static int why_measure_machine(const struct runtime_dir *dir, const char *name, json_t *machines,
+                               struct error *err)
 {
     struct control_client *client;
     json_t *stats = NULL, *balloon = NULL, *query = NULL;
@@ -78,7 +78,7 @@ static int why_visit_machine(const char *name, bool alive, void *opaque)
     const struct visit *visit = opaque;
     struct error ignored = {0};
     if (alive && strcmp(name, visit->name) != 0)
-        measure_machine(visit->dir, name, visit->machines, &ignored);
+        why_measure_machine(visit->dir, name, visit->machines, &ignored);
     return 0;
 }
 
@@ -86,8 +86,8 @@ static json_t *why_measure(const struct runtime_dir *dir, const char *name, stru
 {
     struct visit visit = {dir, name, json_object()};
     json_t *measurement = json_pack("{s:I, s:o, s:o}", "time_ns", (json_int_t)clock_monotonic_ns(),
-                                    "host", measure_host(), "machines", visit.machines);
-    if (measure_machine(dir, name, visit.machines, err) == 0 &&
+                                    "host", why_measure_host(), "machines", visit.machines);
+    if (why_measure_machine(dir, name, visit.machines, err) == 0 &&
         runtime_dir_list(dir, why_visit_machine, &visit, err) == 0)
         return measurement;
     json_decref(measurement);

@@ -125,7 +125,7 @@ static void snapshot_writer_unfreeze_on_main(void *opaque)
     s->result.paused_ns = clock_monotonic_ns() - s->paused_since_ns;
 }
 
-static void limit_disks_on_main(void *opaque)
+static void snapshot_limit_disks(void *opaque)
 {
     struct snapshot_writer *s = opaque;
     snapshot_disks_limit(&s->disks, s->convergence.disk_limit);
@@ -277,7 +277,7 @@ static int decide(struct snapshot_writer *s, struct convergence_sample *sample, 
     if (s->convergence.throttle != before.throttle)
         machine_throttle(s->machine, s->convergence.throttle);
     if (s->convergence.disk_limit != before.disk_limit)
-        loop_call(s->main, limit_disks_on_main, s);
+        loop_call(s->main, snapshot_limit_disks, s);
     return 0;
 }
 
@@ -326,7 +326,7 @@ static int snapshot_writer_pass_gate(struct snapshot_writer *s, struct error *er
     char byte = 0;
     s->convergence = first_convergence;
     machine_throttle(s->machine, 0);
-    loop_call(s->main, limit_disks_on_main, s);
+    loop_call(s->main, snapshot_limit_disks, s);
     bool asked = send(s->gate, &byte, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1;
     while (asked && poll(&gate, 1, GATE_POLL_MS) <= 0 && !atomic_load(&s->output.cancelled) &&
            clock_monotonic_ns() < limit)

@@ -46,7 +46,7 @@ STARTS_PROGRAMS = {
     "cli/screen.c": "xtigervncviewer",
     "cli/ssh.c": "ssh scp",
     "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
-    "cluster/images/image_keeper.c": "WORKER_PROGRAM",
+    "cluster/images/image_driver.c": "WORKER_PROGRAM",
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import.c": "tar",
     "host/images/signature.c": "gpgv",

@@ -270,7 +270,7 @@ bool control_was_asked_to_end(const struct control *control)
 }
 
 // {"socket": {"fd": N}, "scrollback": BYTES}: connects the socket to the console.
-static void console_connect(void *opaque, struct control_request *request, json_t *params)
+static void control_connect_console(void *opaque, struct control_request *request, json_t *params)
 {
     struct control *control = opaque;
     struct error err = {0};
@@ -335,7 +335,7 @@ static const struct control_method machine_methods[] = {
     {"reset", reset_machine},
     {"power-button", power_button},
     {"kill", control_kill_machine},
-    {"console.connect", console_connect},
+    {"console.connect", control_connect_console},
     {"cpu", cpu},
     {"memory.read", control_memory_read},
     {"lease.renew", lease_renew_machine},

@@ -1,4 +1,4 @@
-#include "cluster/images/image_keeper.h"
+#include "cluster/images/image_driver.h"
 
 #include <signal.h>
 #include <stdio.h>
@@ -21,7 +21,7 @@
 #define POLL_NS  (2 * NSEC_PER_SEC) // while the kernel can't report changes
 #define IDLE_NS  (3600 * NSEC_PER_SEC)
 
-struct keeper_job {
+struct image_job {
     const char *task;
     bool is_due;
     pid_t pid; // 0: no worker runs
@@ -29,7 +29,7 @@ struct keeper_job {
     uint64_t retry_ns, pause_ns, longest_pause_ns;
 };
 
-struct image_keeper {
+struct image_driver {
     json_t *cluster;
     struct record_client records;
     struct shared_view *shared;
@@ -37,7 +37,7 @@ struct image_keeper {
     pthread_t thread;
     atomic_bool stop;
     // Only for the thread.
-    struct keeper_job report, orders;
+    struct image_job report, orders;
     uint64_t seen_orders;
     char images[PATH_MAX + 8], names[PATH_MAX + 8];
     struct file_watch directories;
@@ -47,7 +47,7 @@ struct image_keeper {
 
 // ---- workers ----
 
-static void keeper_job_fail(struct keeper_job *job, const char *reason)
+static void image_job_fail(struct image_job *job, const char *reason)
 {
     if (job->pause_ns == 4 * RETRY_NS) // once, and not for each election
         log_warning("this host's images (%s): %s", job->task, reason);
@@ -60,27 +60,27 @@ static void keeper_job_fail(struct keeper_job *job, const char *reason)
     job->retry_ns = clock_boottime_ns() + job->pause_ns / 2 + chance % job->pause_ns;
 }
 
-static void keeper_job_start(struct image_keeper *keeper, struct keeper_job *job)
+static void image_job_start(struct image_driver *driver, struct image_job *job)
 {
     const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, job->task, NULL};
     auto_close int input = memfd_create("request", MFD_CLOEXEC);
     job->errors = memfd_create("errors", MFD_CLOEXEC);
-    int r = input < 0 || job->errors < 0 || json_file_write(input, keeper->cluster) != 0 ||
+    int r = input < 0 || job->errors < 0 || json_file_write(input, driver->cluster) != 0 ||
                     lseek(input, 0, SEEK_SET) != 0
                 ? -ENOMEM
                 : program_start(words, input, -1, job->errors, &job->pid);
     if (r) {
         job->pid = 0;
         cleanup_close(&job->errors);
-        keeper_job_fail(job, strerror(-r));
+        image_job_fail(job, strerror(-r));
         return;
     }
     job->process = (int)syscall(SYS_pidfd_open, job->pid, 0);
     if (job->process >= 0)
-        sleeper_add(&keeper->sleeper, job->process);
+        sleeper_add(&driver->sleeper, job->process);
 }
 
-static void keeper_job_collect(struct keeper_job *job)
+static void image_job_collect(struct image_job *job)
 {
     char reason[300];
     int status;
@@ -88,7 +88,7 @@ static void keeper_job_collect(struct keeper_job *job)
         return;
     program_read_reason(job->errors, reason, sizeof(reason));
     if (status)
-        keeper_job_fail(job, reason[0] ? reason : "the worker was killed");
+        image_job_fail(job, reason[0] ? reason : "the worker was killed");
     else
         job->pause_ns = 0;
     cleanup_close(&job->process);
@@ -97,9 +97,9 @@ static void keeper_job_collect(struct keeper_job *job)
 }
 
 // Returns whether the job has to start now.
-static bool keeper_job_begins(struct keeper_job *job, uint64_t now)
+static bool image_job_begins(struct image_job *job, uint64_t now)
 {
-    keeper_job_collect(job);
+    image_job_collect(job);
     if (job->pid || !(job->is_due || (job->retry_ns && now >= job->retry_ns)))
         return false;
     job->is_due = false;
@@ -107,14 +107,14 @@ static bool keeper_job_begins(struct keeper_job *job, uint64_t now)
     return true;
 }
 
-static uint64_t keeper_job_limit_sleep(const struct keeper_job *job, uint64_t now, uint64_t until)
+static uint64_t image_job_limit_sleep(const struct image_job *job, uint64_t now, uint64_t until)
 {
     uint64_t next = job->pid ? now + POLL_NS : job->retry_ns;
     return next && next < until ? next : until;
 }
 
 // A worker whose storage hangs doesn't end at once, so nothing waits for it.
-static void keeper_job_stop(struct keeper_job *job)
+static void image_job_stop(struct image_job *job)
 {
     if (!job->pid)
         return;
@@ -127,133 +127,133 @@ static void keeper_job_stop(struct keeper_job *job)
 
 // Watches the store's directories. Until they exist, it watches the nearest one above them. Returns
 // false if the kernel won't report the next change.
-static bool image_keeper_watch(struct image_keeper *keeper, bool *changed)
+static bool image_driver_watch(struct image_driver *driver, bool *changed)
 {
     const uint32_t events = IN_CREATE | IN_DELETE | IN_MOVE | IN_DELETE_SELF | IN_MOVE_SELF;
-    char buffer[4096], path[sizeof(keeper->names)], *slash;
-    bool reported = false, watched = keeper->watches;
-    while (keeper->changes >= 0 && read(keeper->changes, buffer, sizeof(buffer)) > 0)
+    char buffer[4096], path[sizeof(driver->names)], *slash;
+    bool reported = false, watched = driver->watches;
+    while (driver->changes >= 0 && read(driver->changes, buffer, sizeof(buffer)) > 0)
         reported = true;
-    keeper->watches = inotify_add_watch(keeper->changes, keeper->images, events) >= 0 &&
-                      inotify_add_watch(keeper->changes, keeper->names, events) >= 0;
-    *changed = file_watch_changed(&keeper->directories) || (reported && watched);
-    if (keeper->watches || keeper->changes < 0)
-        return keeper->watches;
-    strcpy(path, keeper->names);
+    driver->watches = inotify_add_watch(driver->changes, driver->images, events) >= 0 &&
+                      inotify_add_watch(driver->changes, driver->names, events) >= 0;
+    *changed = file_watch_changed(&driver->directories) || (reported && watched);
+    if (driver->watches || driver->changes < 0)
+        return driver->watches;
+    strcpy(path, driver->names);
     for (size_t below = strlen(path); (slash = strrchr(path, '/'));
          below = (size_t)(slash - path)) {
         *slash = 0;
-        if (inotify_add_watch(keeper->changes, path, IN_CREATE | IN_MOVED_TO | IN_ONESHOT) < 0)
+        if (inotify_add_watch(driver->changes, path, IN_CREATE | IN_MOVED_TO | IN_ONESHOT) < 0)
             continue;
-        snprintf(path, below + 1, "%s", keeper->names);
+        snprintf(path, below + 1, "%s", driver->names);
         return access(path, F_OK) != 0; // it may have been made just before the watch
     }
     return false;
 }
 
-static int image_keeper_note_order(void *opaque, const struct record *record, struct error *err)
+static int image_driver_note_order(void *opaque, const struct record *record, struct error *err)
 {
     return *(bool *)opaque = !record->value.image_order.reason[0];
 }
 
 // Most hosts have no order most of the time, and need no process to find that out.
-static void image_keeper_check_orders(struct image_keeper *keeper)
+static void image_driver_check_orders(struct image_driver *driver)
 {
-    const char *host = json_string_value(json_object_get(keeper->cluster, "host"));
+    const char *host = json_string_value(json_object_get(driver->cluster, "host"));
     struct error err = {0};
     bool has_order = false;
-    if (image_records_visit(&keeper->records, RECORD_IMAGE_ORDER, host, image_keeper_note_order,
+    if (image_records_visit(&driver->records, RECORD_IMAGE_ORDER, host, image_driver_note_order,
                             &has_order, &err))
-        keeper_job_fail(&keeper->orders, err.message);
+        image_job_fail(&driver->orders, err.message);
     else if (has_order)
-        keeper_job_start(keeper, &keeper->orders);
+        image_job_start(driver, &driver->orders);
     else
-        keeper->orders.pause_ns = 0;
-    record_client_close(&keeper->records);
+        driver->orders.pause_ns = 0;
+    record_client_close(&driver->records);
 }
 
-static void *image_keeper_run(void *opaque)
+static void *image_driver_run(void *opaque)
 {
-    struct image_keeper *keeper = opaque;
-    while (!atomic_load(&keeper->stop)) {
-        const uint64_t now = clock_boottime_ns(), orders = atomic_load(&keeper->shared->orders);
+    struct image_driver *driver = opaque;
+    while (!atomic_load(&driver->stop)) {
+        const uint64_t now = clock_boottime_ns(), orders = atomic_load(&driver->shared->orders);
         bool changed;
-        uint64_t until = now + (image_keeper_watch(keeper, &changed) ? IDLE_NS : POLL_NS);
-        keeper->report.is_due = keeper->report.is_due || changed;
-        keeper->orders.is_due = keeper->orders.is_due || orders != keeper->seen_orders;
-        keeper->seen_orders = orders;
-        if (keeper_job_begins(&keeper->report, now))
-            keeper_job_start(keeper, &keeper->report);
-        if (keeper_job_begins(&keeper->orders, now))
-            image_keeper_check_orders(keeper);
-        until = keeper_job_limit_sleep(&keeper->report, now, until);
-        sleeper_sleep(&keeper->sleeper, keeper_job_limit_sleep(&keeper->orders, now, until));
+        uint64_t until = now + (image_driver_watch(driver, &changed) ? IDLE_NS : POLL_NS);
+        driver->report.is_due = driver->report.is_due || changed;
+        driver->orders.is_due = driver->orders.is_due || orders != driver->seen_orders;
+        driver->seen_orders = orders;
+        if (image_job_begins(&driver->report, now))
+            image_job_start(driver, &driver->report);
+        if (image_job_begins(&driver->orders, now))
+            image_driver_check_orders(driver);
+        until = image_job_limit_sleep(&driver->report, now, until);
+        sleeper_sleep(&driver->sleeper, image_job_limit_sleep(&driver->orders, now, until));
     }
-    keeper_job_stop(&keeper->report);
-    keeper_job_stop(&keeper->orders);
+    image_job_stop(&driver->report);
+    image_job_stop(&driver->orders);
     return NULL;
 }
 
 // ---- start and stop ----
 
-static void image_keeper_free(struct image_keeper *keeper)
+static void image_driver_free(struct image_driver *driver)
 {
-    sleeper_close(&keeper->sleeper);
-    cleanup_close(&keeper->changes);
-    json_decref(keeper->cluster);
-    free(keeper);
+    sleeper_close(&driver->sleeper);
+    cleanup_close(&driver->changes);
+    json_decref(driver->cluster);
+    free(driver);
 }
 
-int image_keeper_start(struct image_keeper **out, const json_t *cluster,
+int image_driver_start(struct image_driver **out, const json_t *cluster,
                        const struct record_client *records, struct shared_view *shared,
                        struct error *err)
 {
     char store[PATH_MAX];
     if (image_store_default_path(store, NULL))
         return 0; // this host can't have images
-    struct image_keeper *keeper = calloc(1, sizeof(*keeper));
-    int r = keeper ? sleeper_open(&keeper->sleeper, err) : error_set(err, ENOMEM, "out of memory");
+    struct image_driver *driver = calloc(1, sizeof(*driver));
+    int r = driver ? sleeper_open(&driver->sleeper, err) : error_set(err, ENOMEM, "out of memory");
     if (r) {
-        free(keeper);
+        free(driver);
         return r;
     }
-    keeper->cluster = json_deep_copy(cluster);
-    keeper->records = *records;
-    keeper->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts ask at once after an order
-    keeper->shared = shared;
-    keeper->report = (struct keeper_job){
+    driver->cluster = json_deep_copy(cluster);
+    driver->records = *records;
+    driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts ask at once after an order
+    driver->shared = shared;
+    driver->report = (struct image_job){
         .task = "report-images", .is_due = true, .longest_pause_ns = 300 * NSEC_PER_SEC};
-    keeper->orders = (struct keeper_job){
+    driver->orders = (struct image_job){
         .task = "follow-orders", .is_due = true, .longest_pause_ns = 8 * NSEC_PER_SEC};
-    snprintf(keeper->images, sizeof(keeper->images), "%s/images", store);
-    snprintf(keeper->names, sizeof(keeper->names), "%s/names", store);
-    keeper->directories = (struct file_watch){.paths = {keeper->images, keeper->names}};
-    keeper->changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
-    if (keeper->changes >= 0)
-        sleeper_add(&keeper->sleeper, keeper->changes);
-    r = keeper->cluster ? pthread_create(&keeper->thread, NULL, image_keeper_run, keeper) : ENOMEM;
+    snprintf(driver->images, sizeof(driver->images), "%s/images", store);
+    snprintf(driver->names, sizeof(driver->names), "%s/names", store);
+    driver->directories = (struct file_watch){.paths = {driver->images, driver->names}};
+    driver->changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
+    if (driver->changes >= 0)
+        sleeper_add(&driver->sleeper, driver->changes);
+    r = driver->cluster ? pthread_create(&driver->thread, NULL, image_driver_run, driver) : ENOMEM;
     if (r) {
-        image_keeper_free(keeper);
+        image_driver_free(driver);
         return error_set_errno(err, r, "starting the thread for images");
     }
-    shared_view_set_follower(shared, FOLLOWS_ORDERS, &keeper->sleeper);
-    sleeper_wake(&keeper->sleeper); // an order may have come just now
-    *out = keeper;
+    shared_view_set_follower(shared, FOLLOWS_ORDERS, &driver->sleeper);
+    sleeper_wake(&driver->sleeper); // an order may have come just now
+    *out = driver;
     return 0;
 }
 
-void image_keeper_stop(struct image_keeper *keeper)
+void image_driver_stop(struct image_driver *driver)
 {
-    if (!keeper)
+    if (!driver)
         return;
-    shared_view_set_follower(keeper->shared, FOLLOWS_ORDERS, NULL);
-    atomic_store(&keeper->stop, true);
-    sleeper_wake(&keeper->sleeper);
-    pthread_join(keeper->thread, NULL);
-    image_keeper_free(keeper);
+    shared_view_set_follower(driver->shared, FOLLOWS_ORDERS, NULL);
+    atomic_store(&driver->stop, true);
+    sleeper_wake(&driver->sleeper);
+    pthread_join(driver->thread, NULL);
+    image_driver_free(driver);
 }
 
-static bool image_keeper_view_migrates(const struct record_view *view, const char *host)
+static bool image_driver_view_migrates(const struct record_view *view, const char *host)
 {
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct owner_record *owner = &view->machines[i].owner;
@@ -265,13 +265,13 @@ static bool image_keeper_view_migrates(const struct record_view *view, const cha
 }
 
 // This only sets a pace, so the view needn't be the latest one.
-bool image_keeper_host_migrates(void *context, const char *host)
+bool image_driver_host_migrates(void *context, const char *host)
 {
     struct shared_view *shared = context;
     host = host ? host : atomic_load(&shared->host);
     pthread_rwlock_rdlock(&shared->lock);
-    bool migrates = host && (image_keeper_view_migrates(&shared->view, host) ||
-                             image_keeper_view_migrates(&shared->migrations, host));
+    bool migrates = host && (image_driver_view_migrates(&shared->view, host) ||
+                             image_driver_view_migrates(&shared->migrations, host));
     pthread_rwlock_unlock(&shared->lock);
     return migrates;
 }

@@ -6,14 +6,14 @@
 
 #include "cluster/records/shared_view.h"
 
-struct image_keeper;
+struct image_driver;
 
 // `cluster` is a description of image_site_describe(). Returns 0 or -errno with a message.
-int image_keeper_start(struct image_keeper **keeper, const json_t *cluster,
+int image_driver_start(struct image_driver **driver, const json_t *cluster,
                        const struct record_client *records, struct shared_view *shared,
                        struct error *err);
 // Ends the thread and its workers. NULL is allowed.
-void image_keeper_stop(struct image_keeper *keeper);
+void image_driver_stop(struct image_driver *driver);
 
 // For image_server_create(), with the shared view as its context.
-bool image_keeper_host_migrates(void *shared, const char *host);
+bool image_driver_host_migrates(void *shared, const char *host);
