@@ -66,3 +66,33 @@ bool sleeper_await_changes(const struct sleeper *sleeper, uint64_t until_ns)
         clock_sleep_ns(LEAST_NS - slept);
     return woken;
 }
+
+int sleeping_thread_start(struct sleeping_thread *thread, void *(*run)(void *opaque), void *opaque,
+                          const char *what, struct error *err)
+{
+    atomic_store(&thread->stop, false);
+    int r = sleeper_open(&thread->sleeper, err);
+    if (r)
+        return r;
+    r = pthread_create(&thread->id, NULL, run, opaque);
+    if (r) {
+        sleeper_close(&thread->sleeper);
+        return error_set_errno(err, r, "starting %s", what);
+    }
+    thread->running = true;
+    return 0;
+}
+
+void sleeping_thread_join(struct sleeping_thread *thread)
+{
+    atomic_store(&thread->stop, true);
+    sleeper_wake(&thread->sleeper);
+    pthread_join(thread->id, NULL);
+    thread->running = false;
+}
+
+void sleeping_thread_stop(struct sleeping_thread *thread)
+{
+    sleeping_thread_join(thread);
+    sleeper_close(&thread->sleeper);
+}

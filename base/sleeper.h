@@ -5,6 +5,8 @@
 // the host is suspended.
 #pragma once
 
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -27,3 +29,21 @@ bool sleeper_sleep(const struct sleeper *sleeper, uint64_t until_ns);
 // The same for a thread that follows changes. These often come together, so a sleep that they end
 // lasts for 20 ms at least.
 bool sleeper_await_changes(const struct sleeper *sleeper, uint64_t until_ns);
+
+// A thread that works until `stop` is set, and sleeps with `sleeper` in between. It begins as all
+// zero, and can start again after it has stopped.
+struct sleeping_thread {
+    struct sleeper sleeper;
+    atomic_bool stop;
+    bool running; // only for the thread that starts and stops it
+    pthread_t id;
+};
+
+// `what` is for the message, such as "the agent's thread". Returns 0 or -errno with a message.
+int sleeping_thread_start(struct sleeping_thread *thread, void *(*run)(void *opaque), void *opaque,
+                          const char *what, struct error *err);
+// Ends a thread that runs, and waits for that. Others may still wake its sleeper, until the caller
+// closes it.
+void sleeping_thread_join(struct sleeping_thread *thread);
+// The same, and closes the sleeper.
+void sleeping_thread_stop(struct sleeping_thread *thread);

@@ -596,9 +596,9 @@ static void join_threads(uv_work_t *work)
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first one, because each may be in the middle of a
     // request.
-    atomic_store(&daemon->cleaner.stop, true);
+    atomic_store(&daemon->cleaner.thread.stop, true);
     atomic_store(&daemon->manager.stop, true);
-    atomic_store(&daemon->agent.stop, true);
+    atomic_store(&daemon->agent.thread.stop, true);
     atomic_store(&daemon->lease.stop, true);
     atomic_store(&daemon->shared.stop, true);
     image_driver_stop(daemon->images);

@@ -1,9 +1,7 @@
 #include "api/metrics/history_copier.h"
 
-#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
 
 #include "api/metrics/history.h"
 #include "api/metrics/sampler.h"
@@ -12,7 +10,7 @@
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/json_fields.h"
-#include "base/wait_ready.h"
+#include "base/sleeper.h"
 
 enum {
     DELAY_MS = 20000, // after the beginning of a step, when hosts have written the last one
@@ -22,8 +20,7 @@ enum {
 
 struct history_copier {
     const struct api *api;
-    pthread_t thread;
-    int stop; // an eventfd
+    struct sleeping_thread thread;
 };
 
 bool history_copier_runs_on(const struct host_entry *host)
@@ -54,7 +51,10 @@ static bool history_copier_keeps(const struct record_view *view, const char *me,
 // Returns false if the thread should end.
 static bool history_copier_sleep(const struct history_copier *copier, uint64_t ms)
 {
-    return wait_ready(copier->stop, POLLIN, clock_monotonic_ns() + ms * NSEC_PER_MSEC) != 0;
+    const uint64_t until = clock_boottime_ns() + ms * NSEC_PER_MSEC;
+    while (!atomic_load(&copier->thread.stop) && clock_boottime_ns() < until)
+        sleeper_sleep(&copier->thread.sleeper, until);
+    return !atomic_load(&copier->thread.stop);
 }
 
 // A host is only believed about its own machines. One that doesn't answer leaves a gap.
@@ -132,25 +132,19 @@ int history_copier_start(struct history_copier **out, const struct api *api, str
     if (!copier)
         return error_set(err, ENOMEM, "out of memory");
     copier->api = api;
-    copier->stop = eventfd(0, EFD_CLOEXEC);
-    int code = copier->stop < 0 ? errno
-                                : pthread_create(&copier->thread, NULL, history_copier_run, copier);
-    if (!code) {
+    int r = sleeping_thread_start(&copier->thread, history_copier_run, copier,
+                                  "the thread that copies graphs", err);
+    if (r)
+        free(copier);
+    else
         *out = copier;
-        return 0;
-    }
-    if (copier->stop >= 0)
-        close(copier->stop);
-    free(copier);
-    return error_set_errno(err, code, "a thread that copies graphs");
+    return r;
 }
 
 void history_copier_stop(struct history_copier *copier)
 {
     if (!copier)
         return;
-    eventfd_write(copier->stop, 1);
-    pthread_join(copier->thread, NULL);
-    close(copier->stop);
+    sleeping_thread_stop(&copier->thread);
     free(copier);
 }

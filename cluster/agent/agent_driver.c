@@ -138,7 +138,7 @@ static void start_listener(struct agent_driver *driver, struct agent_slot *slot)
     struct arbiter_listener *listener = &slot->listener;
     struct error err;
     atomic_store(&listener->seen, driver->view.revision);
-    if (listener->running || local_control_path(&driver->local, slot->uuid, listener->path))
+    if (listener->thread.running || local_control_path(&driver->local, slot->uuid, listener->path))
         return;
     snprintf(listener->uuid, sizeof(listener->uuid), "%s", slot->uuid);
     listener->records = driver->records;
@@ -385,7 +385,7 @@ static bool is_settled(const struct agent_driver *driver, const struct agent_slo
                        const struct machine_entry *entry, enum agent_action action)
 {
     if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || agent_slot_is_working(slot) ||
-        slot->migrating_id[0] || slot->listener.running || slot->departure.running)
+        slot->migrating_id[0] || slot->listener.thread.running || slot->departure.running)
         return false;
     if (slot->report.view.process != LOCAL_NONE)
         return slot->report.settled;
@@ -483,7 +483,7 @@ static void forget_unseen(struct agent_driver *driver)
         }
         // The machine was deleted by another host, after it had ended here.
         if (slot->known && !record_view_machine(&driver->view, slot->uuid) &&
-            !atomic_load(&driver->stop))
+            !atomic_load(&driver->thread.stop))
             local_forget(&driver->local, slot->uuid);
         *at = slot->next;
         local_link_close(&driver->local, slot->uuid);
@@ -537,8 +537,8 @@ static void agent_free_options(struct agent_options *options)
 void agent_driver_set_options(struct agent_driver *driver, struct agent_options *options)
 {
     agent_free_options(atomic_exchange(&driver->next_options, options));
-    if (driver->running)
-        sleeper_wake(&driver->sleeper);
+    if (driver->thread.running)
+        sleeper_wake(&driver->thread.sleeper);
 }
 
 static void take_options(struct agent_driver *driver)
@@ -641,7 +641,7 @@ static void agent_poll(struct agent_driver *driver)
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         if (misses_socket && !agent_finds_socket(driver, slot))
             slot->report.settled = false;
-        if (slot->seen && !slot->unread && !atomic_load(&driver->stop))
+        if (slot->seen && !slot->unread && !atomic_load(&driver->thread.stop))
             agent_driver_step_machine(driver, slot);
     }
     host_lease_self(driver->lease, &self, trouble);
@@ -657,7 +657,7 @@ static void await_work(struct agent_driver *driver)
     bool woken = false;
     while (!woken && now < end && (driver->busy || !host_report_is_old(driver))) {
         uint64_t next = now + HOST_REPORT_NS < end ? now + HOST_REPORT_NS : end;
-        woken = sleeper_await_changes(&driver->sleeper, next);
+        woken = sleeper_await_changes(&driver->thread.sleeper, next);
         now = clock_boottime_ns();
     }
 }
@@ -665,7 +665,7 @@ static void await_work(struct agent_driver *driver)
 static void *agent_main(void *opaque)
 {
     struct agent_driver *driver = opaque;
-    while (!atomic_load(&driver->stop)) {
+    while (!atomic_load(&driver->thread.stop)) {
         take_options(driver);
         agent_poll(driver);
         await_work(driver);
@@ -676,31 +676,21 @@ static void *agent_main(void *opaque)
 int agent_driver_start(struct agent_driver *driver, struct error *err)
 {
     record_view_init(&driver->view);
-    atomic_store(&driver->stop, false);
-    int r = sleeper_open(&driver->sleeper, err);
+    driver->local.sleeper = &driver->thread.sleeper;
+    int r = sleeping_thread_start(&driver->thread, agent_main, driver, "the agent's thread", err);
     if (r)
         return r;
-    driver->local.sleeper = &driver->sleeper;
-    r = pthread_create(&driver->thread, NULL, agent_main, driver);
-    if (r) {
-        sleeper_close(&driver->sleeper);
-        return error_set_errno(err, r, "starting the agent's thread");
-    }
-    driver->running = true;
-    host_lease_set_agent(driver->lease, &driver->sleeper);
-    shared_view_set_follower(driver->shared, FOLLOWS_HOST, &driver->sleeper);
+    host_lease_set_agent(driver->lease, &driver->thread.sleeper);
+    shared_view_set_follower(driver->shared, FOLLOWS_HOST, &driver->thread.sleeper);
     return 0;
 }
 
 static void end_thread(struct agent_driver *driver)
 {
-    atomic_store(&driver->stop, true);
-    sleeper_wake(&driver->sleeper);
-    pthread_join(driver->thread, NULL);
-    driver->running = false;
+    sleeping_thread_join(&driver->thread);
     host_lease_set_agent(driver->lease, NULL);
     shared_view_set_follower(driver->shared, FOLLOWS_HOST, NULL);
-    sleeper_close(&driver->sleeper);
+    sleeper_close(&driver->thread.sleeper);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
         slot->seen = slot->unread = false;
     forget_unseen(driver);
@@ -711,7 +701,7 @@ static void end_thread(struct agent_driver *driver)
 
 void agent_driver_stop(struct agent_driver *driver)
 {
-    if (driver->running)
+    if (driver->thread.running)
         end_thread(driver);
     agent_free_options(driver->options);
     driver->options = NULL;

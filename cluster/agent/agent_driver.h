@@ -36,11 +36,8 @@ struct agent_driver {
     struct local_machines local;
     struct agent_counters counters;
 
-    pthread_t thread;
-    bool running;
-    atomic_bool stop;
     _Atomic(struct agent_options *) next_options; // the thread takes them before its next poll
-    struct sleeper sleeper;
+    struct sleeping_thread thread;
     // Only for the thread.
     bool busy; // something is under way, so it polls
     struct agent_options *options;

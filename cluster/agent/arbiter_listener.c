@@ -80,7 +80,8 @@ static enum switch_decision arbiter_listener_decide(struct arbiter_listener *lis
     enum switch_decision decision = SWITCH_UNKNOWN;
     record_view_init(&view);
     // If the change was refused, the record has changed. Then the next reading has the answer.
-    for (int i = 0; i < TRIES && decision == SWITCH_UNKNOWN && !atomic_load(&listener->stop); i++) {
+    for (int i = 0; i < TRIES && decision == SWITCH_UNKNOWN && !atomic_load(&listener->thread.stop);
+         i++) {
         if (record_client_read_owner(&listener->records, listener->uuid, &view, &err) ||
             view.revision < atomic_load(&listener->seen))
             continue;
@@ -129,8 +130,8 @@ static void listen_to(struct arbiter_listener *listener, struct control_client *
     struct error err;
     if (control_client_call(client, "events.subscribe", NULL, NULL, 0, CALL_TIMEOUT_MS, NULL, &err))
         return;
-    sleeper_add(&listener->sleeper, control_client_descriptor(client));
-    while (!atomic_load(&listener->stop)) {
+    sleeper_add(&listener->thread.sleeper, control_client_descriptor(client));
+    while (!atomic_load(&listener->thread.stop)) {
         json_t *event = NULL;
         int r = control_client_next_event(client, 0, &event, &err);
         const char *name = json_string_value(json_object_get(event, "event"));
@@ -140,50 +141,36 @@ static void listen_to(struct arbiter_listener *listener, struct control_client *
         if (r && r != -ETIMEDOUT)
             return;
         if (r)
-            sleeper_sleep(&listener->sleeper, UINT64_MAX);
+            sleeper_sleep(&listener->thread.sleeper, UINT64_MAX);
     }
 }
 
 static void *listener_main(void *opaque)
 {
     struct arbiter_listener *listener = opaque;
-    while (!atomic_load(&listener->stop)) {
+    while (!atomic_load(&listener->thread.stop)) {
         struct control_client *client = NULL;
         struct error err;
         if (control_client_connect(&client, listener->path, CALL_TIMEOUT_MS, &err) == 0)
             listen_to(listener, client);
         control_client_close(client);
-        sleeper_sleep(&listener->sleeper, clock_boottime_ns() + CONNECT_MS * NSEC_PER_MSEC);
+        sleeper_sleep(&listener->thread.sleeper, clock_boottime_ns() + CONNECT_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }
 
 int arbiter_listener_start(struct arbiter_listener *listener, struct error *err)
 {
-    if (listener->running)
+    if (listener->thread.running)
         return 0;
-    atomic_store(&listener->stop, false);
-    int r = sleeper_open(&listener->sleeper, err);
-    if (r)
-        return r;
-    r = pthread_create(&listener->thread, NULL, listener_main, listener);
-    if (r) {
-        sleeper_close(&listener->sleeper);
-        return error_set_errno(err, r, "starting a thread");
-    }
-    listener->running = true;
-    return 0;
+    return sleeping_thread_start(&listener->thread, listener_main, listener, "a thread", err);
 }
 
 void arbiter_listener_stop(struct arbiter_listener *listener)
 {
-    if (!listener->running)
+    if (!listener->thread.running)
         return;
-    atomic_store(&listener->stop, true);
-    sleeper_wake(&listener->sleeper);
-    pthread_join(listener->thread, NULL);
-    sleeper_close(&listener->sleeper);
-    listener->running = false;
+    sleeping_thread_stop(&listener->thread);
     record_client_close(&listener->records);
     other_cluster_close(&listener->other);
 }

@@ -4,7 +4,6 @@
 #pragma once
 
 #include <limits.h>
-#include <pthread.h>
 #include <stdatomic.h>
 
 #include "base/sleeper.h"
@@ -24,10 +23,7 @@ struct arbiter_listener {
     // time.
     atomic_ulong seen;
 
-    struct sleeper sleeper; // until the machine asks, or the thread has to stop
-    pthread_t thread;
-    bool running;
-    atomic_bool stop;
+    struct sleeping_thread thread; // sleeps until the machine asks
 };
 
 int arbiter_listener_start(struct arbiter_listener *listener, struct error *err);

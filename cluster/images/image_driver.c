@@ -33,9 +33,7 @@ struct image_driver {
     json_t *cluster;
     struct record_client records;
     struct shared_view *shared;
-    struct sleeper sleeper;
-    pthread_t thread;
-    atomic_bool stop;
+    struct sleeping_thread thread;
     // Only for the thread.
     struct image_job report, orders;
     uint64_t seen_orders;
@@ -77,7 +75,7 @@ static void image_job_start(struct image_driver *driver, struct image_job *job)
     }
     job->process = (int)syscall(SYS_pidfd_open, job->pid, 0);
     if (job->process >= 0)
-        sleeper_add(&driver->sleeper, job->process);
+        sleeper_add(&driver->thread.sleeper, job->process);
 }
 
 static void image_job_collect(struct image_job *job)
@@ -175,7 +173,9 @@ static void image_driver_check_orders(struct image_driver *driver)
 static void *image_driver_run(void *opaque)
 {
     struct image_driver *driver = opaque;
-    while (!atomic_load(&driver->stop)) {
+    if (driver->changes >= 0)
+        sleeper_add(&driver->thread.sleeper, driver->changes);
+    while (!atomic_load(&driver->thread.stop)) {
         const uint64_t now = clock_boottime_ns(), orders = atomic_load(&driver->shared->orders);
         bool changed;
         uint64_t until = now + (image_driver_watch(driver, &changed) ? IDLE_NS : POLL_NS);
@@ -187,7 +187,7 @@ static void *image_driver_run(void *opaque)
         if (image_job_begins(&driver->orders, now))
             image_driver_check_orders(driver);
         until = image_job_limit_sleep(&driver->report, now, until);
-        sleeper_sleep(&driver->sleeper, image_job_limit_sleep(&driver->orders, now, until));
+        sleeper_sleep(&driver->thread.sleeper, image_job_limit_sleep(&driver->orders, now, until));
     }
     image_job_stop(&driver->report);
     image_job_stop(&driver->orders);
@@ -198,7 +198,6 @@ static void *image_driver_run(void *opaque)
 
 static void image_driver_free(struct image_driver *driver)
 {
-    sleeper_close(&driver->sleeper);
     cleanup_close(&driver->changes);
     json_decref(driver->cluster);
     free(driver);
@@ -212,11 +211,8 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
     if (image_store_default_path(store, NULL))
         return 0; // this host can't have images
     struct image_driver *driver = calloc(1, sizeof(*driver));
-    int r = driver ? sleeper_open(&driver->sleeper, err) : error_set(err, ENOMEM, "out of memory");
-    if (r) {
-        free(driver);
-        return r;
-    }
+    if (!driver)
+        return error_set(err, ENOMEM, "out of memory");
     driver->cluster = json_deep_copy(cluster);
     driver->records = *records;
     driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts ask at once after an order
@@ -229,15 +225,15 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
     snprintf(driver->names, sizeof(driver->names), "%s/names", store);
     driver->directories = (struct file_watch){.paths = {driver->images, driver->names}};
     driver->changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
-    if (driver->changes >= 0)
-        sleeper_add(&driver->sleeper, driver->changes);
-    r = driver->cluster ? pthread_create(&driver->thread, NULL, image_driver_run, driver) : ENOMEM;
+    int r = driver->cluster ? sleeping_thread_start(&driver->thread, image_driver_run, driver,
+                                                    "the thread for images", err)
+                            : error_set(err, ENOMEM, "out of memory");
     if (r) {
         image_driver_free(driver);
-        return error_set_errno(err, r, "starting the thread for images");
+        return r;
     }
-    shared_view_set_follower(shared, FOLLOWS_ORDERS, &driver->sleeper);
-    sleeper_wake(&driver->sleeper); // an order may have come just now
+    shared_view_set_follower(shared, FOLLOWS_ORDERS, &driver->thread.sleeper);
+    sleeper_wake(&driver->thread.sleeper); // an order may have come just now
     *out = driver;
     return 0;
 }
@@ -247,9 +243,7 @@ void image_driver_stop(struct image_driver *driver)
     if (!driver)
         return;
     shared_view_set_follower(driver->shared, FOLLOWS_ORDERS, NULL);
-    atomic_store(&driver->stop, true);
-    sleeper_wake(&driver->sleeper);
-    pthread_join(driver->thread, NULL);
+    sleeping_thread_stop(&driver->thread);
     image_driver_free(driver);
 }
 

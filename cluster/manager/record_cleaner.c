@@ -17,7 +17,7 @@ struct round {
 
 static bool is_over(const struct record_cleaner *cleaner)
 {
-    return atomic_load(&cleaner->stop) || !atomic_load(cleaner->manages);
+    return atomic_load(&cleaner->thread.stop) || !atomic_load(cleaner->manages);
 }
 
 // Adds the parts of an interval to their months. If others have changed a record, or the outcome is
@@ -108,37 +108,24 @@ static void play_round(struct record_cleaner *cleaner)
 static void *cleaner_main(void *opaque)
 {
     struct record_cleaner *cleaner = opaque;
-    while (!atomic_load(&cleaner->stop)) {
+    while (!atomic_load(&cleaner->thread.stop)) {
         if (atomic_load(cleaner->manages))
             play_round(cleaner);
-        sleeper_sleep(&cleaner->sleeper, clock_boottime_ns() + ROUND_NS);
+        sleeper_sleep(&cleaner->thread.sleeper, clock_boottime_ns() + ROUND_NS);
     }
     return NULL;
 }
 
 int record_cleaner_start(struct record_cleaner *cleaner, struct error *err)
 {
-    atomic_store(&cleaner->stop, false);
-    int r = sleeper_open(&cleaner->sleeper, err);
-    if (r)
-        return r;
-    r = pthread_create(&cleaner->thread, NULL, cleaner_main, cleaner);
-    if (r) {
-        sleeper_close(&cleaner->sleeper);
-        return error_set_errno(err, r, "starting the thread that keeps records");
-    }
-    cleaner->running = true;
-    return 0;
+    return sleeping_thread_start(&cleaner->thread, cleaner_main, cleaner,
+                                 "the thread that keeps records", err);
 }
 
 void record_cleaner_stop(struct record_cleaner *cleaner)
 {
-    if (!cleaner->running)
+    if (!cleaner->thread.running)
         return;
-    atomic_store(&cleaner->stop, true);
-    sleeper_wake(&cleaner->sleeper);
-    pthread_join(cleaner->thread, NULL);
-    sleeper_close(&cleaner->sleeper);
-    cleaner->running = false;
+    sleeping_thread_stop(&cleaner->thread);
     record_client_close(&cleaner->records);
 }

@@ -4,7 +4,6 @@
 // them at a time do no harm.
 #pragma once
 
-#include <pthread.h>
 #include <stdatomic.h>
 
 #include "base/sleeper.h"
@@ -20,10 +19,7 @@ struct record_cleaner {
     long offset_ms; // the last common time (record_client_time_ms()), less CLOCK_BOOTTIME
     uint64_t doubted_until_ms; // CLOCK_BOOTTIME
 
-    pthread_t thread;
-    bool running;
-    atomic_bool stop;
-    struct sleeper sleeper;
+    struct sleeping_thread thread;
 };
 
 int record_cleaner_start(struct record_cleaner *cleaner, struct error *err);
