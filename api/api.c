@@ -176,6 +176,16 @@ int api_read_hosts(struct api_call *call)
     return api_read_machines_of(call, "/"); // no tenant has this name
 }
 
+int api_read_record(struct api_call *call, enum record_kind kind, const char *name)
+{
+    struct record record;
+    int r = record_client_get(&call->records, kind, name, &record, &call->err);
+    if (r || !record.value.mod)
+        return r;
+    return record_view_add(&call->view, &record) ? error_set(&call->err, ENOMEM, "out of memory")
+                                                 : 1;
+}
+
 int api_read_machine(struct api_call *call)
 {
     release_view(call);

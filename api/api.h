@@ -204,6 +204,9 @@ int api_read_hosts(struct api_call *call);
 int api_read_machine(struct api_call *call);
 // The same, and all machines of its tenant, because api_reserve() needs them.
 int api_read_tenant(struct api_call *call);
+// Adds one more record to the view of api_read_machine(), or to an empty one. Returns 1, 0 if the
+// store doesn't have it, or an error.
+int api_read_record(struct api_call *call, enum record_kind kind, const char *name);
 // Commits a change, and tries again until its outcome is known. Each time it reads call->view and
 // calls `fill`, which returns 0, or 1 if nothing is left to do, or an error. It also records the
 // operation.

@@ -212,16 +212,11 @@ static int no_memory(struct api_call *call)
 // Calls a method on another host, whatever runs there. Takes ownership of `params`.
 static int ask_host(struct api_call *call, const char *host, const char *method, json_t *params)
 {
-    struct record record;
-    int r = record_client_get(&call->records, RECORD_HOST, host, &record, &call->err);
-    if (!r && !record.value.mod)
-        r = api_refuse_host(call, host);
-    if (!r && record_view_add(&call->view, &record))
-        r = error_set(&call->err, ENOMEM, "out of memory");
-    if (!r)
+    int r = api_read_record(call, RECORD_HOST, host);
+    if (r > 0)
         return reach_host(call, host, method, params);
     json_decref(params);
-    return r;
+    return r ? r : api_refuse_host(call, host);
 }
 
 int api_host_stats(struct api_call *call)

@@ -11,17 +11,10 @@
 #include "vmm/runtime_dir.h"
 
 // Adds a host to the view, which has only those that the machine's owner record names.
-static int api_snapshots_read_host(struct api_call *call, const char *name)
+static bool api_snapshots_read_host(struct api_call *call, const char *name)
 {
-    static const enum record_kind kinds[] = {RECORD_HOST, RECORD_HOST_STATUS};
-    int r = 0;
-    for (size_t i = 0; i < 2 && !r && name[0]; i++) {
-        struct record record;
-        r = record_client_get(&call->records, kinds[i], name, &record, &call->err);
-        if (!r && record.value.mod && record_view_add(&call->view, &record))
-            r = error_set(&call->err, ENOMEM, "out of memory");
-    }
-    return r;
+    return !name[0] || (api_read_record(call, RECORD_HOST, name) >= 0 &&
+                        api_read_record(call, RECORD_HOST_STATUS, name) >= 0);
 }
 
 // Returns the host that has the machine's disks, or NULL with an error.
@@ -30,7 +23,7 @@ static const char *api_snapshots_find_host(struct api_call *call, const struct m
     const struct owner_record *owner = &entry->owner;
     const char *name = entry->machine.name;
     const char *last = owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
-    if (api_snapshots_read_host(call, last) || api_snapshots_read_host(call, call->api->host))
+    if (!api_snapshots_read_host(call, last) || !api_snapshots_read_host(call, call->api->host))
         return NULL;
     const struct host_entry *host = record_view_host(&call->view, last);
     if (entry->tombstone.mod)
@@ -50,17 +43,10 @@ static json_t *api_snapshots_describe(struct api_call *call, const struct machin
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
     json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
-    if (!description) {
-        error_set(&call->err, EINVAL, "the machine's description can't be read");
-        return NULL;
-    }
-    if (origins_resolve_description(facts, entry->machine.origins, description, &call->err))
-        return NULL;
+    json_t *description = origins_describe(facts, entry->machine.origins,
+                                           entry->machine.description, entry->uuid, &call->err);
     json_object_del(description, "image"); // only for cluster_disk_make()
-    json_object_set_new(description, "name", json_string(entry->uuid));
-    json_object_set_new(description, "uuid", json_string(entry->uuid));
-    return json_incref(description);
+    return description;
 }
 
 static int api_snapshots_ask_worker(struct api_call *call, const struct machine_entry *entry,

@@ -340,6 +340,15 @@ int api_vm_show(struct api_call *call)
 
 // ---- changing ----
 
+// Returns a copy of the machine's record, which replaces it unless it has changed meanwhile.
+static struct machine_record *api_vm_edit(const struct machine_entry *entry, struct change *change)
+{
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *copy = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *copy = entry->machine;
+    return copy;
+}
+
 static int change_desired_state(struct api_call *call, struct change *change,
                                 enum desired_state desired)
 {
@@ -350,9 +359,7 @@ static int change_desired_state(struct api_call *call, struct change *change,
         return error_set(&call->err, EBUSY, "it is being deleted");
     if (entry->machine.desired == desired)
         return 1;
-    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
-    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
-    *machine = entry->machine;
+    struct machine_record *machine = api_vm_edit(entry, change);
     machine->desired = desired;
     machine->desired_version++;
     if (desired == DESIRED_RUNNING)
@@ -414,10 +421,8 @@ int api_vm_restore(struct api_call *call, struct change *change)
         return error_set(&call->err, EBUSY,
                          "'%s' isn't stopped: `ferry vm stop %s --wait` does that",
                          entry->machine.name, entry->machine.name);
-    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
-    *machine = entry->machine;
+    struct machine_record *machine = api_vm_edit(entry, change);
     if (snapshot)
         cluster_restore_format(snapshot, entry->owner.epoch, machine->restore,
                                sizeof(machine->restore));
@@ -535,10 +540,7 @@ static int choose_target(struct api_call *call, const struct machine_entry *entr
 // The machine is on the requested host already. This withdraws an earlier request.
 static int fill_stay(const struct machine_entry *entry, struct change *change)
 {
-    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
-    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
-    *machine = entry->machine;
-    machine->migrate_to[0] = 0;
+    api_vm_edit(entry, change)->migrate_to[0] = 0;
     return 0;
 }
 
@@ -568,10 +570,8 @@ int api_vm_migrate(struct api_call *call, struct change *change)
         r = refuse_migration(call, entry, chosen);
     if (r)
         return r;
-    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
-    *machine = entry->machine;
+    struct machine_record *machine = api_vm_edit(entry, change);
     // A repeated request keeps its position in the queue.
     if (strcmp(machine->migrate_to, chosen) != 0)
         machine->migrate_revision = call->view.revision;
@@ -596,9 +596,7 @@ int api_vm_cancel_migration(struct api_call *call, struct change *change)
         return error_set(&call->err, EBUSY, "'%s' isn't migrating", machine->name);
     if (!machine->migrate_to[0] && strcmp(machine->cancel_migration, migration->id) == 0)
         return 1;
-    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
-    struct machine_record *after = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
-    *after = *machine;
+    struct machine_record *after = api_vm_edit(entry, change);
     after->migrate_to[0] = 0;
     if (migrating)
         memcpy(after->cancel_migration, migration->id, sizeof(after->cancel_migration));

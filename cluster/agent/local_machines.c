@@ -363,21 +363,15 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
 
 // ---- starting ----
 
-// Returns the description with this host's files, and with the UUID as its name, as processes of
-// the cluster are named here. NULL with a message if that is impossible.
+// origins_describe(), with the limits of the machine's tenant.
 static json_t *own_description(const struct local_machines *machines,
                                const struct local_start *start, struct error *err)
 {
-    json_t *object = json_loads(start->description, 0, NULL);
-    if (!object || json_object_set_new(object, "name", json_string(start->uuid)) != 0 ||
-        json_object_set_new(object, "uuid", json_string(start->uuid)) != 0)
-        error_set(err, EINVAL, "the machine's description can't be read");
-    else if (origins_resolve_description(machines->facts, start->origins, object, err) == 0) {
+    json_t *object =
+        origins_describe(machines->facts, start->origins, start->description, start->uuid, err);
+    if (object)
         origins_limit_networks(object, start->networks);
-        return object;
-    }
-    json_decref(object);
-    return NULL;
+    return object;
 }
 
 // Returns a descriptor with the document, for a program's standard input. Takes ownership of

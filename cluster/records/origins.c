@@ -405,6 +405,18 @@ int origins_resolve_description(const json_t *facts, const char *origins, json_t
     return visit_names(description, resolve_member, &resolution);
 }
 
+json_t *origins_describe(const json_t *facts, const char *origins, const char *description,
+                         const char *uuid, struct error *err)
+{
+    json_auto_t *object = json_loads(description, 0, NULL);
+    if (!object || json_object_set_new(object, "name", json_string(uuid)) != 0 ||
+        json_object_set_new(object, "uuid", json_string(uuid)) != 0) {
+        error_set(err, EINVAL, "the machine's description can't be read");
+        return NULL;
+    }
+    return origins_resolve_description(facts, origins, object, err) ? NULL : json_incref(object);
+}
+
 void origins_limit_networks(json_t *description, const char *networks)
 {
     json_t *net;

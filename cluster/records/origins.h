@@ -40,6 +40,10 @@ int origins_resolve(const json_t *facts, const char *origins, const char *name, 
 // Does the same for everything that a description names, and checks its taps and sockets.
 int origins_resolve_description(const json_t *facts, const char *origins, json_t *description,
                                 struct error *err);
+// Returns the text of a description with this host's files, and with the UUID as its name, as the
+// processes of a cluster are named. NULL with a message if that is impossible.
+json_t *origins_describe(const json_t *facts, const char *origins, const char *description,
+                         const char *uuid, struct error *err);
 // Fails if a guest may reach addresses that only an administrator can allow, and none has.
 int origins_check_reach(const struct machine_record *record, struct error *err);
 // Lets the guest reach what the limits of its tenant say, whatever the description says. NULL:

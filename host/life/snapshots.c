@@ -45,10 +45,8 @@ int snapshots_path(const struct snapshot_home *home, const char *file, char *out
 
 json_t *snapshots_read_record(const char *path, struct error *err)
 {
-    char directory[PATH_MAX];
-    const char *file = strrchr(path, '/') + 1;
-    snprintf(directory, sizeof(directory), "%.*s.", (int)(file - path), path);
-    auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    const char *file;
+    auto_close int dir = path_open_parent(path, &file);
     if (dir < 0) {
         error_set_errno(err, -dir, "reading '%s'", path);
         return NULL;
