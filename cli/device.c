@@ -83,9 +83,9 @@ static int device_add_in_cluster(const char *name, void *opaque, struct error *e
     const char *id = output_text_of(result, "id");
     const bool running = json_is_true(json_object_get(result, "running"));
     if (o->common.format == OUTPUT_JSON) {
-        json_t *added = json_pack("{s:s, s:s}", "id", id, "when", running ? "now" : "next-start");
+        json_auto_t *added =
+            json_pack("{s:s, s:s}", "id", id, "when", running ? "now" : "next-start");
         output_json_line(added);
-        json_decref(added);
     } else {
         printf("%s%s\n", id, running ? "" : ": at the next start");
     }
@@ -131,9 +131,8 @@ static void report_removal(const struct device_options *o)
 {
     const char *id = o->common.arguments[1];
     if (o->common.format == OUTPUT_JSON) {
-        json_t *gone = json_pack("{s:s, s:b}", "id", id, "removed", true);
+        json_auto_t *gone = json_pack("{s:s, s:b}", "id", id, "removed", true);
         output_json_line(gone);
-        json_decref(gone);
     } else {
         printf("%s: removed\n", id);
     }
@@ -234,20 +233,15 @@ static void device_add_row(struct table *table, const json_t *device)
 static int device_list_on_link(struct machine_link *link, void *opaque, struct error *err)
 {
     const struct device_options *o = opaque;
-    json_t *result = NULL, *device;
-    size_t i;
+    json_auto_t *result = NULL;
     int r = control_client_call(link->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                                 &result, err);
     const json_t *devices = json_object_get(result, "devices");
-    if (r == 0 && o->common.format == OUTPUT_JSON) {
+    if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json(devices);
-    } else if (r == 0) {
-        struct table *table = table_create(columns, false);
-        json_array_foreach (devices, i, device)
-            device_add_row(table, device);
-        table_print(table);
-    }
-    json_decref(result);
+    else if (r == 0)
+        command_print_table(&(struct method_command){.columns = columns, .add_row = device_add_row},
+                            devices, false);
     return r;
 }
 
@@ -279,10 +273,8 @@ static int resize_device(struct machine_link *link, void *opaque, struct error *
     if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (r == 0)
-        printf(
-            "%s: %s\n", o->common.arguments[1],
-            units_format_size((uint64_t)json_integer_value(json_object_get(result, "size_bytes")),
-                              text, sizeof(text)));
+        printf("%s: %s\n", o->common.arguments[1],
+               units_format_size(output_number_of(result, "size_bytes"), text, sizeof(text)));
     return r;
 }
 

@@ -13,8 +13,6 @@
 
 enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take long to free memory
 
-static const struct option_spec options[] = {OPTIONS_COMMON, {0}};
-
 // Kills a process that doesn't answer. `pid` is that of the process that listens at the socket. The
 // pidfd is opened before the lock is checked again: otherwise the signal could hit another process
 // that got the same pid after the machine's end.
@@ -113,7 +111,7 @@ const struct subcommand command_kill = {
     .arguments = "NAME...",
     .summary = "ends machines at once, without a shutdown",
     .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.",
-    .options = options,
+    .options = options_common,
     .hints = hints,
     .machines = &(const struct machine_command){.here = kill_one, .in_cluster = kill_in_cluster},
 };

@@ -157,7 +157,7 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
                                     .sandbox_off = o.sandbox == SANDBOX_OFF};
     status = machine_spawn_snapshot(arguments[0], &request, &err);
     if (err.code)
-        fprintf(stderr, "ferry: restore: %s\n", err.message);
+        command_fail(command, &err);
     grants_free(&o.granted.grants);
     return status;
 }

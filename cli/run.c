@@ -240,7 +240,7 @@ static int run_start(struct run_options *o, bool detach)
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
     int status = machine_spawn(&o->config, &request, &err);
     if (err.code)
-        fprintf(stderr, "ferry: run: %s\n", err.message);
+        command_fail(&command_run, &err);
     return status;
 }
 
@@ -289,9 +289,7 @@ static int run_log_in(const struct run_options *o)
             r = run_attach(&dir, name, &err);
         runtime_dir_close(&dir);
     }
-    if (r)
-        fprintf(stderr, "ferry: run: %s\n", err.message);
-    return r ? STATUS_FAILED : STATUS_OK;
+    return r ? command_fail(&command_run, &err) : STATUS_OK;
 }
 
 static int run_machine(struct run_options *o)
@@ -299,7 +297,7 @@ static int run_machine(struct run_options *o)
     struct error err = {0};
     int r = new_machine_create(&o->new_machine, &o->config, &err);
     if (r) {
-        fprintf(stderr, "ferry: run: %s\n", err.message);
+        command_fail(&command_run, &err);
         new_machine_end(&o->new_machine, &o->config, false);
         return start_failure_status(&o->config);
     }
@@ -335,7 +333,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
             (run_complete_config(&o, &err) != 0 || check_end(&o, &err) != 0))
             status = STATUS_USAGE;
         if (status != OPTIONS_GO) {
-            fprintf(stderr, "ferry: run: %s\n", err.message);
+            command_fail(&command_run, &err);
             new_machine_end(&o.new_machine, &o.config, false);
         }
     }

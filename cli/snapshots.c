@@ -270,7 +270,7 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
         output_json(list);
     else
         print_snapshots(list);
-    if (common->format != OUTPUT_JSON && !common->in_cluster && !common->in_cluster &&
+    if (common->format != OUTPUT_JSON && !common->in_cluster &&
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,
                 "ferry: snapshot ls: removed snapshots take space until they are merged. `ferry "

@@ -48,7 +48,7 @@ static int start_one(const struct start_options *o, const char *name,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
     int status = machine_spawn_saved(name, &request, &err);
     if (err.code)
-        fprintf(stderr, "ferry: %s: %s\n", command->name, err.message);
+        command_fail(command, &err);
     return status;
 }
 
