@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "base/control/local_socket.h"
-#include "base/terminal.h"
+#include "base/process/terminal.h"
 #include "cli/cluster/vm_follow.h"
 #include "cli/command.h"
 #include "cli/commands.h"

@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/terminal.h"
+#include "base/process/terminal.h"
 #include "cli/commands.h"
 #include "cli/console.h"
 #include "cli/options/cpu_options.h"

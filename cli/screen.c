@@ -14,7 +14,7 @@
 #include "base/cleanup.h"
 #include "base/control/local_socket.h"
 #include "base/net/byte_relay.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "cli/access/screen_link.h"
 #include "cli/access/vnc_login.h"
 #include "cli/command.h"

@@ -8,7 +8,7 @@
 
 #include "base/array.h"
 #include "base/clock.h"
-#include "base/terminal.h"
+#include "base/process/terminal.h"
 #include "cli/access/machine_access.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"

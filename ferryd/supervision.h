@@ -4,7 +4,7 @@
 
 #include <uv.h>
 
-#include "base/service_manager.h"
+#include "base/process/service_manager.h"
 
 struct supervision {
     struct service_manager manager;

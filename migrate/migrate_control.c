@@ -11,10 +11,10 @@
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
-#include "vmm/machine_space.h"
 
 struct migrate_control {
     uv_loop_t *loop;

@@ -14,10 +14,10 @@
 #include "devices/pvpanic.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/cpu/cpuid.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
-#include "vmm/machine_space.h"
 
 void machine_emit(struct machine *m, enum machine_event event)
 {

@@ -76,7 +76,7 @@ struct machine_files {
     int boot_files_fd;        // what a machine from an image starts directly, once; -1 for none
     struct block_files disks[MACHINE_DISKS_LIMIT];
     // For the writable disks of a managed machine: the epoch file or the socket of the disk's guard
-    // (vmm/disk_epoch.h). Else -1.
+    // (vmm/disks/disk_epoch.h). Else -1.
     int epoch_fds[MACHINE_DISKS_LIMIT];
     // For a tap, one descriptor for each queue pair. For other networks, one socket to the helper
     // that brings connections.

@@ -24,11 +24,11 @@
 #include "devices/virtio/virtio_net.h"
 #include "devices/virtio/virtio_rng.h"
 #include "devices/virtio/virtio_vsock.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
-#include "vmm/machine_space.h"
 
 void machine_devices_append(struct machine *m, struct device *device)
 {

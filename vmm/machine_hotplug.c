@@ -15,7 +15,7 @@
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
 #include "vmm/config/machine_limits.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"

@@ -23,8 +23,8 @@ int machine_devices_may_change(const struct machine *machine, struct error *err)
 // Adds a disk and notifies the guest. `disk` has the form of an element of "disks". `files` are its
 // open files; this call locks the image. `connected` is the connected backend of an NBD disk, so
 // that this call does not wait for the server; NULL for files. `epoch_fd` is the disk's epoch file
-// (vmm/disk_epoch.h), or -1: a managed machine needs it for each disk that it writes to, and claims
-// the disk for its epoch. On success the machine owns the descriptors and the backend.
+// (vmm/disks/disk_epoch.h), or -1: a managed machine needs it for each disk that it writes to, and
+// claims the disk for its epoch. On success the machine owns the descriptors and the backend.
 int machine_add_disk(struct machine *machine, json_t *disk, struct block_files *files,
                      struct block_backend *connected, int epoch_fd, char id[MACHINE_ID_SIZE],
                      struct error *err);

@@ -105,7 +105,7 @@ struct machine {
     atomic_bool balloon_changed;     // set by its I/O thread, taken by the main thread
     atomic_bool connections_changed; // the same for networks and disks
     atomic_bool agent_changed;       // the same for the port of the guest agent
-    atomic_bool space_missing;       // set by a disk's thread (vmm/machine_space.h)
+    atomic_bool space_missing;       // set by a disk's thread (vmm/disks/machine_space.h)
     struct log_limit panic_log_limit, reset_log_limit; // on the main thread
 
     pthread_mutex_t slots_lock; // guards slots
@@ -162,7 +162,7 @@ void machine_lease_check(struct machine *machine);
 void machine_lease_close(struct machine *machine);
 
 // machine_disks.c: locks all disks and, if the machine is managed, claims them for `epoch`. Fails
-// if an epoch above `most` has used them (vmm/disk_epoch.h). On failure it has none of them.
+// if an epoch above `most` has used them (vmm/disks/disk_epoch.h). On failure it has none of them.
 int machine_disks_take(struct machine *machine, uint64_t epoch, uint64_t most, struct error *err);
 void machine_disks_unlock(struct machine *machine);
 // While the machine is halted: tries the requests again that a disk holds.

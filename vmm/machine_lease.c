@@ -9,9 +9,9 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
-#include "vmm/machine_space.h"
 
 struct machine_lease {
     struct machine *machine;

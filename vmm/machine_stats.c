@@ -7,10 +7,10 @@
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_net.h"
 #include "vmm/cpu/kvm_statistics.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/machine_balloon.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
-#include "vmm/machine_space.h"
 
 static void machine_stats_set_integer(json_t *object, const char *key, uint64_t value)
 {

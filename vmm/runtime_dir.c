@@ -11,10 +11,10 @@
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
-#include "base/fatal_signal.h"
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
+#include "base/process/fatal_signal.h"
 
 // A machine under an attacker's control can write what it likes to exit.json.
 enum { LIST_LOCK_WAIT_SECONDS = 10, EXIT_SIZE = 4096, EXIT_LIMIT = 64 * 1024 };

@@ -89,8 +89,8 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
 // read.
 json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
 // Describes how a machine without exit.json died, in `out` of RUNTIME_DEATH_SIZE bytes: "died: "
-// with the fatal signal that its log contains (base/fatal_signal.h), or the likely reasons if the
-// log contains none.
+// with the fatal signal that its log contains (base/process/fatal_signal.h), or the likely reasons
+// if the log contains none.
 enum { RUNTIME_DEATH_SIZE = 400 };
 void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out);
 // Removes a dead machine. Returns 0, -ENOENT, or -EBUSY if it is running; with a message.

@@ -11,8 +11,8 @@
 #include "cluster/images/image_wire.h"
 #include "cluster/records/facts.h"
 #include "host/images/catalogue.h"
-#include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
+#include "host/images/verify/checksum_file.h"
 #include "host/make/cluster_machine.h"
 
 enum {

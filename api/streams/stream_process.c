@@ -12,7 +12,7 @@
 #include "base/background.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 
 enum { WHAT_SIZE = 16, STACK_BYTES = 256 * 1024 };
 enum stage { STARTING, RUNNING, ENDED };

@@ -14,9 +14,9 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/fatal_signal.h"
 #include "base/filter/filters.h" // generated at build time: filter_code[], filter_calls[]
 #include "base/log.h"
+#include "base/process/fatal_signal.h"
 
 #ifndef SYS_SECCOMP
 #define SYS_SECCOMP 1 // asm-generic/siginfo.h

@@ -13,7 +13,7 @@
 #include "base/clock.h"
 #include "base/files/json_file.h"
 #include "base/net/tcp.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/text/printable.h"
 #include "migrate/channel.h"
 #include "store/net/certificates.h"

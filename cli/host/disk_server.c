@@ -18,7 +18,7 @@
 #include "devices/block/disk_right.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 enum { REQUEST_LIMIT_S = 10, LOCK_LIMIT_S = 60, LOCK_CHECK_MS = 20 };
 

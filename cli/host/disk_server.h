@@ -1,8 +1,8 @@
 // One connection to `ferry serve-disks` (devices/block/disk_right.h has the protocol).
 //
 // Beside each image, NAME.owner has the key of the process that may write, and NAME.epoch the epoch
-// of its machine (vmm/disk_epoch.h). Each connection is a process. To serve NBD, it starts nbdkit,
-// for one client.
+// of its machine (vmm/disks/disk_epoch.h). Each connection is a process. To serve NBD, it starts
+// nbdkit, for one client.
 //
 // A writer's connection holds the lock on the image, and so does its nbdkit. Each change of
 // NAME.owner ends all connections to the disk, and the lock is free once the old nbdkit's last

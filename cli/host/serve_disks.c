@@ -5,7 +5,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/tls/tls.h"
 #include "cli/commands.h"
 #include "cli/host/disk_server.h"

@@ -14,7 +14,7 @@
 
 #include "base/files/json_file.h"
 #include "base/log.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/handover.h"

@@ -13,7 +13,7 @@
 #include "base/files/file_watch.h"
 #include "base/files/json_file.h"
 #include "base/log.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "cluster/images/image_site.h"
 #include "host/make/worker_program.h"
 

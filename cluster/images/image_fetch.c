@@ -11,8 +11,8 @@
 #include "base/clock.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/images/piece_order.h"
-#include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
+#include "host/images/verify/checksum_file.h"
 
 enum {
     LINKS = 8,

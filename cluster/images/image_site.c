@@ -8,8 +8,8 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/json_file.h"
-#include "host/images/checksum_file.h"
 #include "host/images/pieces.h"
+#include "host/images/verify/checksum_file.h"
 
 json_t *image_site_describe(const char *host, const char *address,
                             const struct record_client *records)

@@ -2,8 +2,8 @@
 //
 // The right is Ceph's exclusive lock. Only the client that has it may write, and it keeps the lock
 // until it gives it up: other clients of Ceph ask for the lock in vain. The image's metadata say
-// whose disk it is, as the file IMAGE.epoch does for other disks (vmm/disk_epoch.h). The key is
-// "ferry.owner" and the value "UUID EPOCH CLIENT". It is read and written only under the lock.
+// whose disk it is, as the file IMAGE.epoch does for other disks (vmm/disks/disk_epoch.h). The key
+// is "ferry.owner" and the value "UUID EPOCH CLIENT". It is read and written only under the lock.
 //
 // **Why an owner that was replaced can't write.** Its client may hang with requests in flight, and
 // go on later. So before the lock is taken from a client, Ceph's monitors put the client on their

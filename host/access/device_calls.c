@@ -13,7 +13,7 @@
 #include "host/life/disk_guard.h"
 #include "host/networks/network.h"
 #include "host/process/image_check.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
 // What the machine chooses itself.

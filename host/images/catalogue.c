@@ -12,8 +12,8 @@
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "base/text/word_distance.h"
-#include "host/images/checksum_file.h"
 #include "host/images/store_internal.h"
+#include "host/images/verify/checksum_file.h"
 
 enum { FILE_LIMIT = 1 << 20 };
 

@@ -10,9 +10,9 @@
 #include <stdbool.h>
 
 #include "base/error.h"
-#include "host/images/checksum_file.h"
 #include "host/images/image_store.h"
 #include "host/images/report.h"
+#include "host/images/verify/checksum_file.h"
 
 #define DIGEST_OF_DATA_SIZE (UINT64_C(4) << 30) // raw disks of this size and larger ones
 

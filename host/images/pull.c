@@ -14,12 +14,12 @@
 #include <unistd.h>
 
 #include "host/images/catalogue.h"
-#include "host/images/checksum_file.h"
 #include "host/images/convert.h"
 #include "host/images/digest.h"
 #include "host/images/download.h"
-#include "host/images/signature.h"
 #include "host/images/store_internal.h"
+#include "host/images/verify/checksum_file.h"
+#include "host/images/verify/signature.h"
 #include "host/images/work_files.h"
 
 static const uint64_t default_limit = UINT64_C(256) << 30, checksums_limit = UINT64_C(4) << 20;

@@ -25,7 +25,7 @@
 #include "host/make/machine_options.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
 #define OTHER ".2" // what one of a disk's two paths has at its end

@@ -1,12 +1,12 @@
 // Disk guards: the second barrier for disks that have no epoch file beside them, such as block
 // devices and the disks of servers.
 //
-// A managed machine claims each disk that it writes to for its epoch (vmm/disk_epoch.h). For an
-// image file, it does so in the file IMAGE.epoch. For other disks it asks a guard: a small process
-// of its own outside the machine's sandbox, which speaks with the storage. There is one guard for
-// each disk. It is started before the machine enters its sandbox, or by the command that adds the
-// disk to a running machine. The socket to it takes the place of the epoch file's descriptor, so a
-// start, a migration, hot-plug and a lost lease work in the same way for both.
+// A managed machine claims each disk that it writes to for its epoch (vmm/disks/disk_epoch.h). For
+// an image file, it does so in the file IMAGE.epoch. For other disks it asks a guard: a small
+// process of its own outside the machine's sandbox, which speaks with the storage. There is one
+// guard for each disk. It is started before the machine enters its sandbox, or by the command that
+// adds the disk to a running machine. The socket to it takes the place of the epoch file's
+// descriptor, so a start, a migration, hot-plug and a lost lease work in the same way for both.
 //
 //   machine -> guard   claim {uuid, epoch, most, create}   before the first I/O
 //   guard -> machine   0, or an error
@@ -26,7 +26,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
 // The disk of one guard.

@@ -9,7 +9,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "devices/block/block_image.h"
 #include "host/life/disk_guard.h"
 

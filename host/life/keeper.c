@@ -18,7 +18,7 @@
 #include "base/clock.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/units.h"
 #include "devices/block/block_create.h"
 #include "host/life/arrival.h"

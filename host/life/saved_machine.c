@@ -17,7 +17,7 @@
 #include "base/files/whole_file.h"
 #include "devices/block/block_image.h"
 #include "host/images/store_internal.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 #define NEXT_DESCRIPTION "description.next"
 

@@ -19,7 +19,7 @@
 #include "host/life/saved_machine.h"
 #include "host/life/snapshot_tree.h"
 #include "host/life/snapshots_internal.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 #define RESTORING "restoring"
 #define NEW       ".restored"

@@ -19,7 +19,7 @@
 #include "host/images/store_internal.h"
 #include "host/life/snapshots.h"
 #include "vmm/control/agent_client.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 enum {
     ANSWER_MS = 8000, // then the caller hears that the job goes on

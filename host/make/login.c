@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/files/whole_file.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "host/images/work_files.h"
 #include "host/make/machine_options.h"
 #include "host/make/seed.h"

@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "base/files/data_dir.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
 #include "host/life/saved_machine.h"

@@ -9,7 +9,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/sync_directory.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "devices/block/block_map.h"
 #include "host/images/appliance.h"
 #include "host/images/store_internal.h"

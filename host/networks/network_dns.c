@@ -14,7 +14,7 @@
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
 #include "base/files/data_dir.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/units.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_links.h"

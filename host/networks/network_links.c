@@ -13,7 +13,7 @@
 
 #include "base/cleanup.h"
 #include "base/ids.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "devices/net/net_tap.h"
 
 // A packet in the tunnel has 50 bytes of headers before it.

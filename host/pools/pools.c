@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 
 static const struct pool_type *const types[] = {&pool_type_dir, &pool_type_lvm, &pool_type_nbd,
                                                 &pool_type_rbd};

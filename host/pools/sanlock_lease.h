@@ -3,7 +3,7 @@
 //
 // A directory or volume group whose disks have such leases contains `ferry-lockspace`: a file or
 // volume with sanlock's lockspace, in which each host has a number, and with a lease for changes of
-// the pool. The lease of a disk is in DISK.epoch, behind the disk's epoch (vmm/disk_epoch.h).
+// the pool. The lease of a disk is in DISK.epoch, behind the disk's epoch (vmm/disks/disk_epoch.h).
 //
 // A lease belongs to the process that has called sanlock_lease_register(). When the host can't
 // renew its membership any more, sanlock's daemon kills that process. If even that fails, or if the

@@ -13,7 +13,7 @@
 #include "devices/block/block_incomplete.h"
 #include "host/life/disk_guard.h"
 #include "host/pools/pools.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 // ---- names ----
 

@@ -9,10 +9,10 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/fatal_signal.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
-#include "base/terminal.h"
+#include "base/process/fatal_signal.h"
+#include "base/process/terminal.h"
 
 enum { INPUT_SIZE = 4096, OUTPUT_SIZE = 16 * 1024 };
 

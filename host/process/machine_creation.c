@@ -8,9 +8,9 @@
 #include <unistd.h>
 
 #include "base/control/local_socket.h"
-#include "base/fatal_signal.h"
 #include "base/files/sync_directory.h"
 #include "base/log.h"
+#include "base/process/fatal_signal.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_user.h"
 #include "devices/block/block_image.h"

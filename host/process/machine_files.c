@@ -18,7 +18,7 @@
 #include "devices/net/net_tap.h"
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/machine.h"
 

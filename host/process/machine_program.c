@@ -8,7 +8,7 @@
 
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "host/make/cluster_snapshots.h"
 #include "host/process/image_check.h"
 #include "host/process/machine_launch.h"

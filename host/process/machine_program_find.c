@@ -8,7 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 
 // If this program lies in a folder such as /tmp, any user could put a file beside it.
 static bool machine_program_is_installed(const char *path)

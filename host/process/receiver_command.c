@@ -8,7 +8,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "host/process/ssh_receiver.h"
 #include "migrate/acceptor.h"
 

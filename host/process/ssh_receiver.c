@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "base/options.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "migrate/channel.h"
 
 enum { REQUEST_LIMIT = 1 << 20 };

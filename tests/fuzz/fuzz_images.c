@@ -4,10 +4,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "host/images/armour.h"
 #include "host/images/catalogue.h"
-#include "host/images/checksum_file.h"
 #include "host/images/image_format.h"
+#include "host/images/verify/armour.h"
+#include "host/images/verify/checksum_file.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -49,7 +49,7 @@ STARTS_PROGRAMS = {
     "cluster/images/image_driver.c": "WORKER_PROGRAM",
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import.c": "tar",
-    "host/images/signature.c": "gpgv",
+    "host/images/verify/signature.c": "gpgv",
     "host/life/disk_guard_test.c": "a script of the tests",
     "host/life/keeper.c": "MACHINE_PROGRAM",
     "host/make/login.c": "ssh-keygen",
@@ -98,7 +98,7 @@ def violations(path, text):
 def program_faults(path, text):
     """What is wrong with the programs that a file starts."""
     code = re.sub(r"//.*", "", text)
-    if path.startswith(("base/run_program.", "base/sandbox/confined_program.")):  # they start what their callers say
+    if path.startswith(("base/process/run_program.", "base/sandbox/confined_program.")):  # they start what their callers say
         return []
     # ferry-machine is a program of its own, so its arguments are no command.
     code = OWN_MACHINE.sub("MACHINE_PROGRAM", code)

@@ -10,11 +10,11 @@
 #include "tests/unit/control_peer.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/control/control.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/machine_balloon.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
-#include "vmm/machine_space.h"
 
 struct machine {
     enum machine_state state;

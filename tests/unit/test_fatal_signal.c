@@ -10,8 +10,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/fatal_signal.h"
 #include "base/log.h"
+#include "base/process/fatal_signal.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 

@@ -8,13 +8,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "host/images/armour.h"
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
-#include "host/images/checksum_file.h"
 #include "host/images/image_format.h"
 #include "host/images/image_store.h"
 #include "host/images/sparse.h"
+#include "host/images/verify/armour.h"
+#include "host/images/verify/checksum_file.h"
 #include "tests/unit/run_suite.h"
 
 #define D16  "0123456789abcdef"

@@ -11,7 +11,7 @@
 #include "devices/lease.h"
 #include "host/pools/volumes.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 // ---- the lease ----
 

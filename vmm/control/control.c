@@ -14,10 +14,10 @@
 #include "vmm/control/control_cpu.h"
 #include "vmm/control/control_devices.h"
 #include "vmm/control/control_screen.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
-#include "vmm/machine_space.h"
 
 enum { MEMORY_READ_LIMIT = 256 * 1024 };
 

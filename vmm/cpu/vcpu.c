@@ -12,9 +12,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/fatal_signal.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
+#include "base/process/fatal_signal.h"
 #include "vmm/sched/sched_attributes.h"
 #include "vmm/sched/slicer.h"
 

@@ -16,7 +16,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_namespaces.h"
 #include "base/units.h"

@@ -22,7 +22,7 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/net/tcp.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/sandbox/sandbox_user.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/disk_right.h"

@@ -21,7 +21,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_library.h"
 #include "devices/block/rbd_server.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/helpers/helper.h"
 
 enum {

@@ -14,12 +14,12 @@
 #include "devices/firmware/flash.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/boot/firmware_files.h"
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
+#include "vmm/disks/machine_space.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
-#include "vmm/machine_space.h"
 
 // Whether the disk is a file or device on this host. An NBD disk needs no lock here, because its
 // server decides who may use it. It also needs no flush, because the next user sees every completed

@@ -1,4 +1,4 @@
-#include "base/fatal_signal.h"
+#include "base/process/fatal_signal.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,4 +1,4 @@
-#include "vmm/machine_space.h"
+#include "vmm/disks/machine_space.h"
 
 #include <errno.h>
 #include <stdlib.h>

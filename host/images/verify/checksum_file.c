@@ -1,4 +1,4 @@
-#include "host/images/checksum_file.h"
+#include "host/images/verify/checksum_file.h"
 
 #include <stdbool.h>
 #include <string.h>

@@ -11,7 +11,7 @@
 #include "cli/kill.h"
 #include "cli/options/grant_options.h"
 #include "cli/options/lease_option.h"
-#include "cli/snapshots.h"
+#include "cli/snapshots/snapshots.h"
 #include "cli/text/output.h"
 #include "host/life/saved_machine.h"
 #include "host/life/snapshots.h"

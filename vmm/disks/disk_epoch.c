@@ -1,4 +1,4 @@
-#include "vmm/disk_epoch.h"
+#include "vmm/disks/disk_epoch.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -8,7 +8,7 @@
 #include "cli/access/guest_freeze.h"
 #include "cli/command.h"
 #include "cli/commands.h"
-#include "cli/snapshots.h"
+#include "cli/snapshots/snapshots.h"
 #include "cli/text/output.h"
 #include "host/life/snapshots.h"
 

@@ -1,4 +1,4 @@
-#include "host/images/armour.h"
+#include "host/images/verify/armour.h"
 
 #include <errno.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "base/terminal.h"
+#include "base/process/terminal.h"
 
 #include <errno.h>
 #include <signal.h>

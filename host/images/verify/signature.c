@@ -1,4 +1,4 @@
-#include "host/images/signature.h"
+#include "host/images/verify/signature.h"
 
 #include <fcntl.h>
 #include <stdbool.h>
@@ -11,7 +11,7 @@
 #include "base/files/file_range.h"
 #include "base/sandbox/confined_program.h"
 #include "base/text/text_list.h"
-#include "host/images/armour.h"
+#include "host/images/verify/armour.h"
 #include "host/images/work_files.h"
 
 #define GPGV "/usr/bin/gpgv"

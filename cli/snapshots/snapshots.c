@@ -1,4 +1,4 @@
-#include "cli/snapshots.h"
+#include "cli/snapshots/snapshots.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/run_program.h"
+#include "base/process/run_program.h"
 #include "base/units.h"
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
