@@ -10,6 +10,7 @@ import { Audit } from './views/audit.js';
 import { Cluster } from './views/cluster.js';
 import { Events } from './views/events.js';
 import { Host } from './views/host.js';
+import { Hosts } from './views/hosts.js';
 import { Images } from './views/images.js';
 import { Login } from './views/login.js';
 import { Machine } from './views/machine.js';
@@ -27,6 +28,7 @@ import { time } from './format.js';
 const PLACES = [
     { name: 'Overview', parts: [], view: Overview },
     { name: 'Machines', parts: ['machines'], view: Machines },
+    { name: 'Hosts', parts: ['hosts'], view: Hosts, whole: true },
     { name: 'Images', parts: ['images'], view: Images, whole: true },
     { name: 'Pools', parts: ['pools'], view: Pools, whole: true },
     { name: 'Networks', parts: ['networks'], view: Networks, whole: true },
@@ -57,7 +59,7 @@ function NotFound() {
 
 // ---- the frame ----
 
-const HOME = { machines: 'machines', new: 'machines', hosts: '' }; // the place to which a view belongs
+const HOME = { new: 'machines' }; // the place to which a view belongs
 
 function Navigation({ first, open, close }) {
     const here = HOME[first] ?? first;

@@ -1,6 +1,6 @@
 // Run by cluster.sh: cluster.mjs ADDRESS. Descriptor 3 takes the name of a host that should lose its power.
 import { writeSync } from 'node:fs';
-import { Browser, check, expect } from './browser.mjs';
+import { Browser, LIMIT_MS, check, expect } from './browser.mjs';
 
 const { FERRY_TOKEN, FERRY_GUEST, FERRY_SCREENSHOTS } = process.env;
 const NAME = 'web';
@@ -11,6 +11,11 @@ const button = (name) => page.getByRole('button', { name, exact: true });
 const heading = (name) => page.getByRole('heading', { name, exact: true });
 const state = (text) => page.locator('.page-head .state').getByText(text).waitFor();
 const hostNow = async () => (await page.locator('.facts a[href*="hosts/"]').textContent()).trim();
+
+const confirm = async (name) => {
+    await page.getByRole('dialog').getByRole('button', { name, exact: true }).click();
+    await page.getByRole('dialog').waitFor({ state: 'detached' });
+};
 
 // For people who work on the page.
 async function picture(name) {
@@ -44,7 +49,6 @@ await check('a machine is created from an image', async () => {
     await page.getByText('More options').click();
     await page.getByLabel('Memory').fill('64M');
     await page.getByLabel('Network').selectOption('none');
-    await page.getByLabel('Screen').selectOption('yes');
     await page.getByLabel('Kernel', { exact: true }).fill(FERRY_GUEST);
     await page.getByLabel('Kernel options').fill('test=input');
     await button('Create').click();
@@ -57,7 +61,7 @@ await picture('machine');
 
 const screen = page.locator('.xterm-rows');
 await check('its console shows what the guest has printed', async () => {
-    await page.getByRole('link', { name: 'Console' }).click();
+    await page.getByRole('link', { name: 'Console', exact: true }).click();
     await page.getByText('Connected').waitFor();
     await screen.getByText('input ready').waitFor();
 });
@@ -77,12 +81,17 @@ await picture('console');
 // ---- the screen ----
 
 // The test guest draws nothing, and takes no keys.
-await check('its screen is shown', async () => {
-    await page.getByRole('link', { name: 'Screen' }).click();
-    await page.waitForFunction(() => {
+const drawn = () =>
+    page.waitForFunction(() => {
         const canvas = document.querySelector('.display canvas');
         return canvas?.width === 640 && String(canvas.getContext('2d').getImageData(639, 479, 1, 1).data) === '0,0,0,255';
     });
+await check('it gets a screen, which is shown', async () => {
+    await page.getByRole('link', { name: 'Screen' }).click();
+    await button('Add a screen').click();
+    await page.getByLabel('Restart it now').check();
+    await confirm('Add');
+    await drawn();
 });
 await check('the clipboard is typed, as far as the guest takes it', async () => {
     await button('Type the clipboard').click();
@@ -126,10 +135,6 @@ await check('its CPU time changes by a slider', async () => {
 
 // ---- its size, its disks, its graphs ----
 
-const confirm = async (name) => {
-    await page.getByRole('dialog').getByRole('button', { name, exact: true }).click();
-    await page.getByRole('dialog').waitFor({ state: 'detached' });
-};
 const fact = (name) => page.locator('.facts > div').filter({ has: page.getByText(name, { exact: true }) });
 await check('it becomes larger, with a restart', async () => {
     await button('Resize').click();
@@ -161,7 +166,11 @@ await check('the page says what slows it down', async () => {
 
 const before = await hostNow();
 const target = before === 'h2' ? 'h3' : 'h2'; // not the host that serves the page
+let viewers = 0;
 await check('it migrates, and the steps are shown', async () => {
+    await page.getByRole('link', { name: 'Screen' }).click();
+    await drawn();
+    page.on('websocket', (socket) => socket.once('framereceived', () => viewers++));
     await button('Migrate').click();
     await page.getByLabel('To').selectOption(target);
     await page.getByRole('dialog').getByRole('button', { name: 'Migrate' }).click();
@@ -170,7 +179,13 @@ await check('it migrates, and the steps are shown', async () => {
     await heading(`Migrated to ${target}`).waitFor();
     await page.locator('.migration').getByText('Downtime', { exact: true }).waitFor();
 });
+await check('the viewer of its screen connects again by itself', async () => {
+    for (const end = Date.now() + LIMIT_MS; !viewers && Date.now() < end; ) await page.waitForTimeout(100);
+    expect(viewers, 'there is no new connection');
+    await drawn();
+});
 await check('it runs there', async () => {
+    await page.getByRole('link', { name: 'Summary' }).click();
     await page.locator('.facts').getByRole('link', { name: target }).waitFor();
     await state('running');
 });
@@ -211,7 +226,8 @@ await check('the machine is deleted', async () => {
     await page.getByText('No machines yet').waitFor();
 });
 await check('the audit says who has deleted it', async () => {
-    await page.getByRole('link', { name: 'Audit' }).click();
-    await page.getByRole('row', { name: /tester.* vm\.delete web done/ }).waitFor();
+    await page.getByRole('link', { name: 'Events' }).click();
+    await page.getByRole('link', { name: 'By whom?' }).click();
+    await page.getByRole('row', { name: /tester.* Delete web done/ }).waitFor();
 });
 await browser.end();

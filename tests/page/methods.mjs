@@ -70,12 +70,36 @@ async function use(opener, verb, values = {}) {
 // ---- machines ----
 
 await browser.go(page, '');
-await check('a machine is created from an image', async () => {
-    await link('New machine').click();
+await check('a machine is created from an image, with a pool, a network and a tenant', async () => {
+    await place('Tenants');
+    await link('New machine for shop').click();
+    await page.getByLabel('Belongs to').waitFor();
+    await page.getByLabel('Pool').selectOption('fast');
+    await page.getByLabel('Network').selectOption('lan');
     commands.push(await page.locator('.command code').textContent());
     await button('Create').click();
     await state('running');
-    same(commands[0], 'ferry vm create debian --image debian:12 --cpus 1 --memory 1G');
+    same(commands[0], 'ferry vm create debian --image debian:12 --cpus 1 --memory 1G --user root --pool fast --tenant shop --net lan');
+    const { pool, tenant, user, description } = JSON.parse(sent('vm.create'));
+    same(JSON.stringify([pool, tenant, user, description.nets]), '["fast","shop","root",[{"kind":"named","network":"lan"}]]');
+});
+await check('the form warns of a size that no host has, and shows errors where one looks', async () => {
+    await place('Machines');
+    await link('New machine').click();
+    await page.getByText('More options').click();
+    await page.getByLabel('Memory').fill('100G');
+    await page.getByText('This is more memory than a host has free').waitFor();
+    await page.getByLabel('Disk', { exact: true }).fill('large');
+    await page.getByText('More options').click();
+    await button('Create').click();
+    await page.getByText('A size such as 512M or 20G.').waitFor();
+    await page.getByLabel('Disk', { exact: true }).fill('');
+    await page.getByLabel('Name').fill('web');
+    await button('Create').click();
+    await page.getByRole('alert').getByText('There is a machine').waitFor();
+    const [error, create] = [await page.getByRole('alert').boundingBox(), await button('Create').boundingBox()];
+    expect(Math.abs(create.y - error.y) < 200, 'the error is far from the button');
+    obstacles.push(...(await axeFinds(page, 'new machine', 'main')));
 });
 await check('one sees why a machine doesn’t start, and what another one has printed', async () => {
     await openMachine('search');
@@ -86,9 +110,25 @@ await check('one sees why a machine doesn’t start, and what another one has pr
     await link('Events').last().click();
     await page.locator('[data-row]').first().waitFor();
 });
+await check('the overview names the machines that are busy, and those that wait', async () => {
+    await place('Overview');
+    for (const [list, first] of [['Use most CPU', 'database'], ['Wait for a CPU', 'mail'], ['Use disks most', 'backup']])
+        await page.getByRole('list', { name: list }).getByRole('listitem').first().getByRole('link', { name: first }).waitFor();
+});
+await check('a machine without a screen gets one, and says what waits for its next start', async () => {
+    await openMachine('cache');
+    await link('Screen').click();
+    same(await use('Add a screen', 'Add'), 'ferry vm set cache --screen');
+    await openMachine('cache'); // the invented cluster has no event for this
+    await page.getByText('From its next start on it has a screen.').waitFor();
+    obstacles.push(...(await axeFinds(page, 'next start', 'main')));
+    await use('Restart now', 'Restart');
+    same(await use('Remove it', 'Remove'), 'ferry vm set cache --no-screen');
+});
 await check('a machine shows its addresses, and what slows it down', async () => {
     await openMachine('web');
     await page.getByText('10.0.3.17').waitFor();
+    await page.getByText('ferry vm ssh web').waitFor();
     await button('Measure').click();
     await page.getByText('Raise its weight, or migrate it.').waitFor();
     commands.push(await page.locator('.command code').textContent());
@@ -105,11 +145,12 @@ await check('sizes need no keyboard', async () => {
     await button('Cancel').click();
 });
 await check('it becomes larger, and starts again only after it has stopped', async () => {
+    const before = calls.length;
     const command = await use('Resize', 'Resize', { vCPUs: '4', Memory: '1.5 GiB', 'Restart it now': true });
     same(command, 'ferry vm set web --cpus 4 --memory 1536M\nferry vm restart web');
     await page.locator('.facts').getByText('1.5 GiB').waitFor();
     await state('running');
-    const steps = calls.map(({ method }) => method).filter((method) => /^(vm.(set|stop|start)|operation.show)$/.test(method));
+    const steps = calls.slice(before).map(({ method }) => method).filter((method) => /^(vm.(set|stop|start)|operation.show)$/.test(method));
     same([...new Set(steps)].join(), 'vm.set,vm.stop,operation.show,vm.start');
 });
 await check('it is paused, resumed and reset, and gets other rules and limits', async () => {
@@ -125,7 +166,8 @@ await check('it is paused, resumed and reset, and gets other rules and limits', 
     await button('Apply').click();
 });
 await check('a text is typed to its end', async () => {
-    same(await use('Type', 'Type', { Text: 'root{Tab}' }), "ferry vm type web 'root{Tab}'");
+    await link('Screen').click();
+    same(await use('Type a text', 'Type', { Text: 'root{Tab}' }), "ferry vm type web 'root{Tab}'");
     same(sent('vm.type'), '{"text":"}"}');
 });
 await check('a disk is added, enlarged, limited and removed', async () => {
@@ -181,7 +223,7 @@ await check('a machine that waits for an operator is declared dead only with its
 
 await check('the list begins with the machine that uses most', async () => {
     await place('Machines');
-    for (const [column, busiest] of [['Disk', 'backup'], ['Network', 'proxy']]) {
+    for (const [column, busiest] of [['CPU wait', 'mail'], ['Disk', 'backup'], ['Network', 'proxy']]) {
         await button(column).click();
         await page.locator('[data-row]').first().getByRole('link', { name: busiest }).waitFor();
     }
@@ -204,12 +246,19 @@ await check('one failure doesn’t keep the others from their change, and is nam
     await use('Delete', 'Delete', { 'Keep all disks': true });
 });
 
+await check('the events lead to who has deleted a machine', async () => {
+    await place('Events');
+    await page.getByRole('row', { name: /proxy deleted/ }).getByRole('link', { name: 'By whom?' }).click();
+    await page.getByRole('row', { name: /client 'alice' Delete proxy done/ }).waitFor();
+    same(await page.locator('[data-row]').count(), 1);
+});
+
 // ---- hosts and the cluster ----
 
 await check('a host is drained, and the drain is cancelled', async () => {
-    await place('Overview');
-    await link('beta').click();
-    same(await use('Drain', 'Drain'), 'ferry cluster drain beta');
+    await place('Hosts');
+    same(await use('Drain beta', 'Drain'), 'ferry cluster drain beta');
+    await page.getByRole('heading', { name: 'Machines are leaving this host' }).waitFor();
     await place('Operations');
     await use('Cancel: Drain beta', 'Cancel it');
     await place('Pools');
@@ -217,6 +266,13 @@ await check('a host is drained, and the drain is cancelled', async () => {
     await link('beta').first().click();
     await button('Accept machines again').click();
     await button('Drain').waitFor();
+});
+await check('a drain names the machine that has failed, and offers to stop it', async () => {
+    await place('Hosts');
+    await use('Drain alpha', 'Drain');
+    await page.getByText('has failed, so it can’t migrate').waitFor();
+    obstacles.push(...(await axeFinds(page, 'drain', 'main')));
+    same(await use('Stop build', 'Stop'), 'ferry vm stop build');
 });
 await check('a lost host still has its graphs', async () => {
     await place('Cluster');
@@ -267,10 +323,11 @@ await check('an image is imported from an address', async () => {
 
 await check('a colleague gets one tenant', async () => {
     await place('Tenants');
-    same(await use('New tenant', 'Save', { Name: 'lab', Memory: '16G' }), 'ferry cluster tenant set lab --memory 16G');
+    same(await use('New tenant', 'Create', { Name: 'lab', Memory: '16G' }), 'ferry cluster tenant set lab --memory 16G');
     same(await use('Give access to shop', 'Create', { Name: 'bob' }), 'ferry cluster token create --name bob --role operator --tenant shop --ttl 90d');
     await dialog.getByText(/^ferry_\d+_/).waitFor();
     await button('Done').click();
+    await link('bob (operator)').waitFor();
 });
 await check('and loses it again', async () => {
     await use('Change the quotas of shop', 'Save', { vCPUs: '', Labels: '' });

@@ -23,6 +23,7 @@ const why = (reason) => (process.env.LONG ? `${reason}, ${'and the host adds a s
 let revision = 1000;
 const streams = new Set();
 const log = [];
+const deletions = []; // names of machines
 const hosts = ['alpha', 'beta', 'gamma'].map((name, i) => ({
     name: i ? long(name) : name,
     state: name === process.env.LOST ? 'dead' : 'alive',
@@ -81,7 +82,7 @@ function create(name, values = {}) {
         stuck: false,
         queue_position: 0,
         revision: ++revision,
-        description: { cpus: 2, memory: 2 * GIB, balloon: true, screen: true, guest_agent: true, disks: [{ id: 'disk0', path: `images:${name}/disk` }], nets: [{ id: 'net0', kind: 'named', network: 'lan', mac: '52:54:00:12:34:56' }], image: { name: 'debian:12' } },
+        description: { cpus: 2, memory: 2 * GIB, balloon: true, screen: true, guest_agent: true, disks: [{ id: 'disk0', path: `images:${name}/disk` }], nets: [{ id: 'net0', kind: 'named', network: 'lan', mac: '52:54:00:12:34:56' }], image: { name: 'debian:12', seed: { user: 'root', keys: ['ssh-ed25519 AAAA'] } } },
         ...values,
     };
     machines.set(uuid, machine);
@@ -92,6 +93,7 @@ const names = ['web', 'mail', 'database', 'build', 'monitor', 'git', 'wiki', 'pr
 const tenant = process.env.LONG ? long('shop') : '';
 names.forEach((name) => create(long(name), { tenant }));
 for (let i = names.length; i < Number(process.argv[3] || 0); i++) create(`node-${String(i).padStart(5, '0')}`, { memory: GIB / 4, cpus: 1 });
+machineOf('cache').description.screen = false;
 Object.assign(machineOf('wiki'), { state: 'stopped', desired: 'stopped', host: '' });
 Object.assign(machineOf('search'), { state: 'pending', host: '', reason: why('no host has 128 GiB of free memory'), memory: 128 * GIB });
 Object.assign(machineOf('build'), { state: 'failed', reason: why('the kernel image images:vmlinuz is missing') });
@@ -149,7 +151,7 @@ function history(search, columns) {
 // Each kind of use has its own busiest machine.
 function numbersOf({ uuid, name, memory }) {
     const of = (busiest, most) => Math.round(most * (name === long(busiest) ? 1 : parseInt(uuid.slice(0, 2), 16) / 600));
-    return { uuid, name, cpu: of('database', 1900), cpu_steal: 0, memory_used: of('cache', memory), disk: of('backup', 9e7), net_received: of('proxy', 4e7), net_sent: of('proxy', 2e7) };
+    return { uuid, name, cpu: of('database', 1900), cpu_steal: of('mail', 400), memory_used: of('cache', memory), disk: of('backup', 9e7), net_received: of('proxy', 4e7), net_sent: of('proxy', 2e7) };
 }
 
 // ---- devices ----
@@ -218,7 +220,7 @@ class Refusal extends Error {
 function machineAction(machine, verb, body) {
     const now = (state, event) => change(machine, { state, ...event }, { ...stateOf({ ...machine, state }) });
     if (verb === 'start') {
-        change(machine, { desired: 'running', state: 'starting', host: hosts[1].name, ...machine.next, next: undefined }, { event: 'desired', desired: 'running', migrate_to: '' });
+        change(machine, { desired: 'running', state: 'starting', host: hosts[1].name, ...(machine.next && { cpus: machine.next.cpus, memory: machine.next.memory, description: machine.next }), next: undefined }, { event: 'desired', desired: 'running', migrate_to: '' });
         setTimeout(() => now('running'), 1200);
     } else if (verb === 'stop') {
         change(machine, { desired: 'stopped' }, { event: 'desired', desired: 'stopped', migrate_to: '' });
@@ -268,7 +270,8 @@ function ofMachine(method, name, what, body, search) {
     }
     if (method === 'DELETE') {
         machines.delete(machine.uuid);
-        tell({ uuid: machine.uuid, name: machine.name, event: 'gone' });
+        deletions.push(machine.name);
+        tell({ uuid: machine.uuid, event: 'gone' }); // its name is gone, too
         return {};
     }
     return machineAction(machine, what, body);
@@ -282,10 +285,10 @@ function list(search) {
 
 function createMachine(body) {
     if (machineOf(body.name)) throw new Refusal(409, 'exists', `there is a machine '${body.name}' already`);
-    const machine = create(body.name, { state: 'starting', host: body.host || hosts[1].name, reason: `downloading ${body.image}`, ...body.description });
+    const machine = create(body.name, { state: 'starting', host: body.host || hosts[1].name, reason: `downloading ${body.image}`, tenant: body.tenant, ...body.description });
     tell({ uuid: machine.uuid, name: machine.name, event: 'desired', desired: 'running', migrate_to: '' });
     setTimeout(() => change(machine, { state: 'running', reason: '' }, stateOf({ ...machine, state: 'running' })), 2500);
-    return { uuid: machine.uuid, name: machine.name };
+    return { uuid: machine.uuid, name: machine.name, tenant: machine.tenant };
 }
 
 function ofHost(method, name, what, search) {
@@ -333,6 +336,7 @@ function audit(search) {
         result: i % 50 === 49 ? 'refused' : 'done',
         reason: i % 50 === 49 ? why("token 'deploy' may not do this") : '',
     }));
+    for (const target of deletions) all.push({ ...all[1], id: String(all.length).padStart(16, '0'), time_ms: Date.now(), method: 'vm.delete', target });
     const rest = all.filter(({ id }) => id > (search.get('after') || ''));
     return { entries: rest.slice(0, 1000), more: rest.length > 1000, last: rest[999]?.id || '' };
 }

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { Browser, PHONE, axeFinds, check, expect, serve } from './browser.mjs';
 
 const MACHINES = 10000;
-const VIEWS = ['', 'machines', 'machines/web', 'machines/web/console', 'machines/build/console', 'machines/web/devices', 'machines/web/snapshots', 'machines/web/events', 'images', 'pools', 'networks', 'operations', 'hosts/alpha', 'events', 'cluster', 'tenants', 'tokens', 'usage', 'audit', 'new'];
+const VIEWS = ['', 'machines', 'machines/web', 'machines/web/console', 'machines/build/console', 'machines/web/screen', 'machines/cache/screen', 'machines/web/devices', 'machines/web/snapshots', 'machines/web/events', 'images', 'pools', 'networks', 'operations', 'hosts', 'hosts/alpha', 'events', 'cluster', 'tenants', 'tokens', 'usage', 'audit', 'new'];
 
 // The view has what it shows.
 async function ready(page) {
@@ -72,12 +72,12 @@ await check('and can be revoked', async () => {
 await check('the audit shows the newest change first', async () => {
     await browser.go(admin, 'audit');
     const first = await admin.locator('.rows-body [data-row]').first().textContent();
-    expect(/vm\.start.*refused: token 'deploy' may not do this/.test(first), first);
+    expect(/Start.*refused: token 'deploy' may not do this/.test(first), first);
 });
 await check('and can be searched', async () => {
-    await admin.getByRole('searchbox').fill('vm.migrate mail');
+    await admin.getByRole('searchbox').fill('migrate mail');
     const rows = await admin.locator('.rows-body [data-row]').allTextContents();
-    expect(rows.length && rows.every((text) => text.includes('vm.migrate mail')), rows[0]);
+    expect(rows.length && rows.every((text) => text.includes('Migrate mail')), rows[0]);
 });
 await check('the CPU time changes with one request', async () => {
     await browser.go(admin, 'machines/web');
@@ -214,7 +214,7 @@ browser.faults.push(...phones.faults);
 
 // ---- roles ----
 
-const ACTIONS = ['Pause', 'Resize', 'Restart', 'Change rules', 'Stop', 'Reset', 'Migrate', 'Delete', 'Apply'];
+const ACTIONS = ['Pause', 'Resize', 'Restart', 'Change rules', 'Stop', 'Reset', 'Migrate', 'Delete', 'Apply', 'Remove it'];
 const viewers = await Browser.start(await serve({ ROLE: 'viewer' }, MACHINES));
 const viewer = await viewers.open();
 await check('a viewer sees no buttons that change a machine', async () => {
@@ -224,7 +224,7 @@ await check('a viewer sees no buttons that change a machine', async () => {
     for (const name of ACTIONS) expect(!(await viewer.getByRole('button', { name, exact: true }).count()), name);
 });
 await check('but what it prints', async () => {
-    await viewer.getByRole('link', { name: 'Console' }).click();
+    await viewer.getByRole('link', { name: 'Console', exact: true }).click();
     await viewer.getByText('An operator can also type here.').waitFor();
     await viewer.getByText('Unable to mount root fs').waitFor();
 });
@@ -254,6 +254,11 @@ await check('people of a tenant see their machines, and no hosts', async () => {
     await tenant.getByRole('link', { name: 'backup' }).waitFor();
     expect(!(await tenant.getByText('not for tenants').count()), 'an error is shown');
     expect(!(await tenant.getByRole('link', { name: 'Cluster' }).count()), 'the cluster is offered');
+});
+await check('their machines have no links to hosts', async () => {
+    await tenant.getByRole('link', { name: 'backup' }).click();
+    await tenant.getByRole('heading', { name: 'About' }).waitFor();
+    expect(!(await tenant.locator('main a[href*="hosts"]').count()), 'there is one');
 });
 await tenants.chromium.close();
 browser.faults.push(...tenants.faults);

@@ -3,10 +3,11 @@
 //   title, text, verb   `danger`: the button is red
 //   fields              [{key, label, hint, initial, placeholder, options, check, step, when}]. `options` are pairs of value and
 //                       text. A boolean as `initial` makes a checkbox. `check(value)` returns what is wrong, and
-//                       `when(values)` whether the field is shown. `step(value, up)` gives it buttons for less and more
+//                       `when(values)` whether the field is shown. `step(value, up)` gives it buttons for less and more,
+//                       and `lines` makes it higher
 //   command(values)     the command line, or several in a list
 //   run(values)         makes the change. It may return another such object, which is shown next
-//   done                the notice afterwards
+//   done                the notice afterwards, or `done(values)`
 //   secret              instead of `run`: a text to copy
 import { html, useEffect, useState } from '../html.js';
 import { parseSize, sizeText } from '../format.js';
@@ -64,10 +65,11 @@ let last_key = 0;
 
 export const ask = (dialog) => asked.set(dialog ? { dialog, key: ++last_key } : null);
 
-function Input({ field: { label, hint, options, placeholder, step }, value, error, set }) {
+export function Input({ field: { label, hint, options, placeholder, step, lines }, value, error, set }) {
     if (typeof value === 'boolean')
         return html`<label class="check"><input type="checkbox" checked=${value} onChange=${(event) => set(event.target.checked)} /><span>${label}</span></label>`;
     const change = (event) => set(event.target.value);
+    if (lines) return html`<${Field} label=${label} hint=${hint} error=${error}>${(field) => html`<textarea ...${field} rows=${lines} spellcheck="false" value=${value} onInput=${change}></textarea>`}<//>`;
     return html`<${Field} label=${label} hint=${hint} error=${error}>
         ${(field) =>
             options
@@ -96,7 +98,7 @@ function Form({ dialog, replace }) {
         setFailure(null);
         try {
             const next = await dialog.run(values);
-            if (dialog.done) notify(dialog.done);
+            if (dialog.done) notify(typeof dialog.done === 'function' ? dialog.done(values) : dialog.done);
             replace(next?.title && next);
         } catch (error) {
             // After the dialog was closed, the user must still hear of it.

@@ -5,29 +5,28 @@ import { hosts } from '../live.js';
 import { bytes, count, parseSize, rate, sizeText } from '../format.js';
 import { mayHosts, session } from '../session.js';
 import { Ask, SIZE, ferry, isFilled, isNumber, orEmpty } from './ask.js';
-import { change } from './machine_actions.js';
+import { networksOf, poolText, poolsOf } from './capacity.js';
+import { change, hasProcess } from './machine_actions.js';
 import { fullName } from './names.js';
 import { Card, Icon, Table } from './ui.js';
 import { useAnswer } from './use.js';
 
-export const hasProcess = ({ state }) => ['running', 'paused'].includes(state);
-
 // ---- dialogs ----
 
-// What its host has, or any host if it is on none.
-const offered = (machine, pick) => [...new Set((hosts.value || []).filter(({ name }) => !machine.host || name === machine.host).flatMap(pick))];
+// Its host, or all hosts if it is on none.
+const hostsOf = (machine) => (hosts.value || []).filter(({ name }) => !machine.host || name === machine.host);
 const whenAdded = (machine) => (hasProcess(machine) ? 'The guest gets it at once, and keeps it.' : 'It gets it at its next start.');
 
 function addDisk(machine) {
-    const pools = offered(machine, (host) => (host.pools || []).filter((pool) => !pool.closed).map((pool) => pool.name));
+    const pools = poolsOf(hostsOf(machine));
     const pathOf = ({ pool, size, file }) => (pool ? `${pool}:${sizeText(parseSize(size))}` : file);
     return {
         title: `Add a disk to ${machine.name}`,
-        text: whenAdded(machine),
+        text: `${whenAdded(machine)} A new disk is empty: make a file system on it in the guest.`,
         verb: 'Add',
         done: 'The disk is added.',
         fields: [
-            { key: 'pool', label: 'Disk', options: [...pools.map((name) => [name, `a new one in the pool ${name}`]), ['', 'one that exists']] },
+            { key: 'pool', label: 'Disk', options: [...pools.map((pool) => [pool.name, `new, in the pool ${poolText(pool)}`]), ['', 'one that exists']] },
             { key: 'size', label: 'Size', initial: '10G', ...SIZE, when: ({ pool }) => pool },
             { key: 'file', label: 'File', hint: 'POOL:FILE, or a path that the hosts offer', check: isFilled, when: ({ pool }) => !pool },
             { key: 'ro', label: 'The guest can only read it', initial: false, when: ({ pool }) => !pool },
@@ -42,7 +41,7 @@ const addNet = (machine) => ({
     text: whenAdded(machine),
     verb: 'Add',
     done: 'The network card is added.',
-    fields: [{ key: 'network', label: 'Network', options: [...offered(machine, (host) => host.nets || []).map((name) => [name, name]), ['', 'shares the address of its host']] }],
+    fields: [{ key: 'network', label: 'Network', options: [...networksOf(hostsOf(machine)), ['', 'shares the address of its host']] }],
     command: ({ network }) => ferry('vm', 'device', 'add', fullName(machine), '--net', network || 'user'),
     run: ({ network }) => change(machine, 'devices', { net: network ? { kind: 'named', network } : { kind: 'user' } }),
 });
@@ -125,14 +124,16 @@ function buttonsOf(machine, device, list) {
 const addButton = (text, dialog) => mayHosts() && html`<${Ask} dialog=${dialog}><${Icon} name="plus" />${text}<//>`;
 
 function Disks({ machine, list }) {
+    const isSeed = (disk) => machine.description?.image && disk.path.endsWith('/seed.iso');
     const row = (disk) => [
         disk.id,
-        html`<code>${disk.path}</code><p class="hint">${notesOf(disk)}</p>`,
+        html`<code>${disk.path}</code><p class="hint">${isSeed(disk) && 'its name, user and keys for cloud-init; '}${notesOf(disk)}</p>`,
         bytes(disk.live?.size_bytes ?? disk.size),
         buttonsOf(machine, disk, [disk.live && !disk.read_only && ['Enlarge', enlarge], disk.live && ['Limit', limit], ['Remove', removeDevice]]),
     ];
     return html`<${Card} title="Disks" actions=${addButton('Add disk', () => addDisk(machine))}>
         <${Table} label="List of disks" columns=${['Disk', 'Where', 'Size', '']} rows=${list.map(row)} none="It has no disks." />
+        ${list.length > 0 && !hasProcess(machine) && mayHosts() && html`<p class="hint none">Start the machine to enlarge or limit a disk.</p>`}
     <//>`;
 }
 

@@ -3,15 +3,18 @@ import { html } from '../html.js';
 import { get, inLanes, path, request } from '../http.js';
 import { hosts, refreshSoon } from '../live.js';
 import { bytes, many, parseSize, sentence, sizeText } from '../format.js';
-import { go } from '../router.js';
+import { go, toMachine } from '../router.js';
 import { may, mayHosts } from '../session.js';
 import { Ask, CPUS, SIZE, ferry, isFilled } from './ask.js';
+import { freeMemory } from './capacity.js';
 import { fullName } from './names.js';
 import { Action } from './ui.js';
 
 const POLL_MS = 500;
 const TYPE_TRIES = 5;
 const FAILURES_SHOWN = 5;
+
+export const hasProcess = ({ state }) => ['running', 'paused'].includes(state);
 
 // Makes a change, and lets the page read the machine again.
 export async function change(machine, verb, body = {}, method = 'POST') {
@@ -57,7 +60,7 @@ const start = (list) => ({
     run: () => each(list, (machine) => change(machine, 'start')),
 });
 
-const stop = (list) => ({
+export const stop = (list) => ({
     title: `Stop ${namesOf(list)}?`,
     text: `${wording(list, 'The', 'Each')} guest is asked to shut down, and is switched off if it doesn’t.`,
     verb: 'Stop',
@@ -71,7 +74,7 @@ const stop = (list) => ({
         }),
 });
 
-const restart = (list) => ({
+export const restart = (list) => ({
     title: `Restart ${namesOf(list)}?`,
     text: `${wording(list, 'The', 'Each')} guest shuts down and starts again, with all changes that wait for its next start. If you leave this site before it has shut down, it stays stopped.`,
     verb: 'Restart',
@@ -79,11 +82,14 @@ const restart = (list) => ({
     run: () => each(list, restartOne),
 });
 
+const targetsOf = (list) =>
+    (hosts.value || []).filter((host) => host.state === 'alive' && list.some((machine) => machine.host !== host.name)).map((host) => [host.name, `${host.name} (${bytes(freeMemory(host))} free)`]);
+
 const migrate = (list) => ({
     title: `Migrate ${namesOf(list)}`,
-    text: `${wording(list, 'It', 'Each one')} continues on the other host, and is paused only for a moment.`,
+    text: `${wording(list, `It runs on ${list[0].host}. It`, 'Each one')} continues on the other host, and is paused only for a moment.`,
     verb: 'Migrate',
-    fields: [{ key: 'to', label: 'To', options: [['', 'the best host'], ...hostOptions((host) => host.state === 'alive' && list.some((machine) => machine.host !== host.name))] }],
+    fields: [{ key: 'to', label: 'To', options: [['', 'the best host'], ...targetsOf(list)] }],
     command: ({ to }) => list.filter(({ host }) => host !== to).map((machine) => ferry('vm', 'migrate', fullName(machine), to)),
     run: ({ to }) => each(list.filter(({ host }) => host !== to), (machine) => change(machine, 'migrate', to ? { to } : {})),
 });
@@ -101,29 +107,44 @@ const remove = (list, then) => ({
 
 // ---- dialogs for one machine ----
 
-const hostOptions = (fits, before = '') => (hosts.value || []).filter(fits).map(({ name }) => [name, before + name]);
-
-function resize(machine) {
-    const next = machine.next || machine;
-    const runs = machine.desired === 'running';
+// A dialog for a change that needs a start. `next(values)` is the change, and `options(values)` the same for `ferry vm set`.
+function atNextStart(machine, { fields = [], next, options, ...dialog }) {
     return {
-        title: `Resize ${machine.name}`,
-        text: 'It gets the new size at its next start.',
-        verb: 'Resize',
-        done: `The size of ${machine.name} is changed.`,
-        fields: [
-            { key: 'cpus', label: 'vCPUs', initial: String(next.cpus), ...CPUS },
-            { key: 'memory', label: 'Memory', initial: sizeText(next.memory), ...SIZE },
-            runs && { key: 'now', label: 'Restart it now', initial: false },
-        ],
-        command: ({ cpus, memory, now }) => [ferry('vm', 'set', fullName(machine), '--cpus', cpus, '--memory', sizeText(parseSize(memory))), now && ferry('vm', 'restart', fullName(machine))],
-        run: async ({ cpus, memory, now }) => {
+        ...dialog,
+        done: ({ now }) => (now ? `${machine.name} starts with the change.` : `${machine.name} gets the change at its next start.`),
+        fields: [...fields, mayRestart(machine) && hasProcess(machine) && { key: 'now', label: 'Restart it now', initial: false }],
+        command: (values) => [ferry('vm', 'set', fullName(machine), options(values)), values.now && ferry('vm', 'restart', fullName(machine))],
+        run: async (values) => {
             const { revision } = await get(path('machines', machine.uuid));
-            await change(machine, '', { revision, next: { cpus: Number(cpus), memory: parseSize(memory) } }, 'PATCH');
-            if (now) await restartOne(machine);
+            await change(machine, '', { revision, next: next(values) }, 'PATCH');
+            if (values.now) await restartOne(machine);
         },
     };
 }
+
+function resize(machine) {
+    const { cpus, memory } = machine.next || machine;
+    return atNextStart(machine, {
+        title: `Resize ${machine.name}`,
+        text: html`It gets the new size at its next start. Its disks grow under <a href=${toMachine(machine, 'devices')}>Disks and networks</a>.`,
+        verb: 'Resize',
+        fields: [
+            { key: 'cpus', label: 'vCPUs', initial: String(cpus), ...CPUS },
+            { key: 'memory', label: 'Memory', initial: sizeText(memory), ...SIZE },
+        ],
+        next: (values) => ({ cpus: Number(values.cpus), memory: parseSize(values.memory) }),
+        options: (values) => ['--cpus', values.cpus, '--memory', sizeText(parseSize(values.memory))],
+    });
+}
+
+export const setScreen = (machine, screen) =>
+    atNextStart(machine, {
+        title: screen ? `Add a screen to ${machine.name}` : `Remove the screen of ${machine.name}`,
+        text: `It ${screen ? 'gets a' : 'loses its'} screen, keyboard and pointer at its next start.`,
+        verb: screen ? 'Add' : 'Remove',
+        next: () => ({ screen }),
+        options: () => [screen ? '--screen' : '--no-screen'],
+    });
 
 const reset = (machine) => ({
     title: `Reset ${machine.name}?`,
@@ -144,7 +165,7 @@ export async function typeAll(machine, text) {
     }
 }
 
-const type = (machine) => ({
+export const type = (machine) => ({
     title: `Type on the keyboard of ${machine.name}`,
     verb: 'Type',
     done: 'The text is typed.',
@@ -171,7 +192,7 @@ export const rules = (machine) => ({
     verb: 'Save',
     done: 'The rules are saved.',
     fields: [
-        { key: 'host', label: 'Runs on', initial: machine.only_host || '', options: [['', 'any host'], ...hostOptions(() => true, 'only ')] },
+        { key: 'host', label: 'Runs on', initial: machine.only_host || '', options: [['', 'any host'], ...(hosts.value || []).map(({ name }) => [name, `only ${name}`])] },
         { key: 'restart', label: 'When it ends by itself', initial: machine.restart, options: Object.entries(RESTARTS) },
     ],
     command: ({ host, restart: when }) => ferry('vm', 'set', fullName(machine), host ? ['--host', host] : '--any-host', '--restart', when),
@@ -209,12 +230,11 @@ export function MachineActions({ machine }) {
     return html`
         ${mayStart(machine) && html`<${Action} class="main" run=${act('start')}>Start<//>`}
         ${state === 'paused' && html`<${Action} class="main" run=${act('resume')}>Resume<//>`}
-        ${state === 'running' && machine.description?.screen && html`<${Ask} dialog=${() => type(machine)}>Type<//>`}
         <${Ask} dialog=${() => resize(machine)}>Resize<//>
         ${mayMigrate(machine) && html`<${Ask} dialog=${() => migrate([machine])}>Migrate<//>`}
         ${state === 'running' && html`<${Action} run=${act('pause')}>Pause<//>`}
         ${mayRestart(machine) && html`<${Ask} dialog=${() => restart([machine])}>Restart<//>`}
-        ${['running', 'paused'].includes(state) && html`<${Ask} dialog=${() => reset(machine)}>Reset<//>`}
+        ${hasProcess(machine) && html`<${Ask} dialog=${() => reset(machine)}>Reset<//>`}
         ${mayStop(machine) && html`<${Ask} dialog=${() => stop([machine])}>Stop<//>`}
         <${Ask} class="danger" dialog=${() => remove([machine], () => go('machines'))}>Delete<//>
     `;

@@ -174,7 +174,9 @@ function Charts({ data, period, cpus, memory, cpu, disk, net }) {
 function Graphs({ live, urls, runs = true, ...rest }) {
     const period = useTopic(chosen_period);
     const history = useHistory(urls, period);
-    const note = period.key ? (history?.error ? `Some numbers are missing. ${history.error.message}` : 'The numbers are averages.') : !runs && 'There are no live numbers. Earlier ones are under Day and Week.';
+    let note = live?.time_ms.length < KEEP / 2 && 'Earlier numbers are under Day and Week.'; // hosts only measure often while they are asked
+    if (period.key) note = history?.error ? `Some numbers are missing. ${history.error.message}` : 'The numbers are averages.';
+    else if (!runs) note = 'There are no live numbers. Earlier ones are under Day and Week.';
     return html`<div class="charts">
         <p class="periods">
             <span role="group" aria-label="Period of the graphs">
@@ -211,9 +213,9 @@ export function MachineGraphs({ machine, runs }) {
         cpu=${[['Used', 'cpu'], ['Waited for a CPU', 'cpu_steal']]} disk=${[['Read and written', 'disk']]} net=${NET} />`;
 }
 
-// Returns the last sample of each machine that runs, by its UUID.
+// Returns the last sample of each machine that runs, by its UUID. `wanted(host)` says which hosts are asked.
 export function useMachineNumbers(wanted) {
-    const up = (useTopic(hosts) || []).filter(({ state }) => wanted && ['alive', 'drained'].includes(state));
+    const up = (useTopic(hosts) || []).filter((host) => wanted(host) && ['alive', 'drained'].includes(host.state));
     const list = useSeries(up.map(({ name }) => path('hosts', name, 'stats')));
     return useMemo(() => new Map(list.flatMap(({ machines = [] }) => [...machines])), [list.map((one) => one.time_ms.at(-1)).join()]);
 }

@@ -78,7 +78,7 @@ export function Problems({ state, hosts, machines, certificates }) {
                     <p>${name && html`<a href=${href}>${name}</a>`} ${withStop(text)} ${!name && html`<a href=${href}>Details</a>`}</p>
                 </li>`,
             )}
-            <${More} list=${general} words=${['more problem of hosts', 'more problems of hosts']} href=${to('cluster')} />
+            <${More} list=${general} words=${['more problem of hosts', 'more problems of hosts']} href=${to('hosts')} />
             <${More} list=${single} words=${['more machine needs attention', 'more machines need attention']} href=${`${to('machines')}?state=${ATTENTION}`} />
         </ul>
     </section>`;

@@ -1,7 +1,8 @@
 // The screen of a machine, by VNC. noVNC is loaded with the first screen.
 import { html, useEffect, useState } from '../html.js';
 import { path } from '../http.js';
-import { typeAll } from './machine_actions.js';
+import { Ask } from './ask.js';
+import { type, typeAll } from './machine_actions.js';
 import { Problem } from './ui.js';
 
 const RETRY_MS = 1500;
@@ -62,17 +63,20 @@ export function Screen({ machine }) {
         viewer?.focus();
         action().catch(setError);
     };
+    const switchFullScreen = () => (document.fullscreenElement ? document.exitFullscreen() : element.parentElement.requestFullscreen());
     return html`${error && html`<${Problem} error=${error} />`}
-        <section class="console" aria-label="Screen">
-            <header class="display-header">
+        <section class="console viewer" aria-label="Screen">
+            <header>
                 <p role="status"><span class="state ${viewer ? 'ok' : 'warn'}"><i aria-hidden="true"></i>${viewer ? 'Connected' : 'Connecting'}</span></p>
-                <p class="muted keys">Leave with <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd></p>
-                <button type="button" disabled=${!viewer} onClick=${() => viewer.focus()}>Use the keyboard</button>
-                <button type="button" disabled=${!viewer} onClick=${act(() => typeClipboard(machine))}>Type the clipboard</button>
-                <button type="button" disabled=${!viewer} onClick=${act(() => sendClipboard(viewer))} title="The guest needs spice-vdagent">Share the clipboard</button>
-                ${copied && html`<button type="button" onClick=${act(async () => navigator.clipboard.writeText(copied))}>Copy the guest’s clipboard</button>`}
-                <button type="button" disabled=${!viewer} onClick=${() => viewer.sendCtrlAltDel()}>Ctrl+Alt+Del</button>
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${() => viewer.focus()}>Use the keyboard</button>
+                <${Ask} class="quiet" dialog=${() => type(machine)}>Type a text<//>
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${act(() => typeClipboard(machine))}>Type the clipboard</button>
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${act(() => sendClipboard(viewer))} title="The guest needs spice-vdagent">Share the clipboard</button>
+                ${copied && html`<button type="button" class="quiet" onClick=${act(async () => navigator.clipboard.writeText(copied))}>Copy the guest’s clipboard</button>`}
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${() => viewer.sendCtrlAltDel()}>Ctrl+Alt+Del</button>
+                ${document.fullscreenEnabled && html`<button type="button" class="quiet" onClick=${act(switchFullScreen)}>Full screen</button>`}
             </header>
             <div class="display" ref=${setElement} onKeyDownCapture=${leave}></div>
-        </section>`;
+        </section>
+        <p class="hint none">Click into the screen to use it. <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd> takes the keyboard back.</p>`;
 }

@@ -1,8 +1,9 @@
 // Who has changed what, from where, and with which result.
 import { html, useMemo } from '../html.js';
 import { get, query } from '../http.js';
-import { time } from '../format.js';
-import { setSearch, useRoute } from '../router.js';
+import { byName, time } from '../format.js';
+import { setSearch, to, useRoute } from '../router.js';
+import { methodText } from '../parts/method_text.js';
 import { Rows } from '../parts/rows.js';
 import { Empty, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAsked } from '../parts/use.js';
@@ -22,7 +23,9 @@ async function readPeriod(days) {
     return { days, all: all.reverse() };
 }
 
-const whatOf = (entry) => [entry.method, entry.target].filter(Boolean).join(' ');
+export const toDeletions = (name) => to('audit') + query({ method: 'vm.delete', days: 'all', q: name });
+
+const whatOf = (entry) => `${methodText(entry.method)} ${entry.target} (${entry.method})`;
 const whoOf = (entry) => [entry.who, entry.origin && `at ${entry.origin}`, entry.tenant && `(${entry.tenant})`].filter(Boolean).join(' ');
 const resultOf = (entry) => (entry.reason ? `${entry.result}: ${entry.reason}` : entry.result);
 
@@ -31,7 +34,7 @@ function draw(entry) {
     return [
         html`<time datetime=${new Date(entry.time_ms).toISOString()}>${time(entry.time_ms)}</time>`,
         html`<span title=${`${whoOf(entry)}, through ${entry.host}`}>${entry.who}</span>`,
-        html`<span title=${whatOf(entry)}>${entry.method} <strong>${entry.target}</strong></span>`,
+        html`<span title=${whatOf(entry)}>${methodText(entry.method)} <strong>${entry.target}</strong></span>`,
         html`<span class=${`what ${['failed', 'refused'].includes(entry.result) ? 'bad' : ''}`} title=${result}>${result}</span>`,
     ];
 }
@@ -40,20 +43,26 @@ export function Audit() {
     const { search } = useRoute();
     const days = PERIODS.some(([value]) => value === search.get('days')) ? search.get('days') : '7';
     const text = search.get('q') || '';
+    const method = search.get('method') || '';
     const { answer, error, read } = useAsked(() => readPeriod(days), [days]);
     const all = answer?.days === days ? answer.all : null;
     const found = useMemo(() => {
         const word = text.toLowerCase();
-        return (all || []).filter((entry) => `${whoOf(entry)} ${whatOf(entry)} ${resultOf(entry)}`.toLowerCase().includes(word));
-    }, [all, text]);
+        return (all || []).filter((entry) => (!method || entry.method === method) && `${whoOf(entry)} ${whatOf(entry)} ${resultOf(entry)}`.toLowerCase().includes(word));
+    }, [all, text, method]);
+    const methods = useMemo(() => [...new Set([method, ...(all || []).map((entry) => entry.method)])].filter(Boolean).sort((a, b) => byName(methodText(a), methodText(b))), [all, method]);
     const change = (key) => (event) => setSearch({ ...Object.fromEntries(search), [key]: event.target.value });
-    return html`<${Page} title="Audit">
+    return html`<${Page} title="Audit" note="Who has changed what.">
         <div class="list-head">
             <form class="filter" role="search" onSubmit=${(event) => event.preventDefault()}>
                 <span class="with-icon">
                     <${Icon} name="search" />
                     <input type="search" aria-label="Filter" placeholder="Person, machine or word" value=${text} onInput=${change('q')} />
                 </span>
+                <select aria-label="Kind of change" value=${method} onChange=${change('method')}>
+                    <option value="">All changes</option>
+                    ${methods.map((one) => html`<option key=${one} value=${one}>${methodText(one)}</option>`)}
+                </select>
                 <select aria-label="Period" value=${days} onChange=${change('days')}>
                     ${PERIODS.map(([value, name]) => html`<option key=${value} value=${value}>${name}</option>`)}
                 </select>
@@ -61,7 +70,7 @@ export function Audit() {
         </div>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!all && !error && html`<${Loading} />`}
-        ${all && !found.length && html`<${Empty} title=${text ? 'No change matches' : 'No changes'}>${text ? 'Try another word.' : 'Nobody has changed anything in this time.'}<//>`}
+        ${all && !found.length && html`<${Empty} title=${all.length ? 'No change matches' : 'No changes'}>${all.length ? 'Try another word, or a longer time.' : 'Nobody has changed anything in this time.'}<//>`}
         ${found.length > 0 && html`<${Rows} items=${found} label="Changes" kind="audit" keyOf=${(entry) => entry.id} columns=${COLUMNS} draw=${draw} />`}
     <//>`;
 }

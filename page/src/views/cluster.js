@@ -1,15 +1,13 @@
 // The store that the cluster's decisions depend on: who votes, how far each log is, who leads.
 import { html } from '../html.js';
 import { download, path, request } from '../http.js';
-import { cluster, hosts, refreshSoon } from '../live.js';
+import { cluster, refreshSoon } from '../live.js';
 import { byName, count, duration, many } from '../format.js';
 import { to } from '../router.js';
 import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Ask, ferry } from '../parts/ask.js';
 import { Card, Facts, Icon, Loading, Page, Problem, State } from '../parts/ui.js';
-import { hostState } from '../parts/names.js';
-import { CpuBar, MemoryBar } from './host.js';
 
 const ROLES = { leader: 'leads', voter: 'votes', learner: 'learns', leaving: 'is leaving', joining: 'is joining' };
 
@@ -57,26 +55,6 @@ function Majority({ state }) {
     </div>`;
 }
 
-function HostTable({ all }) {
-    return html`<div class="scroll"><table class="plain">
-        <thead>
-            <tr><th scope="col">Host</th><th scope="col">State</th><th scope="col" class="number less">Machines</th><th scope="col">vCPUs</th><th scope="col">Memory</th><th scope="col" class="less">Version</th></tr>
-        </thead>
-        <tbody>
-            ${all.map(
-                (host) => html`<tr key=${host.name}>
-                    <th scope="row"><a href=${to('hosts', host.name)}>${host.name}</a></th>
-                    <td><${State} of=${hostState(host)} /></td>
-                    <td class="number less">${count(host.machines)}</td>
-                    <td><${CpuBar} host=${host} /></td>
-                    <td><${MemoryBar} host=${host} /></td>
-                    <td class="less">${host.version}</td>
-                </tr>`,
-            )}
-        </tbody>
-    </table></div>`;
-}
-
 // ---- dialogs ----
 
 const addHost = () => ({
@@ -89,6 +67,8 @@ const addHost = () => ({
         return { title: 'Run this on the new host', text: 'Keep it secret: a host can change everything in the cluster.', secret: ferry('cluster', 'join', `${token}@${address || 'HOST:PORT'}`) };
     },
 });
+
+export const addHostButton = () => may('admin') && html`<${Ask} class="main" dialog=${addHost}><${Icon} name="plus" />Add a host<//>`;
 
 function backUp() {
     const name = `cluster-${new Date().toISOString().slice(0, 10)}.backup`;
@@ -127,17 +107,15 @@ function changeVoters(members) {
 
 export function Cluster() {
     const state = useTopic(cluster);
-    const all = useTopic(hosts);
     if (!state) return html`<${Page} title="Cluster"><${Loading} /><//>`;
     const { error, members, settings } = state;
-    const actions = may('admin') && html`<${Ask} dialog=${backUp}>Back up<//><${Ask} class="main" dialog=${addHost}><${Icon} name="plus" />Add a host<//>`;
+    const actions = may('admin') && html`<${Ask} dialog=${backUp}>Back up<//>${addHostButton()}`;
     return html`<${Page} title="Cluster" actions=${actions}>
         ${error && html`<${Problem} error=${error} />`}
         ${members &&
         html`<div class="columns">
             <div>
                 <${Card} title="Members of the store" actions=${may('operator') && html`<${Ask} dialog=${() => changeVoters(members)}>Change voters<//>`}><${Members} members=${members} /><//>
-                ${all && html`<${Card} title="Hosts"><${HostTable} all=${all} /><//>`}
             </div>
             <div>
                 <${Card} title="Majority"><${Majority} state=${state} /><//>

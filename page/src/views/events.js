@@ -3,19 +3,21 @@ import { get, path, query } from '../http.js';
 import { events as live, machines } from '../live.js';
 import { time } from '../format.js';
 import { setSearch, to, toMachine, useRoute } from '../router.js';
+import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { fullName } from '../parts/names.js';
 import { Rows } from '../parts/rows.js';
 import { Empty, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { describe, toneOf } from '../parts/event_text.js';
 import { useAsked } from '../parts/use.js';
+import { toDeletions } from './audit.js';
 
 const ABOUT = { name: 'About' };
 const COLUMNS = [{ name: 'Time' }, ABOUT, { name: 'What happened' }];
 
 function about(event) {
     if (event.name) return html`<a href=${toMachine(event)} title=${fullName(event)}>${fullName(event)}</a>`;
-    if (event.host) return html`<a href=${to('hosts', event.host)}>${event.host}</a>`;
+    if (event.host && !event.uuid) return html`<a href=${to('hosts', event.host)}>${event.host}</a>`;
     return html`<span class="muted">${event.uuid ? event.uuid.slice(0, 8) : 'cluster'}</span>`;
 }
 
@@ -29,6 +31,12 @@ function withoutRepetitions(events) {
         const text = describe(event);
         return last.get(about) !== text && last.set(about, text);
     });
+}
+
+// The last events of a deleted machine have only its UUID. Earlier ones have its name.
+function withNames(events) {
+    const named = new Map(events.filter(({ name }) => name).map((event) => [event.uuid, event]));
+    return events.map((event) => (event.name || !named.has(event.uuid) ? event : { ...event, name: named.get(event.uuid).name, tenant: named.get(event.uuid).tenant }));
 }
 
 const LARGE = 1000; // machines
@@ -58,7 +66,7 @@ function useEvents(name) {
         const both = [...(past?.events || []), ...now.filter((event) => !name || event.uuid === name)]
             .filter((event) => !seen.has(keyOf(event)) && seen.add(keyOf(event)))
             .sort((a, b) => a.revision - b.revision);
-        return withoutRepetitions(both).reverse();
+        return withoutRepetitions(withNames(both)).reverse();
     }, [now, past, name]);
     return { all: past || now.length ? all : null, period: past?.period, error, read };
 }
@@ -68,14 +76,13 @@ function EventRows({ items, single }) {
     const draw = (event) => [
         html`<time datetime=${event.time}>${time(event.time)}</time>`,
         ...(single ? [] : [about(event)]),
-        html`<span class=${`what ${toneOf(event)}`} title=${describe(event)}>${describe(event)}</span>`,
+        html`<span class=${`what ${toneOf(event)}`} title=${describe(event)}>${describe(event)}${event.event === 'gone' && may('admin') && html`. <a href=${toDeletions(event.name)}>By whom?</a>`}</span>`,
     ];
     return html`<${Rows} items=${items} label="Events" kind=${single ? 'events single' : 'events'} keyOf=${keyOf} columns=${columns} draw=${draw} />`;
 }
 
-// `uuid`: of the machine.
-export function MachineEvents({ uuid }) {
-    const { all, error, read } = useEvents(uuid);
+export function MachineEvents({ machine }) {
+    const { all, error, read } = useEvents(machine.uuid);
     if (error && !all?.length) return html`<${Problem} error=${error} again=${read} />`;
     if (!all) return html`<${Loading} />`;
     if (!all.length) return html`<${Empty} title="No events">Nothing has happened to it in the last day.<//>`;
@@ -94,7 +101,7 @@ export function Events() {
     if (!all) list = html`<${Loading} />`;
     else if (!found.length)
         list = html`<${Empty} title=${text ? 'No event matches' : 'No events'}>${text ? 'Try another word.' : 'Nothing has happened in the last day.'}<//>`;
-    return html`<${Page} title="Events">
+    return html`<${Page} title="Events" note=${may('admin') && html`What has happened. The <a href=${to('audit')}>audit</a> says who has asked for it.`}>
         <div class="list-head">
             <form class="filter" role="search" onSubmit=${(event) => event.preventDefault()}>
                 <span class="with-icon">

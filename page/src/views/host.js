@@ -8,11 +8,22 @@ import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Action, Bar, Card, Empty, Facts, Icon, Loading, Page } from '../parts/ui.js';
 import { Ask, ferry } from '../parts/ask.js';
-import { typedName } from '../parts/machine_actions.js';
+import { Busiest } from '../parts/busiest.js';
+import { limitOf } from '../parts/capacity.js';
+import { stop, typedName } from '../parts/machine_actions.js';
 import { fullName, hostState } from '../parts/names.js';
 import { useAnswer } from '../parts/use.js';
 import { HostGraphs } from '../parts/numbers.js';
 import { MachineRows } from './machines.js';
+
+// A machine that fails again and again has nothing that could migrate.
+function Obstacle({ machine }) {
+    const link = html`<a href=${toMachine(machine)}>${fullName(machine)}</a>`;
+    if (machine.waits) return html`<${Icon} name=${machine.stuck ? 'alert' : 'wait'} /><span>${link} waits ${machine.waits}</span>`;
+    return html`<${Icon} name="alert" />
+        <span>${link} has failed, so it can’t migrate. Stop it. Its next start is on another host.
+            ${may('operator') && html`<${Ask} class="link" dialog=${() => stop([machine])}>Stop ${fullName(machine)}<//>`}</span>`;
+}
 
 // Machines leave it one after the other. Those that can't say why.
 function Drain({ host, items }) {
@@ -21,7 +32,7 @@ function Drain({ host, items }) {
     if (!drained) return null;
     const operation = answer?.operations.find((one) => one.method === 'cluster.drain' && one.name === host.name);
     const left = items.length;
-    const waiting = items.filter((machine) => machine.waits);
+    const waiting = items.filter(({ waits, state, desired }) => waits || (state === 'failed' && desired === 'running'));
     return html`<${Card} title=${left ? 'Machines are leaving this host' : 'This host is empty'} class="drain">
         <p role="status">
             ${left ? `${many(left, 'machine')} still here.` : 'You can switch it off now. No machine starts here until you accept machines again.'}
@@ -29,11 +40,7 @@ function Drain({ host, items }) {
         ${left > 0 && operation?.percent !== undefined && html`<${Bar} value=${operation.percent} max=${100} label="Progress of the drain" calm />`}
         ${waiting.length > 0 &&
         html`<ul class="reasons">
-            ${waiting.slice(0, 20).map(
-                (machine) => html`<li key=${machine.uuid}>
-                    <${Icon} name=${machine.stuck ? 'alert' : 'wait'} /><span><a href=${toMachine(machine)}>${fullName(machine)}</a> waits ${machine.waits}</span>
-                </li>`,
-            )}
+            ${waiting.slice(0, 20).map((machine) => html`<li key=${machine.uuid}><${Obstacle} machine=${machine} /></li>`)}
             ${waiting.length > 20 && html`<li class="muted">and ${waiting.length - 20} more</li>`}
         </ul>`}
     <//>`;
@@ -44,12 +51,12 @@ async function changeHost(host, method, verb, body) {
     refreshSoon();
 }
 
-const drain = (host) => ({
+export const drain = (host) => ({
     title: `Drain ${host.name}?`,
-    text: 'Its machines migrate to other hosts while they run. No machine starts here until you accept machines again.',
+    text: `It has ${many(host.machines, 'machine')}. Machines migrate to other hosts while they run. None starts here until you accept machines again.`,
     verb: 'Drain',
     command: () => ferry('cluster', 'drain', host.name),
-    run: () => changeHost(host, 'POST', 'drain', {}),
+    run: () => changeHost(host, 'POST', 'drain', {}).then(() => go('hosts', host.name)), // which shows the progress
 });
 
 const remove = (host) => ({
@@ -83,9 +90,6 @@ function HostActions({ host, items }) {
         ${host.state === 'dead' && !host.machines && html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
     `;
 }
-
-// What its machines may have together, with the overcommit that an operator allows.
-const limitOf = (host, what) => (host[what] * (host[`${what === 'cpus' ? 'cpu' : what}_ratio`] || 1000)) / 1000;
 
 export const CpuBar = ({ host }) => html`<${Bar} value=${host.cpus_used} max=${limitOf(host, 'cpus')} label="vCPUs in use" />`;
 export const MemoryBar = ({ host }) => html`<${Bar} value=${host.memory_used + host.memory_reserved} max=${limitOf(host, 'memory')} label="Memory in use" />`;
@@ -128,7 +132,7 @@ export function Host({ name }) {
     if (!all) return html`<${Page} title=${name}><${Loading} /><//>`;
     if (!host)
         return html`<${Page} title=${name}>
-            <${Empty} title="There is no such host"><a href=${to('cluster')}>See all hosts</a><//>
+            <${Empty} title="There is no such host"><a href=${to('hosts')}>See all hosts</a><//>
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
     return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
@@ -142,6 +146,7 @@ export function Host({ name }) {
                 <${Card} title="About"><${About} host=${host} /><//>
             </div>
         </div>
+        <${Busiest} items=${items} only=${name} />
         <h2>Machines</h2>
         ${items.length ? html`<${MachineRows} items=${items} label=${`Machines on ${name}`} />` : html`<${Empty} title="No machines on this host" />`}
     <//>`;

@@ -2,12 +2,12 @@
 import { html, useEffect, useMemo, useState } from '../html.js';
 import { get, path } from '../http.js';
 import { machines } from '../live.js';
-import { bytes, sentence } from '../format.js';
+import { bytes, many, sentence } from '../format.js';
 import { to, toMachine, useRoute } from '../router.js';
 import { may, mayHosts, session } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Ask, Command, ferry } from '../parts/ask.js';
-import { Addresses, Devices, hasProcess } from '../parts/devices.js';
+import { Addresses, Devices } from '../parts/devices.js';
 import { fullName } from '../parts/names.js';
 import { Screen } from '../parts/screen.js';
 import { Snapshots } from '../parts/snapshots.js';
@@ -15,10 +15,11 @@ import { Action, Card, Empty, Facts, Icon, Loading, Page, Problem } from '../par
 import { useAnswer } from '../parts/use.js';
 import { CpuTime } from '../parts/cpu_time.js';
 import { LastOutput } from '../parts/last_output.js';
-import { MachineActions, RESTARTS, balloon, declareDead, rules } from '../parts/machine_actions.js';
+import { MachineActions, RESTARTS, balloon, declareDead, hasProcess, restart, rules, setScreen } from '../parts/machine_actions.js';
 import { Migration } from '../parts/migration.js';
 import { MachineGraphs } from '../parts/numbers.js';
 import { problemOf } from '../parts/problems.js';
+import { toDeletions } from './audit.js';
 import { MachineEvents } from './events.js';
 import { noteOf } from './machines.js';
 
@@ -71,18 +72,25 @@ function imageOf(description) {
     return description?.image?.name || description?.kernel?.split('/').at(-1);
 }
 
+function Login({ machine, seed }) {
+    return html`as ${seed.user}, on its <a href=${toMachine(machine, 'console')}>console</a>${seed.keys?.length > 0 && html`<div>or by <code>${ferry('vm', 'ssh', fullName(machine))}</code></div>`}`;
+}
+
+const willHaveScreen = ({ next, description }) => Boolean((next || description)?.screen);
+
 function About({ machine }) {
-    const { description = {}, next } = machine;
+    const { description = {} } = machine;
+    const screen = willHaveScreen(machine);
     const devices = (number) => html`<a href=${toMachine(machine, 'devices')}>${number || 'none'}</a>`;
     const shrinks = description.balloon && hasProcess(machine) && may('operator');
-    const later = next && (next.cpus !== machine.cpus || next.memory !== machine.memory);
     return html`<${Facts}
         of=${[
-            ['Host', machine.host && html`<a href=${to('hosts', machine.host)}>${machine.host}</a>`],
+            ['Host', machine.host && (session.value.tenant ? machine.host : html`<a href=${to('hosts', machine.host)}>${machine.host}</a>`)],
             ['Addresses', html`<${Addresses} machine=${machine} />`],
+            ['Log in', description.image?.seed && html`<${Login} machine=${machine} seed=${description.image.seed} />`],
             ['vCPUs', machine.cpus],
             ['Memory', html`${bytes(machine.memory)} ${shrinks && html`<${Ask} class="link" dialog=${() => balloon(machine)}>Use less<//>`}`],
-            ['From the next start on', later && `${next.cpus} vCPUs, ${bytes(next.memory)}`],
+            ['Screen', html`${description.screen ? 'yes' : 'none'} ${may('operator') && html`<${Ask} class="link" dialog=${() => setScreen(machine, !screen)}>${screen ? 'Remove it' : 'Add one'}<//>`}`],
             ['Started from', imageOf(description)],
             ['Disks', devices(description.disks?.length)],
             ['Network cards', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
@@ -100,27 +108,45 @@ function Reason({ machine, toOutput }) {
     const note = noteOf(machine);
     const differs = machine.desired === 'running' && machine.state === 'stopped';
     if (!problem && !note && !differs) return null;
+    const retries = machine.state === 'failed' && machine.restarts > 0;
     const text = problem ? `It ${problem.text}` : note || 'It should run, and doesn’t yet.';
     return html`<div class="callout ${problem?.bad ? 'bad' : 'warn'}">
         <${Icon} name=${problem?.bad ? 'alert' : 'wait'} />
-        <p>${sentence(text)} ${toOutput && machine.state === 'failed' && html`<a href=${toOutput}>See its last output</a>`}</p>
+        <p>${sentence(text)} ${retries && `It was started again ${many(machine.restarts, 'time')}.`} ${toOutput && machine.state === 'failed' && html`<a href=${toOutput}>See its last output</a>`}</p>
         ${machine.state === 'lost' && mayHosts() && html`<${Ask} class="danger" dialog=${() => declareDead(machine)}>Declare dead<//>`}
     </div>`;
 }
 
+// Changes that it doesn't have yet. The list of devices marks its own.
+function Pending({ machine }) {
+    const { next, description = {} } = machine;
+    if (!next) return null;
+    const changes = [
+        next.cpus !== machine.cpus && many(next.cpus, 'vCPU'),
+        next.memory !== machine.memory && `${bytes(next.memory)} of memory`,
+        Boolean(next.screen) !== Boolean(description.screen) && (next.screen ? 'a screen' : 'no screen'),
+    ].filter(Boolean);
+    if (!changes.length) return null;
+    return html`<div class="callout warn">
+        <${Icon} name="wait" />
+        <p>From its next start on it has ${changes.join(', ')}.</p>
+        ${may('operator') && hasProcess(machine) && machine.desired === 'running' && html`<${Ask} class="link" dialog=${() => restart([machine])}>Restart now<//>`}
+    </div>`;
+}
+
 function Summary({ machine }) {
-    return html`<${Migration} machine=${machine} />
-        <div class="columns">
-            <div>
-                <${MachineGraphs} machine=${machine} runs=${hasProcess(machine)} />
-                ${machine.state === 'running' && !session.value.tenant && html`<${Why} machine=${machine} />`}
-                <${Card} title="Which host" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Change rules<//>`}><${Placement} machine=${machine} /><//>
-            </div>
-            <div>
-                <${Card} title="About"><${About} machine=${machine} /><//>
-                <${CpuTime} machine=${machine} />
-            </div>
-        </div>`;
+    const whole = !session.value.tenant;
+    return html`<div class="columns">
+        <div>
+            <${MachineGraphs} machine=${machine} runs=${hasProcess(machine)} />
+            ${whole && machine.state === 'running' && html`<${Why} machine=${machine} />`}
+            ${whole && html`<${Card} title="Which host" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Change rules<//>`}><${Placement} machine=${machine} /><//>`}
+        </div>
+        <div>
+            <${Card} title="About"><${About} machine=${machine} /><//>
+            <${CpuTime} machine=${machine} />
+        </div>
+    </div>`;
 }
 
 // ---- the console ----
@@ -168,11 +194,15 @@ function LiveConsole({ machine }) {
             <button type="button" disabled=${!terminal} onClick=${paste}>Paste</button>
         </header>
         <div class="screen" ref=${setElement}></div>
-    </section>`;
+    </section>
+    <p class="hint none">This is its serial port. If it shows no prompt, press Enter.</p>`;
 }
 
 function ScreenView({ machine }) {
-    if (!machine.description?.screen) return html`<${Empty} title="This machine has no screen" />`;
+    if (!machine.description?.screen)
+        return html`<${Empty} title="This machine has no screen">
+            ${willHaveScreen(machine) ? 'It gets one at its next start.' : may('operator') && html`<${Ask} class="main" dialog=${() => setScreen(machine, true)}>Add a screen<//>`}
+        <//>`;
     if (!may('operator')) return html`<${Empty} title="Only operators may use screens" />`;
     return LIVE.includes(machine.state) ? html`<${Screen} machine=${machine} />` : html`<${Empty} title="The machine doesn’t run" />`;
 }
@@ -188,9 +218,9 @@ const TABS = [
     ['Events', 'events'],
 ];
 
-function Tabs({ name, now, hasScreen }) {
+function Tabs({ name, now }) {
     return html`<nav class="tabs" aria-label="About this machine">
-        ${TABS.filter(([, part]) => ({ screen: hasScreen, snapshots: !session.value.tenant })[part] ?? true).map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
+        ${TABS.filter(([, part]) => part !== 'snapshots' || !session.value.tenant).map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
     </nav>`;
 }
 
@@ -202,14 +232,18 @@ export function Machine({ name }) {
     const tab = parts[2] || '';
     if (error?.status === 404)
         return html`<${Page} title=${name}>
-            <${Empty} title="There is no such machine"><a href=${to('machines')}>See all machines</a><//>
+            <${Empty} title="There is no such machine">
+                <a href=${to('machines')}>See all machines</a>${may('admin') && html`, or <a href=${toDeletions()}>who has deleted which</a>`}
+            <//>
         <//>`;
     if (error && !machine) return html`<${Page} title=${name}><${Problem} error=${error} again=${read} /><//>`;
     if (!machine) return html`<${Page} title=${name}><${Loading} /><//>`;
-    const view = { console: ConsoleView, screen: ScreenView, devices: Devices, snapshots: Snapshots, events: () => html`<${MachineEvents} uuid=${machine.uuid} />` }[tab] || Summary;
-    return html`<${Page} title=${machine.name} state=${machine.state} actions=${html`<${MachineActions} machine=${machine} />`}>
+    const view = { console: ConsoleView, screen: ScreenView, devices: Devices, snapshots: Snapshots, events: MachineEvents }[tab] || Summary;
+    return html`<${Page} title=${machine.name} state=${machine.state} note=${machine.host && `on ${machine.host}`} actions=${html`<${MachineActions} machine=${machine} />`}>
         <${Reason} machine=${machine} toOutput=${tab !== 'console' && to('machines', name, 'console')} />
-        <${Tabs} name=${name} now=${tab} hasScreen=${Boolean(machine.description?.screen)} />
+        <${Pending} machine=${machine} />
+        <${Migration} machine=${machine} />
+        <${Tabs} name=${name} now=${tab} />
         <${view} machine=${machine} />
     <//>`;
 }

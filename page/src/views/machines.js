@@ -1,9 +1,10 @@
 import { html, useMemo, useRef, useState } from '../html.js';
 import { machines } from '../live.js';
-import { bytes, count, many, percent, rate, time } from '../format.js';
+import { bytes, count, many, time } from '../format.js';
 import { setSearch, to, toMachine, useRoute } from '../router.js';
 import { may, session } from '../session.js';
 import { useTopic } from '../topic.js';
+import { USES, valueOf } from '../parts/busiest.js';
 import { SelectionActions } from '../parts/machine_actions.js';
 import { useMachineNumbers } from '../parts/numbers.js';
 import { fullName } from '../parts/names.js';
@@ -43,16 +44,6 @@ export function MachineRows({ items, label }) {
 
 // ---- the list with live numbers ----
 
-// `of` takes a machine's last sample.
-const USES = [
-    { key: 'cpu', name: 'CPU use', of: (now) => now.cpu, format: (value) => percent(value / 1000) },
-    { key: 'memory', name: 'Memory use', of: (now) => now.memory_used, format: bytes },
-    { key: 'disk', name: 'Disk', of: (now) => now.disk, format: rate },
-    { key: 'network', name: 'Network', of: (now) => now.net_received + now.net_sent, format: rate },
-];
-
-const valueOf = (use, now) => (now?.cpu === undefined ? -1 : use.of(now));
-
 // The busiest machine comes first. While some are chosen, the rows stay where they are: a click must hit what was meant.
 function useSorted(found, use, numbers, still) {
     const basis = useRef();
@@ -66,7 +57,7 @@ const Choice = ({ label, checked, set }) => html`<input type="checkbox" aria-lab
 function LiveRows({ found, search, chosen, setChosen }) {
     const uses = session.value.tenant ? [] : USES; // the numbers are those of whole hosts
     const chooses = may('operator');
-    const numbers = useMachineNumbers(uses.length > 0);
+    const numbers = useMachineNumbers(() => uses.length > 0);
     const use = uses.find(({ key }) => key === search.get('sort'));
     const items = useSorted(found, use, numbers, chosen.size > 0);
     const sorter = (name, key) => html`<button type="button" class="sorter" onClick=${() => setSearch({ ...Object.fromEntries(search), sort: key })}>${name}</button>`;
@@ -79,7 +70,7 @@ function LiveRows({ found, search, chosen, setChosen }) {
     const columns = [
         { name: withChoice('Choose all', found, found.every(({ uuid }) => chosen.has(uuid)), sorter('Name', '')), class: 'first', sorted: use ? undefined : 'ascending' },
         ...COLUMNS.slice(1, -1).map((column, i) => (i < 2 ? column : { ...column, class: 'number less wide' })),
-        ...uses.map((one) => ({ name: sorter(one.name, one.key), class: `number ${one === use ? 'by' : 'less'}`, sorted: one === use ? 'descending' : undefined })),
+        ...uses.map((one) => ({ name: sorter(one.name, one.key), class: `number of-${one.key} ${one === use ? 'by' : 'less'}`, sorted: one === use ? 'descending' : undefined })),
         COLUMNS.at(-1),
     ];
     const draw = (machine) => {
@@ -123,7 +114,7 @@ function Filter({ all, search }) {
         ${!session.value.tenant &&
         html`<select aria-label="Order" value=${search.get('sort') || ''} onChange=${change('sort')}>
             <option value="">By name</option>
-            ${USES.map(({ key }) => html`<option key=${key} value=${key}>By ${key === 'cpu' ? 'CPU' : key} use</option>`)}
+            ${USES.map(({ key, order }) => html`<option key=${key} value=${key}>${order}</option>`)}
         </select>`}
     </form>`;
 }

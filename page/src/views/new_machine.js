@@ -1,13 +1,14 @@
-// Three fields are enough. Everything else has a default.
+// A name, an image and a size are enough. Everything else has a default.
 import { html, useMemo, useState } from '../html.js';
 import { request } from '../http.js';
 import { hosts, machines, refreshSoon } from '../live.js';
-import { bytes, parseSize, sizeText } from '../format.js';
-import { go, to } from '../router.js';
+import { bytes, many, parseSize, sizeText } from '../format.js';
+import { to, toMachine, useRoute } from '../router.js';
+import { session } from '../session.js';
 import { useTopic } from '../topic.js';
-import { Command, ferry } from '../parts/ask.js';
-import { NAME } from '../parts/names.js';
-import { Field, Loading, Page, Problem } from '../parts/ui.js';
+import { CPUS, Command, Input, SIZE, ferry, isFilled, isName, orEmpty } from '../parts/ask.js';
+import { freeMemory, networksOf, poolText, poolsOf } from '../parts/capacity.js';
+import { Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
 
 const GIB = 2 ** 30;
@@ -34,74 +35,54 @@ function Size({ value, set }) {
         ${SIZES.map(
             (size) => html`<label key=${size.name}>
                 <input type="radio" name="size" checked=${value === size.name} onChange=${() => set(size)} />
-                <span><strong>${size.name}</strong>${size.cpus} vCPU${size.cpus > 1 ? 's' : ''}, ${bytes(size.memory)}</span>
+                <span><strong>${size.name}</strong>${many(size.cpus, 'vCPU')}, ${bytes(size.memory)}</span>
             </label>`,
         )}
     </fieldset>`;
 }
 
-function More({ form, change, errors }) {
-    const all = (useTopic(hosts) || []).filter((host) => host.state === 'alive');
-    const input = (key) => (event) => change({ [key]: event.target.value });
-    return html`<details>
-        <summary>More options</summary>
-        <div class="pair">
-            <${Field} label="vCPUs" error=${errors.cpus}>
-                ${(field) => html`<input ...${field} inputmode="numeric" value=${form.cpus} onInput=${input('cpus')} />`}
-            <//>
-            <${Field} label="Memory" error=${errors.memory}>
-                ${(field) => html`<input ...${field} value=${form.memory} onInput=${input('memory')} />`}
-            <//>
-        </div>
-        <${Field} label="Disk" hint="For example 20G. Empty: 10G, or more if the image needs it." error=${errors.disk}>
-            ${(field) => html`<input ...${field} value=${form.disk} onInput=${input('disk')} />`}
-        <//>
-        <${Field} label="SSH key" hint="The public key with which you log in, such as ~/.ssh/id_ed25519.pub">
-            ${(field) => html`<textarea ...${field} rows="3" spellcheck="false" value=${form.key} onInput=${input('key')}></textarea>`}
-        <//>
-        ${all.length > 0 &&
-        html`<${Field} label="Host">
-            ${(field) => html`<select ...${field} value=${form.host} onChange=${input('host')}>
-                <option value="">the best one</option>
-                ${all.map((host) => html`<option value=${host.name}>only ${host.name}</option>`)}
-            </select>`}
-        <//>`}
-        <${Field} label="Network">
-            ${(field) => html`<select ...${field} value=${form.net} onChange=${input('net')}>
-                <option value="">shares the address of its host</option>
-                <option value="none">none</option>
-            </select>`}
-        <//>
-        <${Field} label="Screen">
-            ${(field) => html`<select ...${field} value=${form.screen} onChange=${input('screen')}>
-                <option value="">none, only the console</option>
-                <option value="yes">with keyboard and pointer</option>
-            </select>`}
-        <//>
-        <${Field} label="Kernel" hint="A file that all hosts have. Empty: the one on the disk.">
-            ${(field) => html`<input ...${field} spellcheck="false" value=${form.kernel} onInput=${input('kernel')} />`}
-        <//>
-        ${form.kernel &&
-        html`<${Field} label="Kernel options">
-            ${(field) => html`<input ...${field} spellcheck="false" value=${form.append} onInput=${input('append')} />`}
-        <//>`}
-        <${Field} label="If its host is lost">
-            ${(field) => html`<select ...${field} value=${form.ha} onChange=${input('ha')}>
-                <option value="yes">it starts on another host</option>
-                <option value="no">it waits for an operator</option>
-            </select>`}
-        <//>
-    </details>`;
+// ---- the fields, as those of dialogs (ask.js) ----
+
+const firstFields = (images, image) => [
+    { key: 'name', label: 'Name', check: isName },
+    { key: 'image', label: 'Image', hint: images.find(({ name }) => name === image)?.title, options: images.map(({ name }) => [name, name]) },
+];
+
+// Questions that have only one answer aren't asked. People of a tenant see no hosts, and so no pools and networks.
+function mainFields(up, tenants) {
+    const pools = poolsOf(up);
+    return [
+        pools.length > 1 && { key: 'pool', label: 'Pool for its disk', options: pools.map((pool) => [pool.name, poolText(pool)]) },
+        { key: 'net', label: 'Network', options: [['', 'shares the address of its host'], ...networksOf(up), ['none', 'none']] },
+        tenants.length > 0 && { key: 'tenant', label: 'Belongs to', hint: 'This can’t be changed later.', options: [['', 'the cluster itself'], ...tenants.map(({ name }) => [name, `the tenant ${name}`])] },
+        { key: 'key', label: 'SSH key', lines: 2, hint: 'A public key, such as ~/.ssh/id_ed25519.pub. Without one you log in on its console, which needs no password.' },
+    ].filter(Boolean);
 }
 
-function check(form) {
-    const errors = {};
-    if (!NAME.test(form.name)) errors.name = 'A name has up to 40 small letters, digits, dots, hyphens and underscores, and begins with a letter or digit.';
-    if (!/^\d+$/.test(form.cpus) || form.cpus < 1 || form.cpus > 64) errors.cpus = 'From 1 to 64.';
-    if (!(parseSize(form.memory) >= 16 * 2 ** 20)) errors.memory = 'A size such as 2G, at least 16M.';
-    if (form.disk && !parseSize(form.disk)) errors.disk = 'A size such as 20G.';
-    return errors;
+const moreFields = (up, form) =>
+    [
+        { key: 'cpus', label: 'vCPUs', ...CPUS },
+        { key: 'memory', label: 'Memory', ...SIZE, check: (text) => !(parseSize(text) >= 16 * 2 ** 20) && 'A size such as 2G, at least 16M.' },
+        { key: 'disk', label: 'Disk', hint: 'For example 20G. Empty: 10G, or more if the image needs it.', check: orEmpty(SIZE.check) },
+        session.value.tenant && { key: 'pool', label: 'Pool for its disk', hint: 'Only needed if the cluster has several. Its operator knows their names.' },
+        { key: 'user', label: 'User', hint: 'Who logs in.', check: isFilled },
+        up.length > 0 && { key: 'host', label: 'Host', options: [['', 'the best one'], ...up.map(({ name }) => [name, `only ${name}`])] },
+        { key: 'screen', label: 'Screen', options: [['', 'none, only the console'], ['yes', 'with keyboard and pointer']] },
+        !session.value.tenant && { key: 'kernel', label: 'Kernel', hint: 'A file that all hosts have. Empty: the one on the disk.' },
+        form.kernel && { key: 'append', label: 'Kernel options' },
+        { key: 'ha', label: 'If its host is lost', options: [['yes', 'it starts on another host'], ['no', 'it waits for an operator']] },
+    ].filter(Boolean);
+
+function Shortage({ up, form }) {
+    const possible = up.filter(({ name }) => !form.host || name === form.host);
+    const most = Math.max(...possible.map(freeMemory));
+    const short = possible.length > 0 && parseSize(form.memory) > most;
+    return html`<div role="status" class="shortage">
+        ${short && html`<div class="callout warn"><${Icon} name="wait" /><p>This is more memory than a host has free (${bytes(most)}). The machine would wait until there is enough.</p></div>`}
+    </div>`;
 }
+
+// ---- the request ----
 
 const size = ({ name, cpus, memory }) => ({ size: name, cpus: String(cpus), memory: `${memory / GIB}G` });
 
@@ -109,32 +90,42 @@ const size = ({ name, cpus, memory }) => ({ size: name, cpus: String(cpus), memo
 const KEY = 'ssh-key';
 const recentKey = () => localStorage.getItem(KEY) || '';
 
-const focusFirstError = () => setTimeout(() => document.querySelector('[aria-invalid]')?.focus());
+function focusFirstError() {
+    const field = document.querySelector('[aria-invalid]');
+    field?.closest('details')?.setAttribute('open', '');
+    field?.focus();
+}
 
 async function create(form) {
     const keys = form.key.split('\n').map((line) => line.trim()).filter(Boolean);
     localStorage.setItem(KEY, form.key.trim());
-    await request('POST', '/v1/machines', {
+    const made = await request('POST', '/v1/machines', {
         name: form.name,
         image: form.image,
+        user: form.user,
         description: {
             cpus: Number(form.cpus),
             memory: parseSize(form.memory),
-            ...(form.net && { nets: [{ kind: form.net }] }),
+            ...(form.net && { nets: [form.net === 'none' ? { kind: 'none' } : { kind: 'named', network: form.net }] }),
             ...(form.screen && { screen: true }),
             ...(form.kernel && { kernel: form.kernel, append: form.append }),
         },
         ...(form.disk && { disk_size: parseSize(form.disk) }),
         ...(keys.length && { ssh_keys: keys }),
+        ...(form.pool && { pool: form.pool }),
+        ...(form.tenant && { tenant: form.tenant }),
         ...(form.host && { host: form.host }),
         ha: form.ha === 'yes',
         request: form.id, // if the answer gets lost, a second try makes no second machine
     });
     refreshSoon();
+    return made;
 }
 
 const commandOf = (form) =>
-    ferry('vm', 'create', form.name || 'NAME', '--image', form.image, '--cpus', form.cpus, '--memory', sizeText(parseSize(form.memory)), [
+    ferry('vm', 'create', form.name || 'NAME', '--image', form.image, '--cpus', form.cpus, '--memory', sizeText(parseSize(form.memory)), '--user', form.user || 'USER', [
+        form.pool && ['--pool', form.pool],
+        form.tenant && ['--tenant', form.tenant],
         form.disk && ['--disk-size', sizeText(parseSize(form.disk))],
         form.key && ['--ssh-key', 'KEY.pub'],
         form.host && ['--host', form.host],
@@ -145,55 +136,59 @@ const commandOf = (form) =>
         form.ha === 'no' && '--no-ha',
     ]);
 
-export function NewMachine() {
-    const { answer: images, error, read } = useAnswer('/v1/images');
+function Form({ images, tenants }) {
     const all = useTopic(machines) || [];
-    const [form, setForm] = useState({ ...size(SIZES[0]), image: '', name: null, disk: '', key: recentKey(), host: '', ha: 'yes', net: '', screen: '', kernel: '', append: '', id: request_id() });
+    const up = (useTopic(hosts) || []).filter((host) => host.state === 'alive');
+    const tenant = useRoute().search.get('tenant') || '';
+    const [typed, setTyped] = useState({ ...size(SIZES[0]), image: images[0]?.name || '', tenant, user: 'root', key: recentKey(), ha: 'yes', disk: '', host: '', net: '', screen: '', kernel: '', append: '', id: request_id() });
     const [errors, setErrors] = useState({});
     const [busy, setBusy] = useState(false);
-    const list = images?.images || [];
-    const image = form.image || list[0]?.name || '';
-    const suggested = useMemo(() => freeName(image, all), [image, all.length]);
-    const name = form.name ?? suggested;
+    const main = mainFields(up, tenants);
+    const name = useMemo(() => freeName(typed.image, all), [typed.image, all.length]);
+    const form = { name, pool: main.find(({ key }) => key === 'pool')?.options[0][0] || '', ...typed };
+    const first = firstFields(images, form.image);
+    const more = moreFields(up, form);
     const change = (values) => {
-        setForm({ ...form, ...values });
+        setTyped({ ...typed, ...(('cpus' in values || 'memory' in values) && { size: '' }), ...values });
         setErrors({});
     };
+    const inputs = (fields) => fields.map((field) => html`<${Input} key=${field.key} field=${field} value=${form[field.key]} error=${errors[field.key]} set=${(value) => change({ [field.key]: value })} />`);
     const submit = async (event) => {
         event.preventDefault();
         if (busy) return;
-        const found = check({ ...form, name });
+        const found = Object.fromEntries([...first, ...main, ...more].map(({ key, check }) => [key, check?.(form[key])]));
         setErrors(found);
-        if (Object.keys(found).length) return void focusFirstError();
+        if (Object.values(found).some(Boolean)) return void setTimeout(focusFirstError);
         setBusy(true);
         try {
-            await create({ ...form, name, image });
-            go('machines', name);
+            location.hash = toMachine(await create(form));
         } catch (problem) {
             setErrors({ all: problem });
             setBusy(false);
         }
     };
-    if (error) return html`<${Page} title="New machine"><${Problem} error=${error} again=${read} /><//>`;
-    if (!images) return html`<${Page} title="New machine"><${Loading} /><//>`;
-    return html`<${Page} title="New machine">
-        <form class="card form" novalidate onSubmit=${submit}>
-            ${errors.all && html`<${Problem} error=${errors.all} />`}
-            <${Field} label="Name" error=${errors.name}>
-                ${(field) => html`<input ...${field} required autocomplete="off" spellcheck="false" maxlength="40" value=${name} onInput=${(event) => change({ name: event.target.value })} />`}
-            <//>
-            <${Field} label="Image" hint=${list.find((one) => one.name === image)?.title}>
-                ${(field) => html`<select ...${field} value=${image} onChange=${(event) => change({ image: event.target.value })}>
-                    ${list.map((one) => html`<option value=${one.name}>${one.name}</option>`)}
-                </select>`}
-            <//>
-            <${Size} value=${form.size} set=${(one) => change(size(one))} />
-            <${More} form=${form} change=${(values) => change({ ...values, size: 'cpus' in values || 'memory' in values ? '' : form.size })} errors=${errors} />
-            <${Command} of=${commandOf({ ...form, name, image })} />
-            <div class="row-of-buttons">
-                <button class="main" aria-busy=${busy}>Create</button>
-                <a class="button" href=${to('machines')}>Cancel</a>
-            </div>
-        </form>
-    <//>`;
+    // The form is higher than most windows, so its answers are beside its button.
+    return html`<form class="card form" novalidate onSubmit=${submit}>
+        ${inputs(first)}
+        <${Size} value=${form.size} set=${(one) => change(size(one))} />
+        ${inputs(main)}
+        <details><summary>More options</summary>${inputs(more)}</details>
+        <${Command} of=${commandOf(form)} />
+        <${Shortage} up=${up} form=${form} />
+        ${errors.all && html`<${Problem} error=${errors.all} />`}
+        <div class="row-of-buttons">
+            <button class="main" aria-busy=${busy}>Create</button>
+            <a class="button" href=${to('machines')}>Cancel</a>
+            <p class="hint" role="status">${busy && `Looking up ${form.image} …`}</p>
+        </div>
+    </form>`;
+}
+
+export function NewMachine() {
+    const { answer, error, read } = useAnswer('/v1/images');
+    const { answer: owners } = useAnswer(session.value.tenant ? null : '/v1/tenants');
+    let view = html`<${Loading} />`;
+    if (error) view = html`<${Problem} error=${error} again=${read} />`;
+    else if (answer) view = html`<${Form} images=${answer.images} tenants=${owners?.tenants || []} />`;
+    return html`<${Page} title="New machine">${view}<//>`;
 }

@@ -6,11 +6,11 @@ import { time } from '../format.js';
 import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Ask, ferry } from '../parts/ask.js';
+import { methodText } from '../parts/method_text.js';
 import { Card, Loading, Page, Problem, State, Table } from '../parts/ui.js';
 import { useAsked } from '../parts/use.js';
 
 const SHOWN = 200;
-const WHAT = { 'vm.create': 'Create', 'vm.start': 'Start', 'vm.stop': 'Stop', 'vm.delete': 'Delete', 'vm.migrate': 'Migrate', 'cluster.drain': 'Drain' };
 const CANCELS = { 'vm.create': 'The machine is stopped.', 'vm.start': 'The machine is stopped.', 'vm.migrate': 'The machine stays on its host.', 'cluster.drain': 'The host accepts machines again.' };
 
 // Those that run come first, then the newest ones.
@@ -24,7 +24,7 @@ async function readOperations() {
     return all.sort((a, b) => (b.state === 'running') - (a.state === 'running') || b.begun_ms - a.begun_ms);
 }
 
-const whatOf = ({ method, name }) => `${WHAT[method] || method} ${name}`;
+const whatOf = ({ method, name }) => `${methodText(method)} ${name}`;
 
 const cancel = (operation, read) => ({
     title: `Cancel “${whatOf(operation)}”?`,

@@ -5,6 +5,7 @@ import { count, many } from '../format.js';
 import { to, toMachine } from '../router.js';
 import { session } from '../session.js';
 import { useTopic } from '../topic.js';
+import { Busiest } from '../parts/busiest.js';
 import { fullName, hostState } from '../parts/names.js';
 import { HostGraphs, useCertificates } from '../parts/numbers.js';
 import { Problems } from '../parts/problems.js';
@@ -68,6 +69,7 @@ export function Overview() {
     return html`<${Page} title="Overview" note=${every && html`<${Sums} state=${state} every=${every} />`} actions=${newMachineButton()}>
         <${Problems} state=${state} hosts=${all || []} machines=${every || []} certificates=${certificates} />
         ${whole && up.length > 0 && html`<${HostGraphs} names=${up} lost=${all.filter(({ name }) => !up.includes(name))} />`}
+        ${whole && every && html`<${Busiest} items=${every} />`}
         ${whole && all && html`<h2>Hosts</h2><${Hosts} all=${all} every=${every || []} />`}
         ${!whole && every && html`<h2>Machines</h2>${every.length ? html`<${MachineRows} items=${every} label="Machines" />` : html`<${Empty} title="No machines yet" />`}`}
     <//>`;

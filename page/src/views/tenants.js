@@ -1,7 +1,8 @@
 // Who shares the cluster, and how much each may use.
 import { html } from '../html.js';
-import { path, request } from '../http.js';
+import { path, query, request } from '../http.js';
 import { bytes, count, parseSize, sizeText } from '../format.js';
+import { to } from '../router.js';
 import { Ask, ferry, isName, isNumber, orEmpty } from '../parts/ask.js';
 import { Bar, Empty, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
@@ -56,8 +57,9 @@ function optionsOf(limits, before) {
 // Without a name it makes a new tenant.
 const edit = ({ name, limits = {} }, then) => ({
     title: name ? `Quotas of ${name}` : 'New tenant',
-    verb: 'Save',
-    done: 'The tenant is saved.',
+    text: 'The numbers are limits for all its machines together. An empty field means no limit.',
+    verb: name ? 'Save' : 'Create',
+    done: name ? 'The quotas are saved.' : 'The tenant is created. Now give people access to it.',
     fields: [
         !name && { key: 'name', label: 'Name', check: isName },
         ...QUOTAS.map((quota) => ({ key: quota.key, label: quota.title, placeholder: 'no limit', initial: asText(quota, limits[quota.key]), check: checkOf(quota) })),
@@ -78,17 +80,24 @@ const remove = (name, then) => ({
     run: () => request('DELETE', path('tenants', name)).then(then),
 });
 
-function Tenant({ tenant, changed }) {
+function Access({ tokens }) {
+    const valid = tokens.filter(({ ends }) => !(ends < Date.now() / 1000));
+    return html`<p class="muted none">${valid.length ? html`Access: <a href=${to('tokens')}>${valid.map(({ name, role }) => `${name} (${role})`).join(', ')}</a>` : 'No one has access yet.'}</p>`;
+}
+
+function Tenant({ tenant, tokens, changed }) {
     const { name, limits = {}, use = {} } = tenant;
     return html`<li class="card host">
-        <header><h2>${name}</h2></header>
+        <header><h2>${name}</h2><a href=${to('machines') + query({ q: `${name}/` })} aria-label=${`See machines of ${name}`}>See machines</a></header>
         <dl class="use">
             ${QUOTAS.map(({ key, title, format }) => html`<${Quota} key=${key} title=${title} used=${use[key]} limit=${limits[key]} format=${format} />`)}
             ${Object.entries(limits.labels || {}).map(([label, most]) => html`<${Quota} key=${label} title=${label} used=${use.labels?.[label]} limit=${most} format=${count} />`)}
         </dl>
+        ${tokens && html`<${Access} tokens=${tokens.filter((token) => token.tenant === name)} />`}
         <div class="actions">
-            <${Ask} label=${`Give access to ${name}`} dialog=${() => newToken([name], null, name)}>Give access<//>
-            <${Ask} label=${`Change the quotas of ${name}`} dialog=${() => edit(tenant, changed)}>Change<//>
+            <${Ask} label=${`Give access to ${name}`} dialog=${() => newToken([name], changed, name)}>Give access<//>
+            <a class="button" href=${to('new') + query({ tenant: name })} aria-label=${`New machine for ${name}`}>New machine</a>
+            <${Ask} label=${`Change the quotas of ${name}`} dialog=${() => edit(tenant, changed)}>Quotas<//>
             <${Ask} class="danger" label=${`Remove ${name}`} dialog=${() => remove(name, changed)}>Remove<//>
         </div>
     </li>`;
@@ -97,11 +106,12 @@ function Tenant({ tenant, changed }) {
 export function Tenants() {
     const { answer, error, read } = useAnswer('/v1/tenants');
     const list = answer?.tenants;
+    const tokens = useAnswer('/v1/tokens', [answer]).answer?.tokens;
     const actions = html`<${Ask} class="main" dialog=${() => edit({}, read)}><${Icon} name="plus" />New tenant<//>`;
     return html`<${Page} title="Tenants" actions=${list && actions}>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!answer && !error && html`<${Loading} />`}
-        ${list?.length === 0 && html`<${Empty} title="No tenants">All machines belong to the cluster itself. Tenants see only their own machines, and have quotas.<//>`}
-        ${list?.length > 0 && html`<ul class="hosts">${list.map((tenant) => html`<${Tenant} key=${tenant.name} tenant=${tenant} changed=${read} />`)}</ul>`}
+        ${list?.length === 0 && html`<${Empty} title="No tenants">All machines belong to the cluster itself. To give a colleague machines of their own, create a tenant, and then give access to it. Its people see only its machines.<//>`}
+        ${list?.length > 0 && html`<ul class="hosts">${list.map((tenant) => html`<${Tenant} key=${tenant.name} tenant=${tenant} tokens=${tokens} changed=${read} />`)}</ul>`}
     <//>`;
 }

@@ -14,9 +14,10 @@ const DAYS = { 1: 'a day', 7: 'a week', 30: '30 days', 90: '90 days', 365: 'a ye
 // `tenants` are the names among which one can choose, and `only` is the first choice.
 export const newToken = (tenants, then, only = '') => ({
     title: only ? `Give access to ${only}` : 'New token',
+    text: 'There are no accounts with passwords. Each person or program signs in with a token of its own.',
     verb: 'Create',
     fields: [
-        { key: 'name', label: 'Name', hint: 'Who or what will use it', initial: only, check: isName },
+        { key: 'name', label: 'Name', hint: 'Who or what will use it. The audit shows this name.', initial: only, check: isName },
         { key: 'role', label: 'Role', initial: only ? 'operator' : 'viewer', options: Object.entries(ROLES) },
         tenants.length > 0 && { key: 'tenant', label: 'Sees', initial: only, options: [['', 'the whole cluster'], ...tenants.map((name) => [name, `only machines of ${name}`])] },
         { key: 'days', label: 'Valid for', initial: '90', options: Object.entries(DAYS) },
