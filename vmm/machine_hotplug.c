@@ -11,6 +11,7 @@
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
+#include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
@@ -500,6 +501,10 @@ json_t *machine_list_devices(struct machine *m)
             json_object_set_new(object, "size_bytes", json_integer((json_int_t)virtio_blk_size(d)));
         }
         if (net >= 0) {
+            uint8_t mac[6];
+            char text[NET_MAC_TEXT_SIZE];
+            machine_config_net_mac(&m->config, (unsigned)net, mac);
+            json_object_set_new(object, "mac", json_string(net_mac_format(mac, text)));
             json_object_set_new(object, "net", machine_config_net_json(&m->config, (unsigned)net));
             json_object_set_new(object, "link",
                                 json_string(virtio_net_link_is_up(d) ? "up" : "down"));

@@ -28,6 +28,9 @@ check "and is served like the first" says_console near "test=net .*result=pass"
 lost() { ferry device list far | grep -q "net0 .*not connected: the other end hung up"; }
 check "a lost connection is reported" await lost
 
+has_mac() { ferry device list far --format json | jq -r '.[] | select(.id == "net0") | .mac' | grep -Eq '^(..:){5}..$'; }
+check "the list has the card's MAC address" has_mac
+
 # ---- the cable ----
 link() { ferry device list far --format json | jq -r '.[] | select(.id == "net0") | .link'; }
 dropped() { ferry stats far --format json | jq -e '.devices[] | select(.id == "net0") | .drops.received > 0' >/dev/null; }

@@ -79,9 +79,21 @@ await check('a machine is created from an image, with a pool, a network and a te
     commands.push(await page.locator('.command code').textContent());
     await button('Create').click();
     await state('running');
-    same(commands[0], 'ferry vm create debian --image debian:12 --cpus 1 --memory 1G --user root --pool fast --tenant shop --net lan');
+    same(commands[0], 'ferry vm create debian --image debian:12 --user root --pool fast --net lan --cpus 1 --memory 1G --tenant shop');
     const { pool, tenant, user, description } = JSON.parse(sent('vm.create'));
     same(JSON.stringify([pool, tenant, user, description.nets]), '["fast","shop","root",[{"kind":"named","network":"lan"}]]');
+});
+await check('a machine is created with an installer and an empty disk', async () => {
+    await place('Machines');
+    await link('New machine').click();
+    await page.getByLabel('Image').selectOption('');
+    await page.getByLabel('ISO file').fill('images:netinst.iso');
+    commands.push(await page.locator('.command code').textContent());
+    same(commands.at(-1), 'ferry vm create machine --disk images:20G --disk images:netinst.iso,ro --net user --screen --cpus 1 --memory 1G');
+    await button('Create').click();
+    await page.waitForURL(/machine\/screen$/);
+    const disks = JSON.stringify(JSON.parse(sent('vm.create')).description.disks).replace(/-[0-9a-f]{8}"/, '-ID"');
+    same(disks, '[{"id":"disk0","path":"images:machine-ID","size":21474836480},{"id":"disk1","path":"images:netinst.iso","read_only":true}]');
 });
 await check('the form warns of a size that no host has, and shows errors where one looks', async () => {
     await place('Machines');
@@ -112,7 +124,7 @@ await check('one sees why a machine doesn’t start, and what another one has pr
 });
 await check('the overview names the machines that are busy, and those that wait', async () => {
     await place('Overview');
-    for (const [list, first] of [['Use most CPU', 'database'], ['Wait for a CPU', 'mail'], ['Use disks most', 'backup']])
+    for (const [list, first] of [['Use networks most', 'proxy'], ['Wait for a CPU', 'mail'], ['Use disks most', 'backup']])
         await page.getByRole('list', { name: list }).getByRole('listitem').first().getByRole('link', { name: first }).waitFor();
 });
 await check('a machine without a screen gets one, and says what waits for its next start', async () => {

@@ -143,7 +143,7 @@ function Nets({ machine, list }) {
     const row = (net) => [
         net.id,
         html`${networkOf(net)}<p class="hint">${notesOf(net)}</p>`,
-        html`<code>${net.mac || net.live?.net?.mac || '–'}</code>`,
+        html`<code>${net.mac || net.live?.mac || '–'}</code>`,
         buttonsOf(machine, net, [net.live && [net.live.link === 'down' ? 'Connect' : 'Disconnect', cable], net.live && ['Limit', limit], ['Remove', removeDevice]]),
     ];
     return html`<${Card} title="Network cards" actions=${addButton('Add network card', () => addNet(machine))}>

@@ -18,7 +18,9 @@ const SIZES = [
     { name: 'Large', cpus: 4, memory: 8 * GIB },
 ];
 
-const request_id = () => `page-${[...crypto.getRandomValues(new Uint8Array(12))].map((byte) => byte.toString(16).padStart(2, '0')).join('')}`;
+const INSTALLER_DISK = '20G';
+
+const randomDigits = (size) => [...crypto.getRandomValues(new Uint8Array(size))].map((byte) => byte.toString(16).padStart(2, '0')).join('');
 
 // "web" becomes "web-2" if there is a "web" already.
 function freeName(image, all) {
@@ -43,19 +45,27 @@ function Size({ value, set }) {
 
 // ---- the fields, as those of dialogs (ask.js) ----
 
-const firstFields = (images, image) => [
-    { key: 'name', label: 'Name', check: isName },
-    { key: 'image', label: 'Image', hint: images.find(({ name }) => name === image)?.title, options: images.map(({ name }) => [name, name]) },
-];
+// A machine without an image starts from an installer. Its disk needs a pool that the page knows.
+const firstFields = (images, up, { image }) =>
+    [
+        { key: 'name', label: 'Name', check: isName },
+        {
+            key: 'image',
+            label: 'Image',
+            hint: images.find(({ name }) => name === image)?.title,
+            options: [...images.map(({ name }) => [name, name]), ...(poolsOf(up).length ? [['', 'none: install from an ISO file']] : [])],
+        },
+        !image && { key: 'iso', label: 'ISO file', hint: 'POOL:FILE, or a path that the hosts offer. Put the file there first.', check: isFilled },
+    ].filter(Boolean);
 
 // Questions that have only one answer aren't asked. People of a tenant see no hosts, and so no pools and networks.
-function mainFields(up, tenants) {
+function mainFields(up, tenants, { image }) {
     const pools = poolsOf(up);
     return [
         pools.length > 1 && { key: 'pool', label: 'Pool for its disk', options: pools.map((pool) => [pool.name, poolText(pool)]) },
         { key: 'net', label: 'Network', options: [['', 'shares the address of its host'], ...networksOf(up), ['none', 'none']] },
         tenants.length > 0 && { key: 'tenant', label: 'Belongs to', hint: 'This can’t be changed later.', options: [['', 'the cluster itself'], ...tenants.map(({ name }) => [name, `the tenant ${name}`])] },
-        { key: 'key', label: 'SSH key', lines: 2, hint: 'A public key, such as ~/.ssh/id_ed25519.pub. Without one you log in on its console, which needs no password.' },
+        image && { key: 'key', label: 'SSH key', lines: 2, hint: 'A public key, such as ~/.ssh/id_ed25519.pub. Without one you log in on its console, which needs no password.' },
     ].filter(Boolean);
 }
 
@@ -63,13 +73,13 @@ const moreFields = (up, form) =>
     [
         { key: 'cpus', label: 'vCPUs', ...CPUS },
         { key: 'memory', label: 'Memory', ...SIZE, check: (text) => !(parseSize(text) >= 16 * 2 ** 20) && 'A size such as 2G, at least 16M.' },
-        { key: 'disk', label: 'Disk', hint: 'For example 20G. Empty: 10G, or more if the image needs it.', check: orEmpty(SIZE.check) },
+        { key: 'disk', label: 'Disk', hint: form.image ? 'For example 20G. Empty: 10G, or more if the image needs it.' : `Empty: ${INSTALLER_DISK}.`, check: orEmpty(SIZE.check) },
         session.value.tenant && { key: 'pool', label: 'Pool for its disk', hint: 'Only needed if the cluster has several. Its operator knows their names.' },
-        { key: 'user', label: 'User', hint: 'Who logs in.', check: isFilled },
+        form.image && { key: 'user', label: 'User', hint: 'Who logs in.', check: isFilled },
         up.length > 0 && { key: 'host', label: 'Host', options: [['', 'the best one'], ...up.map(({ name }) => [name, `only ${name}`])] },
-        { key: 'screen', label: 'Screen', options: [['', 'none, only the console'], ['yes', 'with keyboard and pointer']] },
-        !session.value.tenant && { key: 'kernel', label: 'Kernel', hint: 'A file that all hosts have. Empty: the one on the disk.' },
-        form.kernel && { key: 'append', label: 'Kernel options' },
+        form.image && { key: 'screen', label: 'Screen', options: [['', 'none, only the console'], ['yes', 'with keyboard and pointer']] },
+        form.image && !session.value.tenant && { key: 'kernel', label: 'Kernel', hint: 'A file that all hosts have. Empty: the one on the disk.' },
+        form.image && form.kernel && { key: 'append', label: 'Kernel options' },
         { key: 'ha', label: 'If its host is lost', options: [['yes', 'it starts on another host'], ['no', 'it waits for an operator']] },
     ].filter(Boolean);
 
@@ -96,43 +106,68 @@ function focusFirstError() {
     field?.focus();
 }
 
-async function create(form) {
+const netOf = ({ net }) => (['', 'none'].includes(net) ? { kind: net || 'user' } : { kind: 'named', network: net });
+
+// What a request and a command need for a machine from an image: {params, description, options}.
+function fromImage(form) {
     const keys = form.key.split('\n').map((line) => line.trim()).filter(Boolean);
-    localStorage.setItem(KEY, form.key.trim());
-    const made = await request('POST', '/v1/machines', {
-        name: form.name,
-        image: form.image,
-        user: form.user,
+    return {
+        params: {
+            image: form.image,
+            user: form.user,
+            ...(form.disk && { disk_size: parseSize(form.disk) }),
+            ...(keys.length && { ssh_keys: keys }),
+            ...(form.pool && { pool: form.pool }),
+        },
         description: {
-            cpus: Number(form.cpus),
-            memory: parseSize(form.memory),
-            ...(form.net && { nets: [form.net === 'none' ? { kind: 'none' } : { kind: 'named', network: form.net }] }),
+            ...(form.net && { nets: [netOf(form)] }),
             ...(form.screen && { screen: true }),
             ...(form.kernel && { kernel: form.kernel, append: form.append }),
         },
-        ...(form.disk && { disk_size: parseSize(form.disk) }),
-        ...(keys.length && { ssh_keys: keys }),
-        ...(form.pool && { pool: form.pool }),
+        options: [
+            ['--image', form.image, '--user', form.user || 'USER'],
+            form.pool && ['--pool', form.pool],
+            form.disk && ['--disk-size', sizeText(parseSize(form.disk))],
+            keys.length > 0 && ['--ssh-key', 'KEY.pub'],
+            form.net && ['--net', form.net],
+            form.screen && '--screen',
+            form.kernel && ['--kernel', form.kernel],
+            form.kernel && form.append && ['--append', form.append],
+        ],
+    };
+}
+
+// The installer comes after the disk, so it only starts while that is empty. The disk's name is as `ferry vm create`
+// would choose it: then it is deleted with the machine.
+function fromInstaller(form, up) {
+    const pool = form.pool || poolsOf(up)[0]?.name;
+    const disk = parseSize(form.disk || INSTALLER_DISK);
+    const disks = [{ id: 'disk0', path: `${pool}:${form.name}-${form.id.slice(-8)}`, size: disk }, { id: 'disk1', path: form.iso.trim(), read_only: true }];
+    return {
+        description: { disks, nets: [netOf(form)], screen: true, guest_agent: true },
+        options: ['--disk', `${pool}:${sizeText(disk)}`, '--disk', `${(form.iso.trim() || 'FILE').replaceAll(',', ',,')},ro`, '--net', form.net || 'user', '--screen'],
+    };
+}
+
+async function create(form, { params, description }) {
+    localStorage.setItem(KEY, form.key.trim());
+    const made = await request('POST', '/v1/machines', {
+        name: form.name,
+        ...params,
+        description: { cpus: Number(form.cpus), memory: parseSize(form.memory), ...description },
         ...(form.tenant && { tenant: form.tenant }),
         ...(form.host && { host: form.host }),
         ha: form.ha === 'yes',
-        request: form.id, // if the answer gets lost, a second try makes no second machine
+        request: `page-${form.id}`, // if the answer gets lost, a second try makes no second machine
     });
     refreshSoon();
     return made;
 }
 
-const commandOf = (form) =>
-    ferry('vm', 'create', form.name || 'NAME', '--image', form.image, '--cpus', form.cpus, '--memory', sizeText(parseSize(form.memory)), '--user', form.user || 'USER', [
-        form.pool && ['--pool', form.pool],
+const commandOf = (form, { options }) =>
+    ferry('vm', 'create', form.name || 'NAME', options, '--cpus', form.cpus, '--memory', sizeText(parseSize(form.memory)), [
         form.tenant && ['--tenant', form.tenant],
-        form.disk && ['--disk-size', sizeText(parseSize(form.disk))],
-        form.key && ['--ssh-key', 'KEY.pub'],
         form.host && ['--host', form.host],
-        form.net && ['--net', form.net],
-        form.screen && ['--screen'],
-        form.kernel && ['--kernel', form.kernel],
-        form.kernel && form.append && ['--append', form.append],
         form.ha === 'no' && '--no-ha',
     ]);
 
@@ -140,14 +175,15 @@ function Form({ images, tenants }) {
     const all = useTopic(machines) || [];
     const up = (useTopic(hosts) || []).filter((host) => host.state === 'alive');
     const tenant = useRoute().search.get('tenant') || '';
-    const [typed, setTyped] = useState({ ...size(SIZES[0]), image: images[0]?.name || '', tenant, user: 'root', key: recentKey(), ha: 'yes', disk: '', host: '', net: '', screen: '', kernel: '', append: '', id: request_id() });
+    const [typed, setTyped] = useState({ ...size(SIZES[0]), image: images[0]?.name || '', tenant, user: 'root', key: recentKey(), ha: 'yes', iso: '', disk: '', host: '', net: '', screen: '', kernel: '', append: '', id: randomDigits(12) });
     const [errors, setErrors] = useState({});
     const [busy, setBusy] = useState(false);
-    const main = mainFields(up, tenants);
+    const main = mainFields(up, tenants, typed);
     const name = useMemo(() => freeName(typed.image, all), [typed.image, all.length]);
     const form = { name, pool: main.find(({ key }) => key === 'pool')?.options[0][0] || '', ...typed };
-    const first = firstFields(images, form.image);
+    const first = firstFields(images, up, form);
     const more = moreFields(up, form);
+    const source = form.image ? fromImage(form) : fromInstaller(form, up);
     const change = (values) => {
         setTyped({ ...typed, ...(('cpus' in values || 'memory' in values) && { size: '' }), ...values });
         setErrors({});
@@ -161,7 +197,7 @@ function Form({ images, tenants }) {
         if (Object.values(found).some(Boolean)) return void setTimeout(focusFirstError);
         setBusy(true);
         try {
-            location.hash = toMachine(await create(form));
+            location.hash = toMachine(await create(form, source), ...(form.image ? [] : ['screen']));
         } catch (problem) {
             setErrors({ all: problem });
             setBusy(false);
@@ -173,13 +209,13 @@ function Form({ images, tenants }) {
         <${Size} value=${form.size} set=${(one) => change(size(one))} />
         ${inputs(main)}
         <details><summary>More options</summary>${inputs(more)}</details>
-        <${Command} of=${commandOf(form)} />
+        <${Command} of=${commandOf(form, source)} />
         <${Shortage} up=${up} form=${form} />
         ${errors.all && html`<${Problem} error=${errors.all} />`}
         <div class="row-of-buttons">
             <button class="main" aria-busy=${busy}>Create</button>
             <a class="button" href=${to('machines')}>Cancel</a>
-            <p class="hint" role="status">${busy && `Looking up ${form.image} …`}</p>
+            <p class="hint" role="status">${busy && form.image && `Looking up ${form.image} …`}</p>
         </div>
     </form>`;
 }
