@@ -95,6 +95,17 @@ await check('an error in a dialog is shown there', async () => {
     await admin.getByRole('dialog').getByText('no other host has enough memory').waitFor();
     await admin.keyboard.press('Escape');
 });
+await check('a restart says what it waits for', async () => {
+    let hold;
+    const held = new Promise((done) => (hold = done));
+    await admin.route('**/stop', hold);
+    await button('Restart').click();
+    await admin.getByRole('dialog').getByRole('button', { name: 'Restart' }).click();
+    await admin.getByText('Waiting for the shutdown').waitFor();
+    await (await held).abort(); // or the request goes on when the page closes, and later checks find the machine stopped
+    await admin.getByRole('dialog').getByRole('alert').waitFor();
+    await admin.keyboard.press('Escape');
+});
 await check('a machine that has failed shows its last output, without control sequences', async () => {
     await browser.go(admin, 'machines/build');
     await admin.getByRole('link', { name: 'See its last output' }).click();

@@ -7,6 +7,7 @@
 //                       and `lines` makes it higher
 //   command(values)     the command line, or several in a list
 //   run(values)         makes the change. It may return another such object, which is shown next
+//   waits(values)       what a change that takes long is waiting for
 //   done                the notice afterwards, or `done(values)`
 //   secret              instead of `run`: a text to copy
 import { html, useEffect, useState } from '../html.js';
@@ -113,6 +114,7 @@ function Form({ dialog, replace }) {
         ${fields.map((field) => html`<${Input} key=${field.key} field=${field} value=${typed[field.key]} error=${errors[field.key]} set=${(value) => setTyped({ ...typed, [field.key]: value })} />`)}
         <${Command} of=${dialog.command(values)} />
         <footer>
+            <p class="hint" role="status">${busy && dialog.waits?.(values)}</p>
             <button type="button" autofocus onClick=${() => replace(null)}>Cancel</button>
             <button class=${dialog.danger ? 'danger' : 'main'} aria-busy=${busy}>${dialog.verb}</button>
         </footer>

@@ -133,7 +133,7 @@ function Disks({ machine, list }) {
     ];
     return html`<${Card} title="Disks" actions=${addButton('Add disk', () => addDisk(machine))}>
         <${Table} label="List of disks" columns=${['Disk', 'Where', 'Size', '']} rows=${list.map(row)} none="It has no disks." />
-        ${list.length > 0 && !hasProcess(machine) && mayHosts() && html`<p class="hint none">Start the machine to enlarge or limit a disk.</p>`}
+        ${list.length > 0 && !hasProcess(machine) && mayHosts() && html`<p class="hint none">Disks can be enlarged and limited while the machine runs.</p>`}
     <//>`;
 }
 

@@ -13,6 +13,7 @@ import { Action } from './ui.js';
 const POLL_MS = 500;
 const TYPE_TRIES = 5;
 const FAILURES_SHOWN = 5;
+const SHUTDOWN = 'Waiting for the shutdown …';
 
 export const hasProcess = ({ state }) => ['running', 'paused'].includes(state);
 
@@ -79,6 +80,7 @@ export const restart = (list) => ({
     text: `${wording(list, 'The', 'Each')} guest shuts down and starts again, with all changes that wait for its next start. If you leave this site before it has shut down, it stays stopped.`,
     verb: 'Restart',
     command: () => ferry('vm', 'restart', list.map(fullName)),
+    waits: () => SHUTDOWN,
     run: () => each(list, restartOne),
 });
 
@@ -111,6 +113,7 @@ const remove = (list, then) => ({
 function atNextStart(machine, { fields = [], next, options, ...dialog }) {
     return {
         ...dialog,
+        waits: ({ now }) => now && SHUTDOWN,
         done: ({ now }) => (now ? `${machine.name} starts with the change.` : `${machine.name} gets the change at its next start.`),
         fields: [...fields, mayRestart(machine) && hasProcess(machine) && { key: 'now', label: 'Restart it now', initial: false }],
         command: (values) => [ferry('vm', 'set', fullName(machine), options(values)), values.now && ferry('vm', 'restart', fullName(machine))],
