@@ -43,7 +43,7 @@ simulated_boot() { # BOOT-ID
 }
 simulated_await_lines() { # one of each process
     until [ "$(wc -l <"$work/simulated")" = $(((simulated + 999) / 1000)) ]; do
-        kill -0 $simulators || { tail "$work/simulated-log" && exit 1; }
+        kill -0 $simulators || { tail "$work/simulated-log"; exit 1; }
         sleep 0.5
     done
 }

@@ -57,6 +57,16 @@ struct simulated_host {
 
 // ---- the agent ----
 
+// Until the deadline of the host's machines. 0: it has no lease.
+static uint64_t simulated_time_left_ns(struct simulated_host *host)
+{
+    char trouble[RECORD_TEXT_SIZE];
+    struct agent_self self;
+    host_lease_self(&host->lease, &self, trouble);
+    uint64_t now = clock_boottime_ns();
+    return self.incarnation && !self.over && now < self.deadline ? self.deadline - now : 0;
+}
+
 static struct simulated_machine *simulated_machine_of(struct simulated_host *host, const char *uuid)
 {
     for (size_t i = 0; i < host->machine_count; i++)
@@ -150,6 +160,8 @@ static bool simulated_agent_poll(struct simulated_host *host)
     host->has_view = true;
     host_lease_learn(&host->lease, &host->view);
     bool settled = true;
+    if (!simulated_time_left_ns(host))
+        return false;
     for (size_t i = 0; i < host->view.machine_count; i++)
         settled &= simulated_step(host, &host->view.machines[i]);
     return settled;
@@ -313,16 +325,6 @@ static void simulated_join_all(struct simulated_joins *joins)
     simulated_join_main(joins);
     while (count)
         pthread_join(threads[--count], NULL);
-}
-
-// Until the deadline of the host's machines. 0: it has no lease.
-static uint64_t simulated_time_left_ns(struct simulated_host *host)
-{
-    char trouble[RECORD_TEXT_SIZE];
-    struct agent_self self;
-    host_lease_self(&host->lease, &self, trouble);
-    uint64_t now = clock_boottime_ns();
-    return self.incarnation && !self.over && now < self.deadline ? self.deadline - now : 0;
 }
 
 // Waits until all hosts have a lease and the records.
