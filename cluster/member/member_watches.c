@@ -242,7 +242,7 @@ static enum store_status watch_begin(struct member *member, struct watch *wanted
     return STORE_OK;
 }
 
-// The answer has the present state of the part.
+// The answer has the present state of the part, and the number of client hosts.
 static enum store_status watch_begin_part(struct member *member, const struct request *request,
                                           const void *bytes, size_t length)
 {
@@ -256,6 +256,7 @@ static enum store_status watch_begin_part(struct member *member, const struct re
         byte_writer_u32(w, 0);
         byte_writer_patch_u32(w, count_at,
                               host_part_write_state(&wanted.part, &member->state_machine->mvcc, w));
+        byte_writer_u32(w, member->clients->client_hosts);
         status = wanted.part.failed || w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX
                      ? STORE_TOO_LARGE
                      : watch_begin(member, &wanted, w);

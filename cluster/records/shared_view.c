@@ -19,6 +19,9 @@ enum {
 #define CHECK_NS  (60 * NSEC_PER_SEC)  // a watch without any change
 #define ALL_NS    (300 * NSEC_PER_SEC) // a client host follows all records after their last use
 
+// What the new connections of one client host cost a new leader, several times over.
+#define HOST_TURN_NS (10 * NSEC_PER_MSEC)
+
 // ---- the watch ----
 
 static bool concerns_machines(enum record_kind kind)
@@ -244,6 +247,8 @@ static int shared_view_watch_part(struct shared_view *shared, struct error *err)
         return r;
     if (!r)
         r = fresh_view_take_part(&fresh, &state, machines, err);
+    if (!r)
+        shared->client_hosts = byte_reader_u32(&state);
     return shared_view_replace(shared, &fresh, r, err);
 }
 
@@ -394,14 +399,26 @@ static uint64_t shared_view_retry_ns(const struct shared_view *shared)
                                                                               : DOUBLINGS_MAX));
 }
 
+// All client hosts lose their watches with the leader. Their renewals are more urgent, so they come
+// back at different times. A thread that needs the view ends the pause.
+static void shared_view_await_turn(struct shared_view *shared)
+{
+    uint64_t random = 0, most = shared->client_hosts * HOST_TURN_NS;
+    most = most < shared->view.settings.lease_ns ? most : shared->view.settings.lease_ns;
+    if (most && !random_bytes(&random, sizeof(random)))
+        sleeper_sleep(&shared->sleeper, clock_boottime_ns() + random % most);
+}
+
 static void *follow_store(void *opaque)
 {
     struct shared_view *shared = opaque;
     while (!atomic_load(&shared->stop)) {
         bool followed = shared->watch;
         shared_view_update(shared);
-        if (followed && !shared->watch)
-            continue; // the watch has ended, so begin another one now
+        if (followed && !shared->watch) { // the watch has ended
+            shared_view_await_turn(shared);
+            continue;
+        }
         bool asks = shared->watch && shared->view.revision < shared->asked;
         sleeper_sleep(&shared->sleeper,
                       asks ? shared->silent_since + ANSWER_NS

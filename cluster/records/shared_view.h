@@ -71,6 +71,7 @@ struct shared_view {
     struct store_client *watch; // NULL: it has ended
     unsigned resumes;           // how many more watches may go on with this view
     bool part_refused;          // by the member of the present watch
+    uint32_t client_hosts;      // in the cluster, when the last part was read
     unsigned failures;          // in a row, to read everything
     uint64_t asked;             // the watch has to report this revision
     uint64_t silent_since;      // when it was asked, or has last brought something (CLOCK_BOOTTIME)

@@ -29,12 +29,12 @@ while [ "$members" -lt "$hosts" ]; do
 done
 
 # Powers the simulated hosts on, 1,000 in a process, and waits until all are at work. Real hosts would have
-# CPUs of their own, so their thousands of threads get a low priority.
+# CPUs of their own, so their thousands of threads get a low priority, or that in NICE.
 simulators=
 simulated_boot() { # BOOT-ID
     : >"$work/simulated"
     for first in $(seq 0 1000 $((simulated - 1))); do
-        nice -n 19 ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
+        nice -n "${NICE:-19}" ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
             $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
             >>"$work/simulated" 2>>"$work/simulated-log" &
         simulators="$simulators $!"
@@ -115,7 +115,10 @@ report_use() { # DIVISOR UNIT
     echo "$(cat "$work"/log* | grep -c "is fenced") fences so far, load $(cat /proc/loadavg)"
 }
 sleep 3 # until the last host has joined for some time
-on 1 cluster hosts --format json >"$work/roles"
+read_roles() {
+    on 1 cluster hosts --format json >"$work/roles" 2>/dev/null
+}
+wait_until read_roles
 sample >"$work/before"
 sleep "$seconds"
 sample >"$work/after"
@@ -129,16 +132,17 @@ report_deadlines() { # since the last call
     cat "$work/simulated"
 }
 event_leader() {
+    wait_until read_roles
     leader=$(jq -r '.[] | select(.role == "leader").name' "$work/roles" | tr -d h)
     fences=$(cat "$work"/log* | grep -c "is fenced")
-    report_deadlines >/dev/null
+    report_deadlines >"$work/output"
     made=$(connections_made)
     ferryd_kill "$leader"
     ferryd_start "$leader"
     sleep 1
     sample >"$work/before"
     sleep 25 # longer than a lease and a deadline
-    on 1 cluster hosts --format json >"$work/roles"
+    wait_until read_roles
     sample >"$work/after"
     echo "change of the leader: $(($(connections_made) - made)) new connections," \
         "$(($(cat "$work"/log* | grep -c "is fenced") - fences)) fences"

@@ -58,26 +58,33 @@ P
 commit_all
 echo "store: $before bytes; with what machines have used in a month: $(($(size) - before)) more"
 pid=$(ferryd_pid 1)
-ticks() {
-    awk '{print $14 + $15}' "/proc/$pid/stat"
+used_us() {
+    cat /proc/"$pid"/task/*/schedstat | awk '{s += $1} END {printf "%.0f", s / 1000}'
 }
-time_of() { # TIMES FERRY-ARGUMENT...
+time_of() { # TIMES COMMAND...
     times=$1
     shift
-    used=$(ticks) began=$(date +%s%N) i=0
+    used=$(used_us) began=$(date +%s%N) i=0
     while [ "$i" -lt "$times" ]; do
-        on 1 "$@" >"$work/out" 2>&1 || { echo "$*: $(head -c 200 "$work/out")" && return; }
+        "$@" >"$work/out" 2>&1 || { echo "$*: $(head -c 200 "$work/out")" && return; }
         i=$((i + 1))
     done
     ended=$(date +%s%N)
-    echo "$*: $(((ended - began) / times / 1000)) us, $((($(ticks) - used) * 10000 / times)) us of ferryd's CPU, $(wc -l <"$work/out") lines"
+    echo "$*: $(((ended - began) / times / 1000)) us, $((($(used_us) - used) / times)) us of ferryd's CPU, $(wc -l <"$work/out") lines"
 }
-time_of 20 vm show m77
-time_of 20 vm start m77
-time_of 20 vm stop m77
-time_of 10 vm set m77 --restart always
-time_of 3 vm ls
-time_of 3 cluster hosts
-time_of 5 cluster status
-time_of 3 usage --month 2026-11
+time_of 20 on 1 vm show m77
+time_of 20 on 1 vm start m77
+time_of 20 on 1 vm stop m77
+time_of 10 on 1 vm set m77 --restart always
+# It counts as running on the host. No incarnation has this number, so the agent leaves it alone.
+"$ferry" store put --store "unix:$work/run1/.store.sock" "ferry/owners/$(machine_field m78 uuid)" \
+    "{\"v\":1,\"stage\":\"started\",\"host\":\"h1\",\"incarnation\":1000,\"epoch\":1}" >/dev/null
+set_next_size() {
+    on 1 vm set m78 --memory "$((64 + i))M"
+}
+time_of 10 set_next_size
+time_of 10 on 1 vm ls
+time_of 3 on 1 cluster hosts
+time_of 20 on 1 cluster status
+time_of 3 on 1 usage --month 2026-11
 echo "load $(cat /proc/loadavg)"
