@@ -157,9 +157,6 @@ int api_check_removal(struct api_call *call, const json_t *members, const char *
 int api_check_disks(struct api_call *call, const struct host_entry *host);
 // Removes the records of a host that is fenced and has no machines.
 int api_remove_host(struct api_call *call, const char *name);
-// Returns the state of a machine, as docs/reference/cluster.md lists them: "running", "pending",
-// ...
-const char *api_machine_state(const struct record_view *view, const struct machine_entry *entry);
 // Whether the caller may know what belongs to this tenant ("": to none).
 bool api_sees(const struct api_call *call, const char *tenant);
 // Returns the tenant to whom something new will belong: the caller's own, or the parameter "tenant"

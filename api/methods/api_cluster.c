@@ -10,9 +10,10 @@
 #include "base/text/hex.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/images/image_site.h"
-#include "cluster/manager/migration_queue.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/shared_view.h"
 #include "store/client/store_admin.h"
 
 // ---- init ----
@@ -302,8 +303,7 @@ static void api_cluster_warn_of_disks(const struct record_view *view, json_t *li
     for (size_t i = 0; names && i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
         const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
-        if (host && (api_cluster_may_be_installed_anew(host) ||
-                     own_disks_holder_is_replaced(view, &entry->owner)))
+        if (machine_holder_is_in_doubt(view, entry))
             api_cluster_name_held(view, entry, host, names[host - view->hosts]);
     }
     for (size_t i = 0; names && i < view->host_count; i++)
@@ -320,7 +320,8 @@ static void api_cluster_warn_of_disks(const struct record_view *view, json_t *li
 
 // Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
 // though their machines do.
-static json_t *warnings_json(struct api_call *call, const json_t *members)
+static json_t *warnings_json(struct api_call *call, const json_t *members,
+                             const struct machine_counts *counts)
 {
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
     const struct settings_record *settings = &call->view.settings;
@@ -352,7 +353,8 @@ static json_t *warnings_json(struct api_call *call, const json_t *members)
         if (host->host.problems[0] && !host->status.fenced)
             json_array_append_new(list, json_sprintf("%s: %s", host->name, host->host.problems));
     }
-    api_cluster_warn_of_disks(&call->view, list);
+    if (counts->endangered)
+        api_cluster_warn_of_disks(&call->view, list);
     return list;
 }
 
@@ -365,20 +367,13 @@ int api_cluster_status(struct api_call *call)
         return -call->err.code;
     int r = api_read(call);
     const struct record_view *view = &call->view;
-    int alive = 0, running = 0, voters = 0, voters_alive = 0, machines = 0, deleted = 0;
-    struct migration_queue queue = {0};
-    if (!r && migration_queue_read(&queue, view))
-        r = error_set(&call->err, ENOMEM, "out of memory");
+    const struct machine_counts counts =
+        call->shares ? shared_view_counts(call->api->shared) : machine_counts_of(view);
+    int alive = 0, voters = 0, voters_alive = 0;
     size_t i;
     const json_t *member;
     for (i = 0; i < view->host_count; i++)
         alive += view->hosts[i].status.mod && !view->hosts[i].status.fenced;
-    for (i = 0; i < view->machine_count; i++) {
-        const struct machine_entry *entry = &view->machines[i];
-        machines += entry->machine.mod != 0;
-        deleted += entry->tombstone.mod && !entry->machine.mod;
-        running += entry->machine.mod && strcmp(api_machine_state(view, entry), "running") == 0;
-    }
     json_t *store = json_object_get(members, "etcd");
     if (!store)
         store = json_object_get(members, "members");
@@ -398,7 +393,7 @@ int api_cluster_status(struct api_call *call)
             {"drain_at_shutdown_ns", json_integer(call->api->drain_at_shutdown_ns)},
             {"manager", json_string(view->manager.host)},
             {"on_confirmations", json_boolean(confirmed)},
-            {"warnings", warnings_json(call, members)},
+            {"warnings", warnings_json(call, members, &counts)},
             {"members", json_incref(store)},
             {"client_hosts",
              json_integer(json_array_size(json_object_get(members, "client_hosts")))},
@@ -407,15 +402,14 @@ int api_cluster_status(struct api_call *call)
             {"may_fail", json_integer(voters_alive > needed ? voters_alive - needed : 0)},
             {"hosts", json_integer(view->host_count)},
             {"hosts_alive", json_integer(alive)},
-            {"machines", json_integer(machines)},
-            {"machines_running", json_integer(running)},
-            {"machines_deleted", json_integer(deleted)},
-            {"migrations", json_integer(queue.under_way)},
-            {"migrations_waiting", json_integer(queue.waiting_count)},
+            {"machines", json_integer(counts.machines)},
+            {"machines_running", json_integer(counts.running)},
+            {"machines_deleted", json_integer(counts.deleted)},
+            {"migrations", json_integer(counts.migrating)},
+            {"migrations_waiting", json_integer(counts.waiting)},
             {NULL, NULL},
         });
     }
-    migration_queue_free(&queue);
     return r;
 }
 

@@ -10,6 +10,7 @@
 #include "base/text/text_list.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
 #include "host/life/snapshots.h"
@@ -66,24 +67,6 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 
 // ---- reading ----
 
-const char *api_machine_state(const struct record_view *view, const struct machine_entry *entry)
-{
-    const struct owner_record *owner = &entry->owner;
-    const struct state_record *state = &entry->state;
-    if (entry->tombstone.mod)
-        return "deleting";
-    if (record_view_owner_is_over(view, owner) && !owner->offline)
-        return "lost";
-    if (host_is_cluster(owner->host))
-        return "pending";
-    if (!owner_is_for_guest(owner) && entry->machine.desired == DESIRED_RUNNING)
-        return "pending";
-    // It has no owner, so the last state that a lost host has reported is outdated.
-    if (!owner_is_for_guest(owner))
-        return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
-    return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
-}
-
 static const char *machine_reason(const struct machine_entry *entry, const char *state)
 {
     // The reason why it was pending is outdated once it is stopped.
@@ -96,7 +79,7 @@ static json_t *machine_brief_json(struct waits *waits, const struct machine_entr
 {
     char text[RECORD_TEXT_SIZE];
     const struct machine_record *machine = &entry->machine;
-    const char *now = api_machine_state(waits->view, entry);
+    const char *now = machine_state_of(waits->view, entry);
     waits_text(waits, entry, text);
     const char *const texts[][2] = {{"tenant", machine->tenant},
                                     {"host", entry->owner.offline ? "" : entry->owner.host},
@@ -124,7 +107,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     const struct state_record *state = &entry->state;
-    const char *now = api_machine_state(waits->view, entry);
+    const char *now = machine_state_of(waits->view, entry);
     const char *host = owner->offline ? "" : owner->host;
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
@@ -223,7 +206,7 @@ static bool is_in_page(const struct api_call *call, const struct page *page,
     if (page->prefix && strncmp(name, page->prefix, strlen(page->prefix)) != 0)
         return false;
     if (page->state &&
-        strcmp(deleted ? "deleted" : api_machine_state(&call->view, entry), page->state) != 0)
+        strcmp(deleted ? "deleted" : machine_state_of(&call->view, entry), page->state) != 0)
         return false;
     return !page->host ||
            (!deleted && strcmp(own_disks_occupied_host(&call->view, entry), page->host) == 0);
@@ -252,12 +235,9 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
 
 int api_vm_list(struct api_call *call)
 {
-    struct waits waits = {0};
+    struct waits waits = {.view = &call->view, .hidden = call->caller->tenant[0]};
     struct page page = api_vm_take_page(call);
     int r = api_read(call);
-    if (!r && waits_init(&waits, &call->view))
-        r = error_set(&call->err, ENOMEM, "out of memory");
-    waits.hidden = call->caller->tenant[0];
     json_t *list = r ? NULL : list_page(call, &page, &waits); // sets what follows
     if (!r)
         call->result = json_pack("{s:o, s:s, s:I, s:b, s:s}", "machines", list, "tenant",
@@ -297,11 +277,8 @@ int api_vm_show(struct api_call *call)
     entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    struct waits waits;
-    int ready = waits_init(&waits, &call->view);
-    waits.hidden = call->caller->tenant[0];
-    if (ready == 0)
-        call->result = machine_json(&waits, entry);
+    struct waits waits = {.view = &call->view, .hidden = call->caller->tenant[0]};
+    call->result = machine_json(&waits, entry);
     waits_free(&waits);
     if (!call->result)
         return error_set(&call->err, ENOMEM, "out of memory");
@@ -646,14 +623,14 @@ int api_vm_explain(struct api_call *call)
     }
     if (!decision.host)
         placement_summary(&decision, summary, sizeof(summary));
-    struct waits waits;
+    struct waits waits = {.view = &call->view};
     char text[RECORD_TEXT_SIZE] = "";
     bool hidden = call->caller->tenant[0]; // what hosts have, and who else uses them
-    if (waits_init(&waits, &call->view) == 0 && !hidden)
+    if (!hidden)
         waits_text(&waits, entry, text);
     waits_free(&waits);
     // The host that should run it has reported why it doesn't run.
-    const char *state = api_machine_state(&call->view, entry);
+    const char *state = machine_state_of(&call->view, entry);
     if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
         snprintf(text, sizeof(text), "%s", entry->state.reason);
     call->result =

@@ -6,10 +6,12 @@
 #include "cluster/manager/placer.h"
 #include "cluster/records/own_disks.h"
 
-int waits_init(struct waits *waits, const struct record_view *view)
+// It takes a visit of all machines, and most lists have none that waits.
+static bool api_waits_have_queue(struct waits *waits)
 {
-    *waits = (struct waits){.view = view};
-    return migration_queue_read(&waits->queue, view);
+    if (!waits->has_queue)
+        waits->has_queue = migration_queue_read(&waits->queue, waits->view) == 0;
+    return waits->has_queue;
 }
 
 void waits_free(struct waits *waits)
@@ -50,6 +52,8 @@ static void describe_queued(struct waits *waits, const struct machine_entry *ent
     const char *to = entry->machine.migrate_to;
     struct placement_verdict verdict;
     char reason[RECORD_TEXT_SIZE], turn[48] = "";
+    if (!api_waits_have_queue(waits))
+        return;
     size_t place = migration_queue_position(&waits->queue, waits->view, entry);
     if (waits->queue.waiting_count > 1 && place)
         snprintf(turn, sizeof(turn), " (%u of %u that wait)", (unsigned)place,
@@ -84,7 +88,8 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
                  from, owner->migration.tries);
         return true;
     }
-    if (!migration_may_begin(&waits->queue, waits->view, from, NULL, reason)) {
+    if (api_waits_have_queue(waits) &&
+        !migration_may_begin(&waits->queue, waits->view, from, NULL, reason)) {
         snprintf(text, RECORD_TEXT_SIZE, "to leave '%s': %.140s", from, reason);
         return false;
     }

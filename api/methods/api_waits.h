@@ -5,15 +5,15 @@
 #include "cluster/manager/migration_queue.h"
 #include "cluster/placement/placement.h"
 
+// The caller sets `view` and `hidden`. The rest is created when it is first needed.
 struct waits {
     const struct record_view *view;
     struct migration_queue queue;
-    struct placement *placement; // created when it is first needed
+    bool has_queue;
+    struct placement *placement;
     bool hidden; // for tenants, because the reasons tell about hosts and about other machines
 };
 
-// Returns 0 or -ENOMEM. Call waits_free() in both cases.
-int waits_init(struct waits *waits, const struct record_view *view);
 void waits_free(struct waits *waits);
 // Replaces the first UUID of a machine in `text` by its name, because placement only knows UUIDs.
 void waits_name_machine(const struct record_view *view, char *text, size_t size);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/metrics/metrics.h"
+#include "cluster/records/machine_counts.h"
 
 static void head(FILE *out, const char *name, const char *type, const char *help)
 {
@@ -95,7 +96,7 @@ static void put_states(FILE *out, const struct record_view *view)
         unsigned k = 0;
         if (!view->machines[i].machine.mod)
             continue;
-        const char *state = api_machine_state(view, &view->machines[i]);
+        const char *state = machine_state_of(view, &view->machines[i]);
         while (k < STATES && strcmp(states[k], state) != 0)
             k++;
         counts[k]++;
@@ -122,7 +123,7 @@ static void put_machines(FILE *out, const struct record_view *view)
             const struct machine_record *machine = &entry->machine;
             char name[RECORD_NAME_SIZE];
             const uint64_t numbers[] = {
-                strcmp(api_machine_state(view, entry), "running") == 0,
+                strcmp(machine_state_of(view, entry), "running") == 0,
                 machine->desired == DESIRED_RUNNING,
                 entry->state.restarts,
             };

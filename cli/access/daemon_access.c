@@ -79,26 +79,47 @@ int daemon_call_for(const struct common_options *common, int timeout_ms, const c
     return daemon_access_call(common, 0, timeout_ms, method, params, result, err);
 }
 
-json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
-                          const char *list, struct error *err)
+int daemon_visit_pages(const struct common_options *common, const char *method, json_t *params,
+                       void (*take)(void *opaque, json_t *page), void *opaque, struct error *err)
 {
-    json_t *all = NULL, *page = NULL;
-    bool more = true;
-    while (more && daemon_call(common, method, json_incref(params), &page, err) == 0) {
+    int r = 0;
+    for (bool more = true; more;) {
+        json_auto_t *page = NULL;
+        r = daemon_call(common, method, json_incref(params), &page, err);
+        if (r)
+            break;
         json_t *last = json_object_get(page, "last"), *announced = json_object_get(page, "more");
         more = announced ? json_is_true(announced) : output_text(last)[0] != 0;
         json_object_set(params, "after", last);
-        json_array_extend(json_object_get(all, list), json_object_get(page, list));
-        all = all ? all : json_incref(page);
-        json_decref(page);
-        page = NULL;
+        take(opaque, page);
     }
     json_decref(params);
-    if (more) {
-        json_decref(all);
-        return NULL;
-    }
-    return all;
+    return r;
+}
+
+struct joined_pages {
+    const char *list;
+    json_t *all;
+};
+
+static void daemon_join_page(void *opaque, json_t *page)
+{
+    struct joined_pages *pages = opaque;
+    if (pages->all)
+        json_array_extend(json_object_get(pages->all, pages->list),
+                          json_object_get(page, pages->list));
+    else
+        pages->all = json_incref(page);
+}
+
+json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
+                          const char *list, struct error *err)
+{
+    struct joined_pages pages = {.list = list};
+    if (daemon_visit_pages(common, method, params, daemon_join_page, &pages, err) == 0)
+        return pages.all;
+    json_decref(pages.all);
+    return NULL;
 }
 
 json_t *daemon_call_briefly(const struct common_options *common, const char *method, json_t *params)

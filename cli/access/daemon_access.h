@@ -15,7 +15,11 @@ int daemon_call(const struct common_options *common, const char *method, json_t 
 int daemon_call_for(const struct common_options *common, int timeout_ms, const char *method,
                     json_t *params, json_t **result, struct error *err);
 
-// Calls a method that answers in pages, and reads all of them. Takes ownership of `params`. Returns
+// Calls a method that answers in pages, and passes each of them to take(). Takes ownership of
+// `params`.
+int daemon_visit_pages(const struct common_options *common, const char *method, json_t *params,
+                       void (*take)(void *opaque, json_t *page), void *opaque, struct error *err);
+// The same, but returns
 // the first page, whose array `list` also has the members of the others, or NULL with a message.
 json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
                           const char *list, struct error *err);

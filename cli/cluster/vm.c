@@ -118,10 +118,9 @@ static const struct table_column columns[] = {
     {0},
 };
 
-static void vm_print_table(const json_t *answer, bool wide)
+static void vm_add_rows(void *table, json_t *answer)
 {
     const json_t *machines = json_object_get(answer, "machines");
-    struct table *table = table_create(columns, wide);
     const json_t *machine;
     size_t i;
     json_array_foreach (machines, i, machine) {
@@ -137,32 +136,39 @@ static void vm_print_table(const json_t *answer, bool wide)
         table_add(table, "%s", waits[0] ? waits : output_text_of(machine, "reason"));
         table_add(table, "%s", output_text_of(machine, "uuid"));
     }
-    table_print(table);
 }
 
-static json_t *vm_read_list(const struct vm_options *o, bool brief, struct error *err)
+// Each page is freed before the next one comes. That is quicker than keeping thousands of objects.
+static int vm_print_table(const struct vm_options *o, json_t *params, struct error *err)
 {
-    json_t *params = json_pack("{s:b, s:i}", "all", o->all, "limit", PAGE);
-    if (brief)
-        json_object_set_new(params, "brief", json_true());
-    *err = (struct error){0};
-    return daemon_read_pages(&o->common, "vm.list", params, "machines", err);
+    struct table *table = table_create(columns, o->common.wide);
+    json_t *brief = json_copy(params);
+    json_object_set_new(brief, "brief", json_true());
+    int r = daemon_visit_pages(&o->common, "vm.list", brief, vm_add_rows, table, err);
+    if (r && error_is(err, "invalid-params")) { // ferryd 0.1.0 has no brief lists
+        *err = (struct error){0};
+        r = daemon_visit_pages(&o->common, "vm.list", json_incref(params), vm_add_rows, table, err);
+    }
+    if (r)
+        table_free(table);
+    else
+        table_print(table);
+    return r;
 }
 
 static int vm_list(const struct subcommand *command, void *values, struct error *err)
 {
     const struct vm_options *o = values;
+    json_auto_t *params = json_pack("{s:b, s:i}", "all", o->all, "limit", PAGE);
+    if (o->common.format != OUTPUT_JSON)
+        return vm_print_table(o, params, err);
     // The revision is that of the first page, so that the events since then include all later
     // changes.
-    json_auto_t *result = vm_read_list(o, o->common.format != OUTPUT_JSON, err);
-    if (!result && error_is(err, "invalid-params")) // ferryd 0.1.0 has no brief lists
-        result = vm_read_list(o, false, err);
+    json_auto_t *result =
+        daemon_read_pages(&o->common, "vm.list", json_incref(params), "machines", err);
     if (!result)
         return -err->code;
-    if (o->common.format == OUTPUT_JSON)
-        output_json_list(result, "machines");
-    else
-        vm_print_table(result, o->common.wide);
+    output_json_list(result, "machines");
     return 0;
 }
 

@@ -40,8 +40,12 @@ void table_add(struct table *table, const char *format, ...)
     if (array_reserve(table->cells, table->used, table->capacity))
         return;
     va_start(args, format);
-    if (vasprintf(&text, format, args) < 0)
+    if (strcmp(format, "%s") == 0) { // most cells, and much quicker
+        const char *plain = va_arg(args, const char *);
+        text = strdup(plain ? plain : "");
+    } else if (vasprintf(&text, format, args) < 0) {
         text = NULL;
+    }
     va_end(args);
     if (text)
         printable_make(text, strlen(text), false);
@@ -113,12 +117,15 @@ static void print_cell(const char *text, unsigned width, bool right, bool is_las
 {
     unsigned length = width_of(text);
     int space = length < width ? (int)(width - length) : 0;
-    if (length > width)
+    if (length > width) {
         printf("%.*s...", table_bytes_of(text, width - 3), text);
-    else if (right)
-        printf("%*s%s", space, "", text);
-    else
-        printf("%s%*s", text, is_last ? 0 : space, "");
+        return;
+    }
+    for (; right && space; space--)
+        putchar(' ');
+    fputs(text, stdout);
+    for (; !is_last && space; space--)
+        putchar(' ');
 }
 
 // `first` is the index of the row's first cell. The head has none.
@@ -149,6 +156,13 @@ void table_print(struct table *table)
     table_print_row(table, true, 0);
     for (size_t at = 0; at < table->used; at += table->count)
         table_print_row(table, false, at);
+    table_free(table);
+}
+
+void table_free(struct table *table)
+{
+    if (!table)
+        return;
     for (size_t i = 0; i < table->used; i++)
         free(table->cells[i]);
     free(table->cells);

@@ -24,3 +24,5 @@ struct table *table_create(const struct table_column *columns, bool wide);
 void table_add(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
 // Prints the table to standard output, and frees it.
 void table_print(struct table *table);
+// Frees a table that isn't to be printed.
+void table_free(struct table *table);

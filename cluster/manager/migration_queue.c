@@ -26,18 +26,6 @@ void migration_queue_begin(struct migration_queue *queue, const struct record_vi
         ++*target;
 }
 
-bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry)
-{
-    const struct machine_record *machine = &entry->machine;
-    const struct owner_record *owner = &entry->owner;
-    return entry->machine.mod && entry->owner.mod && !entry->tombstone.mod &&
-           machine->migrate_to[0] && machine->desired == DESIRED_RUNNING &&
-           owner->stage == OWNER_STARTED && !owner->offline && !host_is_cluster(owner->host) &&
-           (owner->migration.stage == MIGRATION_NONE ||
-            owner->migration.stage == MIGRATION_ABORTED) &&
-           strcmp(machine->migrate_to, owner->host) != 0 && !record_view_owner_is_over(view, owner);
-}
-
 // Requests with the same revision are in the order of the UUIDs, which is that of the view.
 static int compare_requests(const void *a, const void *b, void *opaque)
 {
@@ -83,9 +71,7 @@ int migration_queue_read(struct migration_queue *queue, const struct record_view
     queue->waiting_count = 0;
     for (size_t i = 0; i < view->machine_count && !r; i++) {
         const struct owner_record *owner = &view->machines[i].owner;
-        // Offers of another cluster don't wait in the queue, so they could keep it full for ever.
-        if (view->machines[i].owner.mod && migration_is_under_way(owner) &&
-            !owner_is_arriving(owner))
+        if (migration_takes_a_place(&view->machines[i]))
             migration_queue_begin(queue, view, owner->host, owner->migration.target);
         if (migration_is_waiting(view, &view->machines[i]))
             r = add_waiting(queue, i);

@@ -4,7 +4,7 @@
 // This code is pure. The manager uses it to begin migrations, and the API to explain why one waits.
 #pragma once
 
-#include "cluster/records/view.h"
+#include "cluster/records/machine_counts.h"
 
 enum {
     MIGRATIONS_PER_HOST = 2,     // at a time, from and to one host
@@ -24,9 +24,6 @@ struct migration_queue {
 // Reads the queue from a view. Returns 0 or -ENOMEM. Call migration_queue_free() in both cases.
 int migration_queue_read(struct migration_queue *queue, const struct record_view *view);
 void migration_queue_free(struct migration_queue *queue);
-// Whether an operator has requested a migration of this machine that can still begin. It begins
-// when both hosts have a free place, so a later request between other hosts may come first.
-bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry);
 // Returns the machine's position among the waiting ones, from 1 on, or 0 if it doesn't wait.
 size_t migration_queue_position(const struct migration_queue *queue, const struct record_view *view,
                                 const struct machine_entry *entry);

@@ -70,6 +70,16 @@ static void report_operation(struct shared_view *shared, const struct record_key
     record_free(key->kind, &record.value);
 }
 
+// Takes a record's machine out of the numbers before a change, and adds it afterwards.
+static void shared_view_count(struct shared_view *shared, const struct record_key *key, int sign)
+{
+    shared->has_counts = shared->has_counts && key->kind != RECORD_HOST_STATUS;
+    if (shared->has_counts && (key->kind == RECORD_MACHINE || key->kind == RECORD_OWNER ||
+                               key->kind == RECORD_STATE || key->kind == RECORD_TOMBSTONE))
+        machine_counts_add(&shared->counts, &shared->view,
+                           record_view_machine(&shared->view, key->name), sign);
+}
+
 static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
                                   const struct store_key_value *kv, struct error *err)
 {
@@ -96,10 +106,12 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     }
     bool here = concerns_host(shared, &key);
     int r = 0;
+    shared_view_count(shared, &key, -1);
     if (gone)
         record_view_remove(&shared->view, &key);
     else
         r = record_view_take(&shared->view, kv, err);
+    shared_view_count(shared, &key, 1);
     shared->changes_here += here || concerns_host(shared, &key);
     return r;
 }
@@ -182,6 +194,7 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared->changes_here++;
         shared->orders += !shared->is_part || fresh->has_orders;
         shared->rereads++;
+        shared->has_counts = false;
         pthread_rwlock_unlock(&shared->lock);
         *fresh = old;
         record_client_learn(&shared->records, &shared->view, err);
@@ -519,6 +532,17 @@ bool shared_view_knows(const struct shared_view *shared, const char *uuid)
 {
     return !shared->is_part || record_view_machine(&shared->view, uuid) ||
            json_object_get(shared->absent, uuid);
+}
+
+struct machine_counts shared_view_counts(struct shared_view *shared)
+{
+    pthread_mutex_lock(&shared->progress);
+    if (!shared->has_counts)
+        shared->counts = machine_counts_of(&shared->view);
+    shared->has_counts = true;
+    const struct machine_counts counts = shared->counts;
+    pthread_mutex_unlock(&shared->progress);
+    return counts;
 }
 
 // Waits until the view has what the store has now.

@@ -19,6 +19,7 @@
 
 #include "base/sleeper.h"
 #include "cluster/records/common_clock.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/record_client.h"
 
 // Who sleeps until the records change. Renewals never count.
@@ -57,6 +58,10 @@ struct shared_view {
     // read again, some may have been missed.
     void (*operation)(void *context, const struct record *record);
     void *context;
+
+    // They change with the view. A reader of the view needs `progress` for them, too.
+    struct machine_counts counts;
+    bool has_counts; // false: the next reader has to count all machines
 
     pthread_mutex_t progress; // guards these
     pthread_cond_t progressed;
@@ -111,6 +116,8 @@ int shared_view_begin_part(struct shared_view *shared, struct record_client *rec
 // Whether the view has all records of this machine, or shows that it has none. Call it before
 // shared_view_end().
 bool shared_view_knows(const struct shared_view *shared, const char *uuid);
+// Returns the numbers of the view's machines. Call it before shared_view_end().
+struct machine_counts shared_view_counts(struct shared_view *shared);
 // Lets the part have these machines soon, though no record may name this host. Takes ownership of
 // the array of UUIDs, which replaces the last one.
 void shared_view_follow_machines(struct shared_view *shared, json_t *uuids);

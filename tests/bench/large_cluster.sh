@@ -30,7 +30,7 @@ for i in range(int(sys.argv[1])):
     u = str(uuid.UUID(int=i + 1))
     put(f"names/m{i}", uuid=u)
     put(f"machines/{u}", name=f"m{i}", wish="stopped", restart="always", cpus=1, memory=1 << 30, wish_number=1,
-        description={"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": f"data:m{i}.img"}]},
+        description={"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": f"/srv/m{i}.img"}]},
         placement={"labels": ["web"]})
     put(f"owners/{u}", stage="none", host="", incarnation=0, epoch=1,
         usage={"since_ms": 1796083200000, "stopped_ms": 1796083200000, "epoch": 1, "cpus": 1, "memory_mib": 1024, "disk_mib": 0})

@@ -39,6 +39,7 @@ quiet on 1 cluster drain h1
 quiet on 1 cluster drain h3
 report "a machine starts on a client host" create one
 report "and another one" create two
+report "the status counts them" test "$(on 1 cluster status --format json | jq .machines_running)" = 2
 one=$(machine_field one uuid)
 two=$(machine_field two uuid)
 report "the host hasn't received the records of the others" \
@@ -57,6 +58,10 @@ ferryd_start 2
 check "a host asks for the records of a process that it finds" grep -q "machine $two: ending its process" "$work/log2"
 report "and never takes them for missing" eval '! grep -q "has no record" "$work/log2"'
 
+counts() {
+    on 1 cluster status --format json | jq -r '"\(.machines) \(.machines_running) \(.machines_deleted) \(.migrations)"'
+}
+report "the numbers of the status have followed all that" test "$(counts)" = "81 0 0 0"
 report "a client host that is asked knows all machines" test "$(on 2 vm ls --format json | jq length)" = 81
 
 # The DHCP server of a network with a tunnel gives names to the machines of all hosts.

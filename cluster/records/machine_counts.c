@@ -1,0 +1,71 @@
+#include "cluster/records/machine_counts.h"
+
+#include <string.h>
+
+#include "cluster/records/own_disks.h"
+
+const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct state_record *state = &entry->state;
+    if (entry->tombstone.mod)
+        return "deleting";
+    if (record_view_owner_is_over(view, owner) && !owner->offline)
+        return "lost";
+    if (host_is_cluster(owner->host))
+        return "pending";
+    if (!owner_is_for_guest(owner) && entry->machine.desired == DESIRED_RUNNING)
+        return "pending";
+    // It has no owner, so the last state that a lost host has reported is outdated.
+    if (!owner_is_for_guest(owner))
+        return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
+    return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
+}
+
+// Offers of another cluster don't wait in the queue, so they could keep it full for ever.
+bool migration_takes_a_place(const struct machine_entry *entry)
+{
+    return entry->owner.mod && migration_is_under_way(&entry->owner) &&
+           !owner_is_arriving(&entry->owner);
+}
+
+bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    return entry->machine.mod && entry->owner.mod && !entry->tombstone.mod &&
+           machine->migrate_to[0] && machine->desired == DESIRED_RUNNING &&
+           owner->stage == OWNER_STARTED && !owner->offline && !host_is_cluster(owner->host) &&
+           (owner->migration.stage == MIGRATION_NONE ||
+            owner->migration.stage == MIGRATION_ABORTED) &&
+           strcmp(machine->migrate_to, owner->host) != 0 && !record_view_owner_is_over(view, owner);
+}
+
+bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
+    return host && ((host->status.fenced && !host->status.declared_dead) ||
+                    own_disks_holder_is_replaced(view, &entry->owner));
+}
+
+void machine_counts_add(struct machine_counts *counts, const struct record_view *view,
+                        const struct machine_entry *entry, int sign)
+{
+    if (!entry)
+        return;
+    bool exists = entry->machine.mod;
+    counts->machines += exists ? sign : 0;
+    counts->running += exists && strcmp(machine_state_of(view, entry), "running") == 0 ? sign : 0;
+    counts->deleted += !exists && entry->tombstone.mod ? sign : 0;
+    counts->migrating += migration_takes_a_place(entry) ? sign : 0;
+    counts->waiting += migration_is_waiting(view, entry) ? sign : 0;
+    counts->endangered += machine_holder_is_in_doubt(view, entry) ? sign : 0;
+}
+
+struct machine_counts machine_counts_of(const struct record_view *view)
+{
+    struct machine_counts counts = {0};
+    for (size_t i = 0; i < view->machine_count; i++)
+        machine_counts_add(&counts, view, &view->machines[i], 1);
+    return counts;
+}

@@ -1,0 +1,28 @@
+// How many machines of a view are in which state. The shared view adjusts the numbers with each
+// change of a machine, so that `cluster status` needn't visit all of them.
+#pragma once
+
+#include "cluster/records/view.h"
+
+struct machine_counts {
+    long machines, running, deleted;
+    long migrating, waiting; // as in struct migration_queue
+    long endangered;         // machine_holder_is_in_doubt()
+};
+
+// Returns the state of a machine, as docs/reference/cluster.md lists them: "running", "pending",
+// ...
+const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry);
+// Whether an operator has requested a migration of this machine that can still begin. It begins
+// when both hosts have a free place, so a later request between other hosts may come first.
+bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry);
+// Whether the machine's migration is under way, and counts for the limits.
+bool migration_takes_a_place(const struct machine_entry *entry);
+// Whether the host that would have the machine's own disks is dead, or was installed anew.
+bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry);
+
+// Adds a machine to the numbers, or takes it out if `sign` is -1. `entry` may be NULL. The numbers
+// also depend on the status records of hosts.
+void machine_counts_add(struct machine_counts *counts, const struct record_view *view,
+                        const struct machine_entry *entry, int sign);
+struct machine_counts machine_counts_of(const struct record_view *view);
