@@ -28,6 +28,7 @@ import urllib.request
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 FIRMWARE = ["/usr/share/OVMF", "/usr/share/seabios/bios-256k.bin", "/usr/share/seabios/vgabios-ramfb.bin"]
 FASTER = "mitigations=off nokaslr cryptomgr.notests"  # options of Linux that save minutes in the lab
+PATIENT = "netcfg/dhcp_timeout=600"  # the installer's 25 seconds are short for a busy host
 PAUSE = 3  # seconds between two screenshots
 PATIENCE = 900  # seconds for which the screen may stay the same
 ERASE = "{End}" + "{Backspace}" * 20
@@ -103,7 +104,7 @@ def steps_of_installer(variant, mirror):
 
     return [
         ("menu", "Advanced options", "e"),
-        ("editor", "debian-installer/amd64/initrd.gz", "{Down}{Down}{Down}{End} " + FASTER),
+        ("editor", "debian-installer/amd64/initrd.gz", "{Down}{Down}{Down}{End} " + f"{FASTER} {PATIENT}"),
         ("options", "mitigations=off nokaslr", "{Ctrl+x}"),
         ("language", "Choose the language to be used", "{Enter}"),
         ("location", "The selected location will be used", "{Enter}"),
