@@ -92,8 +92,8 @@ static void examine_cpu(struct examination *e)
         doctor_find(e, DOCTOR_GOOD, "cpu", "", "the CPU has %s", which);
     else
         doctor_find(e, DOCTOR_NOTE, "cpu",
-                    "KVM needs them as a rule: switch virtualisation on in the firmware, or nested "
-                    "virtualisation where this host is a virtual machine",
+                    "stock systems need one of them: switch virtualisation on in the firmware. If "
+                    "this host is a virtual machine, switch on nested virtualisation",
                     "the CPU offers neither VMX nor SVM");
     if (!__get_cpuid(1, &a, &b, &c, &d) || !(c & (1u << 31)))
         return;
@@ -173,12 +173,11 @@ static void examine_ring0(struct examination *e, int kvm_fd)
     if (native)
         doctor_find(e, DOCTOR_GOOD, "ring 0", "stock kernels run", "guest ring 0 runs on the CPU");
     else
-        doctor_find(
-            e, DOCTOR_WARNING, "ring 0",
-            "Linux doesn't run: only kernels that stay in ring 3 (with ferry's ELF note) do, "
-            "others are refused "
-            "without --force",
-            "guest ring 0 is emulated, %.1f million instructions a second", mips);
+        doctor_find(e, DOCTOR_WARNING, "ring 0",
+                    "Linux and other stock systems don't run with this KVM: use a host whose CPU "
+                    "offers VMX or SVM. "
+                    "Only ferry's test guest runs here",
+                    "guest ring 0 is emulated, %.1f million instructions a second", mips);
 }
 
 static void explain_no_kvm(struct examination *e, int code)
