@@ -126,7 +126,8 @@ static int compare_rows(const void *a, const void *b)
 static json_t *hours(uint64_t amount, uint64_t unit)
 {
     uint64_t whole = amount / (3600000 * unit), rest = amount % (3600000 * unit);
-    return json_real((double)(whole * 1000000 + rest * 10 / (36 * unit)) / 1e6);
+    uint64_t millionths = whole * 1000000 + rest * 10 / (36 * unit);
+    return json_real((double)millionths / 1e6);
 }
 
 static json_t *row_json(const struct row *row)

@@ -54,6 +54,14 @@ static bool host_is_stopping(const struct step *s)
     return host && host->host.mod && host->host.stop_incarnation == s->self->incarnation;
 }
 
+// A machine that fails again and again can't migrate. So a drained host gives it up instead.
+static bool fails_on_drained_host(const struct step *s)
+{
+    const struct host_entry *host = record_view_host(s->view, s->self->host);
+    return host && host->host.mod && host->host.draining && s->machine->failures > 1 &&
+           s->local->process == LOCAL_NONE && !s->owner->offline;
+}
+
 static bool is_target(const struct agent_self *self, const struct owner_record *owner)
 {
     const struct migration_record *migration = &owner->migration;
@@ -341,7 +349,7 @@ static enum agent_action step_assigned(struct step *s)
         return AGENT_WAIT;
     if (holder_is_implied(s))
         return commit_implied_holder(s);
-    if (!should_run(s->entry))
+    if (!should_run(s->entry) || fails_on_drained_host(s))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
     if (memory_is_current(s))
         return commit_start(s, s->local->epoch);
@@ -407,7 +415,8 @@ static enum agent_action step_ended(struct step *s)
         return commit_release(s, true);
     agent_count_failure(s);
     // A machine that needs more than before may not fit here any more, so the manager places it.
-    return s->entry->machine.next ? commit_release(s, false) : commit_start(s, 0);
+    bool is_placed = s->entry->machine.next || fails_on_drained_host(s);
+    return is_placed ? commit_release(s, false) : commit_start(s, 0);
 }
 
 static bool target_is_over(const struct step *s)

@@ -388,24 +388,25 @@ int placement_decide(struct placement *p, const char *id, struct placement_decis
 // ---- explanations ----
 
 static const struct {
-    const char *name, *summary;
+    const char *name, *of_many, *of_one; // NULL: the same words
 } reasons[PLACEMENT_REASONS] = {
-    [PLACEMENT_FITS] = {"fits", "fit"},
-    [PLACEMENT_UNHEALTHY] = {"unhealthy", "don't answer"},
-    [PLACEMENT_DRAINING] = {"draining", "are draining"},
+    [PLACEMENT_FITS] = {"fits", "fit", "fits"},
+    [PLACEMENT_UNHEALTHY] = {"unhealthy", "don't answer", "doesn't answer"},
+    [PLACEMENT_DRAINING] = {"draining", "are draining", "is draining"},
     [PLACEMENT_OTHER_HOST] = {"other-host",
-                              "excluded (it is there already, or is bound to another host)"},
-    [PLACEMENT_LABELS] = {"labels", "lack a label"},
-    [PLACEMENT_POOLS] = {"pools", "lack a pool"},
-    [PLACEMENT_DISKS] = {"disks", "can't get its disks, which are on another host"},
-    [PLACEMENT_SPACE] = {"space", "lack space for its disks"},
-    [PLACEMENT_NETS] = {"nets", "lack a net"},
-    [PLACEMENT_CPU_MODEL] = {"cpu-model", "have another CPU"},
-    [PLACEMENT_CPUS] = {"cpus", "lack CPUs"},
-    [PLACEMENT_MEMORY] = {"memory", "lack memory"},
-    [PLACEMENT_COMPANIONS] = {"companions", "can't take its companions"},
-    [PLACEMENT_AWAY] = {"away", "are excluded by a rule"},
-    [PLACEMENT_WITH] = {"with", "are not where it must be with others"},
+                              "excluded (it is there already, or is bound to another host)", NULL},
+    [PLACEMENT_LABELS] = {"labels", "lack a label", "lacks a label"},
+    [PLACEMENT_POOLS] = {"pools", "lack a pool", "lacks a pool"},
+    [PLACEMENT_DISKS] = {"disks", "can't get its disks, which are on another host", NULL},
+    [PLACEMENT_SPACE] = {"space", "lack space for its disks", "lacks space for its disks"},
+    [PLACEMENT_NETS] = {"nets", "lack a net", "lacks a net"},
+    [PLACEMENT_CPU_MODEL] = {"cpu-model", "have another CPU", "has another CPU"},
+    [PLACEMENT_CPUS] = {"cpus", "lack CPUs", "lacks CPUs"},
+    [PLACEMENT_MEMORY] = {"memory", "lack memory", "lacks memory"},
+    [PLACEMENT_COMPANIONS] = {"companions", "can't take its companions", NULL},
+    [PLACEMENT_AWAY] = {"away", "are excluded by a rule", "is excluded by a rule"},
+    [PLACEMENT_WITH] = {"with", "are not where it must be with others",
+                        "is not where it must be with others"},
 };
 
 const char *placement_reason_name(enum placement_reason reason)
@@ -418,7 +419,9 @@ char *placement_summary(const struct placement_decision *d, char *out, size_t si
     char why[PLACEMENT_REASON_SIZE] = "";
     for (unsigned i = PLACEMENT_UNHEALTHY; i < PLACEMENT_REASONS; i++)
         if (d->rejected[i])
-            text_list_add(why, sizeof(why), ", ", "%u %s", d->rejected[i], reasons[i].summary);
+            text_list_add(why, sizeof(why), ", ", "%u %s", d->rejected[i],
+                          d->rejected[i] == 1 && reasons[i].of_one ? reasons[i].of_one
+                                                                   : reasons[i].of_many);
     if (d->host)
         snprintf(out, size, "goes to %s", d->host);
     else

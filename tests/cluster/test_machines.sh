@@ -65,8 +65,8 @@ name=$(on "$other" vm ls --format json | jq -r ".[] | select(.host == \"h$lost\"
 create unwanted --host "h$lost" --wait >/dev/null
 create bound --host "h$lost" --wait >/dev/null
 says_set() { says "$1" on "$other" vm set bound "$2" "$3"; }
-report "a machine that runs isn't changed into one that no host can start" says_set "lack memory" --memory 500G
-report "nor by its rules" says_set "lack a label" --host-label nowhere
+report "a machine that runs isn't changed into one that no host can start" says_set "1 lacks memory" --memory 500G
+report "nor by its rules" says_set "1 lacks a label" --host-label nowhere
 began=$(date +%s%N)
 power_off "$lost"
 unwanted_stops() { on "$other" vm stop unwanted >/dev/null 2>&1; }

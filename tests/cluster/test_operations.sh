@@ -80,6 +80,13 @@ report "answers are as ferryd describes them" tests/cluster/check_answers.py "$w
 check "it can be cancelled" answers '.result == {}' call 3 operation.cancel "{\"id\": \"$id\"}"
 check "and is" operation_is 2 "$id" cancelled
 report "the host isn't drained any more" answers '[.result.hosts[].state] == ["alive", "alive", "alive"]' call 1 cluster.hosts
+on 1 vm create broken --restart always --kernel "$work/no-kernel" --memory 32M >/dev/null
+check "a machine fails again and again" answers '.result.restarts > 1' call 1 vm.show '{"name": "broken"}'
+failing_host=$(machine_field broken host)
+on 1 cluster drain "$failing_host" >/dev/null
+check "it doesn't hold up a drain" answers ".result.host != \"$failing_host\"" call 1 vm.show '{"name": "broken"}'
+on 1 cluster undrain "$failing_host" >/dev/null
+on 1 vm delete broken --wait >/dev/null
 on 1 cluster drain h3 # so that h3's loss doesn't affect the machine
 target=h2
 [ "$(machine_field web host)" = h2 ] && target=h1

@@ -136,8 +136,8 @@ START_TEST(test_filters)
     ck_assert_ptr_null(d.host);
     placement_summary(&d, text, sizeof(text));
     ck_assert_ptr_nonnull(strstr(text, "no host fits: "));
-    ck_assert_ptr_nonnull(strstr(text, "1 lack a label"));
-    ck_assert_ptr_nonnull(strstr(text, "1 are draining"));
+    ck_assert_ptr_nonnull(strstr(text, "1 lacks a label"));
+    ck_assert_ptr_nonnull(strstr(text, "1 is draining"));
 }
 END_TEST
 
@@ -358,7 +358,7 @@ START_TEST(test_evacuation_says_why_it_stops)
     char text[300];
     ck_assert_int_eq(placement_decide(p, "z", &d), 0);
     ck_assert_ptr_null(d.host);
-    ck_assert_ptr_nonnull(strstr(placement_summary(&d, text, sizeof(text)), "1 lack CPUs"));
+    ck_assert_ptr_nonnull(strstr(placement_summary(&d, text, sizeof(text)), "1 lacks CPUs"));
 }
 END_TEST
 
