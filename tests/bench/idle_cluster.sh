@@ -14,6 +14,9 @@ machines=${3:-0}
 seconds=${4:-20}
 set --
 . "$(dirname "$0")/../cluster/lib.sh"
+# Each host has four connections to the leader, which leaves a quarter of its files to others.
+[ "$(ulimit -H -n)" = unlimited ] || [ "$(ulimit -H -n)" -ge $((simulated * 16 / 3 + 100)) ] ||
+    skip_all "$simulated hosts need a limit of $((simulated * 16 / 3 + 100)) open files (ulimit -H -n)"
 security=
 . "$(dirname "$0")/../cluster/hosts.sh"
 lease_times=$LEASE
@@ -79,7 +82,7 @@ P
 status_is() { # FIELD NUMBER
     [ "$(on 1 cluster status --format json 2>/dev/null | jq ".$1")" = "$2" ]
 }
-# Says how long it takes until all hosts have their leases, and all machines run.
+# Says how long it takes until all hosts have their leases, and all machines run. The first start includes the joins.
 simulated_start() { # BOOT-ID
     began=$(date +%s)
     simulated_boot "$1"
