@@ -36,7 +36,7 @@ struct wal_options {
     const struct files *files; // must outlive the wal
     size_t segment_bytes;      // a multiple of WAL_BLOCK, at least 4 blocks; fits any entry
     size_t cache_bytes;        // limit for the data of recent entries in memory
-    unsigned spares;           // number of segments to keep ready, filled with zeroes
+    unsigned spares;           // number of segments to keep ready; retired ones add to them
     bool write_through;        // use synchronous writes instead of a write and a sync,
     bool direct;               // and bypass the page cache
     bool read_only;            // do not repair, remove or write anything

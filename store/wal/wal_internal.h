@@ -169,6 +169,8 @@ void wal_pool_retire(struct wal *wal, uint64_t end); // retires the segments bef
 // Threads that may do this at the same time need different temporary names. Otherwise one thread
 // could write zeroes into a segment that the other has already put to use.
 int wal_pool_fill(struct wal *wal, const char *temporary, const char *name);
+// Whether a file has the size of a segment, which may have been another one at the last start.
+bool wal_pool_fits(const struct wal *wal, const char *name);
 // Creates a spare segment at once, for a writer that found none.
 int wal_pool_hurry(struct wal *wal, uint32_t *spare);
 // Allows the removal of snapshots that are older than `oldest`.

@@ -25,7 +25,9 @@ int wal_pool_take(struct wal *wal, uint32_t *spare)
     int r = -ENOSPC;
     pthread_mutex_lock(&pool->mutex);
     if (pool->spare_count) {
-        *spare = pool->spares[--pool->spare_count];
+        // The oldest one, so that none keeps the entries of its last use for ever.
+        *spare = pool->spares[0];
+        memmove(pool->spares, pool->spares + 1, --pool->spare_count * sizeof(*pool->spares));
         r = 0;
     }
     pthread_mutex_unlock(&pool->mutex);
@@ -105,6 +107,26 @@ static bool add_spare(struct wal *wal, uint32_t number)
     return wanted;
 }
 
+bool wal_pool_fits(const struct wal *wal, const char *name)
+{
+    const struct files *files = wal->options.files;
+    uint64_t size = 0;
+    int file;
+    if (files->open(files->context, name, 0, &file))
+        return false;
+    files->size(files->context, file, &size);
+    files->close(files->context, file);
+    return size == wal->options.segment_bytes;
+}
+
+static bool wal_pool_has_capacity(struct wal *wal)
+{
+    pthread_mutex_lock(&wal->pool.mutex);
+    bool has = wal->pool.spare_count < WAL_SPARES_MAX;
+    pthread_mutex_unlock(&wal->pool.mutex);
+    return has;
+}
+
 static unsigned spares_missing(struct wal *wal)
 {
     struct wal_pool *pool = &wal->pool;
@@ -126,15 +148,16 @@ static bool next_retired(struct wal *wal, uint64_t *sequence)
 }
 
 // Recycles the oldest segment first, and makes each step durable before the next one. So a crash
-// never leaves a gap between segments.
+// never leaves a gap between segments. More are kept than must be ready: the log will need them
+// before the next snapshot, and would write each new one twice, first with zeroes.
 static int recycle(struct wal *wal, uint64_t sequence)
 {
     const struct files *files = wal->options.files;
     char name[FILES_NAME_SIZE], spare[FILES_NAME_SIZE];
-    bool keep = spares_missing(wal) > 0;
+    wal_segment_name(name, sequence);
+    bool keep = wal->options.spares && wal_pool_has_capacity(wal) && wal_pool_fits(wal, name);
     uint32_t number = keep ? next_number(wal) : 0;
 
-    wal_segment_name(name, sequence);
     wal_spare_name(spare, number);
     int r = keep ? files->rename(files->context, name, spare) : files->remove(files->context, name);
     if (!r)

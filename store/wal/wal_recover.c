@@ -323,14 +323,8 @@ static void wal_recover_clean_up(struct wal *wal, struct listing *listing)
     }
     for (unsigned i = 0; i < listing->spare_count; i++) {
         char name[FILES_NAME_SIZE];
-        uint64_t size = 0;
-        int file;
         wal_spare_name(name, listing->spares[i]);
-        if (files->open(files->context, name, 0, &file) == 0) {
-            files->size(files->context, file, &size);
-            files->close(files->context, file);
-        }
-        if (size == wal->options.segment_bytes && wal->pool.spare_count < wal->options.spares)
+        if (wal_pool_fits(wal, name) && wal->pool.spare_count < wal->options.spares)
             wal->pool.spares[wal->pool.spare_count++] = listing->spares[i];
         else
             files->remove(files->context, name);

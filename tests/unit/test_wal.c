@@ -133,6 +133,33 @@ START_TEST(test_recycled_segment_holds_no_old_frames)
 }
 END_TEST
 
+// Retired segments are used again, unless the size of segments has changed.
+START_TEST(test_retired_segments_need_no_zeroes)
+{
+    struct wal_options options = test_options();
+    struct wal_status status;
+    struct wal *wal = create_and_open(&options);
+    struct expected now = {.last = 20, .term[20] = 1};
+    write_many(wal, 1, 20);
+    wal_close(wal);
+    options.segment_bytes += (size_t)_i * WAL_BLOCK;
+    wal = open_log(&options);
+    ck_assert_int_eq(take_snapshot(wal, &now), 0);
+    wal_inspect(wal, &status);
+    ck_assert_uint_gt(status.first_segment, 2);
+    if (_i)
+        ck_assert_uint_eq(status.spares, 1);
+    else
+        ck_assert_uint_ge(status.spares, status.first_segment - 1);
+    write_many(wal, 21, 40);
+    wal_close(wal);
+    wal = open_log(&options);
+    ck_assert_uint_eq(load(wal).last_index, 40);
+    wal_close(wal);
+    model_disk_free(&disk);
+}
+END_TEST
+
 START_TEST(test_full_disk_does_no_damage)
 {
     struct wal_options options = test_options();
@@ -401,6 +428,7 @@ int main(void)
                         sizeof(damage_cases) / sizeof(damage_cases[0]));
     tcase_add_test(tests, test_missing_segment_is_refused);
     tcase_add_test(tests, test_recycled_segment_holds_no_old_frames);
+    tcase_add_loop_test(tests, test_retired_segments_need_no_zeroes, 0, 2);
     tcase_add_test(tests, test_full_disk_does_no_damage);
     tcase_add_test(tests, test_opened_on_a_full_disk);
     tcase_add_test(tests, test_snapshot_in_pieces);
