@@ -176,8 +176,8 @@ static int event_feed_take_frame(struct event_feed *feed, struct watch_frame fra
         return frame.status == STORE_COMPACTED ? -ENODATA : -EAGAIN;
     int error = 0;
     while (!error && watch_frame_next(&frame, &kv, &gone)) {
-        // Deletions have no time of their own. Hosts write renewals all the time, so the last
-        // change is close.
+        // Deletions have no time of their own. The manager writes its record all the time, so the
+        // last change is close.
         uint64_t written_ms = record_written_ms(kv.value);
         feed->written_ms = written_ms ? written_ms : feed->written_ms;
         error = take_change(feed, &events, gone, &kv);

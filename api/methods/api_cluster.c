@@ -31,6 +31,8 @@ int api_take_settings(const json_t *params, uint64_t election_max_ns,
     settings_default(settings);
     api_cluster_take_time(params, "lease_ns", &settings->lease_ns);
     api_cluster_take_time(params, "deadline_ns", &settings->deadline_ns);
+    if (settings->renew_ns > settings->deadline_ns / 4)
+        settings->renew_ns = settings->deadline_ns / 4;
     api_cluster_take_time(params, "renew_ns", &settings->renew_ns);
     api_cluster_take_time(params, "stop_ns", &settings->stop_ns);
     return settings_check_new(settings, election_max_ns, err);
@@ -330,7 +332,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
     uint64_t revision, began = clock_monotonic_ns();
     if (!call->records.stale && record_client_revision(&call->records, &revision, &err) == 0) {
         uint64_t took = clock_monotonic_ns() - began;
-        if (took > settings->renew_ns / 4)
+        if (took > settings_pace_ns(settings) / 4)
             json_array_append_new(
                 list,
                 json_sprintf("the store is too slow for these settings: it has answered after "

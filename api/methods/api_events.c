@@ -68,8 +68,8 @@ static int api_events_add_event(struct history *history, bool gone,
 {
     struct record record = {0};
     struct error err;
-    // Deletions have no time of their own. Hosts write renewals all the time, so the last one is
-    // close.
+    // Deletions have no time of their own. The manager writes its record all the time, so the last
+    // change is close.
     uint64_t written_ms = record_written_ms(kv->value);
     history->now_ms = written_ms ? written_ms : history->now_ms;
     if (history->now_ms && history->now_ms < history->since_ms)

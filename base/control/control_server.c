@@ -22,6 +22,7 @@ struct connection {
     void (*gone)(void *opaque);            // called at the end; may be NULL
     struct connection *next;
     uv_poll_t poll;
+    int events; // that `poll` waits for
     int fd;
     char *input; // received bytes that are not handled yet
     size_t input_length, input_capacity, input_scanned;
@@ -32,6 +33,7 @@ struct connection {
     struct control_request *requests; // requests without an answer
     unsigned request_count;
     bool subscribed;
+    bool is_handling; // its poll callback runs, and sends the answers at its end
     bool input_ended; // the peer closed its writing half
     bool broken;      // close it after the queued output was sent
     bool dead;        // close it now
@@ -111,7 +113,10 @@ static void connection_watch(struct connection *connection)
     if (!connection->input_ended && !connection->broken &&
         connection->request_count < CONTROL_REQUESTS_LIMIT)
         events |= UV_READABLE;
-    uv_poll_start(&connection->poll, events, on_connection);
+    // libuv would take the socket out of its epoll set, and put it in again.
+    if (events != connection->events)
+        uv_poll_start(&connection->poll, events, on_connection);
+    connection->events = events;
 }
 
 static void control_connection_send(struct connection *connection)
@@ -224,7 +229,7 @@ static void request_answer(struct control_request *request, const char *key, jso
         json_decref(answer);
     }
     request_free(request);
-    if (connection)
+    if (connection && !connection->is_handling)
         connection_watch(connection); // continues with waiting requests
 }
 
@@ -234,6 +239,11 @@ void control_request_reply(struct control_request *request, json_t *result)
         request_answer(request, "result", result);
     else
         control_request_fail(request, "no-memory", "out of memory");
+}
+
+void control_request_drop(struct control_request *request)
+{
+    request_free(request);
 }
 
 void control_request_fail(struct control_request *request, const char *code, const char *format,
@@ -512,8 +522,10 @@ static void on_connection(uv_poll_t *poll, int status, int events)
         connection->dead = true;
     if (!connection->dead && events & UV_READABLE)
         connection_receive(connection);
+    connection->is_handling = true;
     if (!connection->dead && connection->input_length)
         connection_lines(connection);
+    connection->is_handling = false;
     connection_settle(connection);
     control_server_drain_check(server);
 }

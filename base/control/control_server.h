@@ -79,6 +79,8 @@ void control_server_drain(struct control_server *server, void (*done)(void *opaq
 // Answers a request and frees it. Takes ownership of `result`. NULL, which a failed json_pack()
 // returns, is answered with an out-of-memory error.
 void control_request_reply(struct control_request *request, json_t *result);
+// Frees a request whose client wants no answer. Only for the method's own call, and not for later.
+void control_request_drop(struct control_request *request);
 // Answers with an error. docs/reference/control.md lists the codes.
 void control_request_fail(struct control_request *request, const char *code, const char *format,
                           ...) __attribute__((format(printf, 3, 4)));

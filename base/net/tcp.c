@@ -28,12 +28,15 @@ int tcp_connect(const struct sockaddr *address, socklen_t length, uint64_t deadl
 void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause)
 {
     enum { PROBES = 3 };
-    int on = 1, probes = PROBES, seconds = (int)(limit_ms / 1000 / (PROBES + 1));
+    // The probes only begin after half of the time, so that a connection with a request now and
+    // then needs none.
+    int on = 1, probes = PROBES, idle = (int)(limit_ms / 1000 / 2), seconds = idle / PROBES;
     unsigned unacknowledged = may_pause ? 0 : limit_ms;
-    seconds = seconds ? seconds : 1; // the kernel's minimum
+    idle = idle ? idle : 1; // the kernel's minimum
+    seconds = seconds ? seconds : 1;
     // Unix sockets refuse these options and do not need them.
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof(on));
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &seconds, sizeof(seconds));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle, sizeof(idle));
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &seconds, sizeof(seconds));
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof(probes));
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged, sizeof(unacknowledged));

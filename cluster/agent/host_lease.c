@@ -22,7 +22,10 @@ struct lease_link {
     bool wanted;
 };
 
+#define LAST_RENEWAL_NS NSEC_PER_SEC // for its answer, while ferryd stops
+
 static void take_confirmations(struct host_lease *lease);
+static void host_lease_serve_new_targets(struct host_lease *lease);
 
 static void pause_until(struct host_lease *lease, uint64_t when)
 {
@@ -30,6 +33,7 @@ static void pause_until(struct host_lease *lease, uint64_t when)
     while (!atomic_load(&lease->stop) && clock_boottime_ns() < when) {
         sleeper_sleep(&lease->sleeper, when);
         take_confirmations(lease);
+        host_lease_serve_new_targets(lease);
     }
 }
 
@@ -58,8 +62,8 @@ static void send_deadline(const struct host_lease *lease, struct lease_link *lin
     if (link->fd < 0)
         return; // it doesn't listen yet, or has ended, which the agent notices
     int length = snprintf(line, sizeof(line),
-                          "{\"method\":\"lease.renew\",\"params\":{\"uuid\":\"%s\",\"boot_id\":"
-                          "\"%s\",\"epoch\":%lu,\"deadline_ns\":%lu}}\n",
+                          "{\"method\":\"lease.renew\",\"params\":{\"quiet\":true,\"uuid\":\"%s\","
+                          "\"boot_id\":\"%s\",\"epoch\":%lu,\"deadline_ns\":%lu}}\n",
                           link->target.uuid, lease->boot_id, link->target.epoch, deadline);
     ssize_t n = send(link->fd, line, (size_t)length, MSG_DONTWAIT | MSG_NOSIGNAL);
     if (n != length) {
@@ -114,6 +118,7 @@ static void host_lease_report_missing_socket(struct host_lease *lease)
 static void forward(struct host_lease *lease)
 {
     pthread_mutex_lock(&lease->lock);
+    lease->has_new_targets = false;
     for (size_t i = 0; i < lease->target_count; i++) {
         struct lease_link *link = host_lease_find_link(lease, lease->targets[i].uuid);
         if (!link)
@@ -130,6 +135,17 @@ static void forward(struct host_lease *lease)
             host_lease_report_missing_socket(lease);
     }
     drop_unwanted_links(lease);
+}
+
+// After a start of ferryd, the first renewal comes before the agent has found the machines. They
+// may not have the time to wait for the second one.
+static void host_lease_serve_new_targets(struct host_lease *lease)
+{
+    pthread_mutex_lock(&lease->lock);
+    bool waits = lease->has_new_targets;
+    pthread_mutex_unlock(&lease->lock);
+    if (waits && lease->renewal.deadline && !lease->renewal.over)
+        forward(lease);
 }
 
 // ---- the store ----
@@ -320,9 +336,28 @@ static void agent_host_lease_leave(struct host_lease *lease)
         log_error("%s", err.message);
 }
 
+// Whether the last attempt to renew the lease was committed.
+static bool host_lease_is_renewed(const struct host_lease *lease)
+{
+    return lease->renewal.record_mod != 0;
+}
+
+// ferryd stops, and may start again. The machines get as much time for that as they can have.
+static void host_lease_renew_last(struct host_lease *lease)
+{
+    if (!lease->links || !host_lease_is_renewed(lease) || !lease->records.client ||
+        atomic_load(&lease->leaves) != HOST_STAYS ||
+        clock_boottime_ns() < lease->renewal.renewed + settings_pace_ns(&lease->settings))
+        return;
+    lease->records.timeout_ns = LAST_RENEWAL_NS;
+    store_client_set_timeout(lease->records.client, LAST_RENEWAL_NS);
+    host_lease_renew(lease);
+}
+
 static void *host_lease_main(void *opaque)
 {
     struct host_lease *lease = opaque;
+    const uint64_t pace = settings_pace_ns(&lease->settings);
     char logged[RECORD_TEXT_SIZE] = "";
     while (!atomic_load(&lease->stop)) {
         uint64_t began = clock_boottime_ns();
@@ -330,7 +365,7 @@ static void *host_lease_main(void *opaque)
         learn_addresses(lease);
         if (atomic_load(&lease->leaves) != HOST_STAYS) {
             agent_host_lease_leave(lease);
-            pause_until(lease, began + lease->settings.renew_ns);
+            pause_until(lease, began + pace);
             continue;
         }
         if (!lease->renewal.incarnation || lease->renewal.over) {
@@ -344,8 +379,10 @@ static void *host_lease_main(void *opaque)
         }
         if (lease->renewal.incarnation && !lease->renewal.over)
             host_lease_renew(lease);
-        pause_until(lease, began + lease->settings.renew_ns);
+        pause_until(lease,
+                    began + (host_lease_is_renewed(lease) ? lease->settings.renew_ns : pace));
     }
+    host_lease_renew_last(lease);
     return NULL;
 }
 
@@ -355,8 +392,11 @@ int host_lease_start(struct host_lease *lease, struct error *err)
     pthread_cond_init(&lease->published_self, NULL);
     atomic_store(&lease->stop, false);
     lease->records.timeout_ns = settings_renewal_timeout_ns(&lease->settings);
-    if (lease->records.client)
+    lease->records.patches = true;
+    if (lease->records.client) {
         store_client_set_timeout(lease->records.client, lease->records.timeout_ns);
+        store_client_use_patches(lease->records.client);
+    }
     host_starts_read(&lease->starts, lease->data);
     lease->registration = (struct registration){.host = lease->host,
                                                 .identity = lease->identity,
@@ -438,8 +478,11 @@ int host_lease_set_targets(struct host_lease *lease, const struct lease_target *
     if (!r) {
         if (count)
             memcpy(lease->targets, targets, count * sizeof(*targets));
+        lease->has_new_targets = lease->has_new_targets || count > lease->target_count;
         lease->target_count = count;
     }
+    if (lease->has_new_targets)
+        sleeper_wake(&lease->sleeper);
     pthread_mutex_unlock(&lease->lock);
     return r;
 }

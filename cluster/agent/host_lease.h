@@ -50,7 +50,8 @@ struct host_lease {
     char trouble[RECORD_TEXT_SIZE]; // why it isn't registered or renewed
     struct lease_target *targets;
     size_t target_count, target_capacity;
-    char learned[2048]; // addresses of the other members, from the agent
+    bool has_new_targets; // they haven't got the present deadline
+    char learned[2048];   // addresses of the other members, from the agent
     struct failsafe failsafe;
     bool confirmed;           // the deadline is from the confirmations of other hosts
     struct renewal published; // a copy of `renewal`
@@ -64,6 +65,7 @@ struct host_lease {
 };
 
 int host_lease_start(struct host_lease *lease, struct error *err);
+// If machines depend on a lease that wasn't renewed just now, it is renewed once more.
 void host_lease_stop(struct host_lease *lease);
 enum host_leaves {
     HOST_STAYS,

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { RENEWALS_OF_COPY = 3 };
+enum { RENEWALS_OF_COPY = 3, CLOCKS_AGREE_MS = 100 };
 
 void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings)
@@ -34,7 +34,9 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     record->incarnation = renewal->incarnation;
     record->count = ++renewal->count;
     record->time_ms = time_ms;
-    record->common_ms = common_ms;
+    // The two clocks are read one after the other, and differ a little even if they agree.
+    bool agree = common_ms + CLOCKS_AGREE_MS > time_ms && common_ms < time_ms + CLOCKS_AGREE_MS;
+    record->common_ms = agree ? 0 : common_ms;
     record->seen = seen;
     record->start = renewal->start;
 }

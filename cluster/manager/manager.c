@@ -45,10 +45,10 @@ static struct manager_watch *find_watch(struct manager *manager, const char *hos
 }
 
 // Whether the store was only slow, and not down, during a time in which this manager saw no change
-// of it. The manager itself changes its record in each renewal interval.
+// of it. The manager itself changes its record at the pace of the settings.
 static bool is_short(const struct settings_record *settings, uint64_t gap)
 {
-    return gap <= 2 * settings->renew_ns || gap <= settings->lease_ns / 4;
+    return gap <= 2 * settings_pace_ns(settings) || gap <= settings->lease_ns / 4;
 }
 
 int manager_observe(struct manager *manager, const struct record_view *view, uint64_t now)
@@ -58,10 +58,10 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
         return 0;
     // During an outage no host can renew its lease. If the manager counted that as silence, it
     // would fence all hosts afterwards. So it counts from the beginning after a long outage, and
-    // only a renewal interval of a shorter one.
+    // of a shorter one only the time between two changes of its record.
     bool first = !manager->seen_at || gap > view->settings.lease_ns;
     if (!first && !is_short(&view->settings, gap))
-        unseen = gap - view->settings.renew_ns;
+        unseen = gap - settings_pace_ns(&view->settings);
     manager->seen_at = now;
     manager->revision = view->revision;
     for (size_t i = 0; i < view->host_count; i++) {
@@ -130,14 +130,14 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
                   const char *instance, uint64_t now, struct change *change)
 {
     const struct manager_record *old = &view->manager;
-    uint64_t renew = view->settings.renew_ns;
+    uint64_t pace = settings_pace_ns(&view->settings);
     bool own = view->manager.mod && strcmp(old->instance, instance) == 0;
     if (manager->manager_mod != view->manager.mod || !manager->manager_seen_at) {
         manager->manager_mod = view->manager.mod;
         manager->manager_seen_at = now;
     }
     uint64_t silent = now - manager->manager_seen_at;
-    if (view->manager.mod && silent < (own ? renew : MANAGER_SILENCE * renew))
+    if (view->manager.mod && silent < (own ? pace : MANAGER_SILENCE * pace))
         return false;
     if (leaves_fence_to_others(manager, view, host, now))
         return false;

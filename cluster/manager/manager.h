@@ -25,7 +25,7 @@
 enum {
     MANAGER_CHANGES = 256,      // a step that places machines costs as much as all machines do
     MANAGER_RETRY_SECONDS = 10, // before a drain tries an aborted migration again
-    MANAGER_SILENCE = 3,        // renewal intervals after which a silent manager is replaced
+    MANAGER_SILENCE = 3,        // missing signs of life after which a manager is replaced
 };
 
 struct manager_watch {

@@ -180,14 +180,14 @@ static void manager_manage(struct manager_driver *driver)
     manager_commit(driver);
     if (atomic_load(&driver->leads))
         open_operations_step(&driver->operations, &driver->records, now,
-                             now + driver->settings.renew_ns / 2);
+                             now + settings_pace_ns(&driver->settings) / 2);
 }
 
 static void *manager_main(void *opaque)
 {
     struct manager_driver *driver = opaque;
-    // manager_observe() doesn't count longer gaps than a renewal interval, so poll more often.
-    uint64_t pause = driver->settings.renew_ns / 4;
+    // manager_observe() doesn't count long gaps, so poll more often.
+    uint64_t pause = settings_pace_ns(&driver->settings) / 4;
     if (pause > 250 * NSEC_PER_MSEC)
         pause = 250 * NSEC_PER_MSEC;
     while (!atomic_load(&driver->stop)) {

@@ -368,6 +368,21 @@ static enum store_status handle_request(struct member *member, const struct requ
     return handle ? handle(member, request, body) : STORE_INVALID;
 }
 
+// Keeps a transaction for the next patch, and turns a patch into the transaction that it stands
+// for. A patch that doesn't fit stays what it is, and no handler takes it.
+static void client_restore_txn(struct client *client, struct request *request,
+                               struct byte_reader *body)
+{
+    const uint8_t *bytes = body->data + body->offset;
+    if (request->kind == REQUEST_TXN)
+        txn_base_keep(&client->base, request->id, bytes, byte_reader_left(body));
+    if (request->kind != REQUEST_TXN_PATCH ||
+        !txn_patch_apply(&client->base, request->id, bytes, byte_reader_left(body)))
+        return;
+    request->kind = REQUEST_TXN;
+    byte_reader_init(body, client->base.body, client->base.length);
+}
+
 static bool client_frame(void *owner, struct connection *connection, uint16_t type,
                          const uint8_t *payload, size_t length)
 {
@@ -379,6 +394,7 @@ static bool client_frame(void *owner, struct connection *connection, uint16_t ty
     request.kind = (enum protocol_request)byte_reader_u8(&r);
     if (type != PROTOCOL_REQUEST || r.failed)
         return false;
+    client_restore_txn(client, &request, &r);
     client->asked = true;
     client->active = member->ticks;
     uint64_t began = clock_monotonic_ns();

@@ -3,6 +3,7 @@
 
 #include "base/tls/tls.h"
 #include "cluster/member/member_clients.h"
+#include "store/client/txn_patch.h"
 
 struct client {
     LIST_ENTRY(client) link;
@@ -30,6 +31,7 @@ struct client {
     // REQUEST_ACCESS_WAIT, if `client` is set there, and the checksum that the client knows.
     struct request access_request;
     uint32_t access_sum;
+    struct txn_base base; // for REQUEST_TXN_PATCH
 };
 
 struct clients {

@@ -59,7 +59,6 @@ struct member {
     bool is_client_host; // the result of joining is a client host, not a member
     bool timer_open, async_open, poll_open;
     bool stopping, ended;
-    uint64_t applied_bytes;  // of the log's entries that were applied since the start
     uint64_t copied_at;      // when a client last got a complete copy of the store; 0: never
     uint64_t refusal_logged; // don't log another refused connection before this tick
     // Reused buffers.
@@ -150,8 +149,8 @@ void member_raft_tick(struct member *member);
 // Then the client gets the outcome later. `request` is NULL if no client waits for it.
 enum store_status member_propose(struct member *member, struct byte_writer *command,
                                  const struct request *request);
-// Does the same, but only one such command is proposed at once between two heartbeats. Further ones
-// wait for the next heartbeat, or for another proposal. So the signs of life of many hosts need few
+// Does the same for a host's renewal. If another one was proposed just before, it waits for up to a
+// tenth of the renewal interval, or for another proposal. So the renewals of many hosts need few
 // writes to each member's disk, and not one each.
 enum store_status member_propose_later(struct member *member, struct byte_writer *command,
                                        const struct request *request);

@@ -11,6 +11,7 @@
 #include "cluster/member/member_peers.h"
 #include "cluster/member/member_snapshot.h"
 #include "cluster/member/membership.h"
+#include "cluster/records/records.h"
 
 enum {
     LEASE_CHECK_TICKS = 10,
@@ -29,8 +30,8 @@ struct pending {
 
 struct driver {
     TAILQ_HEAD(pending_list, pending) pending;
-    struct pending_list held; // for the next heartbeat
-    bool holds;               // one has been proposed since the last heartbeat, so others wait
+    struct pending_list held; // renewals that wait until the tick `hold_end`
+    uint64_t hold_end;
     struct {
         uint64_t index, chain;
     } chains[CHAINS];
@@ -167,13 +168,27 @@ enum store_status member_propose(struct member *member, struct byte_writer *comm
     return status;
 }
 
+// For how many ticks renewals are gathered: a tenth of their interval, in whole heartbeats, and a
+// second at most. The time that one waits is lost to the deadline that it gives.
+static uint64_t member_raft_hold_ticks(const struct member *member)
+{
+    const char *key = record_kind_prefix(RECORD_SETTINGS);
+    const struct mvcc_version *stored = member_stored(member, key, strlen(key));
+    union record_value value;
+    if (!stored || record_decode(RECORD_SETTINGS, mvcc_value(stored), &value, NULL))
+        return MEMBER_TICK_DIVIDER;
+    uint64_t ns = value.settings.renew_ns / 10;
+    uint64_t beats = (ns < NSEC_PER_SEC ? ns : NSEC_PER_SEC) / member->options.heartbeat_ns;
+    return (beats ? beats : 1) * MEMBER_TICK_DIVIDER;
+}
+
 enum store_status member_propose_later(struct member *member, struct byte_writer *command,
                                        const struct request *request)
 {
     struct raft_status status;
     raft_inspect(member->raft, &status);
-    if (status.role != RAFT_LEADER || !member->driver->holds) {
-        member->driver->holds = true;
+    if (status.role != RAFT_LEADER || member->ticks > member->driver->hold_end) {
+        member->driver->hold_end = member->ticks + member_raft_hold_ticks(member);
         return member_propose(member, command, request);
     }
     struct pending *pending = pending_create(command, request);
@@ -298,7 +313,7 @@ static bool member_raft_apply_entry(struct member *member, const struct raft_ent
                    entry->index);
         return false;
     }
-    member->applied_bytes += entry->length;
+    member_snapshot_count(member, entry->length);
     note_lease(member);
     member->driver->chains[entry->index % CHAINS].index = entry->index;
     member->driver->chains[entry->index % CHAINS].chain = machine->chain;
@@ -540,8 +555,8 @@ void member_raft_tick(struct member *member)
         member_raft_failed(member, r);
         return;
     }
-    if (member->ticks % MEMBER_TICK_DIVIDER == 0) {
-        member->driver->holds = !TAILQ_EMPTY(&member->driver->held);
+    if (member->ticks >= member->driver->hold_end && !TAILQ_EMPTY(&member->driver->held)) {
+        member->driver->hold_end = member->ticks + member_raft_hold_ticks(member);
         propose_held(member);
     }
     if (member->ticks % LEASE_CHECK_TICKS == 0) {

@@ -12,14 +12,17 @@ enum { BACKLOG_MAX = 8, KEEP_ENTRIES = 1000, AGAIN_SECONDS = 10 };
 // A large state is written again when the log has as many bytes since then. So snapshots are at
 // most half of what is written, and a start reads about twice the state. INTERVALS_MAX limits the
 // number of entries that a start applies.
-enum { SMALL_BYTES = 16 << 20, INTERVALS_MAX = 20 };
+enum { SMALL_BYTES = 8 << 20, INTERVALS_MAX = 20 };
+// Entries as small as a host's renewal count with a part of their bytes. They never end, but leave
+// the state as large as it is.
+enum { TINY_ENTRY_BYTES = 512, TINY_ENTRY_DIVISOR = 4 };
 
 struct snapshots {
     struct store_snapshot *taking;
     bool taking_done;
-    uint64_t again;    // after a failure: take no snapshot before this tick
-    uint64_t size;     // of the last one that was taken since the start; 0: none
-    uint64_t begun_at; // member->applied_bytes when it began
+    uint64_t again;  // after a failure: take no snapshot before this tick
+    uint64_t size;   // of the last one that was taken since the start; 0: none
+    uint64_t logged; // bytes of the entries that were applied since it began
     // The batch of a received snapshot. It waits until the store is decoded.
     struct wal_batch *installing;
     uv_work_t decode;
@@ -58,7 +61,7 @@ static void begin_snapshot(struct member *member, const struct raft_status *stat
     };
     s->taking_done = false;
     s->size = 0;
-    s->begun_at = member->applied_bytes;
+    s->logged = 0;
     if (wal_thread_snapshot_begin(member->wal_thread, &snapshot)) {
         store_snapshot_end(s->taking);
         s->taking = NULL;
@@ -87,14 +90,18 @@ static void continue_snapshot(struct member *member)
     }
 }
 
+void member_snapshot_count(struct member *member, size_t length)
+{
+    member->snapshots->logged += length < TINY_ENTRY_BYTES ? length / TINY_ENTRY_DIVISOR : length;
+}
+
 static bool is_snapshot_due(const struct member *member, const struct raft_status *status)
 {
     const struct snapshots *s = member->snapshots;
     uint64_t interval = member->options.snapshot_entries;
     uint64_t entries = status->applied - status->snapshot.index;
     return entries >= interval &&
-           (s->size <= SMALL_BYTES || member->applied_bytes - s->begun_at >= s->size ||
-            entries / INTERVALS_MAX >= interval);
+           (s->size <= SMALL_BYTES || s->logged >= s->size || entries / INTERVALS_MAX >= interval);
 }
 
 void member_snapshot_tick(struct member *member)

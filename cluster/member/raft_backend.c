@@ -171,15 +171,13 @@ static enum store_status raft_backend_check_capacity(struct member *member, bool
     return STORE_OK;
 }
 
-// Whether the transaction only shows that a host or the manager is alive. That may take a little
-// longer.
-static bool is_sign_of_life(const struct store_txn *txn)
+// Whether the transaction only shows that a host is alive. That may take a little longer.
+static bool raft_backend_is_renewal(const struct store_txn *txn)
 {
     struct record_key key;
     const struct store_op *op = txn->then;
     return txn->then_count == 1 && !txn->otherwise_count && op->kind == STORE_PUT &&
-           !record_key_parse(op->key, &key) &&
-           (key.kind == RECORD_RENEWAL || key.kind == RECORD_MANAGER);
+           !record_key_parse(op->key, &key) && key.kind == RECORD_RENEWAL;
 }
 
 static enum store_status raft_backend_write(struct member *member, const struct store_txn *txn,
@@ -200,8 +198,8 @@ static enum store_status raft_backend_write(struct member *member, const struct 
     store_command_txn(&command, bytes.data, bytes.length);
     command.failed = command.failed || bytes.failed;
     byte_writer_free(&bytes);
-    return is_sign_of_life(txn) ? member_propose_later(member, &command, request)
-                                : member_propose(member, &command, request);
+    return raft_backend_is_renewal(txn) ? member_propose_later(member, &command, request)
+                                        : member_propose(member, &command, request);
 }
 
 static enum store_status request_lease(struct member *member, const struct request *request,

@@ -19,6 +19,7 @@ struct record_client {
     // record_client_read() and record_client_watch() leave out the hosts' renewals. The leader
     // would have to send each of them to each host.
     bool without_renewals;
+    bool patches;                     // see store_client_use_patches()
     struct timespec certificate_time; // the connection below is replaced when this changes
     char addresses[2048];
     struct store_client *client;

@@ -644,7 +644,10 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
     if (!object)
         return NULL;
     char *text = NULL;
-    if (written_ms)
+    // Renewals are most of what an idle cluster writes, so they have nothing that is known anyway.
+    if (kind == RECORD_RENEWAL && !value->renewal.common_ms)
+        json_object_del(object, "common_ms");
+    if (written_ms && kind != RECORD_RENEWAL)
         json_object_set_new(object, "written_ms", json_integer((json_int_t)written_ms));
     if (json_object_set_new(object, "v", json_integer(format_of(kind, value))) == 0 &&
         encode_rest(kind, value, object) == 0)

@@ -150,8 +150,8 @@ struct renewal_record {
     uint64_t incarnation;
     uint64_t count;
     uint64_t time_ms; // CLOCK_REALTIME, before it was sent; 0 from older versions
-    // The same time by the clocks of most hosts (cluster/records/common_clock.h); 0 from older
-    // versions.
+    // The same time by the clocks of most hosts (cluster/records/common_clock.h); 0 if they
+    // agree, and from older versions.
     uint64_t common_ms;
     uint64_t seen; // revision up to which the host knows which others could fence it
     // The number of ferryd's start there (struct registration); 0 from older versions.
@@ -652,11 +652,15 @@ int settings_check(const struct settings_record *settings, uint64_t election_max
 // How long a host waits for the answer to a renewal: one to two renewal intervals. A slow answer
 // counts, but the deadline is that of the time before the renewal was sent.
 uint64_t settings_renewal_timeout_ns(const struct settings_record *settings);
+// The interval of what can't wait for a whole renewal interval: the next attempt after a failed
+// renewal, and the manager's sign of life. It is a tenth of the lease, or a second if that is
+// longer, but no longer than the renewal interval.
+uint64_t settings_pace_ns(const struct settings_record *settings);
 // Whether the failsafe mode works with these times (docs/internals/failsafe.md).
 int settings_check_failsafe(const struct settings_record *settings, struct error *err);
 // Both checks, and more, for a new cluster. Existing ones may have other settings, because earlier
 // versions have accepted more.
 int settings_check_new(const struct settings_record *settings, uint64_t election_max_ns,
                        struct error *err);
-// Lease 10 s, deadline 8 s, stop time 1 s, drift 0.1 %, a renewal each second.
+// Lease 10 s, deadline 8 s, stop time 1 s, drift 0.1 %, a renewal every 2 s.
 void settings_default(struct settings_record *settings);

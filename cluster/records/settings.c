@@ -7,10 +7,17 @@ void settings_default(struct settings_record *settings)
         .generation = 1,
         .lease_ns = 10 * UINT64_C(1000000000),
         .deadline_ns = 8 * UINT64_C(1000000000),
-        .renew_ns = 1 * UINT64_C(1000000000),
+        .renew_ns = 2 * UINT64_C(1000000000),
         .stop_ns = 1 * UINT64_C(1000000000),
         .drift_ppm = 1000,
     };
+}
+
+uint64_t settings_pace_ns(const struct settings_record *s)
+{
+    const uint64_t second = UINT64_C(1000000000);
+    uint64_t pace = s->lease_ns / 10 > second ? s->lease_ns / 10 : second;
+    return pace < s->renew_ns ? pace : s->renew_ns;
 }
 
 int settings_check(const struct settings_record *s, uint64_t election_max_ns, struct error *err)

@@ -25,6 +25,7 @@ struct process {
     uv_loop_t loop;
     uv_signal_t signals[MACHINE_SIGNALS];
     uv_timer_t log_timer;
+    uv_check_t log_check;
     uv_timer_t lock_timer; // while a managed machine waits for its disks
     char waits_for[600];   // the reason that was reported last
     uv_async_t ended;

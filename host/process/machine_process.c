@@ -215,6 +215,17 @@ static void on_log_timer(uv_timer_t *timer)
         log_warning("the log had reached %d bytes: what was before is gone", LOG_LIMIT);
 }
 
+// If the loop is awake anyway, a check that is due soon needs no wake-up of its own. A machine of a
+// cluster wakes for its deadlines.
+static void on_log_check(uv_check_t *check)
+{
+    struct process *p = check->data;
+    if (uv_timer_get_due_in(&p->log_timer) > LOG_CHECK_MS / 2)
+        return;
+    on_log_timer(&p->log_timer);
+    uv_timer_again(&p->log_timer);
+}
+
 static int start_handles(struct process *p, struct error *err)
 {
     static const int numbers[MACHINE_SIGNALS] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
@@ -233,6 +244,9 @@ static int start_handles(struct process *p, struct error *err)
     uv_timer_init(&p->loop, &p->log_timer);
     p->log_timer.data = p;
     uv_timer_start(&p->log_timer, on_log_timer, LOG_CHECK_MS, LOG_CHECK_MS);
+    uv_check_init(&p->loop, &p->log_check);
+    p->log_check.data = p;
+    uv_check_start(&p->log_check, on_log_check);
     uv_timer_init(&p->loop, &p->lock_timer);
     p->lock_timer.data = p;
     return 0;

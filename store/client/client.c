@@ -14,6 +14,7 @@
 #include "base/net/host_port.h"
 #include "base/net/tcp.h"
 #include "base/tls/tls_stream.h"
+#include "store/client/txn_patch.h"
 #include "store/net/connection.h"
 
 enum { ADDRESSES_MAX = 16, RETRY_NS = 50000000, SILENCE_MS = 30000, PATIENCE_MAX = 3 };
@@ -30,6 +31,9 @@ struct store_link {
     uint64_t answered;        // the id in the last returned frame
     struct byte_writer in;    // received bytes
     size_t taken;             // length of the last returned frame in `in`
+    struct txn_base base;     // what the member has kept for a patch
+    bool was_patch;           // the last request was one
+    bool refuses_patches;     // as members of version 0.1.0 do
 };
 
 struct store_client {
@@ -44,7 +48,7 @@ struct store_client {
     unsigned patience;      // doublings of the time for a late answer
     uint64_t gave_up_at;    // when the last one was given up
     uint64_t timeout;
-    bool sticky;
+    bool sticky, patches;
     struct tls_credentials *credentials;
     char *tls_files[3]; // the certificate, key and CA that are loaded when TLS is needed, or NULL
     bool pinned;
@@ -135,6 +139,11 @@ void store_client_set_sticky(struct store_client *client, bool sticky)
     client->sticky = sticky;
 }
 
+void store_client_use_patches(struct store_client *client)
+{
+    client->patches = true;
+}
+
 // The reason of a failure of TLS stays.
 static void link_close(struct store_link *link)
 {
@@ -143,6 +152,8 @@ static void link_close(struct store_link *link)
     link->taken = 0;
     link->is_shaking = false;
     link->owed_until = 0;
+    link->base.length = 0;
+    link->refuses_patches = false;
 }
 
 static void client_disconnect(struct store_client *client)
@@ -439,6 +450,36 @@ static int client_send_request(struct store_client *client, enum protocol_reques
     return r;
 }
 
+// Sends the link's next request, as a patch if that is possible.
+static int client_send_next(struct store_client *client, enum protocol_request kind,
+                            const void *body, size_t length, uint64_t deadline)
+{
+    struct store_link *link = &client->link;
+    uint8_t patch[TXN_BASE_MAX];
+    long size = -1;
+    link->request++;
+    if (kind == REQUEST_TXN && client->patches && !link->refuses_patches) {
+        size = txn_patch_make(&link->base, link->request, body, length, patch);
+        txn_base_keep(&link->base, link->request, body, length);
+    }
+    link->was_patch = size >= 0;
+    return link->was_patch
+               ? client_send_request(client, REQUEST_TXN_PATCH, patch, (size_t)size, deadline)
+               : client_send_request(client, kind, body, length, deadline);
+}
+
+// Whether the member may not have understood a patch. Then it has executed nothing, and gets whole
+// transactions from now on.
+static bool link_note_refused_patch(struct store_link *link, const struct byte_reader *answer)
+{
+    struct byte_reader r = *answer;
+    uint8_t status = byte_reader_u8(&r);
+    if (!link->was_patch || (status != STORE_INVALID && status != STORE_DENIED))
+        return false;
+    link->refuses_patches = true;
+    return true;
+}
+
 static bool tries_elsewhere(enum store_status status)
 {
     return status == STORE_NOT_LEADER || status == STORE_NO_LEADER || status == STORE_BUSY;
@@ -522,8 +563,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             client_pause(client, deadline);
             continue;
         }
-        client->link.request++;
-        if (client_send_request(client, kind, body, length, deadline)) {
+        if (client_send_next(client, kind, body, length, deadline)) {
             // Part of the request may have arrived. The member discards an incomplete frame, so it
             // is safe to repeat the request.
             client_disconnect(client);
@@ -532,6 +572,10 @@ enum store_status store_client_request(struct store_client *client, enum protoco
         }
         if (!client_await_answer(client, kind, deadline, answer, err))
             return STORE_UNKNOWN; // the member may have executed the request
+        if (link_note_refused_patch(&client->link, answer)) {
+            *answer = (struct byte_reader){0};
+            continue;
+        }
         status = answer->length > answer->offset ? (enum store_status)answer->data[answer->offset]
                                                  : STORE_UNKNOWN;
         if (err)

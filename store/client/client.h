@@ -34,6 +34,8 @@ int store_client_set_tls_name(struct store_client *client, const char *name, str
 void store_client_set_timeout(struct store_client *client, uint64_t ns); // default: 5 s
 // Keeps the client on the member that it is connected to: it ignores hints and other addresses.
 void store_client_set_sticky(struct store_client *client, bool sticky);
+// Sends only what differs, if a transaction is nearly the same as the last one (txn_patch.h).
+void store_client_use_patches(struct store_client *client);
 // Closes the connection. The next request uses another member.
 void store_client_leave(struct store_client *client);
 void store_client_destroy(struct store_client *client);

@@ -54,6 +54,7 @@ enum protocol_request {
     REQUEST_HOST_RENEW = 23,
     REQUEST_PROGRESS = 24,
     REQUEST_ACCESS_WAIT = 25,
+    REQUEST_TXN_PATCH = 26,
     REQUEST_KINDS, // the number after the last one
 };
 

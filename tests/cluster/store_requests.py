@@ -16,6 +16,8 @@
     store_requests.py renewal ADDRESS
         renews a host's lease twice, reads 200 times, and writes another key. Fails if the second renewal is
         answered before that
+    store_requests.py patches ADDRESS
+        writes a key, and sends patches of that request: one that fits, and some that don't. Prints the statuses
 """
 import collections
 import socket
@@ -25,8 +27,9 @@ import sys
 
 # Numbers of docs/reference/store.md.
 REQUEST, ANSWER = 16, 17
-TRANSACTION, TOKEN = 1, 14
-STATUSES = {0: "done", 1: "unknown", 3: "too large", 9: "full", 11: "not leader", 12: "busy", 17: "no leader"}
+TRANSACTION, TOKEN, PATCH = 1, 14, 26
+STATUSES = {0: "done", 1: "unknown", 2: "invalid", 3: "too large", 9: "full", 11: "not leader", 12: "busy",
+            17: "no leader"}
 TIMEOUT = 60  # seconds without any answer
 
 
@@ -174,6 +177,28 @@ def renewal(address):
             sys.exit("answered alone")
     connection.send(transaction(2, [put(b"other", b"")]))
     assert sorted(connection.answer()[0] for _ in range(2)) == [1, 2]
+
+
+def patches(address):
+    connection = Connection(address)
+    whole = [put(b"patched", b"a")]
+    body = transaction(0, whole)[12 + 8 + 1:]
+    at = len(body) - 2 - 8 - 1  # the value, before its lease and the empty second list
+
+    def ask(request):
+        connection.send(request)
+        return connection.answer()[1]
+
+    def patch(number, *pairs):
+        return ask(frame(struct.pack("<QB", number, PATCH) + bytes(pairs)))
+
+    statuses = [patch(1, at, ord("x"))]  # of nothing
+    for number, pairs in (12, [at, ord("x")]), (11, [len(body), 0]), (11, [at]):
+        ask(transaction(10, whole))
+        statuses.append(patch(number, *pairs))
+    statuses.append(patch(12, at, ord("x")))  # after one that was refused
+    ask(transaction(20, whole))
+    print(*statuses, patch(21, at, ord("b")), patch(22, at, ord("c")))
 
 
 if __name__ == "__main__":

@@ -92,5 +92,9 @@ alone() {
     hub "$ferry" store put ready yes --store "$(member_address 4)" --timeout 20s >/dev/null
 }
 report "a member alone takes writes" alone
+report "a patch only fits the request before it, and stays within that" \
+    test "$(requests patches "$(member_address 4)")" = "invalid invalid invalid invalid invalid done done"
+report "and is that request with other bytes" \
+    test "$(hub "$ferry" store get patched --store "$(member_address 4)")" = c
 report "a host's renewal waits for the next write" wait_until requests renewal "$(member_address 4)"
 exit $failed

@@ -1,5 +1,6 @@
 // Bytes as frames and as what members keep about each other.
 #include "store/client/protocol.h"
+#include "store/client/txn_patch.h"
 #include "store/net/connection.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -26,5 +27,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         client_record_encode(&again, &client);
         byte_writer_free(&again);
     }
+    struct txn_base base;
+    txn_base_keep(&base, 1, data, size / 2);
+    txn_patch_apply(&base, 2, data + size / 2, size - size / 2);
     return 0;
 }

@@ -77,6 +77,27 @@ static void answer_removal(struct store_server *server, struct byte_reader *r,
     pthread_mutex_unlock(&server->lock);
 }
 
+// Turns a patch into its transaction. Returns STORE_OK, or the reason for a refusal.
+static enum store_status restore_txn(struct store_server *server, uint8_t kind, uint64_t id,
+                                     struct byte_reader *r)
+{
+    if (kind == REQUEST_TXN) {
+        txn_base_keep(&server->base, id, r->data + r->offset, byte_reader_left(r));
+        return STORE_OK;
+    }
+    ck_assert_int_eq(kind, REQUEST_TXN_PATCH);
+    pthread_mutex_lock(&server->lock);
+    server->patches++;
+    enum store_status refusal = server->patch_refusal;
+    pthread_mutex_unlock(&server->lock);
+    if (refusal)
+        return refusal;
+    if (!txn_patch_apply(&server->base, id, r->data + r->offset, byte_reader_left(r)))
+        return STORE_INVALID;
+    byte_reader_init(r, server->base.body, server->base.length);
+    return STORE_OK;
+}
+
 static void answer_request(struct store_server *server, int fd, const uint8_t *payload,
                            size_t length)
 {
@@ -102,9 +123,12 @@ static void answer_request(struct store_server *server, int fd, const uint8_t *p
     } else if (kind == REQUEST_MEMBER_REMOVE) {
         answer_removal(server, &r, &answer);
     } else {
-        ck_assert_int_eq(kind, REQUEST_TXN);
+        enum store_status status = restore_txn(server, kind, id, &r);
         byte_reader_u8(&r); // flags
-        answer_txn(server, &r, &answer);
+        if (status == STORE_OK)
+            answer_txn(server, &r, &answer);
+        else
+            store_answer_status(&answer, status, 0, 0);
     }
     pthread_mutex_lock(&server->lock);
     silent = server->silent;

@@ -5,6 +5,7 @@
 #include <pthread.h>
 
 #include "cluster/records/record_client.h"
+#include "store/client/txn_patch.h"
 #include "store/state/state_machine.h"
 
 struct store_server {
@@ -18,6 +19,10 @@ struct store_server {
     uint64_t received_at; // when the last request came (CLOCK_BOOTTIME)
     uint64_t delay_ns;    // of each answer
     bool silent;          // requests are lost
+    // The answer to patches, as by version 0.1.0. STORE_OK: they are understood.
+    enum store_status patch_refusal;
+    unsigned patches; // that have come
+    struct txn_base base;
     // Called before the next write, and only then. If it makes the server silent, the write is
     // executed, but its answer is lost.
     void (*before_write)(struct store_server *server);

@@ -535,6 +535,19 @@ START_TEST(machine_lease)
     json_decref(next_line(fd));
     ck_assert_uint_eq(asked_not_started, 6);
 
+    // A quiet renewal counts, but only its failure is answered.
+    static const char quiet[] =
+        "{\"id\": 5, \"method\": \"lease.renew\", \"params\": {\"quiet\": true, " LEASE_PARAMS
+        "}}\n";
+    asked_deadline = 0;
+    send_text(fd, quiet);
+    send_text(fd, "{\"id\": 6, \"method\": \"nonsense\"}\n");
+    expect_error(fd, "6", "unknown-method");
+    ck_assert_uint_eq(asked_deadline, 123456789012345);
+    lease_answer = ETIMEDOUT;
+    send_text(fd, quiet);
+    expect_error(fd, "5", "lease-lost");
+
     static const struct {
         int number;
         const char *code;

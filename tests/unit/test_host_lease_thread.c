@@ -175,6 +175,33 @@ START_TEST(test_the_store_has_new_addresses)
 }
 END_TEST
 
+// Starts a host whose second renewal would only come after an hour.
+static void start_slow(void)
+{
+    struct error err;
+    lease.settings.renew_ns = 3600 * NSEC_PER_SEC;
+    lease.settings.deadline_ns = 4 * lease.settings.renew_ns;
+    ck_assert_int_eq(host_lease_start(&lease, &err), 0);
+}
+
+// The agent finds the machines after the first renewal. And ferryd renews once more at its end.
+START_TEST(test_a_restart_keeps_its_time)
+{
+    start_slow();
+    uint64_t first = self_when(1).deadline;
+    set_target(7);
+    ck_assert_uint_eq(next_deadline(), first);
+    while (clock_boottime_ns() + lease.settings.deadline_ns <= first + NSEC_PER_SEC)
+        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+    host_lease_stop(&lease);
+    union record_value renewal;
+    store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+    ck_assert_uint_eq(renewal.renewal.count, 2);
+    if (!lease.trouble[0]) // else this host was too busy for the answer
+        ck_assert_uint_gt(next_deadline(), first);
+}
+END_TEST
+
 static void fence_now(struct store_server *of)
 {
     union record_value status = {
@@ -214,6 +241,15 @@ START_TEST(test_a_start_knows_the_last_renewal)
     while (!self.incarnation && !strstr(trouble, "must not exist twice"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_uint_eq(self.incarnation, _i ? 0 : 4);
+}
+END_TEST
+
+// The first attempt fails, and the next one doesn't wait for the renewal interval.
+START_TEST(test_a_failure_is_followed_by_an_attempt)
+{
+    server.before_write = fence_now;
+    start_slow();
+    self_when(6);
 }
 END_TEST
 
@@ -541,6 +577,8 @@ int main(void)
     tcase_add_test(tc, test_an_unknown_registration_gives_no_lease);
     tcase_add_loop_test(tc, test_a_replaced_host_loses_its_member, 0, 3);
     tcase_add_test(tc, test_a_host_leaves);
+    tcase_add_test(tc, test_a_restart_keeps_its_time);
+    tcase_add_test(tc, test_a_failure_is_followed_by_an_attempt);
     tcase_add_test(tc, test_when_others_are_asked);
     suite_add_tcase(suite, tc);
     return run_suite(suite);

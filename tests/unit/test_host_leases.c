@@ -18,7 +18,8 @@ START_TEST(test_settings)
     struct settings_record s;
     struct error err = {0};
     settings_default(&s);
-    ck_assert_int_eq(settings_check(&s, 2 * NSEC_PER_SEC, &err), 0);
+    ck_assert_int_eq(settings_check_new(&s, 2 * NSEC_PER_SEC, &err), 0);
+    ck_assert_uint_eq(settings_pace_ns(&s), NSEC_PER_SEC);
     // 8.97 s: 8.979 + 1 < 9.990; 8.99 s: 8.999 + 1 isn't.
     s.deadline_ns = UINT64_C(8970000000);
     ck_assert_int_eq(settings_check(&s, 2 * NSEC_PER_SEC, &err), 0);
@@ -64,9 +65,14 @@ START_TEST(test_renewal)
     ck_assert_uint_eq(change.puts[0].value.renewal.incarnation, 4);
     ck_assert_uint_eq(change.puts[0].value.renewal.time_ms, 5);
     ck_assert_uint_eq(change.puts[0].value.renewal.start, 12);
+    char *text = record_encode(RECORD_RENEWAL, &change.puts[0].value, 6);
+    ck_assert_str_eq(
+        text, "{\"count\":1,\"incarnation\":4,\"seen\":9,\"start\":12,\"time_ms\":5,\"v\":1}");
+    free(text);
     renewal_outcome(&renewal, CHANGE_UNKNOWN, 0);
     ck_assert_uint_eq(renewal.deadline, 0);
-    renewal_attempt(&renewal, 3000, 5, 4, 9, &change);
+    renewal_attempt(&renewal, 3000, 5, 70000, 9, &change);
+    ck_assert_uint_eq(change.puts[0].value.renewal.common_ms, 70000); // this host's clock is wrong
     ck_assert_uint_eq(change.compare_count, 1);
     renewal_outcome(&renewal, CHANGE_COMMITTED, 80);
     ck_assert_uint_eq(renewal.deadline, 3000 + settings.deadline_ns);

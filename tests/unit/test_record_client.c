@@ -110,6 +110,55 @@ START_TEST(test_the_oldest_records_are_removed)
 }
 END_TEST
 
+// Renewals arrive as they were meant, also at a member that doesn't know patches.
+START_TEST(test_renewals_are_patches)
+{
+    static const enum store_status refusals[] = {STORE_OK, STORE_INVALID, STORE_DENIED};
+    struct store_server server;
+    struct error err;
+    store_server_start(&server);
+    server.patch_refusal = refusals[_i];
+    server.records.patches = true;
+    for (uint64_t count = 95, revision = 0; count < 105; count++) {
+        struct change change;
+        union record_value stored;
+        change_clear(&change);
+        change_compare(&change, RECORD_RENEWAL, "a", revision);
+        change_put(&change, RECORD_RENEWAL, "a")->renewal.count = count;
+        ck_assert_int_eq(record_client_commit(&server.records, &change, &revision, &err),
+                         CHANGE_COMMITTED);
+        store_server_get(&server, RECORD_RENEWAL, "a", &stored);
+        ck_assert_uint_eq(stored.renewal.count, count);
+        ck_assert_uint_eq(stored.mod, revision);
+    }
+    // The first one is whole, and so is the first one with three digits.
+    ck_assert_uint_eq(server.patches, _i ? 1 : 8);
+    store_server_stop(&server);
+}
+END_TEST
+
+START_TEST(test_a_patch_restores_each_byte)
+{
+    uint8_t first[TXN_BASE_MAX + 1] = {0}, patch[TXN_BASE_MAX];
+    struct txn_base base;
+    for (size_t at = 0; at < TXN_BASE_MAX; at++) {
+        uint8_t second[TXN_BASE_MAX] = {0};
+        second[at] = 1;
+        txn_base_keep(&base, 7, first, sizeof(second));
+        long length = txn_patch_make(&base, 8, second, sizeof(second), patch);
+        ck_assert(length >= 2 && length <= 6);
+        ck_assert(txn_patch_apply(&base, 8, patch, (size_t)length));
+        ck_assert_mem_eq(base.body, second, sizeof(second));
+    }
+    ck_assert_int_eq(txn_patch_make(&base, 10, first, TXN_BASE_MAX, patch), -1);
+    ck_assert_int_eq(txn_patch_make(&base, 9, first, TXN_BASE_MAX - 1, patch), -1);
+    memset(first, 2, sizeof(first));
+    ck_assert_int_eq(txn_patch_make(&base, 9, first, TXN_BASE_MAX, patch), -1);
+    txn_base_keep(&base, 9, first, sizeof(first));
+    ck_assert(!txn_patch_apply(&base, 10, patch, 0));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("record client");
@@ -118,6 +167,8 @@ int main(void)
     tcase_add_test(tests, test_a_view_of_any_size_is_read);
     tcase_add_test(tests, test_a_small_view_takes_one_request);
     tcase_add_test(tests, test_the_oldest_records_are_removed);
+    tcase_add_loop_test(tests, test_renewals_are_patches, 0, 3);
+    tcase_add_test(tests, test_a_patch_restores_each_byte);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

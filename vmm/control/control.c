@@ -173,7 +173,10 @@ static void lease_renew_machine(void *opaque, struct control_request *request, j
     int r = control_read_lease(params, &name, &deadline, &err);
     if (r == 0)
         r = machine_lease_renew(control->machine, &name, deadline, &err);
-    answer_lease(control, request, r, &err);
+    if (r == 0 && json_is_true(json_object_get(params, "quiet")))
+        control_request_drop(request);
+    else
+        answer_lease(control, request, r, &err);
 }
 
 static void lease_reinstate_machine(void *opaque, struct control_request *request, json_t *params)
