@@ -8,6 +8,7 @@ new_ferry=$ferry new_ferryd=$ferryd
 ferry=$old/ferry ferryd=$old/ferryd
 security=
 . "$(dirname "$0")/hosts.sh"
+lease_times="--lease 20s --deadline 15s --renew 400ms" # machines outlive a restart of ferryd on a busy host
 trap 'kill "$load" 2>/dev/null; hosts_cleanup' EXIT
 
 report "three hosts of the previous release form a cluster" hosts_start 3
