@@ -5,7 +5,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "host/access/machine_client.h"
@@ -30,10 +29,11 @@ static json_t *why_measure_host(void)
 {
     enum { USER, NICE, SYSTEM, IDLE, IOWAIT, IRQ, SOFTIRQ, STEAL, FIELDS };
     unsigned long long ticks[FIELDS] = {0};
-    auto_fclose FILE *file = fopen("/proc/stat", "re");
-    if (!file || fscanf(file, "cpu %llu %llu %llu %llu %llu %llu %llu %llu", &ticks[USER],
-                        &ticks[NICE], &ticks[SYSTEM], &ticks[IDLE], &ticks[IOWAIT], &ticks[IRQ],
-                        &ticks[SOFTIRQ], &ticks[STEAL]) != FIELDS)
+    char line[256];
+    bounded_read_file(line, sizeof(line), "/proc/stat");
+    if (sscanf(line, "cpu %llu %llu %llu %llu %llu %llu %llu %llu", &ticks[USER], &ticks[NICE],
+               &ticks[SYSTEM], &ticks[IDLE], &ticks[IOWAIT], &ticks[IRQ], &ticks[SOFTIRQ],
+               &ticks[STEAL]) != FIELDS)
         ticks[USER] = 0;
     json_int_t tick = (json_int_t)NSEC_PER_SEC / sysconf(_SC_CLK_TCK);
     json_int_t busy =
