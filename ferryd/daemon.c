@@ -372,7 +372,7 @@ static bool confirm_host(void *context, const char *host, const char *store)
 {
     struct host_daemon *daemon = context;
     char own[STORE_ID_SIZE];
-    if (!daemon->manager.running)
+    if (!daemon->manager.thread.running)
         return false;
     host_lease_store(&daemon->lease, own);
     if (strcmp(own, store) != 0)
@@ -597,10 +597,10 @@ static void join_threads(uv_work_t *work)
     // Signals all threads before it waits for the first one, because each may be in the middle of a
     // request.
     atomic_store(&daemon->cleaner.thread.stop, true);
-    atomic_store(&daemon->manager.stop, true);
+    atomic_store(&daemon->manager.thread.stop, true);
     atomic_store(&daemon->agent.thread.stop, true);
-    atomic_store(&daemon->lease.stop, true);
-    atomic_store(&daemon->shared.stop, true);
+    atomic_store(&daemon->lease.thread.stop, true);
+    atomic_store(&daemon->shared.thread.stop, true);
     image_driver_stop(daemon->images);
     record_cleaner_stop(&daemon->cleaner);
     manager_driver_stop(&daemon->manager);

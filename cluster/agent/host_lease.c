@@ -30,8 +30,8 @@ static void host_lease_serve_new_targets(struct host_lease *lease);
 static void pause_until(struct host_lease *lease, uint64_t when)
 {
     take_confirmations(lease);
-    while (!atomic_load(&lease->stop) && clock_boottime_ns() < when) {
-        sleeper_sleep(&lease->sleeper, when);
+    while (!atomic_load(&lease->thread.stop) && clock_boottime_ns() < when) {
+        sleeper_sleep(&lease->thread.sleeper, when);
         take_confirmations(lease);
         host_lease_serve_new_targets(lease);
     }
@@ -359,7 +359,7 @@ static void *host_lease_main(void *opaque)
     struct host_lease *lease = opaque;
     const uint64_t pace = settings_pace_ns(&lease->settings);
     char logged[RECORD_TEXT_SIZE] = "";
-    while (!atomic_load(&lease->stop)) {
+    while (!atomic_load(&lease->thread.stop)) {
         uint64_t began = clock_boottime_ns();
         struct error err = {0};
         learn_addresses(lease);
@@ -390,7 +390,6 @@ int host_lease_start(struct host_lease *lease, struct error *err)
 {
     pthread_mutex_init(&lease->lock, NULL);
     pthread_cond_init(&lease->published_self, NULL);
-    atomic_store(&lease->stop, false);
     lease->records.timeout_ns = settings_renewal_timeout_ns(&lease->settings);
     lease->records.patches = true;
     if (lease->records.client) {
@@ -404,30 +403,18 @@ int host_lease_start(struct host_lease *lease, struct error *err)
                                                 .starts = lease->starts.numbers,
                                                 .start_count = HOST_STARTS,
                                                 .alone = lease->alone};
-    int r = sleeper_open(&lease->sleeper, err);
-    if (r)
-        return r;
-    r = pthread_create(&lease->thread, NULL, host_lease_main, lease);
-    if (r) {
-        sleeper_close(&lease->sleeper);
-        return error_set_errno(err, r, "starting the lease's thread");
-    }
-    lease->running = true;
-    return 0;
+    return sleeping_thread_start(&lease->thread, host_lease_main, lease, "the lease's thread", err);
 }
 
 void host_lease_stop(struct host_lease *lease)
 {
-    if (!lease->running)
+    if (!lease->thread.running)
         return;
     pthread_mutex_lock(&lease->lock);
-    atomic_store(&lease->stop, true);
+    atomic_store(&lease->thread.stop, true);
     pthread_cond_signal(&lease->published_self);
     pthread_mutex_unlock(&lease->lock);
-    sleeper_wake(&lease->sleeper);
-    pthread_join(lease->thread, NULL);
-    sleeper_close(&lease->sleeper);
-    lease->running = false;
+    sleeping_thread_stop(&lease->thread);
     drop_unwanted_links(lease);
     record_client_close(&lease->records);
     free(lease->targets);
@@ -440,7 +427,7 @@ void host_lease_leave(struct host_lease *lease, enum host_leaves leaves)
 {
     atomic_store(&lease->leaves, leaves);
     pthread_mutex_lock(&lease->lock);
-    while (leaves == HOST_LEAVES && lease->self.incarnation && !atomic_load(&lease->stop))
+    while (leaves == HOST_LEAVES && lease->self.incarnation && !atomic_load(&lease->thread.stop))
         pthread_cond_wait(&lease->published_self, &lease->lock);
     pthread_mutex_unlock(&lease->lock);
 }
@@ -482,7 +469,7 @@ int host_lease_set_targets(struct host_lease *lease, const struct lease_target *
         lease->target_count = count;
     }
     if (lease->has_new_targets)
-        sleeper_wake(&lease->sleeper);
+        sleeper_wake(&lease->thread.sleeper);
     pthread_mutex_unlock(&lease->lock);
     return r;
 }
@@ -535,7 +522,7 @@ void host_lease_confirmed(struct host_lease *lease, const char *host, uint64_t a
     pthread_mutex_lock(&lease->lock);
     failsafe_confirmed(&lease->failsafe, host, asked_at);
     pthread_mutex_unlock(&lease->lock);
-    sleeper_wake(&lease->sleeper);
+    sleeper_wake(&lease->thread.sleeper);
 }
 
 bool host_lease_is_confirmed(struct host_lease *lease)

@@ -35,13 +35,10 @@ struct host_lease {
     struct record_client records;
     struct settings_record settings;
 
-    pthread_t thread;
-    bool running;
-    atomic_bool stop;
+    struct sleeping_thread thread;
     atomic_int leaves; // enum host_leaves
     // A machine's socket is missing. The agent clears this, and looks for another way to it.
     atomic_bool misses_socket;
-    struct sleeper sleeper;
     pthread_mutex_t lock;
     // Guarded by the lock.
     const struct sleeper *agent;    // sleeps until this host registers, or its lease ends; or NULL

@@ -135,7 +135,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     if (own != atomic_load(&driver->leads))
         log_info("manager: this host %s", own ? "is the manager" : "isn't the manager any more");
     atomic_store(&driver->leads, own);
-    shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->sleeper : NULL);
+    shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->thread.sleeper : NULL);
     if (!own || driver->operations_rereads != driver->shared->rereads)
         open_operations_reset(&driver->operations);
     driver->operations_rereads = driver->shared->rereads;
@@ -157,7 +157,7 @@ static void manager_commit(struct manager_driver *driver)
 {
     struct manager_changes *changes = driver->changes;
     enum change_outcome outcomes[MANAGER_CHANGES];
-    unsigned count = atomic_load(&driver->stop) ? 0 : changes->count;
+    unsigned count = atomic_load(&driver->thread.stop) ? 0 : changes->count;
     if (count)
         record_client_commit_all(&driver->records, changes->changes, count, outcomes);
     for (unsigned i = 0; i < changes->count; i++) {
@@ -190,10 +190,10 @@ static void *manager_main(void *opaque)
     uint64_t pause = settings_pace_ns(&driver->settings) / 4;
     if (pause > 250 * NSEC_PER_MSEC)
         pause = 250 * NSEC_PER_MSEC;
-    while (!atomic_load(&driver->stop)) {
+    while (!atomic_load(&driver->thread.stop)) {
         manager_manage(driver);
         // The others only have to notice when the manager is lost.
-        sleeper_await_changes(&driver->sleeper,
+        sleeper_await_changes(&driver->thread.sleeper,
                               clock_boottime_ns() + (atomic_load(&driver->leads) ? 1 : 2) * pause);
     }
     return NULL;
@@ -205,21 +205,16 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     driver->core.fits = manager_fits;
     snprintf(driver->instance, sizeof(driver->instance), "%s", new_id(driver));
     driver->changes = malloc(sizeof(*driver->changes));
-    atomic_store(&driver->stop, false);
     if (!driver->changes)
         return error_set(err, ENOMEM, "out of memory");
     pthread_mutex_init(&driver->lock, NULL);
     open_operations_init(&driver->operations);
-    int r = sleeper_open(&driver->sleeper, err);
-    if (r)
-        return r;
-    r = pthread_create(&driver->thread, NULL, manager_main, driver);
+    int r =
+        sleeping_thread_start(&driver->thread, manager_main, driver, "the manager's thread", err);
     if (r) {
-        sleeper_close(&driver->sleeper);
         free(driver->changes);
-        return error_set_errno(err, r, "starting the manager's thread");
+        return r;
     }
-    driver->running = true;
     shared_view_report_operations(driver->shared, take_operation, driver);
     return 0;
 }
@@ -233,15 +228,12 @@ void manager_driver_confirm(struct manager_driver *driver, const char *host)
 
 void manager_driver_stop(struct manager_driver *driver)
 {
-    if (!driver->running)
+    if (!driver->thread.running)
         return;
-    atomic_store(&driver->stop, true);
-    sleeper_wake(&driver->sleeper);
-    pthread_join(driver->thread, NULL);
-    driver->running = false;
+    sleeping_thread_join(&driver->thread);
     shared_view_set_follower(driver->shared, FOLLOWS_ALL, NULL);
     shared_view_report_operations(driver->shared, NULL, NULL);
-    sleeper_close(&driver->sleeper);
+    sleeper_close(&driver->thread.sleeper);
     forget_placement(driver);
     open_operations_reset(&driver->operations);
     manager_free(&driver->core);

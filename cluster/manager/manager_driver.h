@@ -17,11 +17,8 @@ struct manager_driver {
     struct shared_view *shared;
     struct settings_record settings;
 
-    pthread_t thread;
-    bool running;
-    atomic_bool stop;
+    struct sleeping_thread thread;
     atomic_bool leads;
-    struct sleeper sleeper;
     pthread_mutex_t lock; // guards `core`, which the thread and manager_driver_confirm() use
     struct manager core;
     // Only for the thread.

@@ -326,7 +326,7 @@ static int shared_view_connect(struct shared_view *shared, struct error *err)
         r = shared_view_watch_all(shared, err);
     shared->asked = 0;
     if (!r && shared->watch) {
-        sleeper_add(&shared->sleeper, store_client_descriptor(shared->watch));
+        sleeper_add(&shared->thread.sleeper, store_client_descriptor(shared->watch));
         record_client_close(&shared->records);
     }
     return r;
@@ -419,13 +419,13 @@ static void shared_view_await_turn(struct shared_view *shared)
     uint64_t random = 0, most = shared->client_hosts * HOST_TURN_NS;
     most = most < shared->view.settings.lease_ns ? most : shared->view.settings.lease_ns;
     if (most && !random_bytes(&random, sizeof(random)))
-        sleeper_sleep(&shared->sleeper, clock_boottime_ns() + random % most);
+        sleeper_sleep(&shared->thread.sleeper, clock_boottime_ns() + random % most);
 }
 
 static void *follow_store(void *opaque)
 {
     struct shared_view *shared = opaque;
-    while (!atomic_load(&shared->stop)) {
+    while (!atomic_load(&shared->thread.stop)) {
         bool followed = shared->watch;
         shared_view_update(shared);
         if (followed && !shared->watch) { // the watch has ended
@@ -433,7 +433,7 @@ static void *follow_store(void *opaque)
             continue;
         }
         bool asks = shared->watch && shared->view.revision < shared->asked;
-        sleeper_sleep(&shared->sleeper,
+        sleeper_sleep(&shared->thread.sleeper,
                       asks ? shared->silent_since + ANSWER_NS
                            : clock_boottime_ns() +
                                  (shared->watch ? CHECK_NS : shared_view_retry_ns(shared)));
@@ -458,27 +458,15 @@ int shared_view_start(struct shared_view *shared, const struct record_client *re
     pthread_condattr_setclock(&clock, CLOCK_MONOTONIC);
     pthread_cond_init(&shared->progressed, &clock);
     pthread_condattr_destroy(&clock);
-    int r = sleeper_open(&shared->sleeper, err);
-    if (r)
-        return r;
-    r = pthread_create(&shared->thread, NULL, follow_store, shared);
-    if (r) {
-        sleeper_close(&shared->sleeper);
-        return error_set_errno(err, r, "starting the thread that follows the store");
-    }
-    shared->running = true;
-    return 0;
+    return sleeping_thread_start(&shared->thread, follow_store, shared,
+                                 "the thread that follows the store", err);
 }
 
 void shared_view_stop(struct shared_view *shared)
 {
-    if (!shared->running)
+    if (!shared->thread.running)
         return;
-    atomic_store(&shared->stop, true);
-    sleeper_wake(&shared->sleeper);
-    pthread_join(shared->thread, NULL);
-    shared->running = false;
-    sleeper_close(&shared->sleeper);
+    sleeping_thread_stop(&shared->thread);
     shared_view_end_watch(shared);
     record_client_close(&shared->records);
     record_view_free(&shared->view);
@@ -518,14 +506,14 @@ void shared_view_follow_machines(struct shared_view *shared, json_t *uuids)
     shared->machines = uuids;
     pthread_mutex_unlock(&shared->progress);
     if (any)
-        sleeper_wake(&shared->sleeper);
+        sleeper_wake(&shared->thread.sleeper);
 }
 
 void shared_view_follow_all(struct shared_view *shared)
 {
     uint64_t now = clock_boottime_ns();
     if (atomic_exchange(&shared->all_until, now + ALL_NS) <= now + NSEC_PER_SEC)
-        sleeper_wake(&shared->sleeper);
+        sleeper_wake(&shared->thread.sleeper);
 }
 
 bool shared_view_knows(const struct shared_view *shared, const char *uuid)
@@ -550,7 +538,7 @@ static int await_present(struct shared_view *shared, struct record_client *recor
                          const struct record_view *last, bool all, struct error *err)
 {
     uint64_t revision, limit;
-    if (!shared->running)
+    if (!shared->thread.running)
         return error_set(err, EBUSY, "this ferryd doesn't follow the store");
     if (all)
         shared_view_follow_all(shared);
@@ -567,7 +555,7 @@ static int await_present(struct shared_view *shared, struct record_client *recor
         revision = last->revision;
     if (shared->records.without_renewals && shared->through < revision) {
         shared->wanted = revision > shared->wanted ? revision : shared->wanted;
-        sleeper_wake(&shared->sleeper);
+        sleeper_wake(&shared->thread.sleeper);
     }
     while (!r && (!shared->through || shared->through < revision || (all && !shared->has_all)))
         r = pthread_cond_timedwait(&shared->progressed, &shared->progress, &end);

@@ -36,10 +36,7 @@ struct shared_view {
     // This host's name, or NULL while it isn't known. A client host sets it before the start.
     const char *_Atomic host;
 
-    pthread_t thread;
-    bool running;
-    atomic_bool stop;
-    struct sleeper sleeper;
+    struct sleeping_thread thread;
     atomic_long clock_error, clock_offset; // of the common clock
     // A machine migrates from or to this host, so changes of client hosts concern its agent, too.
     // The agent sets this while it reads the view.
