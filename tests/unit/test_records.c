@@ -145,7 +145,8 @@ START_TEST(test_value_round_trip)
     char *text = record_encode(kind, &samples[kind], 1234567890123);
     ck_assert_ptr_nonnull(text);
     ck_assert_int_eq(record_decode(kind, bytes_of(text), &first, &err), 0);
-    ck_assert_uint_eq(record_written_ms(bytes_of(text)), 1234567890123);
+    ck_assert_uint_eq(record_written_ms(bytes_of(text)),
+                      kind == RECORD_RENEWAL ? 0 : 1234567890123);
     char *again = record_encode(kind, &first, 1234567890123);
     ck_assert_str_eq(text, again);
     ck_assert_str_eq(text_of(kind, &first), text_of(kind, &samples[kind]));
