@@ -6,8 +6,10 @@
 #include <stdlib.h>
 #include <uv.h>
 
+#include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "base/loop_call.h"
+#include "base/poll_policy.h"
 
 enum { STACK_SIZE = 256 * 1024 };
 
@@ -18,6 +20,9 @@ struct io_thread {
     char name[16];
     sem_t started; // posted once, after `result` was set
     int result;
+    struct poll_policy polling;
+    uv_idle_t poller; // while it is active, the loop doesn't sleep
+    uint64_t poll_until;
 };
 
 struct io_watch {
@@ -41,6 +46,8 @@ static void *thread_main(void *opaque)
     sem_post(&t->started);
     if (result < 0)
         return NULL; // io_thread_start() joins the thread and frees `t`
+    uv_idle_init(&t->loop, &t->poller);
+    t->poller.data = t;
     uv_run(&t->loop, UV_RUN_DEFAULT);
     uv_loop_close(&t->loop);
     return NULL;
@@ -84,6 +91,7 @@ int io_thread_start(struct io_thread **thread, const char *name)
 static void close_calls(void *opaque)
 {
     struct io_thread *t = opaque;
+    uv_close((uv_handle_t *)&t->poller, NULL);
     loop_call_close(t->calls); // the last handle: uv_run() returns once it is gone
 }
 
@@ -98,6 +106,22 @@ void io_thread_stop(struct io_thread *t)
 void io_thread_call(struct io_thread *t, void (*function)(void *opaque), void *opaque)
 {
     loop_call(t->calls, function, opaque);
+}
+
+static void io_thread_end_poll(uv_idle_t *poller)
+{
+    const struct io_thread *t = poller->data;
+    if (clock_monotonic_ns() >= t->poll_until)
+        uv_idle_stop(poller);
+}
+
+void io_thread_expect_request(struct io_thread *t)
+{
+    uint64_t now = clock_monotonic_ns();
+    if (!poll_policy_count(&t->polling, now))
+        return;
+    t->poll_until = now + POLL_WINDOW_NS;
+    uv_idle_start(&t->poller, io_thread_end_poll);
 }
 
 static void fire(uv_poll_t *poll, int status, int events)

@@ -20,6 +20,10 @@ void io_thread_stop(struct io_thread *thread);
 // call. The caller must not hold a lock that a callback of the thread takes.
 void io_thread_call(struct io_thread *thread, void (*function)(void *opaque), void *opaque);
 
+// A request was served, and the guest may send the next one soon. The thread polls for it if that
+// helps (poll_policy.h). Call it on the thread only.
+void io_thread_expect_request(struct io_thread *thread);
+
 // Calls function(opaque) while `fd` is readable (level-triggered). The callback itself must read an
 // eventfd to reset it. Returns 0 or -errno. Call it on the thread only.
 int io_thread_watch(struct io_thread *thread, int fd, void (*function)(void *opaque), void *opaque,

@@ -123,6 +123,7 @@ static bool virtio_net_serve_transmit(struct virtio_net *net, unsigned pair)
         virtqueue_push(&q->ring, &net->chain, 0);
     }
     virtqueue_publish(&q->ring);
+    io_thread_expect_request(net->virtio.io_thread);
     return again;
 }
 

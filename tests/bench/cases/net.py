@@ -98,12 +98,14 @@ def round_trip(command_of, peer, load):
         if echo:
             echo.kill()
     found = numbers(asking, rb"result=pass")
-    return {"trips_a_second": found["count"] / SECONDS, "p50_us": found["p50_us"], "p99_us": found["p99_us"]}
+    return {"trips_a_second": found["count"] / SECONDS, "p50_us": found["p50_us"], "p99_us": found["p99_us"],
+            "cpu_us_a_trip": (asking.usage.ru_utime + asking.usage.ru_stime) * 1e6 / found["count"]}
 
 
 BULK = [Metric("mb_per_s", "MB/s", goal=(1.3, "qemu"), at_least=True), Metric("arrived_percent", "%"),
         Metric("cpu_us_a_mb", "us")]
-TRIP = [Metric("trips_a_second", "1/s", goal=(1.3, "qemu"), at_least=True), Metric("p50_us", "us"), Metric("p99_us", "us")]
+TRIP = [Metric("trips_a_second", "1/s", goal=(1.3, "qemu"), at_least=True), Metric("p50_us", "us"), Metric("p99_us", "us"),
+        Metric("cpu_us_a_trip", "us")]
 
 
 def case(name, title, metrics, measure, *arguments):
