@@ -6,6 +6,7 @@
 #include <sys/resource.h>
 
 #include "base/clock.h"
+#include "base/crc32c.h"
 #include "base/log.h"
 #include "base/share.h"
 #include "cluster/member/backend.h"
@@ -220,6 +221,8 @@ static void member_clients_client_free(struct client *client)
     store_snapshot_end(client->streaming);
     if (client->attended)
         LIST_REMOVE(client, attended_link);
+    if (client->host_counter)
+        --*client->host_counter;
     LIST_REMOVE(client, link);
     client->member->clients->count--;
     free(client);
@@ -252,9 +255,13 @@ static size_t member_clients_limit(const struct member *member)
 }
 
 // A client host always gets the connections that were added for it, and half of the rest.
-static bool client_host_may_connect(const struct client *client)
+static bool client_host_may_connect(struct client *client)
 {
-    const struct clients *clients = client->member->clients;
+    struct clients *clients = client->member->clients;
+    const char *name = client->subject.name;
+    client->host_counter = &clients->of_hosts[crc32c(0, name, strlen(name)) % HOST_COUNTERS];
+    if (++*client->host_counter <= HOST_CLIENTS)
+        return true;
     const struct client *other;
     size_t limit = member_clients_limit(client->member), own = 0;
     if (clients->count <= limit / 4)
@@ -482,7 +489,6 @@ void member_client_accept(uv_stream_t *listener, int status)
         connection_offer(client->connection, protocols, 2);
     LIST_INSERT_HEAD(&member->clients->list, client, link);
     member->clients->count++;
-    member_client_attend(client);
     // Clients on this host are never refused.
     if (connection_is_remote(client->connection) && !limit_clients(member, client))
         client_end(client, "there are too many clients");
@@ -491,7 +497,7 @@ void member_client_accept(uv_stream_t *listener, int status)
 static void member_clients_end_unauthenticated(struct member *member)
 {
     struct client *client, *next;
-    LIST_FOREACH_SAFE (client, &member->clients->attended, attended_link, next) {
+    LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
         unsigned seconds =
             connection_is_ready(client->connection) ? JOIN_SECONDS : MEMBER_AUTHENTICATION_SECONDS;
         if (connection_awaits_turn(client->connection))
@@ -581,7 +587,7 @@ bool member_clients_are_idle(const struct member *member)
 static bool client_needs_ticks(const struct client *client)
 {
     return connection_queued(client->connection) || client->paused || client->lags ||
-           client->streaming || is_unauthenticated(client);
+           client->streaming;
 }
 
 void member_clients_tick(struct member *member)
@@ -592,7 +598,8 @@ void member_clients_tick(struct member *member)
     LIST_FOREACH (client, &member->clients->attended, attended_link)
         member->clients->queued_bytes += connection_queued(client->connection);
     member_watches_tick(member);
-    member_clients_end_unauthenticated(member);
+    if (member->ticks % member_ticks_of(member, 1) == 0)
+        member_clients_end_unauthenticated(member);
     member_clients_follow_access(member);
     LIST_FOREACH_SAFE (client, &member->clients->attended, attended_link, next) {
         if (client_is_stalled(client)) {

@@ -19,7 +19,8 @@ struct client {
     uint64_t active;  // the tick of its last request, or in which it connected
     bool has_subject; // it has a certificate, described by `subject`
     struct tls_subject subject;
-    unsigned requests; // in progress
+    unsigned *host_counter; // in `of_hosts`, or NULL
+    unsigned requests;      // in progress
     size_t reading_bytes, watch_bytes;
     unsigned watch_count;
     LIST_HEAD(, watch) watches;
@@ -34,10 +35,14 @@ struct client {
     struct txn_base base; // for REQUEST_TXN_PATCH
 };
 
+enum { HOST_COUNTERS = 1 << 14 };
+
 struct clients {
     LIST_HEAD(, client) list;
     unsigned count;
     unsigned client_hosts; // in the store
+    // Connections of client hosts, by a hash of the name. Several hosts may share a counter.
+    unsigned of_hosts[HOST_COUNTERS];
     // The clients that a tick may have work for. The others cost no time.
     LIST_HEAD(, client) attended;
     LIST_HEAD(, watch) watches; // of all clients

@@ -13,6 +13,7 @@
 struct membership {
     uint64_t removed_ticks;   // since this member was removed
     uint64_t addresses_again; // don't correct records before this tick
+    uint64_t tokens_again;    // the same for the search of used tokens
 };
 
 bool membership_create(struct member *member)
@@ -123,12 +124,23 @@ static void correct_addresses(struct member *member)
                 record_addresses(member, &records[i], member->self.peer, member->self.client);
         else if (member_peer_addresses(member, records[i].id, &peer, &client))
             proposed |= record_addresses(member, &records[i], peer, client);
-        if (member_peer_is_heard(member, records[i].id))
-            member_end_token(member, records[i].id);
     }
     // Leaves time to apply the entries. Otherwise, the same ones would be proposed repeatedly.
     if (proposed)
         member->membership->addresses_again = member->ticks + member_ticks_of(member, 1);
+}
+
+// The search visits each token that was removed since the last compaction, so it is rare.
+static void membership_end_used_tokens(struct member *member)
+{
+    struct member_record records[RAFT_MEMBERS_MAX];
+    if (member->ticks < member->membership->tokens_again)
+        return;
+    member->membership->tokens_again = member->ticks + member_ticks_of(member, 1);
+    unsigned count = member_list_records(member, records, RAFT_MEMBERS_MAX);
+    for (unsigned i = 0; i < count; i++)
+        if (member_peer_is_heard(member, records[i].id))
+            member_end_token(member, records[i].id);
 }
 
 // ---- Roles ----
@@ -232,6 +244,7 @@ void membership_reconcile(struct member *member)
     if (status.role != RAFT_LEADER)
         return;
     correct_addresses(member);
+    membership_end_used_tokens(member);
     if (raft_configuration_is_joint(status.configuration) ||
         status.configuration_index > status.commit || status.transfer_target != RAFT_NONE)
         return;
