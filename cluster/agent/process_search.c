@@ -11,6 +11,7 @@
 
 #include "base/array.h"
 #include "base/sandbox/sandbox_user.h"
+#include "host/process/machine_program.h"
 #include "vmm/machine_lock.h"
 
 enum { COMMAND_LINE_SIZE = 4 * PATH_MAX };
@@ -78,7 +79,10 @@ static bool process_search_read_machine(const struct process_search *search, pid
                                         char uuid[UUID_TEXT_SIZE])
 {
     char name[32], line[COMMAND_LINE_SIZE], of[UUID_TEXT_SIZE];
-    if (process_search_read_file(pid, "comm", name, sizeof(name)) < 0 || strcmp(name, "ferry") != 0)
+    if (process_search_read_file(pid, "comm", name, sizeof(name)) < 0)
+        return false;
+    // It has the name of its program until it has begun to run.
+    if (strcmp(name, "ferry") != 0 && strcmp(name, MACHINE_PROGRAM) != 0)
         return false;
     ssize_t length = process_search_read_file(pid, "cmdline", line, sizeof(line));
     const char *lease = length > 0 ? argument_of(line, length, "--lease") : NULL;

@@ -21,6 +21,10 @@ says "the installed ferry finds its program for machines" 1 "*'/nothing'*" "$ins
 if [ "$(id -u)" = 0 ]; then
     chown 65533 "$installed/libexec/ferry/ferry-machine"
     says "but not one of another user" 1 "*ferry-machine*make install*" "$installed/bin/ferry" restore /nothing
+    chown 0 "$installed/libexec/ferry/ferry-machine"
+    chown 65533 "$installed/libexec"
+    says "nor one in a folder of another user" 1 "*ferry-machine*make install*" "$installed/bin/ferry" restore /nothing
+    chown 0 "$installed/libexec"
 fi
 rm "$installed/libexec/ferry/ferry-machine"
 says "without it, ferry says what is missing" 1 "*ferry-machine*make install*" "$installed/bin/ferry" restore /nothing

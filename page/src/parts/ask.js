@@ -19,7 +19,9 @@ import { Dialog, Field, Problem, notify } from './ui.js';
 
 // ---- commands ----
 
-const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+// A terminal obeys control characters that are pasted, also between quotes.
+const printable = (word) => word.replace(/[^\P{Cc}\n]/gu, ' ');
+const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${printable(word).replaceAll("'", "'\\''")}'`);
 
 // Lists count as their words. What is false, undefined or "" is left out.
 export const ferry = (...words) => ['ferry', ...words.flat(2).filter((word) => word || word === 0).map((word) => quote(String(word)))].join(' ');

@@ -8,6 +8,7 @@ import { session } from '../session.js';
 import { useTopic } from '../topic.js';
 import { CPUS, Command, Input, SIZE, ferry, isFilled, isName, orEmpty } from '../parts/ask.js';
 import { freeMemory, networksOf, poolText, poolsOf } from '../parts/capacity.js';
+import { NAME } from '../parts/names.js';
 import { Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAnswer } from '../parts/use.js';
 
@@ -174,7 +175,8 @@ const commandOf = (form, { options }) =>
 function Form({ images, tenants }) {
     const all = useTopic(machines) || [];
     const up = (useTopic(hosts) || []).filter((host) => host.state === 'alive');
-    const tenant = useRoute().search.get('tenant') || '';
+    const linked = useRoute().search.get('tenant'); // anybody can send a link
+    const tenant = linked && NAME.test(linked) ? linked : '';
     const [typed, setTyped] = useState({ ...size(SIZES[0]), image: images[0]?.name || '', tenant, user: 'root', key: recentKey(), ha: 'yes', iso: '', disk: '', host: '', net: '', screen: '', kernel: '', append: '', id: randomDigits(12) });
     const [errors, setErrors] = useState({});
     const [busy, setBusy] = useState(false);
