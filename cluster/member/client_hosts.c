@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "cluster/member/host_part.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
 #include "cluster/member/subject.h"
@@ -60,6 +61,9 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
     if (record_key_parse(op->key, &key) || key.kind == RECORD_SETTINGS ||
         key.kind == RECORD_MANAGER || key.kind == RECORD_REFUSED || key.kind == RECORD_TOKEN)
         return false;
+    // Members decode these for the parts of hosts.
+    if ((key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE) && op->kind == STORE_PUT)
+        return op->value.length <= PART_RECORD_MAX;
     // It counts what a tenant uses there, but neither creates nor removes one.
     if (key.kind == RECORD_TENANT && op->kind == STORE_DELETE)
         return false;
@@ -157,9 +161,10 @@ bool client_host_may_put(struct member *member, const struct tls_subject *who,
     return may;
 }
 
-bool client_host_may_watch(struct store_bytes key, enum store_span span, struct store_bytes end)
+bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,
+                           enum store_span span, struct store_bytes end, const char *part_of)
 {
-    return is_of_records(key, span, end);
+    return is_of_records(key, span, end) && (!part_of || strcmp(part_of, who->name) == 0);
 }
 
 bool client_host_may_ask(enum protocol_request kind)

@@ -30,7 +30,9 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
 // Whether it may replace all records that the transaction writes.
 bool client_host_may_put(struct member *member, const struct tls_subject *who,
                          const struct store_txn *txn);
-bool client_host_may_watch(struct store_bytes key, enum store_span span, struct store_bytes end);
+// `part_of` is the host whose part it asks for (host_part.h), or NULL.
+bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,
+                           enum store_span span, struct store_bytes end, const char *part_of);
 
 // Finds the record of a client host that hasn't been removed.
 bool member_find_client_host(struct member *member, uint64_t id, struct member_record *record);

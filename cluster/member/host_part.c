@@ -4,9 +4,19 @@
 
 #include "cluster/records/records.h"
 #include "store/client/protocol.h"
+#include "store/net/connection.h"
 
-// Names in a part. It begins with half of them at most, so that it can grow.
-enum { NAMES_MAX = 4096 };
+enum {
+    NAMES_MAX = 4096,                // in a part
+    FIRST_NAMES_MAX = NAMES_MAX / 2, // when it begins, so that it can grow
+    NAME_BYTES = 128,                // for one name in a table of jansson
+    DECODED_MAX = 2 << 20,           // bytes of records for one answer; the member's loop waits
+};
+
+// JSON needs up to 6 bytes for a character. The rest is for the names of the fields.
+_Static_assert(6 * sizeof(struct owner_record) + 4096 <= PART_RECORD_MAX &&
+                   6 * sizeof(struct tombstone_record) + 4096 <= PART_RECORD_MAX,
+               "real records must stay below the limit");
 
 // The events of one revision, while they are written.
 struct part_writer {
@@ -15,6 +25,7 @@ struct part_writer {
     uint64_t revision;
     struct byte_writer *w;
     uint32_t count;
+    size_t decoded; // bytes
 };
 
 void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,
@@ -42,8 +53,8 @@ static bool part_add_name(struct host_part *part, json_t *names, const char *nam
 {
     if (part->failed || json_object_get(names, name))
         return false;
-    part->failed =
-        part_size(part) == NAMES_MAX || json_object_set_new_nocheck(names, name, json_true());
+    part->failed = part_size(part) == (part->has_state ? NAMES_MAX : FIRST_NAMES_MAX) ||
+                   json_object_set_new_nocheck(names, name, json_true());
     return !part->failed;
 }
 
@@ -53,8 +64,8 @@ bool host_part_decode(struct host_part *part, struct byte_reader *body)
     *part = (struct host_part){.hosts = json_object(), .machines = json_object()};
     if (!byte_reader_string(body, part->host, sizeof(part->host)) || !name_is_valid(part->host))
         return false;
-    while (byte_reader_left(body) && !part->failed) {
-        if (!byte_reader_string(body, uuid, sizeof(uuid)))
+    for (unsigned count = 0; byte_reader_left(body) && !part->failed; count++) {
+        if (count == FIRST_NAMES_MAX || !byte_reader_string(body, uuid, sizeof(uuid)))
             return false;
         part_add_name(part, part->machines, uuid);
     }
@@ -65,6 +76,11 @@ void host_part_free(struct host_part *part)
 {
     json_decref(part->hosts);
     json_decref(part->machines);
+}
+
+size_t host_part_bytes(const struct host_part *part)
+{
+    return part_size(part) * NAME_BYTES;
 }
 
 // ---- what a record says, without decoding it: a member has to search all for each host ----
@@ -106,8 +122,11 @@ static bool part_is_client_host(const struct part_writer *out, const char *name)
 static void part_write(struct part_writer *out, uint8_t kind, const struct mvcc_key *key,
                        const struct mvcc_version *version)
 {
+    if (out->part->failed)
+        return;
     watch_event_encode(out->w, kind, key, version);
     out->count++;
+    out->part->failed = out->w->failed || out->w->length > CONNECTION_FRAME_MAX;
 }
 
 // Writes a record if it exists, and returns it.
@@ -134,9 +153,11 @@ static void part_add_hosts_of(struct part_writer *out, enum record_kind kind,
                               const struct mvcc_version *version)
 {
     union record_value value;
-    if (!version || !version->value)
+    if (!version || !version->value || out->part->failed)
         return;
-    if (record_decode(kind, mvcc_value(version), &value, NULL)) {
+    out->decoded += version->length;
+    if (version->length > PART_RECORD_MAX || out->decoded > DECODED_MAX ||
+        record_decode(kind, mvcc_value(version), &value, NULL)) {
         out->part->failed = true;
         return;
     }
@@ -181,7 +202,7 @@ static void part_search(struct part_writer *out, enum record_kind kind)
     if (kind == RECORD_IMAGE_ORDER)
         stpcpy(stpcpy(end, out->part->host), "/");
     for (const struct mvcc_key *key = NULL;
-         (key = mvcc_next(out->mvcc, store_string(prefix), key));) {
+         !out->part->failed && (key = mvcc_next(out->mvcc, store_string(prefix), key));) {
         const struct mvcc_version *version = mvcc_newest(key);
         if (kind == RECORD_TENANT || kind == RECORD_IMAGE_ORDER)
             part_write(out, STORE_PUT, key, version);
@@ -198,7 +219,7 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
     static const enum record_kind searched[] = {RECORD_TENANT, RECORD_IMAGE_ORDER,
                                                 RECORD_HOST,   RECORD_HOST_STATUS,
                                                 RECORD_OWNER,  RECORD_TOMBSTONE};
-    struct part_writer out = {part, mvcc, mvcc->revision, w, 0};
+    struct part_writer out = {part, mvcc, mvcc->revision, w, 0, 0};
     const char *uuid;
     json_t *value;
     part_write_record(&out, RECORD_SETTINGS, "");
@@ -208,7 +229,7 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
         part_write_machine(&out, uuid);
     for (size_t i = 0; i < sizeof(searched) / sizeof(searched[0]); i++)
         part_search(&out, searched[i]);
-    part->failed |= w->failed || part_size(part) > NAMES_MAX / 2;
+    part->has_state = true;
     return out.count;
 }
 
@@ -238,9 +259,9 @@ static bool part_has(const struct host_part *part, const struct record_key *key)
 uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
                                 const struct mvcc_event *event, struct byte_writer *w)
 {
-    struct part_writer out = {part, mvcc, event->revision, w, 0};
+    struct part_writer out = {part, mvcc, event->revision, w, 0, 0};
     struct record_key key;
-    if (record_key_parse(event->key->key, &key))
+    if (part->failed || record_key_parse(event->key->key, &key))
         return 0;
     const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
     if (key.kind == RECORD_OWNER && version_is_switching(version))
@@ -255,6 +276,5 @@ uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
         if (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE)
             part_add_hosts_of(&out, key.kind, version);
     }
-    part->failed |= w->failed;
     return out.count;
 }

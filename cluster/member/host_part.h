@@ -16,9 +16,13 @@
 #include "base/ids.h"
 #include "store/state/mvcc.h"
 
+// Bytes of an owner record or a tombstone. No real one has so many, whatever its texts are.
+enum { PART_RECORD_MAX = 16 << 10 };
+
 struct host_part {
     char host[NAME_LIMIT + 1];
     json_t *hosts, *machines; // their names are the keys
+    bool has_state;           // host_part_write_state() has ended
     // The events are incomplete: the part is too large, memory was short, or a record can't be
     // decoded. The watch has to end.
     bool failed;
@@ -27,6 +31,8 @@ struct host_part {
 // Reads the rest of a request. The caller frees the part, also if this returns false.
 bool host_part_decode(struct host_part *part, struct byte_reader *body);
 void host_part_free(struct host_part *part);
+// Returns the memory that its names need, roughly.
+size_t host_part_bytes(const struct host_part *part);
 
 // Writes the events that make up the present state, and returns their number. Call it first.
 uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,

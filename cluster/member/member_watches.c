@@ -30,20 +30,36 @@ struct watch {
     bool has_part;      // PROTOCOL_WATCH_PART
     bool filtered;      // the part has had to decide about an event in the last search
     struct host_part part;
+    size_t counted; // its bytes in the limits of the client and of the member
 };
 
+// Without the names of its part.
 static size_t watch_size(const struct watch *watch)
 {
     return sizeof(*watch) + watch->key.length + watch->end.length + watch->except.length +
            watch->lazy.length;
 }
 
+// Counts the memory that the watch has got since the last call. Returns false if its client may not
+// have so much.
+static bool watch_count_memory(struct watch *watch)
+{
+    struct client *client = watch->request.client;
+    size_t more = watch_size(watch) + host_part_bytes(&watch->part) - watch->counted;
+    if (more && !member_client_may_wait(client, more))
+        return false;
+    watch->counted += more;
+    client->watch_bytes += more;
+    client->member->clients->waiting_bytes += more;
+    return true;
+}
+
 static void watch_free(struct watch *watch)
 {
     struct client *client = watch->request.client;
     client->watch_count--;
-    client->watch_bytes -= watch_size(watch);
-    client->member->clients->waiting_bytes -= watch_size(watch);
+    client->watch_bytes -= watch->counted;
+    client->member->clients->waiting_bytes -= watch->counted;
     LIST_REMOVE(watch, link);
     LIST_REMOVE(watch, member_link);
     host_part_free(&watch->part);
@@ -156,7 +172,8 @@ static bool serve_watch(struct watch *watch)
         // All events of a revision are sent together, but a revision that deletes a range can be of
         // any size. If it is too large, the client gets the same answer as after a compaction: it
         // reads the state and watches from there.
-        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX || w->failed || watch->part.failed) {
+        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX || w->failed || watch->part.failed ||
+            !watch_count_memory(watch)) {
             send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
             return false;
         }
@@ -206,7 +223,8 @@ static enum store_status watch_decode(struct watch *wanted, struct byte_reader *
         return STORE_INVALID;
     const struct tls_subject *subject = member_client_subject(client);
     if (subject && subject_is_client_host(subject) &&
-        !client_host_may_watch(wanted->key, wanted->span, wanted->end))
+        !client_host_may_watch(subject, wanted->key, wanted->span, wanted->end,
+                               wanted->has_part ? wanted->part.host : NULL))
         return STORE_DENIED;
     // A part needs more memory than other watches.
     return client->watch_count >= (wanted->has_part ? 1 : WATCHES_MAX) ? STORE_TOO_LARGE : STORE_OK;
@@ -217,11 +235,11 @@ static enum store_status watch_begin(struct member *member, struct watch *wanted
                                      const struct byte_writer *answer)
 {
     struct client *client = wanted->request.client;
-    struct watch *watch = !answer->failed && member_client_may_wait(client, watch_size(wanted))
-                              ? malloc(watch_size(wanted))
-                              : NULL;
-    if (!watch)
+    struct watch *watch = answer->failed ? NULL : malloc(watch_size(wanted));
+    if (!watch || !watch_count_memory(wanted)) {
+        free(watch);
         return STORE_BUSY;
+    }
     wanted->next = wanted->next ? wanted->next : member->state_machine->mvcc.revision + 1;
     wanted->reported = wanted->next - 1;
     wanted->lazy_next = wanted->next;
@@ -234,8 +252,6 @@ static enum store_status watch_begin(struct member *member, struct watch *wanted
     LIST_INSERT_HEAD(&member->clients->watches, watch, member_link);
     LIST_INSERT_HEAD(&client->watches, watch, link);
     client->watch_count++;
-    client->watch_bytes += watch_size(watch);
-    member->clients->waiting_bytes += watch_size(watch);
     member_answer(&watch->request, answer);
     if (!serve_watch(watch))
         watch_free(watch);

@@ -133,6 +133,10 @@ report "describes no machine as a user of another host" says "not allowed" \
 report "nor as an old host does" says "not allowed" host4 put "$spy" "$(own_record "")"
 report "but as an operator" quiet host4 put "$spy" "$(own_record ',"origins":{}')"
 quiet host4 del "$spy"
+for kind in owners tombstones; do
+    report "pads no $kind" says "not allowed" host4 put "ferry/$kind/${spy##*/}" \
+        "$(printf '{"v":1,"name":"spy","stage":"none","host":"","incarnation":0,"epoch":1%17000s}' '')"
+done
 report "has no snapshot" says "not allowed\|isn't that of a host" host4 snapshot "$work/snapshot"
 report "removes no member" says "not allowed" host4 members remove h1
 said_where() {

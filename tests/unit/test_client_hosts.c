@@ -8,6 +8,7 @@
 
 #include "cluster/member/client_host_file.h"
 #include "cluster/member/client_hosts.h"
+#include "cluster/member/host_part.h"
 #include "cluster/member/member.h"
 #include "tests/unit/run_suite.h"
 
@@ -113,7 +114,11 @@ START_TEST(it_reads_the_records_alone)
                               .span = ranges[i].span,
                               .end = text(ranges[i].end)};
         ck_assert_msg(may(op) == ranges[i].good, "%s", ranges[i].key);
-        ck_assert_int_eq(client_host_may_watch(op.key, op.span, op.end), ranges[i].good);
+        ck_assert_int_eq(client_host_may_watch(&who, op.key, op.span, op.end, NULL),
+                         ranges[i].good);
+        ck_assert_int_eq(client_host_may_watch(&who, op.key, op.span, op.end, "h4"),
+                         ranges[i].good);
+        ck_assert(!client_host_may_watch(&who, op.key, op.span, op.end, "host"));
     }
     // A compare reveals something as well.
     struct store_compare compare = {.key = text("secret")};
@@ -134,6 +139,61 @@ START_TEST(it_asks_nothing_else)
         for (size_t i = 0; i < sizeof(good) / sizeof(good[0]); i++)
             expected = expected || (int)good[i] == kind;
         ck_assert_msg(client_host_may_ask((enum protocol_request)kind) == expected, "%d", kind);
+    }
+}
+END_TEST
+
+// Asks for the part of h4 in a store with `count` machines of that host. Their owner records have
+// `size` bytes. Returns the bytes that were written before the member gave up, or 0 if it didn't.
+static size_t wasted_for_part(unsigned count, size_t size, const char *fields)
+{
+    struct mvcc mvcc;
+    struct host_part part;
+    struct byte_writer w;
+    struct byte_reader request;
+    char key[RECORD_KEY_SIZE], *value = malloc(size);
+    memset(value, ' ', size);
+    value[sprintf(value, "{\"v\":1,%s,\"incarnation\":1,\"epoch\":1}", fields)] = ' ';
+    mvcc_init(&mvcc);
+    for (unsigned i = 0; i < count; i++, mvcc.revision++) {
+        snprintf(key, sizeof(key), "ferry/owners/00000000-0000-4000-8000-%012u", i);
+        ck_assert_int_eq(mvcc_put(&mvcc, mvcc.revision + 1, 0, text(key),
+                                  (struct store_bytes){(uint8_t *)value, size}, 0, NULL),
+                         0);
+    }
+    byte_writer_init(&w);
+    byte_writer_string(&w, "h4");
+    byte_reader_init(&request, w.data, w.length);
+    ck_assert(host_part_decode(&part, &request));
+    byte_writer_reset(&w);
+    host_part_write_state(&part, &mvcc, &w);
+    size_t wasted = part.failed ? w.length : 0;
+    ck_assert(part.failed || host_part_bytes(&part) >= count * UUID_TEXT_SIZE);
+    host_part_free(&part);
+    byte_writer_free(&w);
+    mvcc_free(&mvcc);
+    free(value);
+    return wasted;
+}
+
+START_TEST(its_part_costs_little)
+{
+    static const char own[] = "\"stage\":\"started\",\"host\":\"h4\"";
+    static const struct {
+        unsigned count;
+        size_t size;
+        const char *fields;
+        size_t most;
+    } refused[] = {
+        {1, PART_RECORD_MAX + 1, own, 2 * PART_RECORD_MAX},
+        {500, PART_RECORD_MAX, own, 3 << 20},
+        {4000, 200, own, 2048 * 320},
+        {1500, PART_RECORD_MAX, "\"stage\":\"switching\"", 17 << 20},
+    };
+    ck_assert_uint_eq(wasted_for_part(2000, 1000, own), 0);
+    for (size_t i = 0; i < sizeof(refused) / sizeof(refused[0]); i++) {
+        size_t wasted = wasted_for_part(refused[i].count, refused[i].size, refused[i].fields);
+        ck_assert_msg(wasted && wasted <= refused[i].most, "%zu: %zu bytes", i, wasted);
     }
 }
 END_TEST
@@ -190,7 +250,9 @@ int main(void)
     tcase_add_test(tests, it_keeps_what_others_decide);
     tcase_add_test(tests, it_reads_the_records_alone);
     tcase_add_test(tests, it_asks_nothing_else);
+    tcase_add_test(tests, its_part_costs_little);
     tcase_add_test(tests, its_file);
+    tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
