@@ -265,9 +265,14 @@ static int shared_view_watch_part(struct shared_view *shared, struct error *err)
     return shared_view_replace(shared, &fresh, r, err);
 }
 
+static bool shared_view_may_be_part(const struct shared_view *shared)
+{
+    return shared->records.without_renewals && atomic_load(&shared->host);
+}
+
 static bool shared_view_part_is_enough(const struct shared_view *shared)
 {
-    return shared->records.without_renewals && atomic_load(&shared->host) &&
+    return shared_view_may_be_part(shared) &&
            clock_boottime_ns() >= atomic_load(&shared->all_until);
 }
 
@@ -319,16 +324,16 @@ static int shared_view_watch_all(struct shared_view *shared, struct error *err)
 
 static int shared_view_connect(struct shared_view *shared, struct error *err)
 {
-    bool part = shared_view_part_is_enough(shared);
+    // The agent needs its part first, also if others wait for all records.
+    bool part = shared_view_part_is_enough(shared) ||
+                (shared_view_may_be_part(shared) && (shared->is_part || !shared->resumes));
     int r = part ? shared_view_watch_part(shared, err) : 0;
     shared->part_refused = r == -EINVAL;
     if (!part || shared->part_refused)
         r = shared_view_watch_all(shared, err);
     shared->asked = 0;
-    if (!r && shared->watch) {
-        sleeper_add(&shared->thread.sleeper, store_client_descriptor(shared->watch));
+    if (!r && shared->watch)
         record_client_close(&shared->records);
-    }
     return r;
 }
 
@@ -362,6 +367,14 @@ static void shared_view_publish(struct shared_view *shared, uint64_t through,
     pthread_mutex_unlock(&shared->progress);
 }
 
+static void shared_view_ask(struct shared_view *shared, uint64_t revision)
+{
+    if (shared->asked <= shared->view.revision)
+        shared->silent_since = clock_boottime_ns();
+    shared->asked = revision;
+    store_client_ask_progress(shared->watch, revision);
+}
+
 // Without renewals, the watch brings nothing for most revisions. So it has to be asked when a
 // thread waits for one.
 static void ask_for_wanted(struct shared_view *shared)
@@ -370,34 +383,8 @@ static void ask_for_wanted(struct shared_view *shared)
     uint64_t wanted = shared->wanted;
     shared->wanted = 0;
     pthread_mutex_unlock(&shared->progress);
-    if (!wanted || !shared->watch)
-        return;
-    if (shared->asked <= shared->view.revision)
-        shared->silent_since = clock_boottime_ns();
-    shared->asked = wanted;
-    store_client_ask_progress(shared->watch, wanted);
-}
-
-static void shared_view_update(struct shared_view *shared)
-{
-    struct error err = {0};
-    uint64_t before = shared->changes, before_here = shared->changes_here;
-    uint64_t orders = shared->orders;
-    if (shared->watch && !shared_view_has_right_watch(shared))
-        shared_view_end_watch(shared);
-    int r = shared->watch ? 0 : shared_view_connect(shared, &err);
-    ask_for_wanted(shared);
-    pthread_rwlock_wrlock(&shared->lock);
-    if (!r && shared->watch)
-        r = take_changes(shared, &err);
-    learn_time(shared);
-    pthread_rwlock_unlock(&shared->lock);
-    const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
-                            [FOLLOWS_ALL] = shared->changes != before,
-                            [FOLLOWS_ORDERS] = shared->orders != orders};
-    shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
-    if (r)
-        shared_view_end_watch(shared);
+    if (wanted && shared->watch)
+        shared_view_ask(shared, wanted);
 }
 
 // After a power failure, thousands of client hosts may want all records at once. Those that don't
@@ -410,6 +397,162 @@ static uint64_t shared_view_retry_ns(const struct shared_view *shared)
         return RETRY_NS;
     return RETRY_NS + random % (RETRY_NS << (shared->failures < DOUBLINGS_MAX ? shared->failures
                                                                               : DOUBLINGS_MAX));
+}
+
+static void shared_view_init(struct shared_view *shared, const struct record_client *records)
+{
+    pthread_rwlockattr_t attributes;
+    pthread_condattr_t clock;
+    shared->records = *records;
+    record_view_init(&shared->view);
+    // Otherwise readers that follow each other without a pause would keep the view from changing.
+    pthread_rwlockattr_init(&attributes);
+    pthread_rwlockattr_setkind_np(&attributes, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
+    pthread_rwlock_init(&shared->lock, &attributes);
+    pthread_rwlockattr_destroy(&attributes);
+    pthread_mutex_init(&shared->progress, NULL);
+    pthread_condattr_init(&clock);
+    pthread_condattr_setclock(&clock, CLOCK_MONOTONIC);
+    pthread_cond_init(&shared->progressed, &clock);
+    pthread_condattr_destroy(&clock);
+}
+
+static void shared_view_free(struct shared_view *shared)
+{
+    shared_view_end_watch(shared);
+    record_client_close(&shared->records);
+    record_view_free(&shared->view);
+    record_view_free(&shared->migrations);
+    json_decref(shared->absent);
+    json_decref(shared->machines);
+    pthread_cond_destroy(&shared->progressed);
+    pthread_mutex_destroy(&shared->progress);
+    pthread_rwlock_destroy(&shared->lock);
+}
+
+// ---- from a part to all records, or to another part ----
+
+// A read can wait long for its turn, and the agent needs the records meanwhile. So another thread
+// reads the next view. That replaces the present one when its watch has caught up.
+struct successor {
+    struct shared_view next;
+    const struct sleeper *sleeper; // of the view's thread
+    pthread_t reader;
+    atomic_bool is_read; // also after a failure; then `next` has no watch
+    bool joined;
+};
+
+static void *successor_read(void *opaque)
+{
+    struct successor *successor = opaque;
+    struct error err = {0};
+    if (shared_view_connect(&successor->next, &err))
+        shared_view_end_watch(&successor->next);
+    atomic_store(&successor->is_read, true);
+    sleeper_wake(successor->sleeper);
+    return NULL;
+}
+
+static void successor_end(struct shared_view *shared)
+{
+    if (!shared->successor->joined)
+        pthread_join(shared->successor->reader, NULL);
+    shared_view_free(&shared->successor->next);
+    free(shared->successor);
+    shared->successor = NULL;
+}
+
+// After a failure this is tried again soon.
+static void successor_begin(struct shared_view *shared)
+{
+    struct successor *successor = shared->successor = calloc(1, sizeof(*successor));
+    if (!successor)
+        return;
+    struct shared_view *next = &successor->next;
+    shared_view_init(next, &shared->records);
+    next->records.client = NULL;
+    next->host = shared_view_part_is_enough(shared) ? atomic_load(&shared->host) : NULL;
+    pthread_mutex_lock(&shared->progress);
+    next->machines = json_deep_copy(shared->machines);
+    pthread_mutex_unlock(&shared->progress);
+    successor->sleeper = &shared->thread.sleeper;
+    successor->joined = pthread_create(&successor->reader, NULL, successor_read, successor) != 0;
+    if (successor->joined)
+        successor_end(shared);
+}
+
+static int successor_take_over(struct shared_view *shared, struct shared_view *next,
+                               struct error *err)
+{
+    struct fresh_view fresh = {next->view, next->migrations, next->absent, next->orders != 0};
+    next->view = next->migrations = (struct record_view){0};
+    next->absent = NULL;
+    int r = shared_view_replace(shared, &fresh, 0, err);
+    if (r)
+        return r;
+    shared_view_end_watch(shared);
+    shared->watch = next->watch;
+    next->watch = NULL;
+    shared->part_refused = next->part_refused;
+    shared->client_hosts = shared->is_part ? next->client_hosts : shared->client_hosts;
+    shared->silent_since = clock_boottime_ns();
+    if (shared->asked > shared->view.revision)
+        shared_view_ask(shared, shared->asked);
+    return 0;
+}
+
+// Never waits.
+static void successor_continue(struct shared_view *shared)
+{
+    struct successor *successor = shared->successor;
+    struct shared_view *next = &successor->next;
+    struct error err = {0};
+    if (!atomic_load(&successor->is_read))
+        return;
+    if (!successor->joined) {
+        pthread_join(successor->reader, NULL);
+        successor->joined = true;
+        if (next->watch)
+            sleeper_add(&shared->thread.sleeper, store_client_descriptor(next->watch));
+    }
+    bool good = next->watch && !take_changes(next, &err) &&
+                next->view.settings.generation == shared->view.settings.generation;
+    if (good && next->view.revision < shared->view.revision) {
+        if (next->asked < shared->view.revision)
+            shared_view_ask(next, shared->view.revision);
+        return;
+    }
+    if (!good || successor_take_over(shared, next, &err)) {
+        shared->failures++;
+        shared->successor_after = clock_boottime_ns() + shared_view_retry_ns(shared);
+    }
+    successor_end(shared);
+}
+
+// ---- the thread's loop ----
+
+static void shared_view_update(struct shared_view *shared)
+{
+    struct error err = {0};
+    uint64_t before = shared->changes, before_here = shared->changes_here;
+    uint64_t orders = shared->orders;
+    int r = 0;
+    if (shared->successor)
+        successor_continue(shared);
+    if (!shared->watch && !(r = shared_view_connect(shared, &err)) && shared->watch)
+        sleeper_add(&shared->thread.sleeper, store_client_descriptor(shared->watch));
+    ask_for_wanted(shared);
+    pthread_rwlock_wrlock(&shared->lock);
+    if (!r && shared->watch)
+        r = take_changes(shared, &err);
+    learn_time(shared);
+    pthread_rwlock_unlock(&shared->lock);
+    const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
+                            [FOLLOWS_ALL] = shared->changes != before,
+                            [FOLLOWS_ORDERS] = shared->orders != orders};
+    shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
+    if (r)
+        shared_view_end_watch(shared);
 }
 
 // All client hosts lose their watches with the leader. Their renewals are more urgent, so they come
@@ -432,32 +575,25 @@ static void *follow_store(void *opaque)
             shared_view_await_turn(shared);
             continue;
         }
+        bool right = shared->watch && shared_view_has_right_watch(shared);
+        if (shared->watch && !right && !shared->successor &&
+            clock_boottime_ns() >= shared->successor_after)
+            successor_begin(shared);
         bool asks = shared->watch && shared->view.revision < shared->asked;
         sleeper_sleep(&shared->thread.sleeper,
                       asks ? shared->silent_since + ANSWER_NS
                            : clock_boottime_ns() +
-                                 (shared->watch ? CHECK_NS : shared_view_retry_ns(shared)));
+                                 (right ? CHECK_NS : shared_view_retry_ns(shared)));
     }
+    if (shared->successor)
+        successor_end(shared);
     return NULL;
 }
 
 int shared_view_start(struct shared_view *shared, const struct record_client *records,
                       struct error *err)
 {
-    pthread_rwlockattr_t attributes;
-    pthread_condattr_t clock;
-    shared->records = *records;
-    record_view_init(&shared->view);
-    // Otherwise readers that follow each other without a pause would keep the view from changing.
-    pthread_rwlockattr_init(&attributes);
-    pthread_rwlockattr_setkind_np(&attributes, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
-    pthread_rwlock_init(&shared->lock, &attributes);
-    pthread_rwlockattr_destroy(&attributes);
-    pthread_mutex_init(&shared->progress, NULL);
-    pthread_condattr_init(&clock);
-    pthread_condattr_setclock(&clock, CLOCK_MONOTONIC);
-    pthread_cond_init(&shared->progressed, &clock);
-    pthread_condattr_destroy(&clock);
+    shared_view_init(shared, records);
     return sleeping_thread_start(&shared->thread, follow_store, shared,
                                  "the thread that follows the store", err);
 }
@@ -467,15 +603,7 @@ void shared_view_stop(struct shared_view *shared)
     if (!shared->thread.running)
         return;
     sleeping_thread_stop(&shared->thread);
-    shared_view_end_watch(shared);
-    record_client_close(&shared->records);
-    record_view_free(&shared->view);
-    record_view_free(&shared->migrations);
-    json_decref(shared->absent);
-    json_decref(shared->machines);
-    pthread_cond_destroy(&shared->progressed);
-    pthread_mutex_destroy(&shared->progress);
-    pthread_rwlock_destroy(&shared->lock);
+    shared_view_free(shared);
 }
 
 // ---- other threads ----

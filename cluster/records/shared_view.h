@@ -6,7 +6,7 @@
 //
 // A client host follows only its own part of the records (cluster/member/host_part.h). It follows
 // all of them while shared_view_begin() is called there, and if its member has version 0.1.0. Only
-// shared_view_begin_part() can return a part.
+// shared_view_begin_part() can return a part. The old view is kept up to date until the new one is.
 //
 // shared_view_begin() returns what a linearizable read would have returned. For this it reads the
 // store's present revision, linearizably, and waits until the view has reached it. Reads of etcd
@@ -78,8 +78,10 @@ struct shared_view {
     uint64_t asked;             // the watch has to report this revision
     uint64_t silent_since;      // when it was asked, or has last brought something (CLOCK_BOOTTIME)
     struct common_clock clock;
-    uint64_t changes_here; // that this host's agent has to know
-    atomic_ulong orders;   // grows when this host may have new orders; other threads read it
+    uint64_t changes_here;       // that this host's agent has to know
+    atomic_ulong orders;         // grows when this host may have new orders; other threads read it
+    struct successor *successor; // NULL: no other view is being prepared
+    uint64_t successor_after;    // the next one begins no earlier (CLOCK_BOOTTIME)
 };
 
 int shared_view_start(struct shared_view *shared, const struct record_client *records,

@@ -20,6 +20,10 @@ static struct {
     atomic_uint reads, generation;
     int watch;          // readable after a change
     atomic_ulong asked; // the watch has to report this revision
+    atomic_bool has_parts, read_waits;
+    atomic_bool part_waits, part_ends;
+    atomic_uint parts;       // requests for one
+    atomic_ulong part_asked; // as `asked`; its address stands for the watch of a part
     // For the thread of the view.
     uint64_t sent; // the last revision that the watch has sent
     struct byte_writer frame;
@@ -50,6 +54,8 @@ int record_client_read(struct record_client *records, struct record_view *view, 
     struct store_key_value kv = owner_at(shown, key);
     record_view_clear(view);
     store.reads++;
+    while (store.read_waits)
+        clock_sleep_ns(NSEC_PER_MSEC);
     view->settings.generation = store.generation;
     view->revision = shown;
     ck_assert_int_eq(record_view_take(view, &kv, err), 0);
@@ -78,12 +84,26 @@ int record_client_watch(struct record_client *records, uint64_t from, struct sto
     return 0;
 }
 
-// As a member of version 0.1.0 does.
+// A part has no records.
 int record_client_watch_part(struct record_client *records, const char *host,
                              const json_t *machines, struct store_client **client,
                              struct byte_reader *state, struct error *err)
 {
-    return -EINVAL;
+    static uint8_t answer[32];
+    struct byte_writer w;
+    if (!store.has_parts)
+        return -EINVAL; // as a member of version 0.1.0 does
+    store.parts++;
+    while (store.part_waits)
+        clock_sleep_ns(NSEC_PER_MSEC);
+    byte_writer_init_fixed(&w, answer, sizeof(answer));
+    byte_writer_u8(&w, STORE_OK);
+    byte_writer_u64(&w, store.shown);
+    byte_writer_u32(&w, 0); // records
+    byte_writer_u32(&w, 0); // client hosts
+    byte_reader_init(state, w.data, w.length);
+    *client = (struct store_client *)&store.part_asked;
+    return 0;
 }
 
 int record_client_learn(struct record_client *records, const struct record_view *view,
@@ -107,7 +127,11 @@ int store_client_descriptor(const struct store_client *client)
 
 void store_client_ask_progress(struct store_client *client, uint64_t revision)
 {
-    store.asked = revision;
+    if (client == (struct store_client *)&store.part_asked)
+        store.part_asked = revision;
+    else
+        store.asked = revision;
+    eventfd_write(store.watch, 1);
 }
 
 // Returns a frame of the watch, which has one change or none.
@@ -131,6 +155,12 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
                       struct byte_reader *payload, struct error *err)
 {
     char key[RECORD_KEY_SIZE];
+    if (client == (struct store_client *)&store.part_asked) {
+        uint64_t asked = atomic_exchange(&store.part_asked, 0);
+        if (atomic_exchange(&store.part_ends, false))
+            return -ECONNRESET;
+        return asked ? show_frame(NULL, asked, type, payload) : -ETIMEDOUT;
+    }
     if (store.watch_fails || store.watch_ends)
         return -ECONNRESET;
     if (store.watch_hangs)
@@ -299,6 +329,54 @@ START_TEST(test_a_view_without_renewals)
 }
 END_TEST
 
+// Lets the store go on to this revision, and waits until the agent sees it. Returns whether it sees
+// a part.
+static bool agent_follows_to(uint64_t revision)
+{
+    struct record_client records = {0};
+    struct error err;
+    store.shown = revision;
+    change_until(revision);
+    while (shared_view_begin_part(&shared, &records, &last, &err))
+        ;
+    bool is_part = shared.is_part;
+    ck_assert_uint_eq(last.revision, revision);
+    shared_view_end(&shared);
+    return is_part;
+}
+
+START_TEST(test_the_agent_sees_while_a_read_waits)
+{
+    struct record_client records = {.without_renewals = true};
+    struct error err;
+    shared_view_stop(&shared);
+    shared = (struct shared_view){.host = "h4"};
+    store.has_parts = store.read_waits = true;
+    store.reads = 0;
+    ck_assert_int_eq(shared_view_start(&shared, &records, &err), 0);
+    ck_assert(agent_follows_to(13));
+    while (!store.reads)
+        ck_assert_int_eq(read_machine(), -EBUSY);
+    ck_assert(agent_follows_to(14));
+    store.part_ends = true;
+    ck_assert(agent_follows_to(15));
+    // The read is older than the part by now.
+    store.read_waits = false;
+    await_machine(15);
+    ck_assert_uint_eq(store.reads, 1);
+    // The same on the way back.
+    store.parts = 0;
+    store.part_waits = true;
+    shared.all_until = 0;
+    while (!store.parts)
+        ck_assert(!agent_follows_to(16));
+    ck_assert(!agent_follows_to(17));
+    store.part_waits = false;
+    while (!agent_follows_to(17))
+        ;
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("shared view");
@@ -310,6 +388,7 @@ int main(void)
     tcase_add_test(tests, test_a_view_without_renewals);
     tcase_add_test(tests, test_a_client_host_goes_on_with_its_view);
     tcase_add_test(tests, test_a_silent_watch_is_replaced);
+    tcase_add_test(tests, test_the_agent_sees_while_a_read_waits);
     tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
