@@ -283,6 +283,19 @@ static void take_confirmations(struct host_lease *lease)
     host_lease_publish(lease, NULL);
 }
 
+// The store's client may wait for a slow leader until after the deadline. But the leader may be
+// dead. A new connection costs a slow one a handshake, so there is only one for each deadline.
+// docs/internals/leases.md has the times.
+static void host_lease_leave_silent_relay(struct host_lease *lease)
+{
+    const struct renewal *renewal = &lease->renewal;
+    if (!lease->records.client || lease->left_relay_for == renewal->deadline ||
+        clock_boottime_ns() + renewal->deadline_ns / 2 < renewal->deadline)
+        return;
+    lease->left_relay_for = renewal->deadline;
+    store_client_leave_silent_relay(lease->records.client);
+}
+
 static void host_lease_renew(struct host_lease *lease)
 {
     struct change change;
@@ -305,6 +318,8 @@ static void host_lease_renew(struct host_lease *lease)
                     "again");
     else
         take_confirmations(lease);
+    if (outcome == CHANGE_UNKNOWN)
+        host_lease_leave_silent_relay(lease);
     host_lease_publish(lease, outcome == CHANGE_UNKNOWN ? err.message : "");
 }
 

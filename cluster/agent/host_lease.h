@@ -58,6 +58,7 @@ struct host_lease {
     struct host_starts starts;
     bool is_copy; // another computer has the same data: this one never registers
     struct renewal renewal;
+    uint64_t left_relay_for; // the last deadline for which a silent relay was given up
     struct lease_link *links;
 };
 

@@ -221,6 +221,17 @@ static void client_note_late_answer(struct store_client *client)
     client_set_aside(client);
 }
 
+void store_client_leave_silent_relay(struct store_client *client)
+{
+    for (unsigned i = client->kept_count; i--;) {
+        struct store_link *link = &client->kept[i];
+        if (!is_local(link->address) || !link->owed_until)
+            continue;
+        link_close(link);
+        *link = client->kept[--client->kept_count];
+    }
+}
+
 void store_client_leave(struct store_client *client)
 {
     client_disconnect(client);

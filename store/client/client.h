@@ -38,6 +38,9 @@ void store_client_set_sticky(struct store_client *client, bool sticky);
 void store_client_use_patches(struct store_client *client);
 // Closes the connection. The next request uses another member.
 void store_client_leave(struct store_client *client);
+// Closes kept connections to local sockets that owe an answer. Such a socket may be a client host's
+// relay, whose connection leads to a dead member. A new one finds a member that is alive.
+void store_client_leave_silent_relay(struct store_client *client);
 void store_client_destroy(struct store_client *client);
 
 // Sends one request and returns the status. *answer is the whole answer with its status, and is

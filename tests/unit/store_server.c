@@ -107,7 +107,8 @@ static void answer_request(struct store_server *server, int fd, const uint8_t *p
     server->requests++;
     server->received_at = clock_boottime_ns();
     uint64_t delay_ns = server->delay_ns;
-    bool silent = server->silent;
+    bool silent = server->silent || server->cut;
+    server->lost += silent;
     pthread_mutex_unlock(&server->lock);
     if (silent)
         return;
@@ -152,6 +153,12 @@ static void serve_client(struct store_server *server, int fd)
         answer_request(server, fd, buffer + CONNECTION_HEADER, (size_t)frame - CONNECTION_HEADER);
         length = 0; // the client waits for each answer
     }
+    pthread_mutex_lock(&server->lock);
+    if (server->cut)
+        server->lost_before = server->lost;
+    server->cut = false;
+    server->lost = 0;
+    pthread_mutex_unlock(&server->lock);
     close(fd);
 }
 

@@ -19,6 +19,9 @@ struct store_server {
     uint64_t received_at; // when the last request came (CLOCK_BOOTTIME)
     uint64_t delay_ns;    // of each answer
     bool silent;          // requests are lost
+    bool cut;             // the same, until the present connection ends
+    unsigned lost;        // requests that the present connection has lost
+    unsigned lost_before; // the same for the last one that was cut
     // The answer to patches, as by version 0.1.0. STORE_OK: they are understood.
     enum store_status patch_refusal;
     unsigned patches; // that have come

@@ -253,6 +253,54 @@ START_TEST(test_a_failure_is_followed_by_an_attempt)
 }
 END_TEST
 
+// As with the default times, less than half of the deadline is left after one lost renewal.
+static void start_with_few_attempts(void)
+{
+    lease.settings.renew_ns = 1000 * MS;
+    lease.settings.deadline_ns = 3600 * MS;
+    start();
+    next_deadline();
+}
+
+// The leader behind a relay is lost without a sign, and a new connection reaches the next one.
+// Returns how many renewals the host has sent to the lost one.
+static unsigned lose_leader(void)
+{
+    pthread_mutex_lock(&server.lock);
+    server.cut = true;
+    uint64_t cut_at = clock_boottime_ns();
+    pthread_mutex_unlock(&server.lock);
+    while (next_deadline() <= cut_at + lease.settings.deadline_ns)
+        ;
+    pthread_mutex_lock(&server.lock);
+    unsigned lost = server.lost_before;
+    pthread_mutex_unlock(&server.lock);
+    return lost;
+}
+
+// The first loss makes the store's client patient. The deadline leaves no time for that.
+START_TEST(test_a_lost_leader_costs_one_attempt)
+{
+    start_with_few_attempts();
+    for (int i = 0; i < 3; i++)
+        ck_assert_uint_le(lose_leader(), 1);
+}
+END_TEST
+
+// The test ends when one connection has carried two attempts.
+START_TEST(test_a_slow_leader_keeps_its_connection)
+{
+    start_with_few_attempts();
+    store_server_set(&server, true, 0);
+    for (unsigned lost = 0; lost < 2;) {
+        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+        pthread_mutex_lock(&server.lock);
+        lost = server.lost;
+        pthread_mutex_unlock(&server.lock);
+    }
+}
+END_TEST
+
 static void lose_answer(struct store_server *of)
 {
     store_server_set(of, true, 0);
@@ -579,6 +627,8 @@ int main(void)
     tcase_add_test(tc, test_a_host_leaves);
     tcase_add_test(tc, test_a_restart_keeps_its_time);
     tcase_add_test(tc, test_a_failure_is_followed_by_an_attempt);
+    tcase_add_test(tc, test_a_lost_leader_costs_one_attempt);
+    tcase_add_test(tc, test_a_slow_leader_keeps_its_connection);
     tcase_add_test(tc, test_when_others_are_asked);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
