@@ -83,26 +83,6 @@ size_t host_part_bytes(const struct host_part *part)
     return part_size(part) * NAME_BYTES;
 }
 
-// ---- what a record says, without decoding it: a member has to search all for each host ----
-
-static bool version_has(const struct mvcc_version *version, const char *text)
-{
-    return version && version->value && memmem(version->value, version->length, text, strlen(text));
-}
-
-// This may also be true for a record that has the name in another field.
-static bool part_is_named_by(const struct host_part *part, const struct mvcc_version *version)
-{
-    char quoted[NAME_LIMIT + 3] = "\"";
-    stpcpy(stpcpy(quoted + 1, part->host), "\"");
-    return version_has(version, quoted);
-}
-
-static bool version_is_switching(const struct mvcc_version *owner)
-{
-    return version_has(owner, "\"switching\"");
-}
-
 static const struct mvcc_key *part_find(const struct part_writer *out, enum record_kind kind,
                                         const char *name)
 {
@@ -114,7 +94,7 @@ static const struct mvcc_key *part_find(const struct part_writer *out, enum reco
 static bool part_is_client_host(const struct part_writer *out, const char *name)
 {
     const struct mvcc_key *key = part_find(out, RECORD_HOST, name);
-    return key && version_has(mvcc_at(key, out->revision), "\"client\":true");
+    return key && stored_host_is_client(mvcc_at(key, out->revision));
 }
 
 // ---- writing ----
@@ -190,45 +170,57 @@ static void part_consider(struct part_writer *out, const struct record_key *key,
     if (of_host && !part_is_client_host(out, key->name))
         part_add_host(out, key->name);
     if ((key->kind == RECORD_OWNER || key->kind == RECORD_TOMBSTONE) &&
-        part_is_named_by(part, version) && part_add_name(part, part->machines, key->name))
+        stored_record_names(version, part->host) && part_add_name(part, part->machines, key->name))
         part_write_machine(out, key->name);
 }
 
-static void part_search(struct part_writer *out, enum record_kind kind)
+// Writes all records of a kind whose names begin with `host` and a slash, if that isn't NULL.
+static void part_write_range(struct part_writer *out, enum record_kind kind, const char *host)
 {
     char prefix[RECORD_KEY_SIZE];
-    struct record_key parsed;
     char *end = stpcpy(prefix, record_kind_prefix(kind));
-    if (kind == RECORD_IMAGE_ORDER)
-        stpcpy(stpcpy(end, out->part->host), "/");
+    if (host)
+        stpcpy(stpcpy(end, host), "/");
     for (const struct mvcc_key *key = NULL;
-         !out->part->failed && (key = mvcc_next(out->mvcc, store_string(prefix), key));) {
+         !out->part->failed && (key = mvcc_next(out->mvcc, store_string(prefix), key));)
+        part_write(out, STORE_PUT, key, mvcc_newest(key));
+}
+
+// Checks a set of keys from the index. With `migrations`, it also reports those among them.
+static void part_search(struct part_writer *out, json_t *keys, bool migrations)
+{
+    struct record_key parsed;
+    const char *text;
+    json_t *value;
+    json_object_foreach (keys, text, value) {
+        const struct mvcc_key *key = mvcc_find(out->mvcc, store_string(text));
         const struct mvcc_version *version = mvcc_newest(key);
-        if (kind == RECORD_TENANT || kind == RECORD_IMAGE_ORDER)
-            part_write(out, STORE_PUT, key, version);
-        if (kind == RECORD_OWNER && version_is_switching(version))
+        if (out->part->failed || !version || record_key_parse(key->key, &parsed))
+            continue;
+        if (migrations && parsed.kind == RECORD_OWNER && stored_owner_is_switching(version))
             part_write(out, PROTOCOL_EVENT_MIGRATES, key, version);
-        if (record_key_parse(key->key, &parsed) == 0)
-            part_consider(out, &parsed, version);
+        part_consider(out, &parsed, version);
     }
 }
 
 uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
-                               struct byte_writer *w)
+                               struct part_index *index, struct byte_writer *w)
 {
-    static const enum record_kind searched[] = {RECORD_TENANT, RECORD_IMAGE_ORDER,
-                                                RECORD_HOST,   RECORD_HOST_STATUS,
-                                                RECORD_OWNER,  RECORD_TOMBSTONE};
     struct part_writer out = {part, mvcc, mvcc->revision, w, 0, 0};
-    const char *uuid;
+    const char *name;
     json_t *value;
+    part->failed |= !part_index_update(index, mvcc);
     part_write_record(&out, RECORD_SETTINGS, "");
     part_write_record(&out, RECORD_MANAGER, "");
     part_add_host(&out, part->host);
-    json_object_foreach (part->machines, uuid, value)
-        part_write_machine(&out, uuid);
-    for (size_t i = 0; i < sizeof(searched) / sizeof(searched[0]); i++)
-        part_search(&out, searched[i]);
+    json_object_foreach (part->machines, name, value)
+        part_write_machine(&out, name);
+    part_write_range(&out, RECORD_TENANT, NULL);
+    part_write_range(&out, RECORD_IMAGE_ORDER, part->host);
+    json_object_foreach (index->members, name, value)
+        part_add_host(&out, name);
+    part_search(&out, json_object_get(index->by_name, part->host), false);
+    part_search(&out, index->for_all, true);
     part->has_state = true;
     return out.count;
 }
@@ -264,10 +256,10 @@ uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
     if (part->failed || record_key_parse(event->key->key, &key))
         return 0;
     const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
-    if (key.kind == RECORD_OWNER && version_is_switching(version))
+    if (key.kind == RECORD_OWNER && stored_owner_is_switching(version))
         part_write(&out, PROTOCOL_EVENT_MIGRATES, event->key, version);
     else if (key.kind == RECORD_OWNER &&
-             version_is_switching(mvcc_at(event->key, event->revision - 1)))
+             stored_owner_is_switching(mvcc_at(event->key, event->revision - 1)))
         part_write(&out, PROTOCOL_EVENT_MIGRATED, event->key, version);
     if (!part_has(part, &key)) {
         part_consider(&out, &key, version);

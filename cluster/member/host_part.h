@@ -14,7 +14,7 @@
 #include <jansson.h>
 
 #include "base/ids.h"
-#include "store/state/mvcc.h"
+#include "cluster/member/part_index.h"
 
 // Bytes of an owner record or a tombstone. No real one has so many, whatever its texts are.
 enum { PART_RECORD_MAX = 16 << 10 };
@@ -35,8 +35,9 @@ void host_part_free(struct host_part *part);
 size_t host_part_bytes(const struct host_part *part);
 
 // Writes the events that make up the present state, and returns their number. Call it first.
+// It updates `index`, which belongs to this store.
 uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
-                               struct byte_writer *w);
+                               struct part_index *index, struct byte_writer *w);
 // Writes the events that follow from a change, and returns their number.
 uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
                                 const struct mvcc_event *event, struct byte_writer *w);

@@ -339,6 +339,7 @@ void member_free(struct member *member)
         return;
     member->backend->free(member);
     member_reads_free(member);
+    part_index_clear(&member->part_index);
     state_machine_destroy(member->state_machine);
     if (member->own_files)
         files_posix_close(&member->files);

@@ -17,6 +17,7 @@
 
 #include "cluster/member/member.h"
 #include "cluster/member/member_promises.h"
+#include "cluster/member/part_index.h"
 #include "store/net/connection.h"
 #include "store/raft/raft.h"
 #include "store/state/state_machine.h"
@@ -42,6 +43,7 @@ struct member {
     struct wal_thread *wal_thread;
     struct raft *raft;
     struct state_machine *state_machine;
+    struct part_index part_index; // of that state machine
     uint64_t id;
     struct wal_identity identity;
     struct member_record self;

@@ -271,7 +271,8 @@ static enum store_status watch_begin_part(struct member *member, const struct re
         size_t count_at = w->length;
         byte_writer_u32(w, 0);
         byte_writer_patch_u32(w, count_at,
-                              host_part_write_state(&wanted.part, &member->state_machine->mvcc, w));
+                              host_part_write_state(&wanted.part, &member->state_machine->mvcc,
+                                                    &member->part_index, w));
         byte_writer_u32(w, member->clients->client_hosts);
         status = wanted.part.failed || w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX
                      ? STORE_TOO_LARGE
@@ -292,7 +293,7 @@ enum store_status member_request_watch(struct member *member, const struct reque
     host_part_free(&wanted.part);
     if (status != STORE_OK)
         return status;
-    if (wanted.has_part) // this searches all machines, so it waits for its turn
+    if (wanted.has_part) // the answer can be large, so it waits for its turn
         return member_read_bulk(member, request, watch_begin_part, false, bytes, length);
     return watch_begin(member, &wanted, member_begin_answer(member));
 }

@@ -149,6 +149,7 @@ static size_t wasted_for_part(unsigned count, size_t size, const char *fields)
 {
     struct mvcc mvcc;
     struct host_part part;
+    struct part_index index = {0};
     struct byte_writer w;
     struct byte_reader request;
     char key[RECORD_KEY_SIZE], *value = malloc(size);
@@ -166,7 +167,8 @@ static size_t wasted_for_part(unsigned count, size_t size, const char *fields)
     byte_reader_init(&request, w.data, w.length);
     ck_assert(host_part_decode(&part, &request));
     byte_writer_reset(&w);
-    host_part_write_state(&part, &mvcc, &w);
+    host_part_write_state(&part, &mvcc, &index, &w);
+    part_index_clear(&index);
     size_t wasted = part.failed ? w.length : 0;
     ck_assert(part.failed || host_part_bytes(&part) >= count * UUID_TEXT_SIZE);
     host_part_free(&part);
@@ -195,6 +197,104 @@ START_TEST(its_part_costs_little)
         size_t wasted = wasted_for_part(refused[i].count, refused[i].size, refused[i].fields);
         ck_assert_msg(wasted && wasted <= refused[i].most, "%zu: %zu bytes", i, wasted);
     }
+}
+END_TEST
+
+enum { FEW_HOSTS = 6, FEW_MACHINES = 12 };
+
+// Writes or removes a random record of a host or a machine.
+static void change_at_random(struct mvcc *mvcc, unsigned *seed)
+{
+    static const enum record_kind kinds[] = {RECORD_HOST, RECORD_HOST_STATUS, RECORD_OWNER,
+                                             RECORD_OWNER, RECORD_TOMBSTONE};
+    struct record record = {.key.kind = kinds[rand_r(seed) % 5]};
+    struct owner_record *owner = &record.value.owner;
+    struct cleanup_hosts *left = NULL;
+    char key[RECORD_KEY_SIZE], value[4096] = "{";
+    sprintf(record.key.name, "h%d", rand_r(seed) % FEW_HOSTS);
+    if (record.key.kind == RECORD_HOST) {
+        record.value.host.client = rand_r(seed) % 4;
+    } else if (record.key.kind == RECORD_TOMBSTONE) {
+        left = &record.value.tombstone.pending_cleanup;
+    } else if (record.key.kind == RECORD_OWNER) {
+        left = &owner->pending_cleanup;
+        owner->migration.stage = rand_r(seed) % 4 ? MIGRATION_NONE : MIGRATION_SWITCHING;
+        sprintf(owner->host, "h%d", rand_r(seed) % FEW_HOSTS);
+        sprintf(owner->migration.target, "h%d", rand_r(seed) % FEW_HOSTS);
+    }
+    if (left) {
+        sprintf(record.key.name, "00000000-0000-4000-8000-%012d", rand_r(seed) % FEW_MACHINES);
+        sprintf(left->hosts[0].host, "h%d", rand_r(seed) % FEW_HOSTS);
+        left->count = (unsigned)rand_r(seed) % 2;
+    }
+    // More texts than the index takes from one record.
+    for (int i = rand_r(seed) % 8 ? 0 : 40; i > 0; i--)
+        sprintf(value + strlen(value), "\"field%d\":\"text%d\",", i, i);
+    char *encoded = record_encode(record.key.kind, &record.value, 0);
+    snprintf(value + strlen(value), sizeof(value) - strlen(value), "%s", encoded + 1);
+    free(encoded);
+    record_key_format(&record.key, key);
+    struct mvcc_key *old = mvcc_find(mvcc, text(key));
+    mvcc->revision++;
+    ck_assert(0 == (mvcc_newest(old) && rand_r(seed) % 3 == 0
+                        ? mvcc_delete(mvcc, mvcc->revision, 0, old)
+                        : mvcc_put(mvcc, mvcc->revision, 0, text(key), text(value), 0, NULL)));
+}
+
+// Compares the part of a host with what a search of all records finds.
+static void check_part(const struct mvcc *mvcc, struct part_index *index, const char *host)
+{
+    struct host_part part = {.hosts = json_object(), .machines = json_object()};
+    json_auto_t *machines = json_object();
+    struct record_key parsed;
+    struct byte_writer w;
+    snprintf(part.host, sizeof(part.host), "%s", host);
+    byte_writer_init(&w);
+    host_part_write_state(&part, mvcc, index, &w);
+    ck_assert(!part.failed);
+    for (const struct mvcc_key *key = NULL; (key = mvcc_next(mvcc, text(RECORD_PREFIX), key));) {
+        const struct mvcc_version *version = mvcc_newest(key);
+        char host_key[RECORD_KEY_SIZE];
+        ck_assert_int_eq(record_key_parse(key->key, &parsed), 0);
+        sprintf(host_key, "%s%s", record_kind_prefix(RECORD_HOST), parsed.name);
+        if (parsed.kind == RECORD_HOST || parsed.kind == RECORD_HOST_STATUS)
+            ck_assert(stored_host_is_client(mvcc_newest(mvcc_find(mvcc, text(host_key)))) ||
+                      json_object_get(part.hosts, parsed.name));
+        else if (stored_record_names(version, host))
+            json_object_set_new(machines, parsed.name, json_true());
+        if (stored_owner_is_switching(version))
+            ck_assert(memmem(w.data, w.length, key->key.data, key->key.length));
+    }
+    ck_assert(json_equal(machines, part.machines));
+    host_part_free(&part);
+    byte_writer_free(&w);
+}
+
+START_TEST(its_part_is_complete_after_any_changes)
+{
+    struct part_index index = {0};
+    struct mvcc mvcc;
+    unsigned seed = 1;
+    char host[16];
+    mvcc_init(&mvcc);
+    for (int round = 0; round < 2000; round++) {
+        struct part_index fresh = {0};
+        for (int changes = rand_r(&seed) % (round % 10 ? 8 : 80); changes > 0; changes--) {
+            change_at_random(&mvcc, &seed);
+            if (rand_r(&seed) % 40 == 0)
+                mvcc.compacted = mvcc.revision - (unsigned)rand_r(&seed) % 2;
+            mvcc_prune(&mvcc, 3);
+        }
+        sprintf(host, "h%d", round % FEW_HOSTS);
+        check_part(&mvcc, &index, host);
+        // Nothing stays in the index that a new one wouldn't have.
+        ck_assert(part_index_update(&fresh, &mvcc) && json_equal(index.by_name, fresh.by_name) &&
+                  json_equal(index.for_all, fresh.for_all) &&
+                  json_equal(index.members, fresh.members));
+        part_index_clear(&fresh);
+    }
+    part_index_clear(&index);
+    mvcc_free(&mvcc);
 }
 END_TEST
 
@@ -251,6 +351,7 @@ int main(void)
     tcase_add_test(tests, it_reads_the_records_alone);
     tcase_add_test(tests, it_asks_nothing_else);
     tcase_add_test(tests, its_part_costs_little);
+    tcase_add_test(tests, its_part_is_complete_after_any_changes);
     tcase_add_test(tests, its_file);
     tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);

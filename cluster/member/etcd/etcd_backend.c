@@ -549,6 +549,7 @@ static bool copy_replaced(void *context, struct state_machine *machine)
     if (!check_copy(member, machine))
         return false;
     member_clients_stop_snapshots(member);
+    part_index_clear(&member->part_index);
     state_machine_destroy(member->state_machine);
     member->state_machine = machine;
     copy_changed(member);

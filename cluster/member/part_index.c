@@ -1,0 +1,160 @@
+#include "cluster/member/part_index.h"
+
+#include <string.h>
+
+#include "cluster/records/records.h"
+
+// Names of one record in the index. Real records have fewer. Without a limit, a client host could
+// make the index far larger than the store.
+enum { RECORD_NAMES_MAX = 24 };
+
+static bool version_has(const struct mvcc_version *version, const char *text)
+{
+    return version && version->value && memmem(version->value, version->length, text, strlen(text));
+}
+
+bool stored_record_names(const struct mvcc_version *version, const char *host)
+{
+    char quoted[NAME_LIMIT + 3] = "\"";
+    stpcpy(stpcpy(quoted + 1, host), "\"");
+    return version_has(version, quoted);
+}
+
+bool stored_owner_is_switching(const struct mvcc_version *owner)
+{
+    return version_has(owner, "\"switching\"");
+}
+
+bool stored_host_is_client(const struct mvcc_version *host)
+{
+    return version_has(host, "\"client\":true");
+}
+
+// Returns false if memory is short, as all functions below do.
+static bool set_change(json_t *set, const char *text, bool add)
+{
+    if (add)
+        return json_object_set_new_nocheck(set, text, json_true()) == 0;
+    json_object_del(set, text);
+    return true;
+}
+
+static bool part_index_change_name(struct part_index *index, const char *name, const char *key,
+                                   bool add)
+{
+    json_t *keys = json_object_get(index->by_name, name);
+    if (!keys && add && json_object_set_new_nocheck(index->by_name, name, keys = json_object()))
+        return false;
+    bool done = set_change(keys, key, add);
+    if (!json_object_size(keys))
+        json_object_del(index->by_name, name);
+    return done;
+}
+
+// Finds the next valid name between two quotes that isn't the name of a field, from `*at` on.
+static bool version_next_name(const struct mvcc_version *version, size_t *at,
+                              char name[NAME_LIMIT + 1])
+{
+    const uint8_t *end = version->value + version->length, *close;
+    const uint8_t *open = memchr(version->value + *at, '"', version->length - *at);
+    for (; open && (close = memchr(open + 1, '"', (size_t)(end - open - 1))); open = close) {
+        size_t length = (size_t)(close - open - 1);
+        if (length > NAME_LIMIT || (close + 1 < end && close[1] == ':'))
+            continue;
+        memcpy(name, open + 1, length);
+        name[length] = 0;
+        *at = (size_t)(close - version->value);
+        if (name_is_valid(name))
+            return true;
+    }
+    return false;
+}
+
+// Adds a version of an owner record or a tombstone, or takes it out.
+static bool part_index_change_machine(struct part_index *index, const char *key,
+                                      const struct mvcc_version *version, bool add)
+{
+    char name[NAME_LIMIT + 1];
+    size_t at = 0;
+    if (!version)
+        return true;
+    for (unsigned count = 0; version_next_name(version, &at, name); count++) {
+        if (count == RECORD_NAMES_MAX)
+            return set_change(index->for_all, key, add);
+        if (!part_index_change_name(index, name, key, add))
+            return false;
+    }
+    return !stored_owner_is_switching(version) || set_change(index->for_all, key, add);
+}
+
+static const struct mvcc_version *stored_record(const struct mvcc *mvcc, enum record_kind kind,
+                                                const char *name)
+{
+    char text[RECORD_KEY_SIZE];
+    stpcpy(stpcpy(text, record_kind_prefix(kind)), name);
+    return mvcc_newest(mvcc_find(mvcc, store_string(text)));
+}
+
+// Replaces the version that the index has of a key by the newest one.
+static bool part_index_take(struct part_index *index, const struct mvcc *mvcc,
+                            const struct mvcc_key *key)
+{
+    char text[RECORD_KEY_SIZE];
+    struct record_key parsed;
+    if (record_key_parse(key->key, &parsed))
+        return true;
+    if (parsed.kind == RECORD_HOST || parsed.kind == RECORD_HOST_STATUS) {
+        const struct mvcc_version *host = stored_record(mvcc, RECORD_HOST, parsed.name);
+        bool exists = host || stored_record(mvcc, RECORD_HOST_STATUS, parsed.name);
+        return set_change(index->members, parsed.name, exists && !stored_host_is_client(host));
+    }
+    if (parsed.kind != RECORD_OWNER && parsed.kind != RECORD_TOMBSTONE)
+        return true;
+    record_key_format(&parsed, text);
+    return part_index_change_machine(index, text, mvcc_at(key, index->revision), false) &&
+           part_index_change_machine(index, text, mvcc_newest(key), true);
+}
+
+static bool part_index_build(struct part_index *index, const struct mvcc *mvcc)
+{
+    static const enum record_kind kinds[] = {RECORD_HOST, RECORD_HOST_STATUS, RECORD_OWNER,
+                                             RECORD_TOMBSTONE};
+    part_index_clear(index);
+    *index = (struct part_index){0, json_object(), json_object(), json_object()};
+    bool done = index->by_name && index->for_all && index->members;
+    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+        struct store_bytes prefix = store_string(record_kind_prefix(kinds[i]));
+        for (const struct mvcc_key *key = NULL; done && (key = mvcc_next(mvcc, prefix, key));)
+            done = part_index_take(index, mvcc, key);
+    }
+    return done;
+}
+
+bool part_index_update(struct part_index *index, const struct mvcc *mvcc)
+{
+    size_t at = mvcc_event_find(mvcc, index->revision + 1);
+    bool done = true;
+    // The changes since then may be gone, or be more work than all records.
+    if (!index->revision || index->revision < mvcc->compacted ||
+        mvcc->event_count - at > mvcc->live) {
+        done = part_index_build(index, mvcc);
+        at = mvcc->event_count;
+    }
+    for (; done && at < mvcc->event_count; at++) {
+        const struct mvcc_event *event = mvcc_event_at(mvcc, at);
+        if (event->revision == event->key->versions[event->key->count - 1].mod) // its last one
+            done = part_index_take(index, mvcc, event->key);
+    }
+    index->revision = mvcc->revision;
+    if (!done)
+        part_index_clear(index);
+    return done;
+}
+
+void part_index_clear(struct part_index *index)
+{
+    json_decref(index->by_name);
+    json_decref(index->for_all);
+    json_decref(index->members);
+    *index = (struct part_index){0};
+}
