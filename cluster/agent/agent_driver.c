@@ -341,15 +341,16 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
     if (slot->report.view.process != LOCAL_NONE ||
         !preparation_is_needed(preparation, &driver->local, entry))
         return;
+    bool was_done = preparation->done;
     if (preparation_poll(preparation) == -EIO) {
         log_warning("machine %s: %s", slot->uuid, preparation->text);
         agent_machine_failed(&slot->machine, clock_boottime_ns());
     }
     slot->report.view.unprepared = !preparation->done;
-    if (preparation->done)
-        slot->machine.failures = 0;
-    else
+    if (!preparation->done)
         memcpy(slot->report.reason, preparation->text, sizeof(slot->report.reason));
+    else if (!was_done) // later failures are those of its starts
+        slot->machine.failures = 0;
 }
 
 // Completes the report of a deleted machine. If its files can't be removed, the deletion goes on.
