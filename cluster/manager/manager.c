@@ -574,14 +574,21 @@ static void step_held(struct manager *manager, struct record_view *view, uint64_
     complete_changes(view, changes);
 }
 
+void manager_step_hosts(struct manager *manager, const struct record_view *view, uint64_t now,
+                        struct manager_changes *changes)
+{
+    changes->count = changes->shown_count = 0;
+    if (view->settings.mod && view->manager.mod)
+        fence_silent_hosts(manager, view, now, changes);
+}
+
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,
                   const char *(*new_id)(void *opaque), void *id_opaque,
                   struct manager_changes *changes)
 {
-    changes->count = changes->shown_count = 0;
+    manager_step_hosts(manager, view, now, changes);
     if (!view->settings.mod || !view->manager.mod)
         return;
-    fence_silent_hosts(manager, view, now, changes);
     if (migration_queue_read(&manager->queue, view))
         return; // out of memory: try again in the next step
     if (view->settings.held) {

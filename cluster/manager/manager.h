@@ -95,3 +95,6 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,
                   const char *(*new_id)(void *opaque), void *id_opaque,
                   struct manager_changes *changes);
+// Does only that part of a step which visits no machines: it fences silent hosts.
+void manager_step_hosts(struct manager *manager, const struct record_view *view, uint64_t now,
+                        struct manager_changes *changes);

@@ -118,6 +118,22 @@ static void keep_texts(struct manager_changes *changes)
     }
 }
 
+// A whole step visits all machines. If it has found nothing to do, the next one can wait for a
+// change of the records, or for the few decisions that depend on the time.
+static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
+{
+    pthread_mutex_lock(&driver->lock);
+    if (driver->rest_changes == driver->shared->changes && now < driver->rest_until) {
+        manager_step_hosts(&driver->core, view, now, driver->changes);
+    } else {
+        manager_step(&driver->core, view, now, new_id, driver, driver->changes);
+        driver->rest_changes = driver->shared->changes;
+        driver->rest_until =
+            driver->changes->count ? 0 : now + 2 * settings_pace_ns(&view->settings);
+    }
+    pthread_mutex_unlock(&driver->lock);
+}
+
 // Decides what to change. The caller locks the view, and commits the changes later.
 static void manager_plan(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
@@ -143,9 +159,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     changes->count = lead_now;
     if (lead_now || !own)
         return;
-    pthread_mutex_lock(&driver->lock);
-    manager_step(&driver->core, view, now, new_id, driver, changes);
-    pthread_mutex_unlock(&driver->lock);
+    manager_take_step(driver, view, now);
     if (driver->placement_used)
         forget_placement(driver);
     keep_texts(changes);
