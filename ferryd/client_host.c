@@ -573,7 +573,8 @@ static int ferryd_client_host_start(struct client_host *host, struct error *err)
 }
 
 int client_host_start(struct client_host **out, uv_loop_t *loop,
-                      const struct member_options *options, const char *store, struct error *err)
+                      const struct member_options *options, const char *store,
+                      struct store_route *route, struct error *err)
 {
     struct client_host *host = calloc(1, sizeof(*host));
     if (!host)
@@ -584,6 +585,7 @@ int client_host_start(struct client_host **out, uv_loop_t *loop,
     host->relay_fd = -1;
     host->in_contact = true; // so that the log reports it if the first poll fails
     host->poll.options = options;
+    host->poll.route = route;
     LIST_INIT(&host->relayed);
     LIST_INIT(&host->callers);
     LIST_INIT(&host->retired);

@@ -18,13 +18,15 @@
 
 #include "base/error.h"
 #include "cluster/member/member.h"
+#include "store/client/client.h"
 
 struct client_host;
 
 // `options` are those of a member, without listen_peer. `store` is the relay's path. The caller
-// keeps both, unchanged, until client_host_free().
+// keeps both, unchanged, until client_host_free(). The polls follow `route`.
 int client_host_start(struct client_host **host, uv_loop_t *loop,
-                      const struct member_options *options, const char *store, struct error *err);
+                      const struct member_options *options, const char *store,
+                      struct store_route *route, struct error *err);
 // Like member_certificate_fault() and member_certificate_fault_later().
 const char *client_host_certificate_fault(struct client_host *host,
                                           const struct tls_subject *subject);

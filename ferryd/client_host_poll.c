@@ -59,6 +59,7 @@ static int host_poll_open_client(struct client_host_poll *poll)
         return r;
     }
     store_client_set_timeout(poll->client, TIMEOUT_NS);
+    store_client_follow_route(poll->client, poll->route);
     return 0;
 }
 

@@ -25,6 +25,7 @@ struct client_host_lists {
 
 struct client_host_poll {
     const struct member_options *options; // set once
+    struct store_route *route;            // the same
     // The current members. An answer with other members changes this and the file in the directory.
     struct client_host_file file;
     uint32_t known; // checksum of the lists that the caller already has

@@ -45,6 +45,7 @@ struct host_daemon {
     int lock_fd, identity_fd; // hold the locks on the runtime directory and on the identity
     struct shared_view shared;
     struct host_lease lease;
+    struct store_route *route; // of a client host; else NULL
     struct agent_driver agent;
     struct manager_driver manager;
     struct record_cleaner cleaner;
@@ -333,6 +334,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->agent.local.host = daemon->identity;
     daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
         record_client_of(daemon);
+    daemon->lease.route = daemon->agent.records.route = daemon->route;
     daemon->cleaner.manages = &daemon->manager.leads;
     daemon->cleaner.months = (int)daemon->options.usage_months;
     daemon->agent.lease = &daemon->lease;
@@ -549,6 +551,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
     daemon->api.more = &daemon->streams;
     struct record_client records = daemon->api.records;
     records.without_renewals = kind == HOST_CLIENT; // it has no manager
+    daemon->route = records.route = kind == HOST_CLIENT ? daemon->options.route : NULL;
     if (kind == HOST_CLIENT)
         atomic_store(&daemon->shared.host, daemon->options.host);
     if (kind != HOST_WITNESS)

@@ -38,6 +38,7 @@ struct host_daemon_options {
     bool admins_add_hosts;
     bool own_tls;     // the cluster makes the certificates, which then identify a host by its id
     bool unprotected; // an old cluster without certificates, at loopback
+    struct store_route *route; // for a client host
     // Returns why a certificate isn't valid any more, or NULL if it is
     // (member_certificate_fault()).
     const char *(*fault)(void *context, const struct tls_subject *subject);

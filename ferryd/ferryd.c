@@ -45,6 +45,7 @@ struct daemon {
     struct client_host *client_host; // runs instead of `member` on a client host
     struct host_daemon *host;        // NULL with --store-only
     const char *store;               // the address at which `host` reaches the store
+    struct store_route route;        // from the lease of `host` to the poll of `client_host`
     struct host_daemon_options host_options;
     struct supervision supervision;
     struct reload reload;
@@ -442,7 +443,8 @@ static int start_member(struct daemon *daemon, struct member_options *options, s
                          "are in '%s/client-host'",
                          options->directory);
     if (client_host)
-        return client_host_start(&daemon->client_host, &daemon->loop, options, daemon->store, err);
+        return client_host_start(&daemon->client_host, &daemon->loop, options, daemon->store,
+                                 &daemon->route, err);
     if (!options->listen_peer)
         return error_set(err, EINVAL, "this host is a member: --listen-peer is missing");
     if (daemon->store)
@@ -553,6 +555,7 @@ static int ferryd_serve(struct daemon *daemon, struct member_options *options,
     }
     if (uv_loop_init(&daemon->loop))
         return 1;
+    daemon->host_options.route = &daemon->route;
     options->ended = member_ended;
     options->copied = member_copied;
     options->context = daemon;

@@ -21,7 +21,9 @@
 enum { STEPS_IN_A_ROW = 4 };                   // for one machine, before the next machine's turn
 #define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
 #define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // else, because events can get lost
-#define PRESS_AGAIN_NS   (5 * NSEC_PER_SEC)
+#define IDLE_CLIENT_NS                                                                             \
+    (30 * NSEC_PER_SEC) // the same on a client host; thousands may ask one leader
+#define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
 
 static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
 {
@@ -654,7 +656,8 @@ static void agent_poll(struct agent_driver *driver)
 static void await_work(struct agent_driver *driver)
 {
     uint64_t now = clock_boottime_ns();
-    uint64_t end = now + (driver->busy ? POLL_INTERVAL_NS : IDLE_INTERVAL_NS);
+    uint64_t idle = driver->shared->records.without_renewals ? IDLE_CLIENT_NS : IDLE_INTERVAL_NS;
+    uint64_t end = now + (driver->busy ? POLL_INTERVAL_NS : idle);
     bool woken = false;
     while (!woken && now < end && (driver->busy || !host_report_is_old(driver))) {
         uint64_t next = now + HOST_REPORT_NS < end ? now + HOST_REPORT_NS : end;

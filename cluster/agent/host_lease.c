@@ -321,6 +321,10 @@ static void host_lease_renew(struct host_lease *lease)
     if (outcome == CHANGE_UNKNOWN)
         host_lease_leave_silent_relay(lease);
     host_lease_publish(lease, outcome == CHANGE_UNKNOWN ? err.message : "");
+    if (outcome != CHANGE_COMMITTED || !lease->route || atomic_load(&lease->thread.stop))
+        return;
+    store_client_share_route(lease->records.client, lease->route, lease->settings.deadline_ns);
+    store_client_keep_spares(lease->records.client);
 }
 
 static void learn_addresses(struct host_lease *lease)

@@ -23,6 +23,7 @@ enum {
     REQUESTS_MAX = 1024,  // requests of one client in progress
     CLIENTS_MAX = 1024,   // connections, besides those of client hosts
     HOST_CLIENTS = 8,     // further ones for each client host. An idle one has four.
+    PASSES_MAX = 32,      // handshakes a second that pass the others
     // Limits for all clients together: unread answers, watches.
     QUEUED_MAX = 128 << 20,
     WAITING_BYTES_MAX = 64 << 20, // watches and waiting reads
@@ -254,8 +255,9 @@ static size_t member_clients_limit(const struct member *member)
     return files.rlim_cur / 4 * 3 > CLIENTS_MAX ? files.rlim_cur / 4 * 3 : CLIENTS_MAX;
 }
 
-// A client host always gets the connections that were added for it, and half of the rest.
-static bool client_host_may_connect(struct client *client)
+// Counts the connection of a client host, and returns whether it may stay. Such a host always gets
+// the connections that were added for it, and half of the rest.
+static bool client_host_count_connection(struct client *client)
 {
     struct clients *clients = client->member->clients;
     const char *name = client->subject.name;
@@ -300,7 +302,8 @@ static void client_ready(void *owner, struct connection *connection)
         return; // a host that is joining
     if (!fault && client->subject.client && member->options.hosts_only)
         fault = "it is a client's, which is good for `ferry vm` and `ferry cluster` alone";
-    if (!fault && subject_is_client_host(&client->subject) && !client_host_may_connect(client)) {
+    if (!fault && subject_is_client_host(&client->subject) &&
+        !client_host_count_connection(client)) {
         client_end(client, "its host has too many connections");
         return;
     }
@@ -458,6 +461,18 @@ static bool limit_clients(struct member *member, const struct client *new)
     return idlest != NULL;
 }
 
+// The members' own hosts renew leases and run the manager, so their handshakes don't wait behind
+// those of all client hosts. An address proves nothing: guests may have it, too. So only a few
+// pass.
+static bool member_clients_let_pass(struct member *member, const struct connection *connection)
+{
+    if (member->clients->passed == PASSES_MAX ||
+        !member_peers_have_host(member, connection_peer_address(connection)))
+        return false;
+    member->clients->passed++;
+    return true;
+}
+
 void member_client_accept(uv_stream_t *listener, int status)
 {
     static const char *const protocols[] = {PROTOCOL_CONTROL, PROTOCOL_STREAM};
@@ -480,7 +495,7 @@ void member_client_accept(uv_stream_t *listener, int status)
         connection_identified(client->connection);
         connection_limit_frames(client->connection, CONNECTION_FRAME_MAX);
     }
-    connection_take_turns(client->connection);
+    connection_take_turns(client->connection, member_clients_let_pass(member, client->connection));
     if (member->options.own_tls)
         connection_admit_unauthenticated(client->connection);
     else
@@ -514,8 +529,8 @@ static void member_clients_count_host(void *context, const struct member_record 
 }
 
 // Ends connections whose certificates aren't valid any more, and answers the client hosts that have
-// something new to poll.
-static void member_clients_check_access(struct member *member, bool leads)
+// something new to poll. Checks the certificates of hosts only if `all` is set.
+static void member_clients_check_access(struct member *member, bool leads, bool all)
 {
     struct client *client, *next;
     uint32_t sum = leads ? member_access_sum(member) : 0;
@@ -524,9 +539,10 @@ static void member_clients_check_access(struct member *member, bool leads)
             member_answer_status(&client->access_request, STORE_OK);
             client->access_request.client = NULL;
         }
-        const char *fault = client->has_subject && !client->denied
-                                ? member_certificate_fault_later(member, &client->subject)
-                                : NULL;
+        const char *fault =
+            client->has_subject && !client->denied && (all || client->subject.client)
+                ? member_certificate_fault_later(member, &client->subject)
+                : NULL;
         if (!fault)
             continue;
         member_log_refusal(member, client->connection, "a client's certificate", fault);
@@ -536,7 +552,7 @@ static void member_clients_check_access(struct member *member, bool leads)
 }
 
 // Revocations are in the store, so they are checked when they change. Expiry is checked once a
-// second.
+// second. It ends no connection of a host, so those are checked less often.
 static void member_clients_follow_access(struct member *member)
 {
     struct clients *clients = member->clients;
@@ -551,7 +567,8 @@ static void member_clients_follow_access(struct member *member)
         member->connections.expected = clients->client_hosts * HOST_CLIENTS / 2;
     }
     if (changed || leads != clients->led || member->ticks % member_ticks_of(member, 1) == 0)
-        member_clients_check_access(member, leads);
+        member_clients_check_access(member, leads,
+                                    changed || member->ticks % member_ticks_of(member, 10) == 0);
     clients->led = leads;
 }
 
@@ -598,8 +615,10 @@ void member_clients_tick(struct member *member)
     LIST_FOREACH (client, &member->clients->attended, attended_link)
         member->clients->queued_bytes += connection_queued(client->connection);
     member_watches_tick(member);
-    if (member->ticks % member_ticks_of(member, 1) == 0)
+    if (member->ticks % member_ticks_of(member, 1) == 0) {
+        member->clients->passed = 0;
         member_clients_end_unauthenticated(member);
+    }
     member_clients_follow_access(member);
     LIST_FOREACH_SAFE (client, &member->clients->attended, attended_link, next) {
         if (client_is_stalled(client)) {

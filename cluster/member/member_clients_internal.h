@@ -41,6 +41,7 @@ struct clients {
     LIST_HEAD(, client) list;
     unsigned count;
     unsigned client_hosts; // in the store
+    unsigned passed;       // handshakes that have passed the others in this second
     // Connections of client hosts, by a hash of the name. Several hosts may share a counter.
     unsigned of_hosts[HOST_COUNTERS];
     // The clients that a tick may have work for. The others cost no time.

@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
@@ -83,6 +84,18 @@ struct peer *member_peer_find(struct member *member, uint64_t id)
         if (peer->id == id)
             return peer;
     return NULL;
+}
+
+bool member_peers_have_host(const struct member *member, const char *address)
+{
+    struct host_port wanted, place;
+    const struct peer *peer;
+    if (!host_port_parse(address, &wanted))
+        return false;
+    LIST_FOREACH (peer, &member->peers->list, link)
+        if (host_port_parse(peer->address, &place) && strcmp(place.host, wanted.host) == 0)
+            return true;
+    return false;
 }
 
 static void peer_free(struct peer *peer)

@@ -24,6 +24,8 @@ void member_peers_send_hash(struct member *member);
 
 // Returns NULL if the peer isn't known.
 struct peer *member_peer_find(struct member *member, uint64_t id);
+// Whether another member listens at the host of this address, "HOST:PORT".
+bool member_peers_have_host(const struct member *member, const char *address);
 // Whether the peer sent something within the longest election timeout. Only useful on the leader,
 // because other members don't hear from each other.
 bool member_peer_is_heard(const struct member *member, uint64_t id);

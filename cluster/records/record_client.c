@@ -58,6 +58,7 @@ static int record_client_connect_to(const struct record_client *records, const c
         return r;
     }
     store_client_set_timeout(*client, records->timeout_ns);
+    store_client_follow_route(*client, records->route);
     if (records->patches)
         store_client_use_patches(*client);
     return 0;

@@ -1,11 +1,11 @@
 #include "store/client/client.h"
 
-#include <linux/sockios.h>
+#include <arpa/inet.h>
+#include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/ioctl.h>
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
@@ -18,22 +18,26 @@
 #include "store/net/connection.h"
 
 enum { ADDRESSES_MAX = 16, RETRY_NS = 50000000, SILENCE_MS = 30000, PATIENCE_MAX = 3 };
-#define CALM_NS (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends
+#define QUEUE_NS      (8 * NSEC_PER_SEC)  // see store_client_follow_route()
+#define NEXT_ROUTE_NS (5 * NSEC_PER_SEC)  // the same
+#define CALM_NS       (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends
 
 // A connection to one member.
 struct store_link {
     char address[MEMBER_ADDRESS_SIZE];
     struct tls_stream stream; // plain to the member of this host
     bool is_shaking;          // its TLS handshake isn't complete
-    uint64_t owed_until;      // an answer is late, and is given up at this time; 0: none is
-    uint64_t request;         // the id of the last one
-    uint64_t earlier;         // so many requests before it wait for their answers, too
-    uint64_t answered;        // the id in the last returned frame
-    struct byte_writer in;    // received bytes
-    size_t taken;             // length of the last returned frame in `in`
-    struct txn_base base;     // what the member has kept for a patch
-    bool was_patch;           // the last request was one
-    bool refuses_patches;     // as members of version 0.1.0 do
+    uint64_t opened_at;
+    uint64_t owed_until;   // an answer is late, and is given up at this time; 0: none is
+    uint64_t request;      // the id of the last one
+    uint64_t earlier;      // so many requests before it wait for their answers, too
+    uint64_t answered;     // the id in the last returned frame
+    struct byte_writer in; // received bytes
+    size_t taken;          // length of the last returned frame in `in`
+    struct txn_base base;  // what the member has kept for a patch
+    bool was_patch;        // the last request was one
+    bool refuses_patches;  // as members of version 0.1.0 do
+    bool is_spare;         // it was kept while another member answered
 };
 
 struct store_client {
@@ -41,7 +45,8 @@ struct store_client {
     unsigned count, next;
     char hint[MEMBER_ADDRESS_SIZE]; // address of the leader, if a member has named one
     struct store_link link;         // the one in use
-    // Links to members that were slow or have refused a request, until one member answers.
+    // Links to members that were slow or have refused a request, until one member answers, and
+    // spare links. The oldest comes first.
     struct store_link kept[ADDRESSES_MAX];
     unsigned kept_count;
     uint64_t failing_since; // no member has accepted a request since then; 0: one has
@@ -49,6 +54,10 @@ struct store_client {
     uint64_t gave_up_at;    // when the last one was given up
     uint64_t timeout;
     bool sticky, patches;
+    struct store_route *route; // or NULL
+    bool keeps_spares;
+    uint64_t spare_at;   // no spare link is opened before this time; 0: it isn't chosen yet
+    unsigned next_spare; // counts through the addresses
     struct tls_credentials *credentials;
     char *tls_files[3]; // the certificate, key and CA that are loaded when TLS is needed, or NULL
     bool pinned;
@@ -144,6 +153,34 @@ void store_client_use_patches(struct store_client *client)
     client->patches = true;
 }
 
+void store_client_follow_route(struct store_client *client, struct store_route *route)
+{
+    client->route = route;
+}
+
+void store_client_share_route(const struct store_client *client, struct store_route *route,
+                              uint64_t ns)
+{
+    pthread_mutex_lock(&route->lock);
+    memcpy(route->address, client->link.address, sizeof(route->address));
+    // A relay doesn't say where it leads.
+    route->until = is_local(route->address) ? 0 : clock_monotonic_ns() + ns;
+    route->lost_at = 0;
+    pthread_mutex_unlock(&route->lock);
+}
+
+// A leader that was killed may be back at once. As a follower, it would make handshakes in vain.
+static void client_doubt_route(const struct store_client *client)
+{
+    struct store_route *route = client->route;
+    if (!route)
+        return;
+    pthread_mutex_lock(&route->lock);
+    if (!route->lost_at && strcmp(route->address, client->link.address) == 0)
+        route->lost_at = clock_monotonic_ns();
+    pthread_mutex_unlock(&route->lock);
+}
+
 // The reason of a failure of TLS stays.
 static void link_close(struct store_link *link)
 {
@@ -154,6 +191,12 @@ static void link_close(struct store_link *link)
     link->owed_until = 0;
     link->base.length = 0;
     link->refuses_patches = false;
+    link->is_spare = false;
+}
+
+static bool link_is_closed_by_member(const struct store_link *link)
+{
+    return poll(&(struct pollfd){.fd = link->stream.fd, .events = POLLRDHUP}, 1, 0) > 0;
 }
 
 static void client_disconnect(struct store_client *client)
@@ -161,23 +204,70 @@ static void client_disconnect(struct store_client *client)
     link_close(&client->link);
 }
 
-static void client_close_kept(struct store_client *client)
+// Removes a link from the kept ones, and returns it.
+static struct store_link client_remove_kept(struct store_client *client, unsigned at)
 {
-    while (client->kept_count)
-        link_close(&client->kept[--client->kept_count]);
+    const struct store_link link = client->kept[at];
+    memmove(&client->kept[at], &client->kept[at + 1], (--client->kept_count - at) * sizeof(link));
+    return link;
 }
 
-// Lets the next attempt use another member. The link is kept, unless the member's kernel hasn't
-// confirmed all data: after a broken network, TCP needs longer to repeat them than to connect.
+static void client_close_kept(struct store_client *client, unsigned at)
+{
+    struct store_link link = client_remove_kept(client, at);
+    link_close(&link);
+}
+
+static struct store_link *client_find_kept(struct store_client *client, const char *where)
+{
+    for (unsigned i = 0; i < client->kept_count; i++)
+        if (strcmp(client->kept[i].address, where) == 0)
+            return &client->kept[i];
+    return NULL;
+}
+
+// Whether this is one of the client's addresses, and needs no name server. That could block for any
+// time, although the store answers.
+static bool client_may_keep_spare(const struct store_client *client, const char *where)
+{
+    struct host_port place;
+    struct in6_addr number;
+    bool listed = false;
+    for (unsigned i = 0; i < client->count; i++)
+        listed = listed || strcmp(client->addresses[i], where) == 0;
+    return client->keeps_spares && listed && !is_local(where) && host_port_parse(where, &place) &&
+           (inet_pton(AF_INET, place.host, &number) || inet_pton(AF_INET6, place.host, &number));
+}
+
+// A member has answered, so the kept links are closed, or become spare ones.
+static void client_settle_kept(struct store_client *client)
+{
+    for (unsigned i = client->kept_count; i--;) {
+        struct store_link *link = &client->kept[i];
+        link->is_spare = !link->owed_until && client_may_keep_spare(client, link->address);
+        if (!link->is_spare)
+            client_close_kept(client, i);
+    }
+}
+
+// Whether the member's kernel hasn't confirmed data in time. After a broken network, TCP needs
+// longer to repeat them than to connect.
+static bool link_repeats_data(const struct store_link *link)
+{
+    struct tcp_info info;
+    socklen_t size = sizeof(info);
+    return !is_local(link->address) &&
+           (getsockopt(link->stream.fd, IPPROTO_TCP, TCP_INFO, &info, &size) ||
+            info.tcpi_retransmits || info.tcpi_probes);
+}
+
+// Lets the next attempt use another member. The link is kept, unless its network is broken.
 static void client_set_aside(struct store_client *client)
 {
     struct store_link *link = &client->link;
-    int unconfirmed = 0;
     if (strcmp(client->addresses[client->next % client->count], link->address) == 0)
         client->next++;
-    if (link->stream.fd < 0 || client->kept_count == ADDRESSES_MAX ||
-        (!is_local(link->address) &&
-         (ioctl(link->stream.fd, SIOCOUTQ, &unconfirmed) || unconfirmed))) {
+    if (link->stream.fd < 0 || client->kept_count == ADDRESSES_MAX || link_repeats_data(link)) {
         client_disconnect(client);
         return;
     }
@@ -188,14 +278,10 @@ static void client_set_aside(struct store_client *client)
 // Goes on with the kept link to this address. Returns false if there is none.
 static bool client_take_kept(struct store_client *client, const char *where)
 {
-    for (unsigned i = 0; i < client->kept_count; i++) {
-        if (strcmp(client->kept[i].address, where) != 0)
-            continue;
-        client->link = client->kept[i];
-        client->kept[i] = client->kept[--client->kept_count];
-        return true;
-    }
-    return false;
+    const struct store_link *kept = client_find_kept(client, where);
+    if (kept)
+        client->link = client_remove_kept(client, (unsigned)(kept - client->kept));
+    return kept != NULL;
 }
 
 // The late answer may never come. If the member is only slow, the next one gets twice the time.
@@ -223,13 +309,9 @@ static void client_note_late_answer(struct store_client *client)
 
 void store_client_leave_silent_relay(struct store_client *client)
 {
-    for (unsigned i = client->kept_count; i--;) {
-        struct store_link *link = &client->kept[i];
-        if (!is_local(link->address) || !link->owed_until)
-            continue;
-        link_close(link);
-        *link = client->kept[--client->kept_count];
-    }
+    for (unsigned i = client->kept_count; i--;)
+        if (is_local(client->kept[i].address) && client->kept[i].owed_until)
+            client_close_kept(client, i);
 }
 
 void store_client_leave(struct store_client *client)
@@ -242,7 +324,8 @@ void store_client_destroy(struct store_client *client)
     if (!client)
         return;
     client_disconnect(client);
-    client_close_kept(client);
+    while (client->kept_count)
+        client_close_kept(client, 0);
     tls_credentials_free(client->credentials);
     free(client->tls_name);
     for (int i = 0; i < 3; i++)
@@ -290,6 +373,7 @@ static int begin_tls(struct store_client *client)
         tls_session_pin(stream->session, client->pin);
     gnutls_transport_set_int(stream->session, stream->fd);
     client->link.is_shaking = true;
+    client->link.opened_at = clock_monotonic_ns();
     return 0;
 }
 
@@ -315,7 +399,7 @@ static bool client_may_resume(struct store_client *client)
     struct store_link *link = &client->link;
     struct byte_reader late;
     uint16_t type;
-    if (poll(&(struct pollfd){.fd = link->stream.fd, .events = POLLRDHUP}, 1, 0) > 0)
+    if (link_is_closed_by_member(link))
         return false;
     if (link->owed_until)
         store_client_next(client, 0, &type, &late, NULL);
@@ -345,21 +429,85 @@ static int client_connect_to(struct store_client *client, const char *where, uin
     return r;
 }
 
+static int client_send_request(struct store_client *client, enum protocol_request kind,
+                               const void *body, size_t length, uint64_t deadline);
+
+// The member of a spare link may have died without a sign, and a write would wait for it for all
+// its time. So it first gets a request that changes nothing. Any answer shows that it is alive.
+static int client_try_spare(struct store_client *client, uint64_t deadline)
+{
+    struct byte_reader answer;
+    uint64_t now = clock_monotonic_ns();
+    uint16_t type;
+    client->link.is_spare = false;
+    client->link.request++;
+    int r = client_send_request(client, REQUEST_PROGRESS, NULL, 0, deadline);
+    if (!r)
+        r = store_client_next(client, now < deadline ? deadline - now : 0, &type, &answer, NULL);
+    if (r == -ETIMEDOUT)
+        client_note_late_answer(client);
+    else if (r)
+        client_disconnect(client);
+    return r;
+}
+
+// Returns 0 with the member's address, -EAGAIN while the next route is awaited, or -ENOENT.
+static int route_read(struct store_route *route, char where[MEMBER_ADDRESS_SIZE])
+{
+    uint64_t now = clock_monotonic_ns();
+    int r = -ENOENT;
+    pthread_mutex_lock(&route->lock);
+    if (now < route->until && (!route->lost_at || now < route->lost_at + NEXT_ROUTE_NS))
+        r = route->lost_at ? -EAGAIN : 0;
+    memcpy(where, route->address, MEMBER_ADDRESS_SIZE);
+    pthread_mutex_unlock(&route->lock);
+    return r;
+}
+
+// Whether to go on with a kept link, instead of a new handshake with the next member.
+static bool client_prefers(const struct store_client *client, const struct store_link *link)
+{
+    uint64_t now = clock_monotonic_ns();
+    if (link->is_shaking)
+        return client->route && now - link->opened_at < QUEUE_NS;
+    // An election is over by then. Afterwards the members with links may be cut off from the rest.
+    return client->keeps_spares && !link->owed_until && !is_local(link->address) &&
+           now - client->failing_since < 2 * client->timeout;
+}
+
+// Chooses the address for the next attempt. Returns false if there is none for now.
+static bool client_choose_member(struct store_client *client, char where[MEMBER_ADDRESS_SIZE])
+{
+    const char *chosen = client->hint[0] ? client->hint : NULL;
+    int r = !chosen && client->route ? route_read(client->route, where) : -ENOENT;
+    if (r != -ENOENT)
+        return r == 0;
+    for (unsigned i = 0; !chosen && i < client->kept_count; i++)
+        chosen = client_prefers(client, &client->kept[i]) ? client->kept[i].address : NULL;
+    memcpy(where, chosen ? chosen : client->addresses[client->next++ % client->count],
+           MEMBER_ADDRESS_SIZE);
+    client->hint[0] = 0;
+    return true;
+}
+
 static int client_connect_any(struct store_client *client, uint64_t deadline, struct error *err)
 {
     char where[MEMBER_ADDRESS_SIZE];
-    if (client->link.stream.fd >= 0)
+    // A request to a member that is known to be gone would have an unknown outcome.
+    if (client->link.stream.fd >= 0 &&
+        !(client->keeps_spares && link_is_closed_by_member(&client->link)))
         return 0;
-    if (client->hint[0]) {
-        memcpy(where, client->hint, sizeof(where));
-        client->hint[0] = 0;
-    } else {
-        memcpy(where, client->addresses[client->next % client->count], sizeof(where));
-        client->next++;
-    }
+    if (!client_choose_member(client, where))
+        return error_set(err, EAGAIN, "store: the connection to the leader at %s is lost", where);
+    client->spare_at = 0;
     // Limit the time for one member, so that time remains for the others if it is dead.
     uint64_t soon = clock_monotonic_ns() + NSEC_PER_SEC;
-    int r = client_connect_to(client, where, soon < deadline ? soon : deadline);
+    soon = soon < deadline ? soon : deadline;
+    int r = client_connect_to(client, where, soon);
+    if (!r && client->link.is_spare)
+        r = client_try_spare(client, soon);
+    if (r == -ECONNREFUSED)
+        client_doubt_route(client);
     if (r && client->link.stream.fault[0])
         return error_set(err, EPROTO, "store: no connection to %s: TLS: %s", where,
                          client->link.stream.fault);
@@ -367,6 +515,59 @@ static int client_connect_any(struct store_client *client, uint64_t deadline, st
         return error_set_errno(err, -r, "store: no connection to %s", where);
     return 0;
 }
+
+// ---- spare links ----
+
+// After an outage, all clients lack the same links. They open them when the members have calmed
+// down, and at different times.
+static void client_put_off_spares(struct store_client *client)
+{
+    uint64_t random = 0;
+    random_bytes(&random, sizeof(random));
+    client->spare_at = clock_monotonic_ns() + 8 * client->timeout + random % (16 * client->timeout);
+}
+
+// Returns an address without a complete link, or NULL. They take turns.
+static const char *client_missing_spare(struct store_client *client)
+{
+    for (unsigned i = 0; i < client->count; i++) {
+        const char *where = client->addresses[client->next_spare++ % client->count];
+        const struct store_link *kept = client_find_kept(client, where);
+        if (strcmp(where, client->link.address) != 0 && client_may_keep_spare(client, where) &&
+            (!kept || kept->is_shaking || link_is_closed_by_member(kept)))
+            return where;
+    }
+    return NULL;
+}
+
+void store_client_keep_spares(struct store_client *client)
+{
+    client->keeps_spares = true;
+    if (!client->spare_at)
+        client_put_off_spares(client);
+    if (client->failing_since || clock_monotonic_ns() < client->spare_at)
+        return;
+    const char *where = client_missing_spare(client);
+    int r = -ENOENT;
+    if (where) {
+        const struct store_link in_use = client->link;
+        link_init(&client->link);
+        r = client_connect_to(client, where, clock_monotonic_ns() + client->timeout / 8);
+        if (!r && client->kept_count < ADDRESSES_MAX)
+            client->kept[client->kept_count++] = client->link;
+        else
+            client_disconnect(client);
+        client->link = in_use;
+        client_settle_kept(client);
+    } else if (client->kept_count && is_local(client->link.address)) {
+        client_disconnect(client); // one of the spare links leads to the leader, without the relay
+    }
+    // A slow handshake goes on at the next call.
+    if (r && !(where && client_find_kept(client, where)))
+        client_put_off_spares(client);
+}
+
+// ---- requests ----
 
 static int receive_some(struct store_client *client, uint64_t deadline)
 {
@@ -388,6 +589,7 @@ static bool was_answered_in_tls(const struct store_client *client)
 static int connection_lost(struct store_client *client, int error, struct error *err)
 {
     bool tls = was_answered_in_tls(client);
+    client_doubt_route(client);
     client_disconnect(client);
     if (tls)
         return error_set(err, EPROTO,
@@ -593,7 +795,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             *err = (struct error){0}; // the status says what is wrong
         if (!tries_elsewhere(status) || client->sticky) {
             client->failing_since = 0;
-            client_close_kept(client);
+            client_settle_kept(client);
             return status;
         }
         refused = true;

@@ -9,11 +9,24 @@
 // refused. When it comes back to one, it goes on with the handshake, or drops the late answer.
 #pragma once
 
+#include <pthread.h>
+
 #include "base/error.h"
 #include "base/tls/tls.h"
 #include "store/client/protocol.h"
 
 struct store_client;
+
+// The member that one client of a host has just used, for the host's other clients. Without it,
+// each of them would search the leader by itself, with a handshake for each member that it asks.
+// It begins with zeros.
+struct store_route {
+    pthread_mutex_t lock; // guards the rest
+    char address[MEMBER_ADDRESS_SIZE];
+    // On CLOCK_MONOTONIC: the end of its validity, and when a connection to the member was lost
+    // after it was written, or 0.
+    uint64_t until, lost_at;
+};
 
 // `addresses` has one or more of "HOST:PORT" and "unix:PATH", separated by commas. The client
 // connects at its first request.
@@ -36,6 +49,18 @@ void store_client_set_timeout(struct store_client *client, uint64_t ns); // defa
 void store_client_set_sticky(struct store_client *client, bool sticky);
 // Sends only what differs, if a transaction is nearly the same as the last one (txn_patch.h).
 void store_client_use_patches(struct store_client *client);
+// Keeps a spare connection to each member that has a numeric address. Then a change of the leader
+// costs no handshake, while thousands of other clients wait for theirs. Call it after each request
+// that has succeeded. Now and then it opens one connection, for an eighth of the timeout at most.
+void store_client_keep_spares(struct store_client *client);
+// Writes the member that has just answered into the route, where it is valid for `ns`.
+void store_client_share_route(const struct store_client *client, struct store_route *route,
+                              uint64_t ns);
+// While the route is valid, the client connects only to its member, or to a leader which that
+// names. If that member is lost, it waits up to 5 s for the next route. Without a route, it waits
+// up to 8 s for a handshake, before it begins one with another member. This is for work that can
+// wait. The route must outlive the client.
+void store_client_follow_route(struct store_client *client, struct store_route *route);
 // Closes the connection. The next request uses another member.
 void store_client_leave(struct store_client *client);
 // Closes kept connections to local sockets that owe an answer. Such a socket may be a client host's

@@ -460,16 +460,17 @@ static void connection_await_turn(struct connection *c)
     c->reading = false;
     c->waits = true;
     // A handshake needs two turns, or a few more if its data comes in pieces.
-    if (c->turns && c->turns < TURNS_AHEAD)
+    if ((c->turns || c->goes_first) && c->turns < TURNS_AHEAD)
         TAILQ_INSERT_HEAD(&c->set->waiting, c, waiting_link);
     else
         TAILQ_INSERT_TAIL(&c->set->waiting, c, waiting_link);
     uv_idle_start(&c->set->turns, connection_give_turns);
 }
 
-void connection_take_turns(struct connection *c)
+void connection_take_turns(struct connection *c, bool first)
 {
     c->takes_turns = true;
+    c->goes_first = first;
 }
 
 bool connection_awaits_turn(const struct connection *c)

@@ -82,8 +82,8 @@ struct connection *connection_accept(struct connection_set *set, uv_stream_t *li
                                      const struct tls_credentials *tls,
                                      const struct connection_callbacks *callbacks, void *owner);
 // Lets the TLS handshake wait for its turn, so that many of them don't delay established
-// connections. Call it directly after connection_accept().
-void connection_take_turns(struct connection *connection);
+// connections. Call it directly after connection_accept(). With `first` it passes those that wait.
+void connection_take_turns(struct connection *connection, bool first);
 // Whether the handshake still waits for its first turn.
 bool connection_awaits_turn(const struct connection *connection);
 // The owner knows who the peer is.

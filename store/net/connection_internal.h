@@ -26,6 +26,7 @@ struct connection {
     bool connected, ready, closing, in_flight, reading, paused, resolving_now, in_callback;
     bool stranger, heard; // it isn't identified yet; it has sent something
     bool takes_turns;     // see connection_take_turns()
+    bool goes_first;      // the same
     bool waits;           // it is in set->waiting
     unsigned turns;       // that it has had
     TAILQ_ENTRY(connection) waiting_link;

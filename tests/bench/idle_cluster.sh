@@ -100,7 +100,7 @@ sample() {
     while [ "$i" -le "$hosts" ]; do
         p=$(ferryd_pid "$i")
         role=$(jq -r ".[] | select(.name == \"h$i\").role" "$work/roles")
-        echo "$role $(cat /proc/"$p"/task/*/schedstat | awk '{s += $1} END {printf "%.0f", s}')" \
+        echo "${role:-unknown} $(cat /proc/"$p"/task/*/schedstat | awk '{s += $1} END {printf "%.0f", s}')" \
             "$(awk '/^write_bytes/ {print $2}' /proc/"$p"/io)" \
             "$(ip netns exec "$net-$i" awk '/eth0/ {print $2, $10}' /proc/net/dev)"
         i=$((i + 1))
@@ -118,6 +118,7 @@ report_use() { # DIVISOR UNIT
     echo "$(cat "$work"/log* | grep -c "is fenced") fences so far, load $(cat /proc/loadavg)"
 }
 sleep 3 # until the last host has joined for some time
+[ "$simulated" = 0 ] || sleep 60 # until the client hosts have opened their spare connections
 read_roles() {
     on 1 cluster hosts --format json >"$work/roles" 2>/dev/null
 }

@@ -24,7 +24,7 @@
 #include "ferryd/client_host_poll.h"
 #include "store/client/store_admin.h"
 
-enum { BUSY_MS = 200, IDLE_MS = 10000, POLL_MS = 1000 }; // as in ferryd
+enum { BUSY_MS = 200, IDLE_MS = 30000, POLL_MS = 1000 }; // as in ferryd
 enum { FILE_SIZE = 512, JOINS_AT_ONCE = 15 };
 
 struct simulated_tls {
@@ -45,6 +45,7 @@ struct simulated_host {
     struct client_host_poll poll;
     struct shared_view shared;
     struct host_lease lease;
+    struct store_route route;
     atomic_bool has_view;
     bool lapsed; // its deadline has passed since the last line
     // Of its agent.
@@ -263,12 +264,14 @@ static int simulated_start(struct simulated_host *host, const char *boot_id,
     pthread_t thread;
     viewing.without_renewals = true;
     host->agent = host->records;
+    viewing.route = host->agent.route = host->poll.route = &host->route;
     host->shared.host = host->name;
     host->lease = (struct host_lease){.host = host->name,
                                       .identity = host->identity,
                                       .boot_id = boot_id,
                                       .data = host->data,
                                       .address = host->options.listen_client[0],
+                                      .route = &host->route,
                                       .records = host->records,
                                       .settings = *settings};
     int r = shared_view_start(&host->shared, &viewing, err);

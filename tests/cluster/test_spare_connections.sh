@@ -1,0 +1,59 @@
+#!/bin/sh
+# A client host keeps spare connections to the members, so that its lease survives a change of the leader while a
+# thousand other hosts wait for their handshakes. Here it gets no new connection at all.
+. "$(dirname "$0")/lib.sh"
+security=
+. "$(dirname "$0")/hosts.sh"
+lease_times="--lease 5s --deadline 3800ms --stop 500ms --renew 400ms"
+
+hosts_start 3 3 || exit 1
+members=4
+network_add 4
+host_boot 4 --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+check "a client host joins" hosts_alive 4
+
+# The number of the host whose member leads.
+leading() {
+    on 1 cluster status --format json 2>/dev/null | jq -r '.members[] | select(.role == "leader") | .name' | tr -d h |
+        grep .
+}
+# One that has only just been opened may be on its way to the leader.
+has_spares() {
+    lead=$(leading) || return 1
+    for i in 1 2 3; do
+        [ "$i" = "$lead" ] || ip netns exec "$net-4" ss -Htni state established dst "$(member_address "$i")" |
+            grep -q 'lastsnd:[0-9]\{4\}' || return 1
+    done
+}
+renewed_at() { # the revision, as a living member has it
+    "$ferry" store get ferry/renewals/h4 --store "unix:$work/run$((lead % 3 + 1))/.store.sock" --format json \
+        --stale 2>/dev/null | jq -r '.. | .mod_revision? // empty' | grep .
+}
+renews() {
+    now=$(renewed_at) && [ "$now" -gt "$before" ]
+}
+goes_on() { # the lost leader may have accepted the first two
+    for _ in 1 2 3 4; do
+        before=$(wait_until renewed_at) && wait_until renews || return 1
+    done
+}
+refuse_connections() {
+    ip netns exec "$net-4" nft add rule inet cut out tcp flags syn drop
+}
+
+check "it opens a connection to each member" has_spares
+refuse_connections
+ferryd_kill "$lead"
+report "the leader is killed: the host renews its lease over a spare connection" goes_on
+heal
+ferryd_start "$lead"
+check "the member comes back" hosts_alive 4
+
+check "the host opens the missing connection" has_spares
+refuse_connections
+isolate "$lead"
+report "the leader is lost without a sign: the host renews its lease, too" goes_on
+heal
+check "then its agent finds the new leader" quiet on 4 cluster status
+[ "$failed" = 0 ] || show_logs
+exit 0
