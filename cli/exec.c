@@ -183,13 +183,21 @@ static void hint_at_ssh(const char *runtime_dir, const char *name)
         fprintf(stderr, " (`ferry ssh %s` needs no agent)", name);
 }
 
+// The guest agent has one code for all its errors (GenericError). Only its sentence, which ends
+// with the guest's strerror(), tells why a command didn't start.
+static int exec_status_of(const struct error *err)
+{
+    if (err->code == EREMOTEIO && strstr(err->message, "No such file"))
+        return STATUS_NOT_FOUND;
+    if (err->code == EREMOTEIO && strstr(err->message, "Permission denied"))
+        return STATUS_NOT_EXECUTABLE;
+    return STATUS_FERRY_FAILED;
+}
+
 static int exec_fail(const struct subcommand *command, const struct common_options *common,
                      const struct error *err, const char *name)
 {
-    // The agent gives the reason only as text.
-    int status = strstr(err->message, "No such file")        ? STATUS_NOT_FOUND
-                 : strstr(err->message, "Permission denied") ? STATUS_NOT_EXECUTABLE
-                                                             : STATUS_FERRY_FAILED;
+    int status = exec_status_of(err);
     fprintf(stderr, "ferry: %s: %s", command->name, err->message);
     bool without_agent = err->answer || err->code == ETIMEDOUT || err->code == ENOTSUP;
     if (status == STATUS_FERRY_FAILED && without_agent && !common->in_cluster)

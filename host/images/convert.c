@@ -56,6 +56,7 @@ static int convert_explain(const struct confined_program *program, const char *p
     const char *name = strrchr(program->arguments[0], '/') + 1;
     if (r == -ENOENT)
         return error_set(err, ENOENT, "it needs %s: install the package %s", name, package);
+    // These programs exit with the same status for all faults, so only their text tells.
     if (r == -ENOSPC || strstr(program->complaint, "No space left"))
         return error_set(err, ENOSPC,
                          "the disk is full: free some space (ferry image prune), or choose another "

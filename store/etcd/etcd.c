@@ -391,13 +391,37 @@ static void take_failure(struct etcd_call *call, CURLcode code)
     etcd_finish(call, &result);
 }
 
+// The only place that reads etcd's sentences. gRPC has one code for errors that need different
+// treatment, and the errors in the status of a member have no code at all.
+int etcd_code_of(int code, const char *text)
+{
+    enum { ANY = -1 };
+    static const struct {
+        int code;
+        const char *text;
+        enum etcd_code meaning;
+    } sentences[] = {
+        {ANY, "auth store is old", ETCD_UNAUTHENTICATED},
+        {ETCD_INVALID, "too ", ETCD_TOO_LARGE},
+        {ETCD_EXHAUSTED, "too many requests", ETCD_THROTTLED},
+        {0, "NOSPACE", ETCD_NO_SPACE_ALARM},
+        {0, "CORRUPT", ETCD_CORRUPT_ALARM},
+        {0, "no leader", ETCD_NO_LEADER},
+    };
+    for (size_t i = 0; text && i < sizeof(sentences) / sizeof(sentences[0]); i++)
+        if ((sentences[i].code == ANY || sentences[i].code == code) &&
+            strstr(text, sentences[i].text))
+            return (int)sentences[i].meaning;
+    return code;
+}
+
 // Whether etcd reports an error only for requests that had no effect. The change that uses up its
 // space is carried out, although etcd reports that there is no space.
-static bool is_refusal(int code, const char *text)
+static bool is_refusal(int code)
 {
-    return code == ETCD_INVALID || code == ETCD_NOT_FOUND || code == ETCD_DENIED ||
-           code == ETCD_OUT_OF_RANGE || code == ETCD_UNAUTHENTICATED ||
-           (code == ETCD_EXHAUSTED && text && strstr(text, "too many requests"));
+    return code == ETCD_INVALID || code == ETCD_TOO_LARGE || code == ETCD_NOT_FOUND ||
+           code == ETCD_DENIED || code == ETCD_OUT_OF_RANGE || code == ETCD_UNAUTHENTICATED ||
+           code == ETCD_THROTTLED;
 }
 
 static void take_error(struct etcd_call *call, long status, const json_t *answer)
@@ -412,8 +436,9 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
         code = (int)json_integer_value(json_object_get(from, "grpc_code"));
     if (!text)
         text = json_string_value(error);
+    code = etcd_code_of(code, text);
     // A token expires, and is outdated when the rights of any user change.
-    bool outdated = code == ETCD_UNAUTHENTICATED || (text && strstr(text, "auth store is old"));
+    bool outdated = code == ETCD_UNAUTHENTICATED;
     if (outdated) {
         free(etcd->token);
         etcd->token = NULL;
@@ -427,7 +452,7 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
     }
     snprintf(message, sizeof(message), "%s: %.200s (status %ld)",
              etcd->options.endpoints[call->used], text ? text : "no reason given", status);
-    bool refused = is_refusal(code, text);
+    bool refused = is_refusal(code);
     const struct etcd_result result = {
         .outcome = refused ? ETCD_REFUSED : ETCD_UNKNOWN, .code = code, .message = message};
     // The member may have lost the others.

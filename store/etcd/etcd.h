@@ -25,12 +25,22 @@ enum etcd_code {
     ETCD_INVALID = 3,
     ETCD_NOT_FOUND = 5,
     ETCD_DENIED = 7,
-    ETCD_EXHAUSTED = 8, // no space, or too many requests
+    ETCD_EXHAUSTED = 8, // no space
     ETCD_OUT_OF_RANGE = 11,
     ETCD_UNAVAILABLE = 14,
     ETCD_UNAUTHENTICATED = 16,
-    ETCD_TOO_LONG = 100, // not gRPC's: the answer is longer than this client takes
+    // The others are not gRPC's.
+    ETCD_TOO_LONG = 100, // the answer is longer than this client takes
+    ETCD_TOO_LARGE,      // the request has too many bytes or operations
+    ETCD_THROTTLED,      // too many requests
+    ETCD_NO_SPACE_ALARM, // this and the following ones: in the status of a member
+    ETCD_CORRUPT_ALARM,
+    ETCD_NO_LEADER,
 };
+
+// Returns the code for an error of etcd. `code` is gRPC's, or 0 for an error in the status of a
+// member. `text` may be NULL.
+int etcd_code_of(int code, const char *text);
 
 enum etcd_outcome {
     ETCD_DONE,    // `answer` is set

@@ -320,6 +320,7 @@ static int run_passt(struct net_helper *h, bool has_route, int control)
 static int start_passt(struct net_helper *h, int control)
 {
     int fd = run_passt(h, true, control);
+    // passt exits with the same status for all faults, so only its text tells.
     if (fd != -EIO || !strstr(h->reason, "interface not usable"))
         return fd;
     waitpid(h->passt, NULL, 0);

@@ -239,7 +239,9 @@ static enum store_status etcd_backend_status_of(const struct etcd_result *result
     case ETCD_NOT_FOUND:
         return STORE_LEASE_NOT_FOUND;
     case ETCD_INVALID:
-        return strstr(result->message, "too") ? STORE_TOO_LARGE : STORE_INVALID;
+        return STORE_INVALID;
+    case ETCD_TOO_LARGE:
+        return STORE_TOO_LARGE;
     case ETCD_OUT_OF_RANGE:
         return STORE_COMPACTED;
     default:

@@ -1,19 +1,18 @@
 #include "cluster/member/etcd/etcd_members.h"
 
-#include <string.h>
-
 #include "base/json_fields.h"
 
 // Says what an operator has to do about an alarm or another error of etcd.
 static json_t *problem_of(const char *error)
 {
-    if (error && strstr(error, "NOSPACE"))
+    int code = etcd_code_of(0, error);
+    if (code == ETCD_NO_SPACE_ALARM)
         return json_string("its space is used up, so it refuses changes: compact and defragment "
                            "it, and end the alarm (`etcdctl alarm disarm`)");
-    if (error && strstr(error, "CORRUPT"))
+    if (code == ETCD_CORRUPT_ALARM)
         return json_string("its data differs from that of the others: remove it from etcd, and add "
                            "it again with an empty data directory");
-    if (error && strstr(error, "no leader"))
+    if (code == ETCD_NO_LEADER)
         return json_string("it has no leader: it can't reach the majority of etcd's members");
     return json_string(error);
 }
