@@ -13,8 +13,7 @@
 #include "base/ids.h"
 #include "base/net/byte_relay.h"
 #include "base/net/tcp.h"
-#include "base/tls/tls.h"
-#include "base/wait_ready.h"
+#include "base/tls/tls_stream.h"
 
 enum {
     GREETING_SECONDS = 10,
@@ -29,45 +28,23 @@ enum {
 static const char version[12] = "RFB 003.008\n";
 
 struct vnc_peer {
-    int fd;
-    gnutls_session_t session; // NULL: no TLS, or not yet
+    struct tls_stream stream; // without a session: no TLS, or not yet
     uint64_t deadline_ns;
 };
 
 // ---- bytes ----
 
-// Receives into `in`, or sends `out`.
-static bool vnc_peer_transfer(const struct vnc_peer *p, char *in, const char *out, size_t length)
+static bool vnc_peer_read(struct vnc_peer *p, void *bytes, size_t length)
 {
-    for (size_t done = 0; done < length;) {
-        size_t left = length - done;
-        ssize_t n;
-        if (p->session)
-            n = in ? gnutls_record_recv(p->session, in + done, left)
-                   : gnutls_record_send(p->session, out + done, left);
-        else
-            n = in ? recv(p->fd, in + done, left, MSG_DONTWAIT)
-                   : send(p->fd, out + done, left, MSG_DONTWAIT | MSG_NOSIGNAL);
-        bool waits = n < 0 && (p->session ? !gnutls_error_is_fatal((int)n) : errno == EAGAIN);
-        if (n > 0)
-            done += (size_t)n;
-        else if (!waits || wait_ready(p->fd, in ? POLLIN : POLLOUT, p->deadline_ns) < 0)
-            return false;
-    }
-    return true;
+    return tls_stream_read_all(&p->stream, bytes, length, p->deadline_ns) == 0;
 }
 
-static bool vnc_peer_read(const struct vnc_peer *p, void *bytes, size_t length)
+static bool vnc_peer_write(struct vnc_peer *p, const void *bytes, size_t length)
 {
-    return vnc_peer_transfer(p, bytes, NULL, length);
+    return tls_stream_write(&p->stream, bytes, length, p->deadline_ns) == 0;
 }
 
-static bool vnc_peer_write(const struct vnc_peer *p, const void *bytes, size_t length)
-{
-    return vnc_peer_transfer(p, NULL, bytes, length);
-}
-
-static bool vnc_peer_expect(const struct vnc_peer *p, const void *wanted, size_t length)
+static bool vnc_peer_expect(struct vnc_peer *p, const void *wanted, size_t length)
 {
     char got[sizeof(version)];
     return vnc_peer_read(p, got, length) && memcmp(got, wanted, length) == 0;
@@ -150,13 +127,13 @@ static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *v
     int r = vnc_login_load(login, &credentials, err);
     if (r < 0)
         return r;
-    r = tls_session_open(&viewer->session, credentials, true, GNUTLS_NONBLOCK | GNUTLS_NO_SIGNAL,
-                         NULL);
+    r = tls_session_open(&viewer->stream.session, credentials, true,
+                         GNUTLS_NONBLOCK | GNUTLS_NO_SIGNAL, NULL);
     if (r < 0)
         return error_set_errno(err, -r, "TLS");
-    gnutls_certificate_server_set_request(viewer->session, GNUTLS_CERT_IGNORE);
-    gnutls_transport_set_int(viewer->session, viewer->fd);
-    r = tls_handshake(viewer->session, viewer->fd, viewer->deadline_ns, fault);
+    gnutls_certificate_server_set_request(viewer->stream.session, GNUTLS_CERT_IGNORE);
+    gnutls_transport_set_int(viewer->stream.session, viewer->stream.fd);
+    r = tls_handshake(viewer->stream.session, viewer->stream.fd, viewer->deadline_ns, fault);
     return r < 0 ? error_set(err, -r, "TLS: %s", fault) : 0;
 }
 
@@ -183,8 +160,7 @@ static int vnc_login_greet(const struct vnc_login *login, struct vnc_peer *viewe
 }
 
 // Each challenge is new, so the time of the comparison reveals nothing.
-static int vnc_login_ask(const struct vnc_login *login, const struct vnc_peer *viewer,
-                         struct error *err)
+static int vnc_login_ask(const struct vnc_login *login, struct vnc_peer *viewer, struct error *err)
 {
     unsigned char challenge[CHALLENGE_SIZE], answer[CHALLENGE_SIZE];
     vnc_encrypt *cipher = vnc_login_find_cipher(err);
@@ -208,21 +184,20 @@ static int vnc_login_ask(const struct vnc_login *login, const struct vnc_peer *v
 // Returns a connection on which the viewer's next message is ClientInit.
 static int vnc_login_connect(const char *path, struct error *err)
 {
-    const struct vnc_peer server = {.fd = local_socket_connect(path, err),
-                                    .deadline_ns =
-                                        clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC};
-    if (server.fd >= 0 && vnc_peer_expect(&server, version, sizeof(version)) &&
+    struct vnc_peer server = {.stream.fd = local_socket_connect(path, err),
+                              .deadline_ns = clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC};
+    if (server.stream.fd >= 0 && vnc_peer_expect(&server, version, sizeof(version)) &&
         vnc_peer_write(&server, version, sizeof(version)) &&
         vnc_peer_expect(&server, (uint8_t[]){1, SECURITY_NONE}, 2) &&
         vnc_peer_write(&server, (uint8_t[]){SECURITY_NONE}, 1) &&
         vnc_peer_expect(&server, "\0\0\0\0", 4))
-        return server.fd;
+        return server.stream.fd;
     return error_set(err, ENOTCONN, "the machine's screen can't be reached now");
 }
 
 int vnc_login_serve(const struct vnc_login *login, int fd, const char *path, struct error *err)
 {
-    struct vnc_peer viewer = {.fd = fd};
+    struct vnc_peer viewer = {.stream.fd = fd};
     fcntl(fd, F_SETFL, O_NONBLOCK);
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
     tcp_limit_silence(fd, SILENCE_MS, true);
@@ -237,9 +212,12 @@ int vnc_login_serve(const struct vnc_login *login, int fd, const char *path, str
             vnc_peer_write(&viewer, err->message, strlen(err->message));
         return server;
     }
-    const struct byte_relay_end ends[2] = {
-        {.in = fd, .out = fd, .session = viewer.session, .first = "\0\0\0", .first_length = 4},
-        {.in = server, .out = server}};
+    const struct byte_relay_end ends[2] = {{.in = fd,
+                                            .out = fd,
+                                            .session = viewer.stream.session,
+                                            .first = "\0\0\0",
+                                            .first_length = 4},
+                                           {.in = server, .out = server}};
     byte_relay_run(ends, -1);
     return 0;
 }
