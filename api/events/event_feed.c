@@ -171,16 +171,15 @@ static int event_feed_take_frame(struct event_feed *feed, struct watch_frame fra
 {
     struct events events = {0};
     struct store_key_value kv;
-    bool gone;
     if (frame.status != STORE_OK)
         return frame.status == STORE_COMPACTED ? -ENODATA : -EAGAIN;
     int error = 0;
-    while (!error && watch_frame_next(&frame, &kv, &gone)) {
+    while (!error && watch_frame_next(&frame, &kv)) {
         // Deletions have no time of their own. The manager writes its record all the time, so the
         // last change is close.
         uint64_t written_ms = record_written_ms(kv.value);
         feed->written_ms = written_ms ? written_ms : feed->written_ms;
-        error = take_change(feed, &events, gone, &kv);
+        error = take_change(feed, &events, frame.kind != STORE_PUT, &kv);
     }
     if (!error)
         error = frame.bytes.failed ? -ENODATA : flush_events(feed, &events);

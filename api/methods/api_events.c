@@ -95,7 +95,6 @@ static int api_events_take_frame(struct history *history, struct watch_frame fra
 {
     struct api_call *call = history->call;
     struct store_key_value kv;
-    bool gone;
     if (frame.status == STORE_COMPACTED && history->since_ms) {
         history->through = frame.oldest - 1;
         return -ENODATA; // the caller begins there
@@ -108,8 +107,8 @@ static int api_events_take_frame(struct history *history, struct watch_frame fra
     if (frame.status != STORE_OK)
         return error_set(&call->err, EAGAIN, "store: %s", store_status_text(frame.status));
     int error = 0;
-    while (!error && watch_frame_next(&frame, &kv, &gone))
-        error = api_events_add_event(history, gone, &kv);
+    while (!error && watch_frame_next(&frame, &kv))
+        error = api_events_add_event(history, frame.kind != STORE_PUT, &kv);
     if (error || frame.bytes.failed)
         return error_set(&call->err, EBADMSG, "the store has sent an event that can't be decoded");
     history->through = frame.through;

@@ -33,13 +33,12 @@ enum { STATUS_ELSEWHERE = -1 }; // the member lost its connection to the leader:
 static int print_events(const struct store_options *o, struct watch_frame frame, uint64_t *through)
 {
     struct store_key_value kv;
-    bool gone;
     if (frame.status == STORE_NO_LEADER)
         return STATUS_ELSEWHERE;
     if (frame.status != STORE_OK)
         return store_fail_status(&store_watch, frame.status, frame.oldest, NULL);
-    while (watch_frame_next(&frame, &kv, &gone))
-        print_event(o, gone, &kv);
+    while (watch_frame_next(&frame, &kv))
+        print_event(o, frame.kind != STORE_PUT, &kv);
     fflush(stdout);
     *through = frame.through;
     return frame.bytes.failed || ferror(stdout) ? STATUS_FAILED : STATUS_OK;

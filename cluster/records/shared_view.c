@@ -118,30 +118,24 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
 
 // Takes one frame of the watch. It has all changes of some revisions, or says up to which revision
 // there were none.
-static int shared_view_take_frame(struct shared_view *shared, struct byte_reader *r,
+static int shared_view_take_frame(struct shared_view *shared, struct watch_frame frame,
                                   struct error *err)
 {
-    enum store_status status = (enum store_status)byte_reader_u8(r);
-    uint64_t revision = byte_reader_u64(r);
-    if (status == STORE_COMPACTED)
+    struct store_key_value kv;
+    if (frame.status == STORE_COMPACTED)
         shared->resumes = 0;
-    if (status != STORE_OK)
-        return error_set(err, EAGAIN, "store: %s", store_status_text(status));
-    uint32_t count = byte_reader_u32(r);
-    int error = 0;
-    for (uint32_t i = 0; i < count && !r->failed && !error; i++) {
-        struct store_key_value kv;
-        uint8_t kind = byte_reader_u8(r);
-        if (store_key_value_decode(r, &kv))
-            error = shared_view_take_event(shared, kind, &kv, err);
-    }
-    shared->resumes = r->failed || error ? 0 : RESUMES_MAX;
+    if (frame.status != STORE_OK)
+        return error_set(err, EAGAIN, "store: %s", store_status_text(frame.status));
+    int r = 0;
+    while (!r && watch_frame_next(&frame, &kv))
+        r = shared_view_take_event(shared, frame.kind, &kv, err);
+    if (frame.bytes.failed)
+        r = error_set(err, EBADMSG, "the store has sent an event that can't be decoded");
+    shared->resumes = r ? 0 : RESUMES_MAX;
     shared->silent_since = clock_boottime_ns();
-    if (r->failed)
-        return error_set(err, EBADMSG, "the store has sent an event that can't be decoded");
-    if (!error)
-        shared->view.revision = revision;
-    return error;
+    if (!r)
+        shared->view.revision = frame.through;
+    return r;
 }
 
 // Takes what has arrived, without waiting.
@@ -153,7 +147,7 @@ static int take_changes(struct shared_view *shared, struct error *err)
         uint16_t type;
         r = store_client_next(shared->watch, 0, &type, &payload, err);
         if (!r && type == PROTOCOL_EVENTS)
-            r = shared_view_take_frame(shared, &payload, err);
+            r = shared_view_take_frame(shared, watch_frame_open(payload), err);
     }
     if (r != -ETIMEDOUT)
         return r;
@@ -220,28 +214,28 @@ static void shared_view_end_watch(struct shared_view *shared)
     shared->watch = NULL;
 }
 
-static int fresh_view_take_part(struct fresh_view *fresh, struct byte_reader *state,
+static int fresh_view_take_part(struct fresh_view *fresh, struct watch_frame *frame,
                                 const json_t *machines, struct error *err)
 {
+    struct store_key_value kv;
     const json_t *uuid;
     size_t at;
     fresh->absent = json_object();
     int r = fresh->absent ? 0 : error_set(err, ENOMEM, "out of memory");
     json_array_foreach (machines, at, uuid)
         json_object_set_new(fresh->absent, json_string_value(uuid), json_true());
-    byte_reader_u8(state);
-    fresh->view.revision = byte_reader_u64(state);
-    for (uint32_t left = byte_reader_u32(state); left && !state->failed && !r; left--) {
-        struct store_key_value kv;
+    fresh->view.revision = frame->through;
+    while (!r && watch_frame_next(frame, &kv)) {
         struct record_key key;
-        uint8_t kind = byte_reader_u8(state);
-        if (!store_key_value_decode(state, &kv) || record_key_parse(kv.key, &key))
+        if (record_key_parse(kv.key, &key))
             continue;
         fresh->has_orders |= key.kind == RECORD_IMAGE_ORDER;
-        if (kind == STORE_PUT || kind == PROTOCOL_EVENT_MIGRATES)
-            r = record_view_take(kind == STORE_PUT ? &fresh->view : &fresh->migrations, &kv, err);
+        if (frame->kind == STORE_PUT)
+            r = record_view_take(&fresh->view, &kv, err);
+        else if (frame->kind == PROTOCOL_EVENT_MIGRATES)
+            r = record_view_take(&fresh->migrations, &kv, err);
     }
-    if (!r && state->failed)
+    if (!r && frame->bytes.failed)
         r = error_set(err, EBADMSG, "the store has sent records that can't be decoded");
     return r;
 }
@@ -258,10 +252,12 @@ static int shared_view_watch_part(struct shared_view *shared, struct error *err)
                                      &shared->watch, &state, err);
     if (r == -EINVAL)
         return r;
+    if (r)
+        return shared_view_replace(shared, &fresh, r, err);
+    struct watch_frame frame = watch_frame_open(state);
+    r = fresh_view_take_part(&fresh, &frame, machines, err);
     if (!r)
-        r = fresh_view_take_part(&fresh, &state, machines, err);
-    if (!r)
-        shared->client_hosts = byte_reader_u32(&state);
+        shared->client_hosts = byte_reader_u32(&frame.bytes);
     return shared_view_replace(shared, &fresh, r, err);
 }
 

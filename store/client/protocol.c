@@ -181,11 +181,11 @@ struct watch_frame watch_frame_open(struct byte_reader payload)
     return frame;
 }
 
-bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv, bool *gone)
+bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv)
 {
     if (!frame->left)
         return false;
     frame->left--;
-    *gone = byte_reader_u8(&frame->bytes) != STORE_PUT;
+    frame->kind = byte_reader_u8(&frame->bytes);
     return store_key_value_decode(&frame->bytes, kv);
 }

@@ -94,12 +94,13 @@ struct watch_frame {
     uint64_t through;         // with this frame, the watch is complete up to that revision
     uint64_t oldest;          // with STORE_COMPACTED: where the store's history begins
     uint32_t left;            // changes that haven't been read
+    uint8_t kind; // of the change read last: STORE_PUT, STORE_DELETE or an enum protocol_event
     struct byte_reader bytes; // `failed` if the frame is damaged
 };
 
 struct watch_frame watch_frame_open(struct byte_reader payload);
 // Reads the next change, which points into the payload. Returns false at the end, or at damage.
-bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv, bool *gone);
+bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv);
 
 enum { MEMBER_NAME_SIZE = 41, MEMBER_ADDRESS_SIZE = 280 };
 
