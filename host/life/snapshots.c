@@ -306,7 +306,8 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     if (!r)
         send(gate, &byte, 1, MSG_NOSIGNAL);
     close(gate);
-    int answer = control_client_await(client, &result, r ? &(struct error){0} : err);
+    struct error ignored = {0};
+    int answer = control_client_await(client, &result, r ? &ignored : err);
     copy->was_running = json_is_true(json_object_get(result, "running"));
     json_array_foreach (copy->files, i, file) {
         // The machine's process may be hostile: it must not choose what a restore replaces.
