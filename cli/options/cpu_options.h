@@ -15,7 +15,8 @@
             "cpu-cap", "[N=]PERCENT", cpu_option_cap, type, member,                                \
             "limit of CPU time for all vCPUs together or for vCPU N; 100% is one CPU"),            \
         MEMBER_CALL_OPTION("cpu-slice", "[N=]TIME", cpu_option_slice, type, member,                \
-                           "how long a vCPU runs while others wait, 100us to 100ms (3ms)"),        \
+                           "how long a vCPU runs while others wait, 100us to 100ms (3ms; up to "   \
+                           "30ms while all vCPUs only compute)"),                                  \
         MEMBER_CALL_OPTION("cpu-affinity", "[N=]CPUS", cpu_option_affinity, type, member,          \
                            "host CPUs to run on, such as 0-1,4"),                                  \
         MEMBER_CALL_OPTION(                                                                        \
