@@ -34,7 +34,7 @@ ferryd() { command ferryd --heartbeat 500ms --election 5s-10s "$@"; }
 ferry() {
     case "$*" in
     "cluster init"*) set -- "$@" --lease 120s --deadline 100s --stop 10s --renew 2s --timeout 180s ;;
-    "cluster join"* | *--wait* | "migrate web host2") set -- "$@" --timeout 180s ;;
+    "cluster join"* | "migrate "* | *--wait*) set -- "$@" --timeout 180s ;;
     esac
     command ferry "$@"
 }
