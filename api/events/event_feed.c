@@ -12,7 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 
-enum { CHECK_STOP_MS = 500, RETRY_MS = 200 };
+enum { RETRY_MS = 200 };
 
 // A machine, so that events of its other records can have its name and tenant. It is known until
 // its tombstone is deleted.
@@ -196,14 +196,18 @@ static int event_feed_follow(struct event_feed *feed)
     struct store_client *client;
     struct error err = {0};
     int r = record_client_watch(&feed->records, feed->through + 1, &client, &err);
-    while (!r && !atomic_load(&feed->stop)) {
+    if (!r)
+        r = sleeper_add(&feed->thread.sleeper, store_client_descriptor(client));
+    while (!r && !atomic_load(&feed->thread.stop)) {
         struct byte_reader payload;
         uint16_t type;
-        r = store_client_next(client, CHECK_STOP_MS * NSEC_PER_MSEC, &type, &payload, &err);
-        if (r == -ETIMEDOUT)
+        r = store_client_next(client, 0, &type, &payload, &err);
+        if (r == -ETIMEDOUT) {
+            sleeper_sleep(&feed->thread.sleeper, UINT64_MAX);
             r = 0;
-        else if (!r && type == PROTOCOL_EVENTS)
+        } else if (!r && type == PROTOCOL_EVENTS) {
             r = event_feed_take_frame(feed, watch_frame_open(payload));
+        }
     }
     store_client_destroy(client);
     return r;
@@ -236,7 +240,7 @@ static int event_feed_begin(struct event_feed *feed)
             r = record_client_scan(records, RECORD_TOMBSTONE, revision, learn_one, feed, &err);
         if (r == -ENODATA)
             revision = records->oldest;
-    } while (r == -ENODATA && !atomic_load(&feed->stop));
+    } while (r == -ENODATA && !atomic_load(&feed->thread.stop));
     record_client_close(records);
     if (r)
         return r;
@@ -250,7 +254,7 @@ static void *event_feed_run(void *opaque)
     struct event_feed *feed = opaque;
     bool begun = false;
     background_begin();
-    while (!atomic_load(&feed->stop)) {
+    while (!atomic_load(&feed->thread.stop)) {
         int r = begun ? 0 : event_feed_begin(feed);
         begun = begun || !r;
         if (!r)
@@ -258,8 +262,8 @@ static void *event_feed_run(void *opaque)
         // The log has a gap now, so it begins again. Clients that are behind learn that.
         if (r == -ENODATA || r == -ENOMEM)
             begun = false;
-        if (r && !atomic_load(&feed->stop))
-            clock_sleep_ns(RETRY_MS * NSEC_PER_MSEC);
+        if (r && !atomic_load(&feed->thread.stop))
+            sleeper_sleep(&feed->thread.sleeper, clock_boottime_ns() + RETRY_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }
@@ -271,19 +275,13 @@ int event_feed_start(struct event_feed *feed, struct error *err)
     feed->log = event_log_create();
     if (!feed->log)
         return error_set(err, ENOMEM, "out of memory");
-    int r = pthread_create(&feed->thread, NULL, event_feed_run, feed);
-    if (r)
-        return error_set_errno(err, r, "a thread for events");
-    feed->started = true;
-    return 0;
+    return sleeping_thread_start(&feed->thread, event_feed_run, feed, "a thread for events", err);
 }
 
 void event_feed_stop(struct event_feed *feed)
 {
-    atomic_store(&feed->stop, true);
-    if (feed->started)
-        pthread_join(feed->thread, NULL);
-    feed->started = false;
+    if (feed->thread.running)
+        sleeping_thread_stop(&feed->thread);
 }
 
 void event_feed_free(struct event_feed *feed)

@@ -5,10 +5,8 @@
 // also if ferryd there has just started.
 #pragma once
 
-#include <pthread.h>
-#include <stdatomic.h>
-
 #include "api/events/event_log.h"
+#include "base/sleeper.h"
 #include "cluster/records/record_client.h"
 
 struct known_machine;
@@ -21,9 +19,7 @@ struct event_feed {
     void *context;
 
     struct event_log *log;
-    pthread_t thread;
-    atomic_bool stop;
-    bool started;
+    struct sleeping_thread thread;
     // For the thread only.
     struct known_machine *machines; // sorted by UUID
     size_t machine_count, machine_capacity;
