@@ -13,13 +13,12 @@
 
 enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take long to free memory
 
-// Kills a process that doesn't answer. `pid` is that of the process that listens at the socket. The
-// pidfd is opened before the lock is checked again: otherwise the signal could hit another process
-// that got the same pid after the machine's end.
-static int kill_process(const struct runtime_dir *dir, const char *name, pid_t pid,
-                        struct error *err)
+// Kills a process that doesn't answer. The pidfd is opened before the lock is checked again:
+// otherwise the signal could hit another process that got the same pid after the machine's end.
+static int kill_process(const struct runtime_dir *dir, const char *name, struct error *err)
 {
-    int pid_fd = pid > 0 ? (int)syscall(SYS_pidfd_open, pid, 0) : -1;
+    pid_t pid;
+    int pid_fd = machine_client_open_process(dir, name, &pid);
     if (pid_fd < 0)
         return error_set(err, ESRCH, "'%s' doesn't answer and its process isn't known", name);
     int r = 0;
@@ -33,19 +32,6 @@ static int kill_process(const struct runtime_dir *dir, const char *name, pid_t p
     return r;
 }
 
-static pid_t peer_of(const struct runtime_dir *dir, const char *name)
-{
-    char path[PATH_MAX];
-    int fd = -1;
-    if (runtime_dir_path(dir, name, "control.sock", path) == 0)
-        fd = local_socket_connect(path, NULL);
-    if (fd < 0)
-        return 0;
-    pid_t pid = local_socket_peer_pid(fd);
-    close(fd);
-    return pid;
-}
-
 int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     struct control_client *client = NULL;
@@ -54,7 +40,7 @@ int kill_machine(const struct runtime_dir *dir, const char *name, struct error *
         r = control_client_call(client, "kill", NULL, NULL, 0, ANSWER_MS, NULL, err);
     control_client_close(client);
     if (r == -ETIMEDOUT)
-        r = kill_process(dir, name, peer_of(dir, name), err);
+        r = kill_process(dir, name, err);
     if (r && r != -ECONNRESET) // the machine may have ended by itself
         return r;
     if (!machine_client_await_end(dir, name, END_MS))

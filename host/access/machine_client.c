@@ -1,9 +1,12 @@
 #include "host/access/machine_client.h"
 
-#include <time.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/wait_ready.h"
 
 // Explains why the machine isn't running.
 static int machine_client_describe_dead(const struct runtime_dir *dir, const char *name,
@@ -57,6 +60,18 @@ int machine_client_call(const struct runtime_dir *dir, const char *name, const c
     return r;
 }
 
+int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid)
+{
+    char path[PATH_MAX];
+    auto_close int socket = runtime_dir_path(dir, name, "control.sock", path) == 0
+                                ? local_socket_connect_now(path)
+                                : -1;
+    pid_t listener = socket < 0 ? 0 : local_socket_peer_pid(socket);
+    if (pid)
+        *pid = listener;
+    return listener > 0 ? (int)syscall(SYS_pidfd_open, listener, 0) : -1;
+}
+
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms)
 {
     uint64_t limit =
@@ -65,6 +80,10 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
     while (runtime_dir_is_alive(dir, name) == 1) {
         if (clock_monotonic_ns() >= limit)
             return false;
+        auto_close int process = machine_client_open_process(dir, name, NULL);
+        if (process >= 0)
+            wait_ready(process, POLLIN, limit);
+        // While a machine starts or ends, only its lock shows it.
         clock_sleep_ns(pause_ns);
         if (pause_ns < 50 * NSEC_PER_MSEC)
             pause_ns += pause_ns / 4;

@@ -16,6 +16,9 @@ int machine_client_connect(const struct runtime_dir *dir, const char *name, int 
 // Connects, calls one method and closes the connection.
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err);
+// Returns a pidfd for the process that listens at the machine's socket, or -1. It need not answer.
+// `pid` may be NULL.
+int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid);
 // Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
 // (-1: without limit). Returns true if the process has ended.
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);

@@ -9,6 +9,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/regular_file.h"
+#include "host/access/machine_client.h"
 #include "vmm/control/console_hub.h"
 
 // Returns where the last `*lines` lines begin, and subtracts those that the file has. The newest
@@ -72,10 +73,15 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
         r = error_set_errno(err, errno, "watching '%s'", path);
         return r;
     }
+    auto_close int process = machine_client_open_process(dir, name, NULL);
+    struct pollfd ready[] = {{.fd = watch_fd, .events = POLLIN}, {.fd = process, .events = POLLIN}};
     bool alive = true;
     while (alive && !r) {
         char events[4096];
-        poll(&(struct pollfd){.fd = watch_fd, .events = POLLIN}, 1, ALIVE_CHECK_MS);
+        // Without the process, as when the machine starts or ends, only its lock shows it.
+        poll(ready, 2, ready[1].fd < 0 ? ALIVE_CHECK_MS : -1);
+        if (ready[1].revents)
+            ready[1].fd = -1;
         while (read(watch_fd, events, sizeof(events)) > 0)
             ;
         // Check first whether the machine is alive, then read. In the other order, the last output
