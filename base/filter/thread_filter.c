@@ -26,11 +26,6 @@ static atomic_bool armed;
 
 static const char *const names[THREAD_FILTER_KINDS] = {"main", "migration", "io", "vcpu"};
 
-const char *thread_filter_name(enum thread_filter kind)
-{
-    return names[kind];
-}
-
 static const char *call_name(int number)
 {
     size_t count = sizeof(filter_calls) / sizeof(filter_calls[0]);

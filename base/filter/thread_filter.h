@@ -35,6 +35,5 @@ bool thread_filter_is_armed(void);
 // process on failure, because the thread must not run without its filter.
 void thread_filter_enter(enum thread_filter kind);
 
-const char *thread_filter_name(enum thread_filter kind);
 // Whether this kernel supports filters.
 bool thread_filter_is_available(void);

@@ -469,17 +469,3 @@ void placement_destroy(struct placement *p)
     free(p->table);
     free(p);
 }
-
-int placement_host_load(const struct placement *p, const char *name, uint32_t *cpus,
-                        uint32_t *memory)
-{
-    bool found;
-    unsigned at = placement_search((void *const *)p->hosts, p->host_count, name, &found);
-    if (!found)
-        return -ENOENT;
-    const struct known_host *h = p->hosts[at];
-    *cpus = (uint32_t)(h->cpu_used * 1000 / (h->cpu_capacity ? h->cpu_capacity : 1));
-    *memory = (uint32_t)((unsigned __int128)h->memory_used * 1000 /
-                         (h->memory_capacity ? h->memory_capacity : 1));
-    return 0;
-}

@@ -157,7 +157,3 @@ int placement_explain(struct placement *placement, const char *id,
 int placement_explain_host(struct placement *placement, const char *id, const char *host,
                            struct placement_verdict *verdict);
 const char *placement_reason_name(enum placement_reason reason);
-
-// Reads the load of a host, in thousandths of its capacity. Returns 0 or -ENOENT.
-int placement_host_load(const struct placement *placement, const char *name, uint32_t *cpus,
-                        uint32_t *memory);

@@ -22,16 +22,3 @@ void latency_read(const struct latency *l, struct latency_snapshot *s)
         s->count += s->buckets[i];
     }
 }
-
-uint64_t latency_percentile_us(const struct latency_snapshot *s, unsigned per_mille)
-{
-    uint64_t seen = 0;
-    // Rounded up, so that the slowest of few requests counts.
-    uint64_t wanted = s->count / 1000 * per_mille + (s->count % 1000 * per_mille + 999) / 1000;
-    for (unsigned i = 0; i < LATENCY_BUCKETS - 1 && s->count > 0; i++) {
-        seen += s->buckets[i];
-        if (seen >= wanted)
-            return UINT64_C(1) << i;
-    }
-    return s->count > 0 ? UINT64_MAX : 0;
-}

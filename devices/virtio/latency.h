@@ -24,6 +24,3 @@ struct latency_snapshot {
 unsigned latency_bucket(uint64_t ns);
 void latency_record(struct latency *latency, uint64_t ns);
 void latency_read(const struct latency *latency, struct latency_snapshot *snapshot);
-// An upper bound, in microseconds, for the fastest `per_mille` thousandths of the requests. 0
-// without requests, UINT64_MAX if the bound lies in the last bucket.
-uint64_t latency_percentile_us(const struct latency_snapshot *snapshot, unsigned per_mille);

@@ -336,12 +336,3 @@ int virtio_console_create(struct device **device, const struct virtio_environmen
     *device = &c->virtio.device;
     return 0;
 }
-
-void virtio_console_resize(struct device *device, uint16_t columns, uint16_t rows)
-{
-    struct virtio_console *c = (struct virtio_console *)device;
-    uint8_t size[4];
-    bytes_put_u16(size, columns);
-    bytes_put_u16(size + 2, rows);
-    virtio_device_config_change(&c->virtio, CONFIG_COLUMNS, size, sizeof(size));
-}

@@ -26,5 +26,3 @@ int virtio_console_create(struct device **device, const struct virtio_environmen
 void virtio_console_output_ready(struct device *device);
 // Input for the guest. Returns how many bytes were accepted. Any thread.
 size_t virtio_console_input(struct device *device, const void *bytes, size_t length);
-// Sets the size of the terminal and notifies the guest. Any thread.
-void virtio_console_resize(struct device *device, uint16_t columns, uint16_t rows);

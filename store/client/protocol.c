@@ -25,14 +25,6 @@ static void put_key(uint8_t *key, const char *prefix, size_t length, uint64_t id
     memcpy(key + length, digits, 16);
 }
 
-static bool parse_key(struct store_bytes key, const char *prefix, size_t length, uint64_t *id)
-{
-    if (key.length != length + 16 || memcmp(key.data, prefix, length) != 0)
-        return false;
-    *id = hex_parse_id((const char *)key.data + length);
-    return *id != 0;
-}
-
 void member_key(uint8_t key[MEMBER_KEY_SIZE], uint64_t id)
 {
     put_key(key, member_prefix, sizeof(member_prefix), id);
@@ -45,7 +37,11 @@ void member_gone_key(uint8_t key[MEMBER_GONE_KEY_SIZE], uint64_t id)
 
 bool member_gone_key_parse(struct store_bytes key, uint64_t *id)
 {
-    return parse_key(key, gone_prefix, sizeof(gone_prefix), id);
+    if (key.length != MEMBER_GONE_KEY_SIZE ||
+        memcmp(key.data, gone_prefix, sizeof(gone_prefix)) != 0)
+        return false;
+    *id = hex_parse_id((const char *)key.data + sizeof(gone_prefix));
+    return *id != 0;
 }
 
 void client_host_key(uint8_t key[CLIENT_HOST_KEY_SIZE], uint64_t id)
@@ -53,19 +49,9 @@ void client_host_key(uint8_t key[CLIENT_HOST_KEY_SIZE], uint64_t id)
     put_key(key, client_host_prefix, sizeof(client_host_prefix), id);
 }
 
-bool member_key_parse(struct store_bytes key, uint64_t *id)
-{
-    return parse_key(key, member_prefix, sizeof(member_prefix), id);
-}
-
 void client_key(uint8_t key[CLIENT_KEY_SIZE], uint64_t id)
 {
     put_key(key, client_prefix, sizeof(client_prefix), id);
-}
-
-bool client_key_parse(struct store_bytes key, uint64_t *id)
-{
-    return parse_key(key, client_prefix, sizeof(client_prefix), id);
 }
 
 void client_record_encode(struct byte_writer *w, const struct client_record *record)

@@ -138,7 +138,6 @@ enum { MEMBER_KEY_SIZE = 8 + 16 };
 
 // "\0member/" and the id in hexadecimal.
 void member_key(uint8_t key[MEMBER_KEY_SIZE], uint64_t id);
-bool member_key_parse(struct store_bytes key, uint64_t *id);
 // "\0gone/" and the id of a removed member. This key stays forever, because ids are never reused.
 // With it, any member can inform the removed one.
 enum { MEMBER_GONE_KEY_SIZE = 6 + 16 };
@@ -167,7 +166,6 @@ struct client_record {
 };
 enum { CLIENT_KEY_SIZE = 8 + 16 };
 void client_key(uint8_t key[CLIENT_KEY_SIZE], uint64_t id);
-bool client_key_parse(struct store_bytes key, uint64_t *id);
 void client_record_encode(struct byte_writer *w, const struct client_record *record);
 bool client_record_decode(struct client_record *record, struct store_bytes value);
 

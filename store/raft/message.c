@@ -9,27 +9,6 @@
 #define POSITION_BYTES 16
 #define ENTRY_BYTES    (8 + 1 + 4) // the position in the message gives the index
 
-const char *raft_message_type_name(enum raft_message_type type)
-{
-    static const char *const names[] = {
-        [RAFT_MESSAGE_PRE_VOTE_REQUEST] = "pre-vote request",
-        [RAFT_MESSAGE_PRE_VOTE_REPLY] = "pre-vote reply",
-        [RAFT_MESSAGE_VOTE_REQUEST] = "vote request",
-        [RAFT_MESSAGE_VOTE_REPLY] = "vote reply",
-        [RAFT_MESSAGE_APPEND_REQUEST] = "append request",
-        [RAFT_MESSAGE_APPEND_REPLY] = "append reply",
-        [RAFT_MESSAGE_HEARTBEAT_REQUEST] = "heartbeat request",
-        [RAFT_MESSAGE_HEARTBEAT_REPLY] = "heartbeat reply",
-        [RAFT_MESSAGE_SNAPSHOT_REQUEST] = "snapshot request",
-        [RAFT_MESSAGE_SNAPSHOT_REPLY] = "snapshot reply",
-        [RAFT_MESSAGE_TIMEOUT_NOW] = "timeout now",
-    };
-
-    if ((int)type < 1 || type > RAFT_MESSAGE_TYPE_MAX)
-        return "unknown";
-    return names[type];
-}
-
 static size_t append_request_size(const struct raft_append_request *request)
 {
     size_t size = POSITION_BYTES + 8 + 4;

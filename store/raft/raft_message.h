@@ -105,9 +105,6 @@ struct raft_message {
     };
 };
 
-// Returns "vote request" and so on, or "unknown" for an invalid type.
-const char *raft_message_type_name(enum raft_message_type type);
-
 // Returns the exact size of the encoded message in bytes.
 size_t raft_message_size(const struct raft_message *message);
 

@@ -13,7 +13,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "cluster/placement/placement.h"
+#include "cluster/placement/placement_internal.h"
 
 #define GIB (UINT64_C(1) << 30)
 
@@ -171,8 +171,9 @@ static void measure(const struct simulation *s, struct quality *q)
     if (!full)
         exit(1);
     for (unsigned i = 0; i < s->hosts; i++) {
-        uint32_t cpus, memory;
-        placement_host_load(s->placement, s->host_names[i], &cpus, &memory);
+        const struct known_host *host = s->placement->hosts[i];
+        uint32_t cpus = (uint32_t)(host->cpu_used * 1000 / host->cpu_capacity);
+        uint32_t memory = (uint32_t)(host->memory_used * 1000 / host->memory_capacity);
         full[i] = cpus > memory ? cpus : memory;
         sum += full[i];
         used += full[i] > 0;

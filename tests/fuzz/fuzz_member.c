@@ -14,14 +14,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     long length = connection_frame_check(data, size, &type);
     if (length > 0 && (size_t)length > size)
         __builtin_trap();
-    member_key_parse((struct store_bytes){data, size}, &id);
+    member_gone_key_parse((struct store_bytes){data, size}, &id);
     if (member_record_decode(&record, (struct store_bytes){data, size})) {
         byte_writer_init(&again);
         member_record_encode(&again, &record);
         byte_writer_free(&again);
     }
     struct client_record client;
-    client_key_parse((struct store_bytes){data, size}, &id);
     if (client_record_decode(&client, (struct store_bytes){data, size})) {
         byte_writer_init(&again);
         client_record_encode(&again, &client);

@@ -2,6 +2,27 @@
 // bound.
 #include "cluster.h"
 
+const char *sim_message_type_name(enum raft_message_type type)
+{
+    static const char *const names[] = {
+        [RAFT_MESSAGE_PRE_VOTE_REQUEST] = "pre-vote request",
+        [RAFT_MESSAGE_PRE_VOTE_REPLY] = "pre-vote reply",
+        [RAFT_MESSAGE_VOTE_REQUEST] = "vote request",
+        [RAFT_MESSAGE_VOTE_REPLY] = "vote reply",
+        [RAFT_MESSAGE_APPEND_REQUEST] = "append request",
+        [RAFT_MESSAGE_APPEND_REPLY] = "append reply",
+        [RAFT_MESSAGE_HEARTBEAT_REQUEST] = "heartbeat request",
+        [RAFT_MESSAGE_HEARTBEAT_REPLY] = "heartbeat reply",
+        [RAFT_MESSAGE_SNAPSHOT_REQUEST] = "snapshot request",
+        [RAFT_MESSAGE_SNAPSHOT_REPLY] = "snapshot reply",
+        [RAFT_MESSAGE_TIMEOUT_NOW] = "timeout now",
+    };
+
+    if ((int)type < 1 || type > RAFT_MESSAGE_TYPE_MAX)
+        return "unknown";
+    return names[type];
+}
+
 typedef unsigned long long ull;
 
 // Judged by the log as it was when the request came: the reply may wait for a write.
@@ -15,7 +36,7 @@ static void check_not_behind(struct sim_member *member, const struct raft_messag
     if (behind)
         sim_fail(member->cluster, "votes for who is behind", "member %u grants member %u a %s",
                  member->slot, sim_cluster_member(member->cluster, message->to)->slot,
-                 raft_message_type_name(message->type));
+                 sim_message_type_name(message->type));
 }
 
 static void note_asked(struct sim_member *member, struct sim_asked *asked, uint64_t term,
@@ -107,7 +128,7 @@ static void check_size(struct sim_member *member, const struct raft_message *mes
         limit += options->snapshot_chunk_bytes;
     if (raft_message_size(message) > limit)
         sim_fail(member->cluster, "bounded messages", "member %u sends a %s of %zu bytes",
-                 member->slot, raft_message_type_name(message->type), raft_message_size(message));
+                 member->slot, sim_message_type_name(message->type), raft_message_size(message));
 }
 
 // A leader that was asked to transfer its leadership keeps it until the other one has everything.

@@ -264,6 +264,8 @@ void sim_checker_written(struct sim_member *member);
 void sim_checker_apply(struct sim_member *member, const struct raft_entry *entry, uint64_t content);
 void sim_checker_applied(struct sim_member *member);
 void sim_checker_installed(struct sim_member *member);
+// Returns "vote request" and so on, or "unknown" for an invalid type.
+const char *sim_message_type_name(enum raft_message_type type);
 void sim_checker_send(struct sim_member *member, const struct raft_message *message);
 void sim_checker_receive(struct sim_member *member, const struct raft_message *message);
 void sim_checker_finish(struct sim_cluster *cluster);

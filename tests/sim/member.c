@@ -275,7 +275,7 @@ static void member_send(struct sim_member *member, const struct raft_message *me
     error = raft_message_encode(message, packet->bytes, size, &length);
     if (error || length != size) {
         sim_fail(cluster, "message", "member %u: a %s takes %zu bytes instead of %zu, error %d",
-                 member->slot, raft_message_type_name(message->type), length, size, error);
+                 member->slot, sim_message_type_name(message->type), length, size, error);
         sim_network_release(&cluster->network, packet);
         return;
     }
@@ -288,7 +288,7 @@ static void trace_receive(struct sim_member *member, const struct raft_message *
     struct sim_cluster *cluster = member->cluster;
     unsigned from = sim_cluster_member(cluster, message->from)->slot;
     unsigned long long term = message->term;
-    const char *name = raft_message_type_name(message->type);
+    const char *name = sim_message_type_name(message->type);
 
     switch (message->type) {
     case RAFT_MESSAGE_PRE_VOTE_REQUEST:

@@ -177,8 +177,6 @@ START_TEST(client_records)
                                          .certificate = {(const uint8_t *)"pem", 3}};
     struct client_record back;
     struct byte_writer w;
-    uint8_t key[CLIENT_KEY_SIZE];
-    uint64_t id;
     byte_writer_init(&w);
     client_record_encode(&w, &record);
     ck_assert(client_record_decode(&back, (struct store_bytes){w.data, w.length}));
@@ -188,10 +186,6 @@ START_TEST(client_records)
     for (size_t length = 0; length < w.length; length++)
         ck_assert(!client_record_decode(&back, (struct store_bytes){w.data, length}));
     byte_writer_free(&w);
-    client_key(key, 7);
-    ck_assert(client_key_parse((struct store_bytes){key, sizeof(key)}, &id) && id == 7);
-    ck_assert(!client_key_parse((struct store_bytes){key, sizeof(key) - 1}, &id));
-    ck_assert(!member_key_parse((struct store_bytes){key, sizeof(key)}, &id));
 }
 END_TEST
 

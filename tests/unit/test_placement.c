@@ -194,15 +194,10 @@ START_TEST(test_room_and_reservations)
     check_reason("new", "b", PLACEMENT_CPUS, "free");
     ck_assert_int_eq(placement_set_machine_host(p, "big", "b", NULL), 0);
     ck_assert_str_eq(decide("new"), "a");
-    uint32_t cpus, memory;
-    ck_assert_int_eq(placement_host_load(p, "a", &cpus, &memory), 0);
-    ck_assert_uint_eq(cpus, 15 * 1000 / 16);
     // A host that comes after its machines has given already.
     ck_assert_int_eq(placement_set_machine_host(p, "big", "d", NULL), 0);
-    ck_assert_int_eq(placement_host_load(p, "d", &cpus, &memory), -ENOENT);
     add_host("d");
-    ck_assert_int_eq(placement_host_load(p, "d", &cpus, &memory), 0);
-    ck_assert_uint_eq(cpus, 1000);
+    check_reason("new", "d", PLACEMENT_CPUS, "needs 1, 0.000 of 8 are free");
 }
 END_TEST
 

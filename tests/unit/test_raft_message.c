@@ -107,7 +107,6 @@ START_TEST(every_message_survives_a_round_trip)
             raft_message_encode(&decoded->message, again, sizeof(again), &length_again), 0);
         ck_assert_uint_eq(length, length_again);
         ck_assert_int_eq(memcmp(bytes, again, length), 0);
-        ck_assert_str_ne(raft_message_type_name(messages[i].type), "unknown");
     }
     free(decoded);
 }
@@ -195,7 +194,6 @@ START_TEST(messages_that_can_not_be_are_not_encoded)
     message.type = RAFT_MESSAGE_APPEND_REQUEST;
     message.append_request.entry_count = RAFT_MESSAGE_ENTRIES_MAX + 1;
     ck_assert_int_eq(raft_message_encode(&message, bytes, sizeof(bytes), &length), -EINVAL);
-    ck_assert_str_eq(raft_message_type_name((enum raft_message_type)99), "unknown");
 }
 END_TEST
 

@@ -450,8 +450,8 @@ START_TEST(each_thread_gets_what_it_needs)
         if (!(e->kinds & 1 << kind))
             continue;
         int outcome = outcome_of((enum thread_filter)kind, e->try, said, sizeof(said));
-        ck_assert_msg(outcome == e->outcome, "%s in a %s thread: %d, expected %d; %s", e->what,
-                      thread_filter_name((enum thread_filter)kind), outcome, e->outcome, said);
+        ck_assert_msg(outcome == e->outcome, "%s in a thread of kind %d: %d, expected %d; %s",
+                      e->what, (int)kind, outcome, e->outcome, said);
         // A process that dies says why.
         ck_assert(outcome != DIES ||
                   strstr(said, "sandbox: thread 'attempt' tried the system call"));

@@ -384,8 +384,6 @@ static void use_other_side(void)
         fake_machine_settle(&machine);
         sink_room = what & 1 ? amount : sink_room;
         virtio_console_output_ready(device);
-        if (what & 2)
-            virtio_console_resize(device, amount, what);
         break;
     case FUZZ_RNG:
         break;
