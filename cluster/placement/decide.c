@@ -329,19 +329,12 @@ static int64_t packing(const struct known_host *h, const struct known_machine *m
     return alone ? -(cpus + memory) / 2 : (cpus + memory) / 2 - difference / 4;
 }
 
-static uint32_t weight(uint32_t given)
-{
-    return given ? given : 1;
-}
-
 static int64_t add_up(const struct placement *p, const struct known_host *h,
                       const struct known_machine *m, struct score *s)
 {
     s->load = p->policy.pack ? packing(h, m) : SCORE_UNIT - fullness(h, m);
-    s->load *= weight(p->policy.load_weight);
-    s->rules = h->rule_score * SCORE_UNIT * weight(p->policy.rule_weight);
+    s->rules = h->rule_score * SCORE_UNIT;
     s->near = words_have(&m->near, h->word) ? (int64_t)SCORE_UNIT / 4 : 0;
-    s->near *= weight(p->policy.near_weight);
     return s->load + s->rules + s->near;
 }
 
@@ -365,12 +358,6 @@ static void decide_choose(struct placement *p, const struct question *q,
         d->host = h->name;
         d->score = score;
     }
-    if (!d->host)
-        return;
-    d->reservation = (struct placement_reservation){.machine = q->machine->id,
-                                                    .host = d->host,
-                                                    .cpus = q->machine->cpus,
-                                                    .memory = q->machine->memory};
 }
 
 int placement_decide(struct placement *p, const char *id, struct placement_decision *decision)

@@ -2,8 +2,7 @@
 //
 // It is pure code without clock, I/O or threads. The caller passes what it knows. The same
 // knowledge gives the same decision, in whatever order it came; among equal hosts the first name
-// wins. Each decision has a reservation. The caller writes it in the transaction that records the
-// decision, and compares what it has read.
+// wins. The caller records the decision in a transaction that compares what it has read.
 //
 // Filters exclude hosts, each with one reason: health, drain, labels, pools, disks, nets, CPU
 // model, resources, strict rules. Scores order the others: load, soft rules, locality. They are
@@ -81,9 +80,8 @@ struct placement_machine {
 };
 
 struct placement_policy {
-    uint32_t cpu_ratio, memory_ratio;               // overcommit in thousandths; 0: 1000
-    bool pack;                                      // fill hosts instead of spreading the load
-    uint32_t load_weight, rule_weight, near_weight; // 0: 1 each
+    uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: 1000
+    bool pack;                        // fill hosts instead of spreading the load
 };
 
 struct placement;
@@ -120,17 +118,9 @@ enum placement_reason {
     PLACEMENT_REASONS
 };
 
-// To be written with the decision.
-struct placement_reservation {
-    const char *machine, *host; // valid until the placement changes
-    uint32_t cpus;
-    uint64_t memory;
-};
-
 struct placement_decision {
     const char *host; // NULL: none fits; valid until the placement changes
     int64_t score;
-    struct placement_reservation reservation;    // if there is a host
     unsigned hosts, rejected[PLACEMENT_REASONS]; // number of hosts for each reason
 };
 

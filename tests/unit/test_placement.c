@@ -185,9 +185,6 @@ START_TEST(test_room_and_reservations)
     struct placement_decision d;
     placement_decide(p, "new", &d);
     ck_assert_str_eq(d.host, "b");
-    ck_assert_str_eq(d.reservation.machine, "new");
-    ck_assert_str_eq(d.reservation.host, "b");
-    ck_assert_uint_eq(d.reservation.memory, GIB);
     struct placement_machine big = machine("big");
     big.cpus = 8, big.memory = 30 * GIB, big.host = "a", big.migrating_to = "b";
     placement_set_machine(p, &big);

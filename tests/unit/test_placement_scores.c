@@ -36,8 +36,6 @@ START_TEST(test_scores)
         } hosts[3];
     } cases[] = {
         {{0}, {{469, -8000, 0}, {32, 3000, 250}, {719, 0, 0}}},
-        {{.load_weight = 2, .rule_weight = 3, .near_weight = 5},
-         {{938, -24000, 0}, {64, 9000, 1250}, {1438, 0, 0}}},
         {{.pack = true}, {{406, -8000, 0}, {594, 3000, 250}, {-187, 0, 0}}},
     };
     static const char *const targets[] = {NULL, "a", "b", "c"};
@@ -48,7 +46,7 @@ START_TEST(test_scores)
         {.scope = PLACEMENT_LABEL, .value = "lx", .weight = 7, .away = true}};
     const struct placement_rule of_y = {
         .scope = PLACEMENT_MACHINE, .value = "m", .weight = 1, .away = true};
-    for (unsigned i = 0; i < 3 * 4; i++) {
+    for (unsigned i = 0; i < 2 * 4; i++) {
         struct placement_host a = host("a");
         struct placement_machine x = machine("x"), y = machine("y"), m = machine("m");
         placement_destroy(p);
