@@ -2,18 +2,6 @@
 
 #include "cli/access/machine_access.h"
 
-int agent_access_connect(const struct runtime_dir *dir, const char *name, bool thaw, int timeout_ms,
-                         struct agent_client **client, struct error *err)
-{
-    struct control_client *control;
-    int r = machine_client_connect(dir, name, timeout_ms, &control, err);
-    if (r)
-        return r;
-    r = agent_client_connect(control, thaw, timeout_ms, client, err);
-    control_client_close(control);
-    return r ? error_prefix(err, "'%s'", name) : 0;
-}
-
 // The relay on the machine's host connects the agent, and then this whole connection leads to it.
 static int connect_relayed(struct agent_link *agent, bool thaw, struct error *err)
 {

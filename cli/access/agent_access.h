@@ -10,13 +10,8 @@ enum {
     AGENT_OUTPUT_MS = 60000, // for answers with the output of a command
 };
 
-// Connects to the agent of a running machine. Waits up to `timeout_ms` while other clients use it.
-// With `thaw`, the machine thaws the guest's file systems after this connection, also if this
-// process is killed. Returns 0 or an error with a message.
-int agent_access_connect(const struct runtime_dir *dir, const char *name, bool thaw, int timeout_ms,
-                         struct agent_client **client, struct error *err);
-
-// The same for a machine of this host or, with common->in_cluster, on any host of the cluster.
+// A connection as from machine_client_connect_agent(), to a machine of this host or, with
+// common->in_cluster, on any host of the cluster.
 struct agent_link {
     struct machine_link link;
     struct agent_client *client; // NULL if there is no connection

@@ -30,7 +30,7 @@ static json_t *agent_addresses_ask(const struct runtime_dir *dir, const char *na
 {
     struct error err = {0};
     struct agent_client *client = NULL;
-    if (agent_access_connect(dir, name, false, ANSWER_MS, &client, &err) != 0)
+    if (machine_client_connect_agent(dir, name, false, ANSWER_MS, &client, &err) != 0)
         return NULL;
     json_t *list = agent_client_addresses(client, ANSWER_MS, &err);
     agent_client_close(client);

@@ -46,6 +46,18 @@ int machine_client_connect(const struct runtime_dir *dir, const char *name, int 
     return r ? error_prefix(err, "'%s'", name) : 0;
 }
 
+int machine_client_connect_agent(const struct runtime_dir *dir, const char *name, bool thaw,
+                                 int timeout_ms, struct agent_client **client, struct error *err)
+{
+    struct control_client *control;
+    int r = machine_client_connect(dir, name, timeout_ms, &control, err);
+    if (r)
+        return r;
+    r = agent_client_connect(control, thaw, timeout_ms, client, err);
+    control_client_close(control);
+    return r ? error_prefix(err, "'%s'", name) : 0;
+}
+
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err)
 {

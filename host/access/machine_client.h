@@ -5,6 +5,7 @@
 #include <stdbool.h>
 
 #include "base/control/control_client.h"
+#include "vmm/control/agent_client.h"
 #include "vmm/runtime_dir.h"
 
 enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers at once
@@ -13,6 +14,11 @@ enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers 
 // there is no such machine, -ESRCH if it isn't running.
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
                            struct control_client **client, struct error *err);
+// Connects to the agent of a running machine. Waits up to `timeout_ms` while other clients use it.
+// With `thaw`, the machine thaws the guest's file systems after this connection, also if this
+// process is killed. Returns 0 or an error with a message.
+int machine_client_connect_agent(const struct runtime_dir *dir, const char *name, bool thaw,
+                                 int timeout_ms, struct agent_client **client, struct error *err);
 // Connects, calls one method and closes the connection.
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err);

@@ -175,16 +175,12 @@ struct order {
 static int order_freeze(void *opaque, struct error *err)
 {
     struct order *order = opaque;
-    struct control_client *control = NULL;
     const char *choice = json_field_text(order->request, "freeze");
     struct error why = {0};
     if (strcmp(choice, "off") == 0)
         return 0;
-    int r =
-        machine_client_connect(&order->dir, order->config.name, ACCESS_TIMEOUT_MS, &control, &why);
-    if (!r)
-        r = agent_client_connect(control, true, FREEZE_MS, &order->agent, &why);
-    control_client_close(control);
+    int r = machine_client_connect_agent(&order->dir, order->config.name, true, FREEZE_MS,
+                                         &order->agent, &why);
     if (!r)
         r = agent_client_call(order->agent, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL, &why);
     if (r && order->agent) {
