@@ -37,7 +37,8 @@ const char *api_role_name(enum api_role role)
     return role_names[role];
 }
 
-int api_role_parse(const char *text, enum api_role *role)
+// Return -EINVAL if there is no such role for tokens.
+static int api_role_parse(const char *text, enum api_role *role)
 {
     for (int i = API_VIEWER; i <= API_ADMIN; i++)
         if (strcmp(text, role_names[i]) == 0) {

@@ -43,8 +43,6 @@ struct token_cache {
 int api_token_check(const struct api *api, const char *token, bool may_ask,
                     struct api_caller *caller, struct error *err);
 
-// Return -EINVAL if there is no such role for tokens.
-int api_role_parse(const char *text, enum api_role *role);
 const char *api_role_name(enum api_role role);
 
 // Calls `take` for all tokens, until one call returns something else than 0, and returns that.

@@ -186,7 +186,7 @@ static void mention_cluster(const struct common_options *common, const json_t *l
 {
     if (!isatty(STDOUT_FILENO) || cluster_access_is_none(common))
         return;
-    json_auto_t *cluster = daemon_call_briefly(common, "vm.list", NULL);
+    json_auto_t *cluster = daemon_call_briefly(common, "vm.list");
     const json_t *machine;
     size_t i, others = 0;
     json_array_foreach (json_object_get(cluster, "machines"), i, machine) {

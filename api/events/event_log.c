@@ -23,7 +23,7 @@ struct event_log {
     size_t bytes;
 };
 
-bool event_filter_sees(const struct event_filter *filter, const struct logged_event *event)
+static bool event_filter_sees(const struct event_filter *filter, const struct logged_event *event)
 {
     return (!filter->tenant[0] || strcmp(filter->tenant, event->tenant) == 0) &&
            (!filter->name[0] || strcmp(filter->name, event->name) == 0 ||

@@ -30,7 +30,6 @@ struct event_filter {
     // Only events of the machine with this name, as above, or with this UUID. "": all.
     char name[RECORD_NAME_SIZE], uuid[RECORD_NAME_SIZE];
 };
-bool event_filter_sees(const struct event_filter *filter, const struct logged_event *event);
 
 struct event_cursor {
     uint64_t after; // the client has all events up to this revision

@@ -8,7 +8,7 @@
 #include "api/web/web_internal.h"
 #include "base/log.h"
 
-enum { CHAIN_MAX = 16, TRUST_MAX = 1 << 20 };
+enum { CHAIN_MAX = 16 };
 
 struct web_certificate {
     // The one before. Handshakes may still use it, so it stays until the end. There are few.

@@ -122,11 +122,11 @@ json_t *daemon_read_pages(const struct common_options *common, const char *metho
     return NULL;
 }
 
-json_t *daemon_call_briefly(const struct common_options *common, const char *method, json_t *params)
+json_t *daemon_call_briefly(const struct common_options *common, const char *method)
 {
     struct error ignored = {0};
     json_t *result = NULL;
-    daemon_access_call(common, 0, HINT_TIMEOUT_MS, method, params, &result, &ignored);
+    daemon_access_call(common, 0, HINT_TIMEOUT_MS, method, NULL, &result, &ignored);
     return result;
 }
 

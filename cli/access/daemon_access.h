@@ -26,8 +26,7 @@ json_t *daemon_read_pages(const struct common_options *common, const char *metho
 
 // The same as daemon_call() for hints, which must not take long: returns NULL if there is no answer
 // soon.
-json_t *daemon_call_briefly(const struct common_options *common, const char *method,
-                            json_t *params);
+json_t *daemon_call_briefly(const struct common_options *common, const char *method);
 
 // Calls `method` repeatedly until check() accepts the result. check() returns 0 to accept it, 1 to
 // go on waiting (with the reason in *err), or an error that ends the wait. When ferryd answers with

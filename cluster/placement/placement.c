@@ -182,7 +182,7 @@ struct known_machine *placement_find_machine(const struct placement *p, const ch
     return found ? p->machines[at] : NULL;
 }
 
-struct known_host *placement_find_host(const struct placement *p, word name)
+static struct known_host *placement_find_host(const struct placement *p, word name)
 {
     bool found;
     if (!name)

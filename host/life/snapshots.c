@@ -410,12 +410,11 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 
 // ---- reading a snapshot ----
 
-int snapshot_copy_file(const char *from_path, const char *to_path, const struct timespec *changed,
-                       struct error *err)
+int snapshot_copy_file(const char *from_path, const char *to_path, struct error *err)
 {
     auto_close int from = open(from_path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
     return from < 0 ? error_set_errno(err, errno, "copying '%s'", from_path)
-                    : snapshot_copy_open_file(from, to_path, changed, err);
+                    : snapshot_copy_open_file(from, to_path, err);
 }
 
 static int snapshots_write_file(struct snapshot_layers *from, const char *to_path,
@@ -433,11 +432,10 @@ static int snapshots_write_file(struct snapshot_layers *from, const char *to_pat
     return r ? error_set_errno(err, -r, "copying to '%s'", to_path) : 0;
 }
 
-int snapshot_copy_open_file(int from, const char *to_path, const struct timespec *changed,
-                            struct error *err)
+int snapshot_copy_open_file(int from, const char *to_path, struct error *err)
 {
     struct snapshot_layers whole = {.layers = {{.fd = from, .is_whole = true}}, .count = 1};
-    return snapshots_write_file(&whole, to_path, changed, err);
+    return snapshots_write_file(&whole, to_path, NULL, err);
 }
 
 int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,

@@ -89,12 +89,10 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
 int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
                      const char *path, const char *to, struct error *err);
 // Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
-// otherwise -errno with a message. `changed` is the time of its last change; NULL: now.
-int snapshot_copy_file(const char *from, const char *to, const struct timespec *changed,
-                       struct error *err);
+// otherwise -errno with a message.
+int snapshot_copy_file(const char *from, const char *to, struct error *err);
 // The same for an open file.
-int snapshot_copy_open_file(int from, const char *to, const struct timespec *changed,
-                            struct error *err);
+int snapshot_copy_open_file(int from, const char *to, struct error *err);
 
 struct snapshot_restore {
     struct snapshot_home home;

@@ -13,7 +13,7 @@ enum {
     ROOT,
     CONTENTS,
 };
-enum { IS_DIRECTORY = 2, RECORD_SIZE = 33, ROOT_RECORD_SIZE = 34, PATHS_SIZE = 10 };
+enum { IS_DIRECTORY = 2, RECORD_SIZE = 33, PATHS_SIZE = 10 };
 
 static void put_little(uint8_t *at, uint32_t value, unsigned size)
 {

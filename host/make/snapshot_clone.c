@@ -76,7 +76,7 @@ static int clone_take_image(struct clone *c, char **path, const char *file, stru
         return r;
     r = saved_machine_path(c->runtime_dir, c->name, file, to, err);
     if (!r)
-        r = snapshot_copy_file(from, to, NULL, err);
+        r = snapshot_copy_file(from, to, err);
     return r ? r : machine_option_set_text(path, to, err);
 }
 

@@ -79,7 +79,7 @@ static int merge_disk(const struct export *e, const struct disk_config *disk, co
     snprintf(map_copy, sizeof(map_copy), "%s/map", e->folder);
     int r = export_extract(e, map, map_copy, err);
     if (!r)
-        r = snapshot_copy_file(disk->base, whole, NULL, err);
+        r = snapshot_copy_file(disk->base, whole, err);
     auto_close int fd = r ? -1 : open(whole, O_RDWR | O_CLOEXEC);
     if (!r)
         r = fd < 0 ? export_fail(whole, err) : apply_overlay(image, map_copy, fd, err);

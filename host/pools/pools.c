@@ -19,7 +19,8 @@ static const struct pool_type *find_type(const char *name, size_t length)
     return NULL;
 }
 
-const char *pool_type_list(char *out, size_t size)
+// The names of all types with their syntax, as "/DIRECTORY, dir:/DIRECTORY or lvm:GROUP".
+static const char *pool_type_list(char *out, size_t size)
 {
     size_t used = (size_t)snprintf(out, size, "/DIRECTORY");
     for (unsigned i = 0; i < TYPES && used < size; i++)

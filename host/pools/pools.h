@@ -62,8 +62,6 @@ extern const struct pool_type pool_type_dir, pool_type_lvm, pool_type_nbd, pool_
 
 // Parses TYPE:WHERE, or the path of a directory. `is_shared` stays as it is.
 int pool_parse(const char *text, struct pool *pool, struct error *err);
-// The names of all types with their syntax, as "/DIRECTORY, dir:/DIRECTORY or lvm:GROUP".
-const char *pool_type_list(char *out, size_t size);
 
 // Returns the length of the pool's name in "POOL:FILE", or 0 for a plain path and for an image of
 // Ceph.

@@ -52,8 +52,7 @@ static int keep_image(const struct machine_saving *saving, unsigned which, const
     char path[PATH_MAX];
     int r = saved_machine_path(request->runtime_dir, saving->config->name, file, path, err);
     if (!r)
-        r = snapshot_copy_open_file(migration_target_image(request->incoming, which), path, NULL,
-                                    err);
+        r = snapshot_copy_open_file(migration_target_image(request->incoming, which), path, err);
     return r ? r : machine_option_set_text(member, path, err);
 }
 

@@ -19,12 +19,10 @@ static void store_admin_copy_text(char *to, size_t size, const json_t *object, c
 
 static void store_admin_take_member(struct store_member *to, const json_t *object)
 {
-    const json_t *match = json_object_get(object, "match");
     const char *id = json_string_value(json_object_get(object, "id"));
     *to = (struct store_member){
         .id = id ? hex_parse_id(id) : 0,
-        .heard_of = json_is_integer(match),
-        .stored = (uint64_t)json_integer_value(match),
+        .stored = (uint64_t)json_integer_value(json_object_get(object, "match")),
     };
     store_admin_copy_text(to->name, sizeof(to->name), object, "name");
     store_admin_copy_text(to->role, sizeof(to->role), object, "role");
@@ -56,7 +54,6 @@ enum store_status store_admin_members(struct store_client *client, struct store_
     object = store_admin_json(&answer, err);
     if (!object)
         return STORE_UNKNOWN;
-    members->changing = json_is_true(json_object_get(object, "changing"));
     members->count = 0;
     json_array_foreach (json_object_get(object, "members"), i, member) {
         if (members->count < STORE_MEMBERS_MAX)

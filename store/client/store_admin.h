@@ -11,14 +11,12 @@ struct store_member {
     char name[MEMBER_NAME_SIZE];
     char role[16]; // "leader", "voter", "learner", "leaving", "joining"
     char peer[MEMBER_ADDRESS_SIZE], client[MEMBER_ADDRESS_SIZE];
-    bool heard_of;   // the leader has heard from it, so `stored` is valid
     uint64_t stored; // the last log entry that it is known to have
 };
 
 enum { STORE_MEMBERS_MAX = 32 };
 
 struct store_members {
-    bool changing; // a membership change is in progress
     unsigned count;
     struct store_member members[STORE_MEMBERS_MAX];
 };
