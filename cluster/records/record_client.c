@@ -38,10 +38,8 @@ static void drop_old_certificate(struct record_client *records)
         return;
     bool same = st.st_mtim.tv_sec == records->certificate_time.tv_sec &&
                 st.st_mtim.tv_nsec == records->certificate_time.tv_nsec;
-    if (records->client && !same) {
-        store_client_destroy(records->client);
-        records->client = NULL;
-    }
+    if (!same)
+        record_client_close(records);
     records->certificate_time = st.st_mtim;
 }
 
@@ -95,7 +93,8 @@ static int record_client_begin_turn(struct record_client *records, struct error 
 
 static int record_client_end_turn(struct record_client *records, int r)
 {
-    store_client_set_timeout(records->client, records->timeout_ns);
+    if (records->client)
+        store_client_set_timeout(records->client, records->timeout_ns);
     if (r == -EAGAIN)
         record_client_close(records); // or the member would still send its large answer
     return r;
@@ -211,12 +210,15 @@ static int record_client_failed(struct record_client *records, const struct stor
     return -code;
 }
 
-// Executes a transaction. The caller frees the result if this returns 0.
+// Connects if necessary, and executes a transaction. The caller frees the result if this returns 0.
 static int record_client_run_txn(struct record_client *records, const struct store_op *ops,
                                  size_t count, struct store_result *result, struct error *err)
 {
     struct store_txn txn = {.then = ops, .then_count = count};
-    int r = store_client_txn(records->client, &txn, records->stale, result, err);
+    *err = (struct error){0};
+    int r = record_client_open_client(records, err);
+    if (!r)
+        r = store_client_txn(records->client, &txn, records->stale, result, err);
     if (r)
         return r;
     if (result->status != STORE_OK)
@@ -321,10 +323,7 @@ int record_client_read(struct record_client *records, struct record_view *view, 
     struct store_op ops[VIEW_KINDS];
     uint8_t ends[VIEW_KINDS][RECORD_KEY_SIZE];
     int count = 0;
-    *err = (struct error){0};
     record_view_clear(view);
-    if (record_client_open_client(records, err))
-        return -err->code;
     for (int i = 0; i < VIEW_KINDS; i++) {
         if (view_kinds[i] == RECORD_RENEWAL && records->without_renewals)
             continue;
@@ -383,10 +382,7 @@ int record_client_read_page(struct record_client *records, const char *after, un
 {
     struct store_op ops[VIEW_KINDS];
     uint8_t froms[VIEW_KINDS][RECORD_KEY_SIZE + 1], ends[VIEW_KINDS][RECORD_KEY_SIZE + 1];
-    *err = (struct error){0};
     record_view_clear(view);
-    if (record_client_open_client(records, err))
-        return -err->code;
     int r = find_page(records, after, limit, last, more, err);
     for (int i = 0; i < VIEW_KINDS; i++) {
         ops[i] = range_of(view_kinds[i], ends[i]);
@@ -500,9 +496,6 @@ int record_client_revision(struct record_client *records, uint64_t *revision, st
                           .key = store_string(record_kind_prefix(RECORD_SETTINGS)),
                           .flags = STORE_COUNT_ONLY};
     struct store_result result;
-    *err = (struct error){0};
-    if (record_client_open_client(records, err))
-        return -err->code;
     int r = record_client_run_txn(records, &op, 1, &result, err);
     if (r)
         return r;
@@ -517,9 +510,6 @@ int record_client_get(struct record_client *records, enum record_kind kind, cons
     char key[RECORD_KEY_SIZE];
     struct store_result result;
     *record = (struct record){.key = record_key_of(kind, name)};
-    *err = (struct error){0};
-    if (record_client_open_client(records, err))
-        return -err->code;
     record_key_format(&record->key, key);
     struct store_op op = {.kind = STORE_RANGE, .key = store_string(key)};
     int r = record_client_run_txn(records, &op, 1, &result, err);
@@ -543,13 +533,10 @@ int record_client_list(struct record_client *records, enum record_kind kind, con
     uint8_t from[RECORD_KEY_SIZE + 1], end[RECORD_KEY_SIZE];
     struct store_result result;
     struct store_op op = range_of(kind, end);
-    *err = (struct error){0};
     if (after[0])
         op.key = (struct store_bytes){from, key_behind(kind, after, from)};
     op.limit = limit;
-    int r = record_client_open_client(records, err);
-    if (!r)
-        r = record_client_run_txn(records, &op, 1, &result, err);
+    int r = record_client_run_txn(records, &op, 1, &result, err);
     if (r)
         return r;
     const struct store_op_result *one = &result.ops[0];
@@ -573,9 +560,7 @@ int record_client_scan(struct record_client *records, enum record_kind kind, uin
     uint8_t end[RECORD_KEY_SIZE];
     struct store_op op = range_of(kind, end);
     op.revision = revision;
-    *err = (struct error){0};
-    int r = record_client_open_client(records, err);
-    return r ? r : record_client_read_range(records, op, take, opaque, err);
+    return record_client_read_range(records, op, take, opaque, err);
 }
 
 struct visit {
@@ -609,9 +594,6 @@ int record_client_visit(struct record_client *records, enum record_kind kind, co
     struct store_op op = range_of(kind, end);
     struct record_key key = record_key_of(kind, from);
     struct visit visiting = {visit, opaque};
-    *err = (struct error){0};
-    if (record_client_open_client(records, err))
-        return -err->code;
     record_key_format(&key, first);
     op.key = store_string(first);
     op.revision = revision;
@@ -630,9 +612,6 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
     uint8_t end[RECORD_KEY_SIZE], last[STORE_KEY_MAX + 1];
     struct store_op ops[2] = {range_of(kind, end), range_of(kind, end)};
     struct store_result result;
-    *err = (struct error){0};
-    if (record_client_open_client(records, err))
-        return -err->code;
     ops[0].flags = STORE_COUNT_ONLY;
     ops[1].flags = STORE_KEYS_ONLY;
     ops[1].limit = 1000;
