@@ -82,6 +82,27 @@ START_TEST(test_a_member_that_lags)
 }
 END_TEST
 
+START_TEST(test_codes_of_sentences)
+{
+    static const struct {
+        int code;
+        const char *text;
+        int meaning;
+    } cases[] = {
+        {ETCD_INVALID, "etcdserver: request is too large", ETCD_TOO_LARGE},
+        {ETCD_INVALID, "etcdserver: too many operations in txn request", ETCD_TOO_LARGE},
+        {ETCD_INVALID, "etcdserver: duplicate key given in txn request", ETCD_INVALID},
+        {ETCD_INVALID, "etcdserver: revision of auth store is old", ETCD_UNAUTHENTICATED},
+        {ETCD_EXHAUSTED, "etcdserver: too many requests", ETCD_THROTTLED},
+        {ETCD_EXHAUSTED, "etcdserver: mvcc: database space exceeded", ETCD_EXHAUSTED},
+        {ETCD_UNAVAILABLE, "etcdserver: no leader", ETCD_UNAVAILABLE},
+        {ETCD_INVALID, NULL, ETCD_INVALID},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++)
+        ck_assert_int_eq(etcd_code_of(cases[i].code, cases[i].text), cases[i].meaning);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("members of etcd");
@@ -89,6 +110,7 @@ int main(void)
     tcase_add_test(tests, test_answers);
     tcase_add_test(tests, test_no_answer);
     tcase_add_test(tests, test_a_member_that_lags);
+    tcase_add_test(tests, test_codes_of_sentences);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
