@@ -244,7 +244,6 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     h->healthy = host->healthy;
     h->draining = host->draining;
     h->cpus = host->cpus;
-    h->memory = host->memory;
     h->cpu_level = host->cpu_level;
     h->cpu_capacity = scale((uint64_t)host->cpus * 1000, host->cpu_ratio, p->policy.cpu_ratio);
     h->memory_capacity = scale(host->memory, host->memory_ratio, p->policy.memory_ratio);

@@ -36,7 +36,6 @@ struct known_host {
     word word;
     bool healthy, draining;
     uint32_t cpus, cpu_level;
-    uint64_t memory;
     uint64_t cpu_capacity, memory_capacity; // with overcommit; CPUs in thousandths
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;

@@ -273,7 +273,6 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     const char *fixed = json_field_text(entry, "checksum");
     *image = (struct published_image){
         .name = name,
-        .title = json_field_text(entry, "title"),
         .user = json_field_text(entry, "user"),
         .key_help = json_string_value(json_object_get(entry, "key_help")),
         .http = json_is_true(json_object_get(entry, "http")),

@@ -30,7 +30,7 @@ enum { KEYS_LIMIT = 8 };
 struct published_image {
     const char *name; // "debian:12"
     char distribution[IMAGE_NAME_SIZE];
-    const char *title, *user;
+    const char *user;
     char url[ADDRESS_SIZE];
     char checksum[CHECKSUM_SIZE]; // "sha512:..." if the catalogue has it itself, or ""
     char checksums[ADDRESS_SIZE]; // the file with the checksum, or ""

@@ -368,7 +368,6 @@ int image_store_pull_version(const struct image_store *store, const struct image
                              struct error *err)
 {
     struct published_image published = {.name = version->name,
-                                        .title = "",
                                         .user = version->user,
                                         .http = version->http,
                                         .firmware = version->firmware};
