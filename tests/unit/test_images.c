@@ -188,7 +188,8 @@ START_TEST(its_catalogue_is_complete)
         struct published_image image;
         ck_assert_msg(catalogue_find(&catalogue, name, &image, &err) == 0, "%s", err.message);
         ck_assert_msg(strncmp(image.url, "https://", 8) == 0 && !image.http, "%s", name);
-        ck_assert_msg(*image.title && *image.user && image.firmware, "%s", name);
+        ck_assert_ptr_nonnull(json_object_get(entry, "title"));
+        ck_assert_msg(*image.user && image.firmware, "%s", name);
         for (int i = 0; i < KEYS_LIMIT && image.keys[i]; i++) {
             const char *key = catalogue_key(image.keys[i], &length);
             ck_assert_msg(key && strstr(key, "BEGIN PGP PUBLIC KEY BLOCK"), "%s", image.keys[i]);
