@@ -182,7 +182,7 @@ struct known_machine *placement_find_machine(const struct placement *p, const ch
     return found ? p->machines[at] : NULL;
 }
 
-struct known_host *placement_find_host(const struct placement *p, word name)
+static struct known_host *placement_find_host(const struct placement *p, word name)
 {
     bool found;
     if (!name)
@@ -244,7 +244,6 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     h->healthy = host->healthy;
     h->draining = host->draining;
     h->cpus = host->cpus;
-    h->memory = host->memory;
     h->cpu_level = host->cpu_level;
     h->cpu_capacity = scale((uint64_t)host->cpus * 1000, host->cpu_ratio, p->policy.cpu_ratio);
     h->memory_capacity = scale(host->memory, host->memory_ratio, p->policy.memory_ratio);
@@ -468,18 +467,4 @@ void placement_destroy(struct placement *p)
     free(p->texts);
     free(p->table);
     free(p);
-}
-
-int placement_host_load(const struct placement *p, const char *name, uint32_t *cpus,
-                        uint32_t *memory)
-{
-    bool found;
-    unsigned at = placement_search((void *const *)p->hosts, p->host_count, name, &found);
-    if (!found)
-        return -ENOENT;
-    const struct known_host *h = p->hosts[at];
-    *cpus = (uint32_t)(h->cpu_used * 1000 / (h->cpu_capacity ? h->cpu_capacity : 1));
-    *memory = (uint32_t)((unsigned __int128)h->memory_used * 1000 /
-                         (h->memory_capacity ? h->memory_capacity : 1));
-    return 0;
 }

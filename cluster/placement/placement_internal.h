@@ -36,7 +36,6 @@ struct known_host {
     word word;
     bool healthy, draining;
     uint32_t cpus, cpu_level;
-    uint64_t memory;
     uint64_t cpu_capacity, memory_capacity; // with overcommit; CPUs in thousandths
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;
@@ -76,7 +75,6 @@ struct placement {
 };
 
 struct known_machine *placement_find_machine(const struct placement *p, const char *id);
-struct known_host *placement_find_host(const struct placement *p, word name);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none

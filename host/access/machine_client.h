@@ -5,6 +5,7 @@
 #include <stdbool.h>
 
 #include "base/control/control_client.h"
+#include "vmm/control/agent_client.h"
 #include "vmm/runtime_dir.h"
 
 enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers at once
@@ -13,9 +14,17 @@ enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers 
 // there is no such machine, -ESRCH if it isn't running.
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
                            struct control_client **client, struct error *err);
+// Connects to the agent of a running machine. Waits up to `timeout_ms` while other clients use it.
+// With `thaw`, the machine thaws the guest's file systems after this connection, also if this
+// process is killed. Returns 0 or an error with a message.
+int machine_client_connect_agent(const struct runtime_dir *dir, const char *name, bool thaw,
+                                 int timeout_ms, struct agent_client **client, struct error *err);
 // Connects, calls one method and closes the connection.
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err);
+// Returns a pidfd for the process that listens at the machine's socket, or -1. It need not answer.
+// `pid` may be NULL.
+int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid);
 // Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
 // (-1: without limit). Returns true if the process has ended.
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);

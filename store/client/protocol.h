@@ -94,12 +94,13 @@ struct watch_frame {
     uint64_t through;         // with this frame, the watch is complete up to that revision
     uint64_t oldest;          // with STORE_COMPACTED: where the store's history begins
     uint32_t left;            // changes that haven't been read
+    uint8_t kind; // of the change read last: STORE_PUT, STORE_DELETE or an enum protocol_event
     struct byte_reader bytes; // `failed` if the frame is damaged
 };
 
 struct watch_frame watch_frame_open(struct byte_reader payload);
 // Reads the next change, which points into the payload. Returns false at the end, or at damage.
-bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv, bool *gone);
+bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv);
 
 enum { MEMBER_NAME_SIZE = 41, MEMBER_ADDRESS_SIZE = 280 };
 
@@ -137,7 +138,6 @@ enum { MEMBER_KEY_SIZE = 8 + 16 };
 
 // "\0member/" and the id in hexadecimal.
 void member_key(uint8_t key[MEMBER_KEY_SIZE], uint64_t id);
-bool member_key_parse(struct store_bytes key, uint64_t *id);
 // "\0gone/" and the id of a removed member. This key stays forever, because ids are never reused.
 // With it, any member can inform the removed one.
 enum { MEMBER_GONE_KEY_SIZE = 6 + 16 };
@@ -166,7 +166,6 @@ struct client_record {
 };
 enum { CLIENT_KEY_SIZE = 8 + 16 };
 void client_key(uint8_t key[CLIENT_KEY_SIZE], uint64_t id);
-bool client_key_parse(struct store_bytes key, uint64_t *id);
 void client_record_encode(struct byte_writer *w, const struct client_record *record);
 bool client_record_decode(struct client_record *record, struct store_bytes value);
 
