@@ -200,8 +200,12 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
 {
     struct owner_record *owner = agent_change_owner(s);
     forget_migration(s, owner);
-    // The process has ended, so nothing is left on this host, except a copy that doesn't count.
-    if (!owner->copied || strcmp(own_disks_holder(owner), s->self->host) == 0)
+    // The process has ended, so nothing is left on this host, except disks that don't count: a
+    // copy, or those of a machine that never ran. That one gets new disks on its next host. The
+    // list only lets the machine's deletion remove them here, too.
+    if (s->local->has_own_disks && !owner->ran)
+        cleanup_hosts_add(s->view, &owner->pending_cleanup, s->self->host, s->self->incarnation);
+    else if (!owner->copied || strcmp(own_disks_holder(owner), s->self->host) == 0)
         cleanup_hosts_remove(&owner->pending_cleanup, s->self->host, s->self->incarnation);
     *owner = (struct owner_record){.epoch = s->owner->epoch,
                                    .ran = s->owner->ran,

@@ -1,6 +1,6 @@
 // Pending cleanup: hosts that may still have a process or memory of a machine. Such a host was lost
 // while it ran the machine, or took part in a migration, and its agent hasn't confirmed since that
-// nothing is left.
+// nothing is left. Or it has given up a machine that never ran, and still has disks of it.
 //
 // The owner record lists a host from the moment when it no longer names it as owner, source or
 // target. When the machine is deleted, its tombstone takes over the list. The tombstone is removed

@@ -150,6 +150,19 @@ own=$(directory hers)
 on 1 vm delete hers --wait >/dev/null
 report "and loses it with its deletion" test ! -e "$own"
 
+# ---- a drained host gives up a machine that never ran ----
+echo "no kernel" >"$work/pool/broken"
+create never idle --pool near --kernel disks:broken >/dev/null
+has_disks() { [ "$(find "$work"/near? -name disk | wc -l)" -ge "$1" ]; }
+check "a machine that can't start has got its disk" has_disks 1
+drained=$(machine_field never host)
+on 1 cluster drain "$drained" >/dev/null
+check "after a drain it gets one on another host" has_disks 2
+on 1 cluster undrain "$drained"
+on 1 vm delete never --wait >/dev/null
+has_no_copies() { [ -z "$(find "$work"/near? -mindepth 1)" ]; }
+check "its deletion removes both" has_no_copies
+
 report "a machine can have its disk in a local pool" quiet create shop idle --pool near --disk-size 32M --wait
 
 # ---- other hosts ----
@@ -171,7 +184,6 @@ on 1 cluster undrain "$first"
 on 1 vm start shop --wait >/dev/null
 report "a drain takes them along while it is stopped" has_files "$first"
 on 1 vm delete shop --wait >/dev/null
-has_no_copies() { [ -z "$(find "$work"/near? -mindepth 1)" ]; }
 check "its deletion removes all copies" has_no_copies
 
 source=$(machine_field web host)

@@ -550,6 +550,24 @@ START_TEST(test_a_guest_that_ends_at_once_has_used_its_disks)
 }
 END_TEST
 
+// Its next host makes new ones. Those here stay until the machine is deleted.
+START_TEST(test_a_machine_that_never_ran_leaves_disks)
+{
+    struct fixture f;
+    setup(&f);
+    f.view.machines[0].machine.desired = DESIRED_STOPPED;
+    f.local.has_own_disks = _i != 0;
+    f.view.machines[0].owner.ran = _i == 2;
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    end_commit(&f, CHANGE_COMMITTED);
+    ck_assert_int_eq(f.view.machines[0].owner.stage, OWNER_NONE);
+    ck_assert_uint_eq(f.view.machines[0].owner.pending_cleanup.count, _i == 1);
+    f.local.has_files = true;
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    record_view_free(&f.view);
+}
+END_TEST
+
 // The machine migrates with its disks from this host to h2.
 static struct owner_record *begin_copy(struct fixture *f, enum migration_stage stage)
 {
@@ -640,6 +658,7 @@ int main(void)
     tcase_add_test(tcase, test_a_start_that_was_not_carried_out_is_no_end);
     tcase_add_test(tcase, test_a_migration_that_cant_be_received_is_aborted);
     tcase_add_test(tcase, test_a_guest_that_ends_at_once_has_used_its_disks);
+    tcase_add_loop_test(tcase, test_a_machine_that_never_ran_leaves_disks, 0, 3);
     tcase_add_test(tcase, test_a_start_does_not_make_its_host_the_holder);
     tcase_add_test(tcase, test_a_shutdown_cancels_a_copy_of_disks);
     tcase_add_test(tcase, test_an_offline_migration_uses_nothing_and_never_starts_again);
