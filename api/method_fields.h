@@ -74,21 +74,19 @@ enum { OPTIONAL = true };
 
 #define STATES "pending|starting|running|paused|lease-lost|failed|stopped|lost|deleting|deleted"
 
-// Also of a deleted machine. Brief lists leave some of them out.
-#define MACHINE_BASICS(brief)                                                                      \
-    {"name", API_STRING, "its name"},                                                              \
-        {"tenant", API_STRING, "to whom it belongs, or \"\"", .optional = (brief)},                \
+// Also of a deleted machine.
+#define MACHINE_BASICS                                                                             \
+    {"name", API_STRING, "its name"}, {"tenant", API_STRING, "to whom it belongs, or \"\""},       \
         {"uuid", API_STRING, "its UUID"},                                                          \
         {"desired", API_STRING, "the desired state", .values = "running|stopped|deleted"},         \
         {"state", API_STRING, "the present state", .values = STATES},                              \
-        {"host", API_STRING, "its host, or \"\"", .optional = (brief)},                            \
-        {"epoch", API_INTEGER, "of its owner record", .optional = (brief)},                        \
-        {"reason", API_STRING, "why it is in this state, or \"\"", .optional = (brief)},           \
-        {"waits", API_STRING, "what it waits for, or \"\"", .optional = (brief)},                  \
+        {"host", API_STRING, "its host, or \"\""}, {"epoch", API_INTEGER, "of its owner record"},  \
+        {"reason", API_STRING, "why it is in this state, or \"\""},                                \
+        {"waits", API_STRING, "what it waits for, or \"\""},                                       \
         {"leaves", API_STRING,                                                                     \
          "the host that its disks are to leave while it doesn't run, or \"\"", OPTIONAL},          \
     {                                                                                              \
-        "stuck", API_BOOLEAN, "an operator has to do something about it", .optional = (brief)      \
+        "stuck", API_BOOLEAN, "an operator has to do something about it"                           \
     }
 #define MACHINE_DETAILS                                                                            \
     {"incarnation", API_INTEGER, "of its host", OPTIONAL},                                         \
@@ -106,7 +104,7 @@ enum { OPTIONAL = true };
             OPTIONAL                                                                               \
     }
 
-static const struct api_field machine_fields[] = {MACHINE_BASICS(true), MACHINE_DETAILS, {0}};
+static const struct api_field machine_fields[] = {MACHINE_BASICS, MACHINE_DETAILS, {0}};
 
 static const struct api_field migration_fields[] = {
     {"stage", API_STRING, "", .values = "reserved|incoming|switching|done|aborted"},

@@ -81,12 +81,17 @@ const struct api_method_entry api_methods[] = {
             {"state", API_STRING, "only machines in this state", OPTIONAL, .values = STATES},
             {"prefix", API_STRING, "only machines whose names begin with this", OPTIONAL,
              .max = NAME_LIMIT},
-            {"brief", API_BOOLEAN, "only what `ferry vm ls` shows, without empty texts (false)",
-             OPTIONAL},
+            {"rows", API_STRING, "answers with `rows` instead of `machines`, which is much quicker",
+             OPTIONAL, .values = "short|wide"},
             {"limit", API_INTEGER, "up to 1,000 (all that fit into a line)", OPTIONAL, .min = 1},
             {"after", API_STRING, "only machines with larger UUIDs", OPTIONAL,
              .max = UUID_TEXT_SIZE - 1}),
      RESULT({"machines", API_OBJECTS, "", .fields = machine_fields},
+            {"rows", API_STRINGS,
+             "for each machine, with tabs between them: UUID (empty unless `wide`), tenant, name, "
+             "desired state, state, host, vCPUs, bytes of memory, and what it waits for or else "
+             "its reason",
+             OPTIONAL},
             {"tenant", API_STRING, "of the caller, or \"\""},
             {"revision", API_INTEGER, "of the store"},
             {"more", API_BOOLEAN, "continue with `after` = `last`"},
@@ -95,7 +100,7 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/machines/{name}",
      .summary = "Describes a machine. A deleted one is found by its UUID only.", PARAMS(MACHINE),
      RESULT(
-         MACHINE_BASICS(false), MACHINE_DETAILS,
+         MACHINE_BASICS, MACHINE_DETAILS,
          {"description", API_OBJECT, "as in [control.md](control.md#the-description)", OPTIONAL},
          {"next", API_OBJECT, "the description from its next start on, if that differs", OPTIONAL},
          {"placement", API_OBJECT, "what it requires of its host", OPTIONAL},

@@ -1,4 +1,5 @@
 // vm.list, show, start, stop, delete, migrate, explain
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -74,32 +75,6 @@ static const char *machine_reason(const struct machine_entry *entry, const char 
     return stale ? "" : entry->state.reason;
 }
 
-// What a table shows. Each field of thousands of machines takes time, so empty ones are left out.
-static json_t *machine_brief_json(struct waits *waits, const struct machine_entry *entry)
-{
-    char text[RECORD_TEXT_SIZE];
-    const struct machine_record *machine = &entry->machine;
-    const char *now = machine_state_of(waits->view, entry);
-    waits_text(waits, entry, text);
-    const char *const texts[][2] = {{"tenant", machine->tenant},
-                                    {"host", entry->owner.offline ? "" : entry->owner.host},
-                                    {"reason", machine_reason(entry, now)},
-                                    {"waits", text}};
-    json_t *object = json_from_fields((struct json_field[]){
-        {"name", json_string(machine->name)},
-        {"uuid", json_string(entry->uuid)},
-        {"desired", json_string(desired_state_name(machine->desired))},
-        {"state", json_string(now)},
-        {"cpus", json_integer(machine->cpus)},
-        {"memory", json_integer(machine->memory)},
-        {NULL, NULL},
-    });
-    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
-        if (texts[i][1][0])
-            json_object_set_new(object, texts[i][0], json_string(texts[i][1]));
-    return object;
-}
-
 static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
 {
     char text[RECORD_TEXT_SIZE];
@@ -141,18 +116,24 @@ static bool is_deleted(const struct machine_entry *entry)
     return entry->tombstone.mod && !entry->machine.mod;
 }
 
+static void deleted_waits_text(const struct tombstone_record *tombstone,
+                               char text[2 * RECORD_TEXT_SIZE])
+{
+    char hosts[RECORD_TEXT_SIZE] = "";
+    for (unsigned i = 0; i < tombstone->pending_cleanup.count; i++)
+        text_list_add(hosts, sizeof(hosts), ", ", "'%s'", tombstone->pending_cleanup.hosts[i].host);
+    snprintf(text, 2 * RECORD_TEXT_SIZE, "for host %s to confirm the cleanup", hosts);
+}
+
 static json_t *deleted_json(const struct machine_entry *entry)
 {
     const struct tombstone_record *tombstone = &entry->tombstone;
     json_t *pending_cleanup = json_array();
-    char hosts[RECORD_TEXT_SIZE] = "";
-    for (unsigned i = 0; i < tombstone->pending_cleanup.count; i++) {
-        const char *host = tombstone->pending_cleanup.hosts[i].host;
-        json_array_append_new(pending_cleanup, json_string(host));
-        text_list_add(hosts, sizeof(hosts), ", ", "'%s'", host);
-    }
     char text[2 * RECORD_TEXT_SIZE];
-    snprintf(text, sizeof(text), "for host %s to confirm the cleanup", hosts);
+    for (unsigned i = 0; i < tombstone->pending_cleanup.count; i++)
+        json_array_append_new(pending_cleanup,
+                              json_string(tombstone->pending_cleanup.hosts[i].host));
+    deleted_waits_text(tombstone, text);
     return json_from_fields((struct json_field[]){
         {"name", json_string(tombstone->name)},
         {"tenant", json_string(tombstone->tenant)},
@@ -169,9 +150,44 @@ static json_t *deleted_json(const struct machine_entry *entry)
     });
 }
 
+// What a table shows of a machine, with tabs between the fields. As JSON objects, thousands of
+// machines take several times as long, here and in the client.
+static json_t *machine_row_json(struct waits *waits, const struct machine_entry *entry, bool wide)
+{
+    const struct machine_record *machine = &entry->machine;
+    bool deleted = !machine->mod;
+    const char *state = deleted ? "deleted" : machine_state_of(waits->view, entry);
+    char text[2 * RECORD_TEXT_SIZE], row[4 * RECORD_TEXT_SIZE];
+    if (deleted)
+        deleted_waits_text(&entry->tombstone, text);
+    else
+        waits_text(waits, entry, text);
+    const char *const fields[] = {wide ? entry->uuid : "",
+                                  deleted ? entry->tombstone.tenant : machine->tenant,
+                                  deleted ? entry->tombstone.name : machine->name,
+                                  deleted ? "deleted" : desired_state_name(machine->desired),
+                                  state,
+                                  deleted || entry->owner.offline ? "" : entry->owner.host};
+    char *end = row;
+    for (size_t i = 0; i < sizeof(fields) / sizeof(fields[0]); i++) {
+        char *field = end;
+        end = stpcpy(field, fields[i]);
+        while ((field = strchr(field, '\t'))) // a host could have written one
+            *field = '?';
+        *end++ = '\t';
+    }
+    end += sprintf(end, "%u\t%" PRIu64 "\t", machine->cpus, machine->memory);
+    snprintf(end, sizeof(row) - (size_t)(end - row), "%s",
+             text[0] ? text : machine_reason(entry, state));
+    json_t *whole = json_string(row);
+    // A text that was cut within a character must not hide its machine.
+    return whole ? whole : json_stringn(row, (size_t)(end - row));
+}
+
 // One page of a list of machines.
 struct page {
-    bool all, brief, more;
+    bool all, more;
+    const char *rows;                  // NULL: objects
     const char *host, *state, *prefix; // of machines to list; NULL: all
     const char *after;
     char last[UUID_TEXT_SIZE]; // the last machine, if there are `more`
@@ -189,7 +205,7 @@ static struct page api_vm_take_page(const struct api_call *call)
         .prefix = prefix,
         .after = after ? after : "",
         .all = json_is_true(json_object_get(call->params, "all")),
-        .brief = json_is_true(json_object_get(call->params, "brief")),
+        .rows = api_text(call, "rows"),
         .limit = limit < LIST_LIMIT ? (unsigned)limit : LIST_LIMIT,
     };
 }
@@ -215,6 +231,7 @@ static bool is_in_page(const struct api_call *call, const struct page *page,
 // Sets page->last if there are more machines.
 static json_t *list_page(struct api_call *call, struct page *page, struct waits *waits)
 {
+    bool wide = page->rows && strcmp(page->rows, "wide") == 0;
     json_t *list = json_array();
     for (size_t i = record_view_machines_after(&call->view, page->after);
          i < call->view.machine_count; i++) {
@@ -225,10 +242,10 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
             page->more = true;
             break;
         }
-        json_array_append_new(list, !entry->machine.mod ? deleted_json(entry)
-                                    : page->brief       ? machine_brief_json(waits, entry)
-                                                        : machine_json(waits, entry));
-        snprintf(page->last, sizeof(page->last), "%s", entry->uuid);
+        json_array_append_new(list, page->rows           ? machine_row_json(waits, entry, wide)
+                                    : entry->machine.mod ? machine_json(waits, entry)
+                                                         : deleted_json(entry));
+        memcpy(page->last, entry->uuid, sizeof(page->last));
     }
     return list;
 }
@@ -240,9 +257,10 @@ int api_vm_list(struct api_call *call)
     int r = api_read(call);
     json_t *list = r ? NULL : list_page(call, &page, &waits); // sets what follows
     if (!r)
-        call->result = json_pack("{s:o, s:s, s:I, s:b, s:s}", "machines", list, "tenant",
-                                 call->caller->tenant, "revision", (json_int_t)call->view.revision,
-                                 "more", page.more, "last", page.more ? page.last : "");
+        call->result = json_pack(
+            "{s:o, s:o*, s:s, s:I, s:b, s:s}", "machines", page.rows ? json_array() : list, "rows",
+            page.rows ? list : NULL, "tenant", call->caller->tenant, "revision",
+            (json_int_t)call->view.revision, "more", page.more, "last", page.more ? page.last : "");
     waits_free(&waits);
     return r;
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
@@ -118,23 +119,64 @@ static const struct table_column columns[] = {
     {0},
 };
 
+// The fields of a row of vm.list.
+enum {
+    ROW_UUID,
+    ROW_TENANT,
+    ROW_NAME,
+    ROW_DESIRED,
+    ROW_STATE,
+    ROW_HOST,
+    ROW_CPUS,
+    ROW_MEMORY,
+    ROW_WHY
+};
+
+static void vm_add_row(struct table *table, const char *own_tenant, const char *const *fields)
+{
+    char memory[32];
+    if (strcmp(fields[ROW_TENANT], own_tenant) == 0)
+        table_add(table, "%s", fields[ROW_NAME]);
+    else
+        table_add(table, "%s/%s", fields[ROW_TENANT], fields[ROW_NAME]);
+    for (int i = ROW_DESIRED; i <= ROW_CPUS; i++)
+        table_add(table, "%s", fields[i]);
+    table_add(table, "%s",
+              units_format_size(strtoull(fields[ROW_MEMORY], NULL, 10), memory, sizeof(memory)));
+    table_add(table, "%s", fields[ROW_WHY]);
+    table_add(table, "%s", fields[ROW_UUID]);
+}
+
 static void vm_add_rows(void *table, json_t *answer)
 {
-    const json_t *machines = json_object_get(answer, "machines");
-    const json_t *machine;
-    size_t i;
-    json_array_foreach (machines, i, machine) {
-        char memory[32], name[DAEMON_NAME_SIZE];
-        const char *waits = output_text_of(machine, "waits");
-        table_add(table, "%s", daemon_name_of(answer, machine, name));
-        table_add(table, "%s", output_text_of(machine, "desired"));
-        table_add(table, "%s", output_text_of(machine, "state"));
-        table_add(table, "%s", output_text_of(machine, "host"));
-        table_add(table, "%" PRIu64, output_number_of(machine, "cpus"));
-        table_add(table, "%s",
-                  units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory)));
-        table_add(table, "%s", waits[0] ? waits : output_text_of(machine, "reason"));
-        table_add(table, "%s", output_text_of(machine, "uuid"));
+    const char *tenant = output_text_of(answer, "tenant");
+    const json_t *rows = json_object_get(answer, "rows"), *row;
+    size_t at;
+    json_array_foreach (rows, at, row) {
+        auto_free char *text = strdup(json_is_string(row) ? json_string_value(row) : "");
+        const char *fields[ROW_WHY + 1];
+        char *rest = text;
+        for (int i = 0; i < ROW_WHY; i++)
+            fields[i] = rest ? strsep(&rest, "\t") : "";
+        fields[ROW_WHY] = rest ? rest : "";
+        vm_add_row(table, tenant, fields);
+    }
+    rows = json_object_get(answer, "machines"); // from version 0.1.0
+    json_array_foreach (rows, at, row) {
+        char cpus[24], memory[24];
+        const char *waits = output_text_of(row, "waits");
+        snprintf(cpus, sizeof(cpus), "%" PRIu64, output_number_of(row, "cpus"));
+        snprintf(memory, sizeof(memory), "%" PRIu64, output_number_of(row, "memory"));
+        const char *const fields[] = {output_text_of(row, "uuid"),
+                                      output_text_of(row, "tenant"),
+                                      output_text_of(row, "name"),
+                                      output_text_of(row, "desired"),
+                                      output_text_of(row, "state"),
+                                      output_text_of(row, "host"),
+                                      cpus,
+                                      memory,
+                                      waits[0] ? waits : output_text_of(row, "reason")};
+        vm_add_row(table, tenant, fields);
     }
 }
 
@@ -142,10 +184,10 @@ static void vm_add_rows(void *table, json_t *answer)
 static int vm_print_table(const struct vm_options *o, json_t *params, struct error *err)
 {
     struct table *table = table_create(columns, o->common.wide);
-    json_t *brief = json_copy(params);
-    json_object_set_new(brief, "brief", json_true());
-    int r = daemon_visit_pages(&o->common, "vm.list", brief, vm_add_rows, table, err);
-    if (r && error_is(err, "invalid-params")) { // ferryd 0.1.0 has no brief lists
+    json_t *for_rows = json_copy(params);
+    json_object_set_new(for_rows, "rows", json_string(o->common.wide ? "wide" : "short"));
+    int r = daemon_visit_pages(&o->common, "vm.list", for_rows, vm_add_rows, table, err);
+    if (r && error_is(err, "invalid-params")) { // ferryd 0.1.0 has no rows
         *err = (struct error){0};
         r = daemon_visit_pages(&o->common, "vm.list", json_incref(params), vm_add_rows, table, err);
     }

@@ -112,6 +112,13 @@ static int table_bytes_of(const char *text, unsigned characters)
     return bytes;
 }
 
+// For the many short texts of a large table, this is much quicker than fputs().
+static void table_put(const char *text)
+{
+    for (; *text; text++)
+        putchar_unlocked(*text);
+}
+
 // Prints a text in `width` characters. A longer one ends with "...".
 static void print_cell(const char *text, unsigned width, bool right, bool is_last)
 {
@@ -122,10 +129,10 @@ static void print_cell(const char *text, unsigned width, bool right, bool is_las
         return;
     }
     for (; right && space; space--)
-        putchar(' ');
-    fputs(text, stdout);
+        putchar_unlocked(' ');
+    table_put(text);
     for (; !is_last && space; space--)
-        putchar(' ');
+        putchar_unlocked(' ');
 }
 
 // `first` is the index of the row's first cell. The head has none.
@@ -141,10 +148,10 @@ static void table_print_row(const struct table *table, bool head, size_t first)
             table->colours && !head && column->is_state ? style_of_state(text) : STYLE_PLAIN;
         if (!table->widths[i])
             continue;
-        fputs(style_begin(style, stdout), stdout);
+        table_put(style_begin(style, stdout));
         print_cell(text, table->widths[i], column->right, i == last - 1);
-        fputs(style_end(style, stdout), stdout);
-        fputs(i < last - 1 ? "  " : "\n", stdout);
+        table_put(style_end(style, stdout));
+        table_put(i < last - 1 ? "  " : "\n");
     }
 }
 
@@ -153,9 +160,11 @@ void table_print(struct table *table)
     if (!table)
         return;
     table_measure(table);
+    flockfile(stdout);
     table_print_row(table, true, 0);
     for (size_t at = 0; at < table->used; at += table->count)
         table_print_row(table, false, at);
+    funlockfile(stdout);
     table_free(table);
 }
 

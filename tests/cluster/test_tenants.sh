@@ -36,6 +36,8 @@ names() {
     [ "$(on 2 vm ls | awk 'NR > 1 {print $1}' | sort | tr '\n' ' ')" = "acme/web web zeta/web " ]
 }
 report "the list has their full names" names
+report "a wide one has their UUIDs" test "$(on 2 vm ls --wide | awk '$1 == "acme/web" {print $2, $NF}')" = \
+    "stopped $(machine_field acme/web uuid)"
 report "by which they are found" test "$(machine_field acme/web tenant)" = acme
 report "a name without a tenant is that of a machine without one" test "$(machine_field web tenant)" = ""
 report "a tenant with machines stays" says "still has machines" on 1 cluster tenant remove acme
