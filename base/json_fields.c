@@ -46,3 +46,22 @@ json_t *json_list_find(const json_t *list, const char *name, const char *text)
             return json_array_get(list, i);
     return NULL;
 }
+
+bool json_set_change(json_t *set, const char *member, bool add)
+{
+    if (add)
+        return json_object_set_new_nocheck(set, member, json_true()) == 0;
+    json_object_del(set, member);
+    return true;
+}
+
+bool json_sets_change(json_t *sets, const char *name, const char *member, bool add)
+{
+    json_t *set = json_object_get(sets, name);
+    if (!set && add && json_object_set_new_nocheck(sets, name, set = json_object()))
+        return false;
+    bool done = json_set_change(set, member, add);
+    if (!json_object_size(set))
+        json_object_del(sets, name);
+    return done;
+}

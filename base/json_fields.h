@@ -28,3 +28,9 @@ uint64_t json_field_number(const json_t *object, const char *name);
 bool json_list_has(const json_t *list, const char *text);
 // Returns the first object of a list whose field `name` is this string, or NULL.
 json_t *json_list_find(const json_t *list, const char *name, const char *text);
+
+// A set is an object of which only the keys count. Adds a member, or takes it out. Returns false
+// without memory.
+bool json_set_change(json_t *set, const char *member, bool add);
+// The same for the set with this name in an object of sets, which has no empty ones.
+bool json_sets_change(json_t *sets, const char *name, const char *member, bool add);

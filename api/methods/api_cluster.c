@@ -299,14 +299,15 @@ static bool api_cluster_may_be_installed_anew(const struct host_entry *host)
 }
 
 // Warns before a new installation can destroy disks, and afterwards.
-static void api_cluster_warn_of_disks(const struct record_view *view, json_t *list)
+static void api_cluster_warn_of_disks(const struct record_view *view, json_t *endangered,
+                                      json_t *list)
 {
     auto_free char(*names)[RECORD_TEXT_SIZE] = calloc(view->host_count + 1, sizeof(*names));
-    for (size_t i = 0; names && i < view->machine_count; i++) {
-        const struct machine_entry *entry = &view->machines[i];
-        const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
-        if (machine_holder_is_in_doubt(view, entry))
-            api_cluster_name_held(view, entry, host, names[host - view->hosts]);
+    auto_free const struct machine_entry **machines = record_view_select(view, endangered);
+    for (size_t i = 0; names && machines && machines[i]; i++) {
+        const struct host_entry *host =
+            record_view_host(view, own_disks_holder(&machines[i]->owner));
+        api_cluster_name_held(view, machines[i], host, names[host - view->hosts]);
     }
     for (size_t i = 0; names && i < view->host_count; i++)
         if (names[i][0])
@@ -355,8 +356,8 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
         if (host->host.problems[0] && !host->status.fenced)
             json_array_append_new(list, json_sprintf("%s: %s", host->name, host->host.problems));
     }
-    if (counts->endangered)
-        api_cluster_warn_of_disks(&call->view, list);
+    if (json_object_size(counts->endangered))
+        api_cluster_warn_of_disks(&call->view, counts->endangered, list);
     return list;
 }
 
@@ -371,6 +372,7 @@ int api_cluster_status(struct api_call *call)
     const struct record_view *view = &call->view;
     const struct machine_counts counts =
         call->shares ? shared_view_counts(call->api->shared) : machine_counts_of(view);
+    json_auto_t *own_set = call->shares ? NULL : counts.endangered;
     int alive = 0, voters = 0, voters_alive = 0;
     size_t i;
     const json_t *member;

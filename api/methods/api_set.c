@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "base/cleanup.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/shared_view.h"
@@ -129,11 +130,6 @@ static bool can_start(struct record_view *view, const struct machine_entry *entr
     return can;
 }
 
-static bool api_set_has_rules(const struct machine_record *machine)
-{
-    return machine->placement && strstr(machine->placement, "\"rules\":[{");
-}
-
 // Most changes fit the host that has the machine. To see that, the machines there are enough, and
 // those with rules. Returns false also if it can't tell.
 static bool api_set_fits_own_host(struct api_call *call, const struct machine_entry *entry,
@@ -144,16 +140,13 @@ static bool api_set_fits_own_host(struct api_call *call, const struct machine_en
     struct machine_record bound = *after;
     char reason[RECORD_TEXT_SIZE];
     struct error err;
-    if (api_set_has_rules(after) || (after->host[0] && strcmp(after->host, host) != 0) ||
+    if (machine_record_has_rules(after) || (after->host[0] && strcmp(after->host, host) != 0) ||
         shared_view_begin(call->api->shared, &call->records, &all, &err))
         return false;
-    int r = record_view_copy_hosts(&few, &all, host);
-    for (size_t i = 0; i < all.machine_count && !r; i++) {
-        const struct machine_entry *other = &all.machines[i];
-        if (strcmp(other->owner.host, host) == 0 ||
-            strcmp(other->owner.migration.target, host) == 0 || api_set_has_rules(&other->machine))
-            r = record_view_copy_machine(&few, other);
-    }
+    auto_free const struct machine_entry **others = shared_view_neighbours(call->api->shared, host);
+    int r = others ? record_view_copy_hosts(&few, &all, host) : -ENOMEM;
+    for (size_t i = 0; !r && others[i]; i++)
+        r = record_view_copy_machine(&few, others[i]);
     shared_view_end(call->api->shared);
     memcpy(bound.host, host, sizeof(bound.host));
     bool fits =

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "cluster/records/records.h"
 
 // Names of one record in the index. Real records have fewer. Without a limit, a client host could
@@ -30,27 +31,6 @@ bool stored_host_is_client(const struct mvcc_version *host)
     return version_has(host, "\"client\":true");
 }
 
-// Returns false if memory is short, as all functions below do.
-static bool set_change(json_t *set, const char *text, bool add)
-{
-    if (add)
-        return json_object_set_new_nocheck(set, text, json_true()) == 0;
-    json_object_del(set, text);
-    return true;
-}
-
-static bool part_index_change_name(struct part_index *index, const char *name, const char *key,
-                                   bool add)
-{
-    json_t *keys = json_object_get(index->by_name, name);
-    if (!keys && add && json_object_set_new_nocheck(index->by_name, name, keys = json_object()))
-        return false;
-    bool done = set_change(keys, key, add);
-    if (!json_object_size(keys))
-        json_object_del(index->by_name, name);
-    return done;
-}
-
 // Finds the next valid name between two quotes that isn't the name of a field, from `*at` on.
 static bool version_next_name(const struct mvcc_version *version, size_t *at,
                               char name[NAME_LIMIT + 1])
@@ -70,7 +50,8 @@ static bool version_next_name(const struct mvcc_version *version, size_t *at,
     return false;
 }
 
-// Adds a version of an owner record or a tombstone, or takes it out.
+// Adds a version of an owner record or a tombstone, or takes it out. Returns false if memory is
+// short, as all functions below do.
 static bool part_index_change_machine(struct part_index *index, const char *key,
                                       const struct mvcc_version *version, bool add)
 {
@@ -80,11 +61,11 @@ static bool part_index_change_machine(struct part_index *index, const char *key,
         return true;
     for (unsigned count = 0; version_next_name(version, &at, name); count++) {
         if (count == RECORD_NAMES_MAX)
-            return set_change(index->for_all, key, add);
-        if (!part_index_change_name(index, name, key, add))
+            return json_set_change(index->for_all, key, add);
+        if (!json_sets_change(index->by_name, name, key, add))
             return false;
     }
-    return !stored_owner_is_switching(version) || set_change(index->for_all, key, add);
+    return !stored_owner_is_switching(version) || json_set_change(index->for_all, key, add);
 }
 
 static const struct mvcc_version *stored_record(const struct mvcc *mvcc, enum record_kind kind,
@@ -106,7 +87,7 @@ static bool part_index_take(struct part_index *index, const struct mvcc *mvcc,
     if (parsed.kind == RECORD_HOST || parsed.kind == RECORD_HOST_STATUS) {
         const struct mvcc_version *host = stored_record(mvcc, RECORD_HOST, parsed.name);
         bool exists = host || stored_record(mvcc, RECORD_HOST_STATUS, parsed.name);
-        return set_change(index->members, parsed.name, exists && !stored_host_is_client(host));
+        return json_set_change(index->members, parsed.name, exists && !stored_host_is_client(host));
     }
     if (parsed.kind != RECORD_OWNER && parsed.kind != RECORD_TOMBSTONE)
         return true;

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "cluster/records/own_disks.h"
 
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry)
@@ -59,12 +60,13 @@ void machine_counts_add(struct machine_counts *counts, const struct record_view 
     counts->deleted += !exists && entry->tombstone.mod ? sign : 0;
     counts->migrating += migration_takes_a_place(entry) ? sign : 0;
     counts->waiting += migration_is_waiting(view, entry) ? sign : 0;
-    counts->endangered += machine_holder_is_in_doubt(view, entry) ? sign : 0;
+    if (machine_holder_is_in_doubt(view, entry)) // without memory, a warning lacks this machine
+        json_set_change(counts->endangered, entry->uuid, sign > 0);
 }
 
 struct machine_counts machine_counts_of(const struct record_view *view)
 {
-    struct machine_counts counts = {0};
+    struct machine_counts counts = {.endangered = json_object()};
     for (size_t i = 0; i < view->machine_count; i++)
         machine_counts_add(&counts, view, &view->machines[i], 1);
     return counts;

@@ -7,7 +7,7 @@
 struct machine_counts {
     long machines, running, deleted;
     long migrating, waiting; // as in struct migration_queue
-    long endangered;         // machine_holder_is_in_doubt()
+    json_t *endangered;      // the set of UUIDs with machine_holder_is_in_doubt()
 };
 
 // Returns the state of a machine, as docs/reference/cluster.md lists them: "running", "pending",
@@ -25,4 +25,5 @@ bool machine_holder_is_in_doubt(const struct record_view *view, const struct mac
 // also depend on the status records of hosts.
 void machine_counts_add(struct machine_counts *counts, const struct record_view *view,
                         const struct machine_entry *entry, int sign);
+// The caller releases `endangered`.
 struct machine_counts machine_counts_of(const struct record_view *view);

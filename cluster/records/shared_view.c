@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 
 enum {
@@ -70,14 +71,34 @@ static void report_operation(struct shared_view *shared, const struct record_key
     record_free(key->kind, &record.value);
 }
 
-// Takes a record's machine out of the numbers before a change, and adds it afterwards.
+// Adds a machine to `by_host`, or takes it out. Without memory, that is dropped.
+static void shared_view_sort_in(struct shared_view *shared, const struct machine_entry *entry,
+                                bool add)
+{
+    json_t *sets = shared->by_host;
+    if (!sets || !entry)
+        return;
+    const char *host = entry->owner.host, *target = entry->owner.migration.target;
+    if ((!host[0] || json_sets_change(sets, host, entry->uuid, add)) &&
+        (!target[0] || json_sets_change(sets, target, entry->uuid, add)) &&
+        (!machine_record_has_rules(&entry->machine) ||
+         json_sets_change(sets, "", entry->uuid, add)))
+        return;
+    json_decref(sets);
+    shared->by_host = NULL;
+}
+
+// Takes a record's machine out of the numbers and sets before a change, and adds it afterwards.
 static void shared_view_count(struct shared_view *shared, const struct record_key *key, int sign)
 {
     shared->has_counts = shared->has_counts && key->kind != RECORD_HOST_STATUS;
-    if (shared->has_counts && (key->kind == RECORD_MACHINE || key->kind == RECORD_OWNER ||
-                               key->kind == RECORD_STATE || key->kind == RECORD_TOMBSTONE))
-        machine_counts_add(&shared->counts, &shared->view,
-                           record_view_machine(&shared->view, key->name), sign);
+    if (key->kind != RECORD_MACHINE && key->kind != RECORD_OWNER && key->kind != RECORD_STATE &&
+        key->kind != RECORD_TOMBSTONE)
+        return;
+    const struct machine_entry *entry = record_view_machine(&shared->view, key->name);
+    if (shared->has_counts)
+        machine_counts_add(&shared->counts, &shared->view, entry, sign);
+    shared_view_sort_in(shared, entry, sign > 0);
 }
 
 static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
@@ -195,6 +216,8 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared->orders += !shared->is_part || fresh->has_orders;
         shared->rereads++;
         shared->has_counts = false;
+        json_decref(shared->by_host);
+        shared->by_host = NULL;
         pthread_rwlock_unlock(&shared->lock);
         *fresh = old;
         record_client_learn(&shared->records, &shared->view, err);
@@ -425,6 +448,8 @@ static void shared_view_free(struct shared_view *shared)
     record_view_free(&shared->migrations);
     json_decref(shared->absent);
     json_decref(shared->machines);
+    json_decref(shared->counts.endangered);
+    json_decref(shared->by_host);
     pthread_cond_destroy(&shared->progressed);
     pthread_mutex_destroy(&shared->progress);
     pthread_rwlock_destroy(&shared->lock);
@@ -653,12 +678,33 @@ bool shared_view_knows(const struct shared_view *shared, const char *uuid)
 struct machine_counts shared_view_counts(struct shared_view *shared)
 {
     pthread_mutex_lock(&shared->progress);
-    if (!shared->has_counts)
+    if (!shared->has_counts) {
+        json_decref(shared->counts.endangered);
         shared->counts = machine_counts_of(&shared->view);
+    }
     shared->has_counts = true;
     const struct machine_counts counts = shared->counts;
     pthread_mutex_unlock(&shared->progress);
     return counts;
+}
+
+const struct machine_entry **shared_view_neighbours(struct shared_view *shared, const char *host)
+{
+    json_auto_t *both = json_object();
+    pthread_mutex_lock(&shared->progress);
+    if (!shared->by_host) {
+        shared->by_host = json_object();
+        for (size_t i = 0; i < shared->view.machine_count; i++)
+            shared_view_sort_in(shared, &shared->view.machines[i], true);
+    }
+    bool complete = both && shared->by_host;
+    json_t *here = json_object_get(shared->by_host, host),
+           *ruled = json_object_get(shared->by_host, "");
+    pthread_mutex_unlock(&shared->progress);
+    if (!complete || (here && json_object_update(both, here)) ||
+        (ruled && json_object_update(both, ruled)))
+        return NULL;
+    return record_view_select(&shared->view, both);
 }
 
 // Waits until the view has what the store has now.

@@ -59,6 +59,9 @@ struct shared_view {
     // They change with the view. A reader of the view needs `progress` for them, too.
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
+    // For each host, the set of machines that it has or receives; for "", those with rules. NULL:
+    // the next reader that needs it visits all machines.
+    json_t *by_host;
 
     pthread_mutex_t progress; // guards these
     pthread_cond_t progressed;
@@ -115,8 +118,12 @@ int shared_view_begin_part(struct shared_view *shared, struct record_client *rec
 // Whether the view has all records of this machine, or shows that it has none. Call it before
 // shared_view_end().
 bool shared_view_knows(const struct shared_view *shared, const char *uuid);
-// Returns the numbers of the view's machines. Call it before shared_view_end().
+// Returns the numbers of the view's machines. They are valid until shared_view_end().
 struct machine_counts shared_view_counts(struct shared_view *shared);
+// Returns the machines that decide whether another one fits this host: those that it has or
+// receives, and all with rules. The array is as from record_view_select(). Call it before
+// shared_view_end().
+const struct machine_entry **shared_view_neighbours(struct shared_view *shared, const char *host);
 // Lets the part have these machines soon, though no record may name this host. Takes ownership of
 // the array of UUIDs, which replaces the last one.
 void shared_view_follow_machines(struct shared_view *shared, json_t *uuids);

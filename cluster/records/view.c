@@ -258,6 +258,28 @@ const struct machine_entry *record_view_machine(const struct record_view *view, 
     return found ? &view->machines[index] : NULL;
 }
 
+static int machine_pointer_order(const void *a, const void *b)
+{
+    const struct machine_entry *const *one = a, *const *other = b;
+    return (*one > *other) - (*one < *other);
+}
+
+const struct machine_entry **record_view_select(const struct record_view *view, json_t *set)
+{
+    const struct machine_entry **list = calloc(json_object_size(set) + 1, sizeof(void *));
+    const char *uuid;
+    json_t *value;
+    size_t count = 0;
+    if (!list)
+        return NULL;
+    json_object_foreach (set, uuid, value) {
+        list[count] = record_view_machine(view, uuid);
+        count += list[count] != NULL;
+    }
+    qsort(list, count, sizeof(void *), machine_pointer_order);
+    return list;
+}
+
 const struct tenant_entry *record_view_tenant(const struct record_view *view, const char *name)
 {
     bool found;

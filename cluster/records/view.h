@@ -6,6 +6,8 @@
 // older one.
 #pragma once
 
+#include <jansson.h>
+
 #include "cluster/records/records.h"
 
 // A record that doesn't exist has `mod` 0.
@@ -68,6 +70,9 @@ int record_view_copy_machine(struct record_view *to, const struct machine_entry 
 const struct host_entry *record_view_host(const struct record_view *view, const char *name);
 const struct machine_entry *record_view_machine(const struct record_view *view, const char *uuid);
 const struct tenant_entry *record_view_tenant(const struct record_view *view, const char *name);
+// Returns the machines whose UUIDs are the keys of `set`, in the view's order, and then NULL. The
+// caller frees the array. Returns NULL without memory.
+const struct machine_entry **record_view_select(const struct record_view *view, json_t *set);
 // Returns the index of the first machine behind this UUID, for lists that are read in pages.
 size_t record_view_machines_after(const struct record_view *view, const char *uuid);
 

@@ -1,6 +1,8 @@
 // A view that follows a store whose reads may show an earlier state.
 #include <check.h>
 #include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
@@ -36,6 +38,8 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
     struct record record = {0};
     ck_assert_int_eq(record_key_parse(kv->key, &record.key), 0);
     record.value.mod = kv->mod_revision;
+    sprintf(record.value.owner.host, "at%lu", kv->mod_revision);
+    sprintf(record.value.owner.migration.target, "at%lu", kv->mod_revision + 1);
     return record_view_add(view, &record);
 }
 
@@ -249,6 +253,35 @@ START_TEST(test_an_own_change)
 }
 END_TEST
 
+static bool host_has_machine(const char *host)
+{
+    struct record_client records = {0};
+    struct error err;
+    ck_assert_int_eq(shared_view_begin(&shared, &records, &last, &err), 0);
+    const struct machine_entry **machines = shared_view_neighbours(&shared, host);
+    bool has = machines[0];
+    ck_assert(!has || !machines[1]);
+    free(machines);
+    shared_view_end(&shared);
+    return has;
+}
+
+START_TEST(test_the_machines_of_a_host)
+{
+    ck_assert(host_has_machine("at12") && host_has_machine("at13") && !host_has_machine("at14"));
+    store.shown = 13;
+    change_until(13);
+    ck_assert(!host_has_machine("at12") && host_has_machine("at13") && host_has_machine("at14"));
+    // The same after everything was read again.
+    store.watch_ends = true;
+    store.shown = 20;
+    change_until(20);
+    while (read_machine() != 20)
+        ;
+    ck_assert(!host_has_machine("at13") && host_has_machine("at20"));
+}
+END_TEST
+
 START_TEST(test_changes_wake_their_followers)
 {
     struct sleeper agent, manager;
@@ -257,7 +290,7 @@ START_TEST(test_changes_wake_their_followers)
     ck_assert_int_eq(sleeper_open(&manager, &err), 0);
     shared_view_set_follower(&shared, FOLLOWS_HOST, &agent);
     shared_view_set_follower(&shared, FOLLOWS_ALL, &manager);
-    change_until(13); // of a machine that no host has
+    change_until(13); // of another host's machine
     ck_assert(sleeper_sleep(&manager, UINT32_MAX * NSEC_PER_SEC));
     ck_assert(!sleeper_sleep(&agent, 0));
     shared_view_set_follower(&shared, FOLLOWS_HOST, NULL);
@@ -384,6 +417,7 @@ int main(void)
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, test_reading_an_older_state);
     tcase_add_test(tests, test_an_own_change);
+    tcase_add_test(tests, test_the_machines_of_a_host);
     tcase_add_test(tests, test_changes_wake_their_followers);
     tcase_add_test(tests, test_a_view_without_renewals);
     tcase_add_test(tests, test_a_client_host_goes_on_with_its_view);
