@@ -28,6 +28,9 @@ says "a folder with the image's name changes nothing" 1 "*there is already a mac
     sh -c 'cd "$1" && ferry run two --name web' - "$work/here"
 # What a download can't change is checked before it.
 : >"$web/.requests"
+if ! { [ -r /dev/kvm ] && [ -w /dev/kvm ]; }; then # the first of these checks is that of KVM
+    export LD_PRELOAD="$PWD/build/tests/kvm/stand_in.so"
+fi
 says "too little memory" 2 "*a machine has 16 MiB to 64 TiB*" ferry run two --memory 1
 says "a missing disk" 1 "*nowhere*No such file*" ferry run two --disk "$work/nowhere"
 says "a missing folder" 1 "*share '*nowhere': No such file*" ferry run two --share "$work/nowhere"
@@ -35,6 +38,7 @@ says "a missing network" 1 "*there is no network named 'nowhere'*" ferry run two
 check "all that without a request" [ ! -s "$web/.requests" ]
 says "a program that is missing" 1 "*ssh-keygen isn't installed*" env PATH="$(dirname "$(command -v ferry)")" ferry run two
 check "are reported before the download" [ ! -s "$web/.requests" ]
+unset LD_PRELOAD
 rmdir "$FERRY_RUNTIME_DIR/.machines/web"
 
 echo 1000000 >"$web/.cut"
