@@ -5,9 +5,12 @@
 #include "base/json_fields.h"
 #include "cluster/records/records.h"
 
-// Names of one record in the index. Real records have fewer. Without a limit, a client host could
-// make the index far larger than the store.
-enum { RECORD_NAMES_MAX = 24 };
+// Without limits, a client host could make the index far larger than the store. Each part checks
+// the records that exceed them.
+enum {
+    RECORD_NAMES_MAX = 24, // of one record; real ones have fewer
+    INDEX_NAMES_MAX = 1 << 17,
+};
 
 static bool version_has(const struct mvcc_version *version, const char *text)
 {
@@ -60,12 +63,15 @@ static bool part_index_change_machine(struct part_index *index, const char *key,
     if (!version)
         return true;
     for (unsigned count = 0; version_next_name(version, &at, name); count++) {
-        if (count == RECORD_NAMES_MAX)
+        bool is_full = add && json_object_size(index->by_name) >= INDEX_NAMES_MAX &&
+                       !json_object_get(index->by_name, name);
+        if (count == RECORD_NAMES_MAX || is_full)
             return json_set_change(index->for_all, key, add);
         if (!json_sets_change(index->by_name, name, key, add))
             return false;
     }
-    return !stored_owner_is_switching(version) || json_set_change(index->for_all, key, add);
+    return (add && !stored_owner_is_switching(version)) ||
+           json_set_change(index->for_all, key, add);
 }
 
 static const struct mvcc_version *stored_record(const struct mvcc *mvcc, enum record_kind kind,
