@@ -239,7 +239,14 @@ static void dial(struct relayed *one)
 static void member_reached(void *owner, struct connection *connection)
 {
     struct relayed *one = owner;
+    struct tls_subject subject;
     one->connection = NULL;
+    // Behind the relay, the store's client can't see who answers. The next tick dials again.
+    if (connection_subject(connection, &subject) && subject_is_client_host(&subject)) {
+        connection_close(connection);
+        avoid(one);
+        return;
+    }
     if (clock_monotonic_ns() - one->dialled < DIAL_NS)
         one->host->patience = 0;
     // If the local side has closed the connection, its request is no longer needed.

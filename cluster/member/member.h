@@ -27,8 +27,6 @@ struct connection_callbacks;
 #define MEMBER_UNIT_READ_ONLY "read-only"
 // Begins the unit in certificates of a tenant's clients, after "read-only " if they may only read.
 #define MEMBER_UNIT_TENANT "tenant:"
-// The unit in certificates of client hosts.
-#define MEMBER_UNIT_CLIENT_HOST "client-host"
 enum {
     MEMBER_CLIENT_SECONDS_MAX = 10 * 365 * 24 * 3600,
     MEMBER_CLIENT_QUEUE = 4 << 20, // bytes that a client may leave unread before it has to wait

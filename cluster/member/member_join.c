@@ -111,7 +111,8 @@ void member_end_token(struct member *member, uint64_t id)
             continue;
         const struct store_op removal = {.kind = STORE_DELETE, .key = key->key};
         const struct store_txn txn = {.then = &removal, .then_count = 1};
-        (void)member_propose_txn(member, &txn, NULL); // the next call makes up for a failure
+        (void)member_propose_txn(member, &txn,
+                                 NULL); // after a failure it stays until the next call
         return;
     }
 }

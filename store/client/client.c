@@ -37,6 +37,7 @@ struct store_link {
     struct txn_base base;  // what the member has kept for a patch
     bool was_patch;        // the last request was one
     bool refuses_patches;  // as members of version 0.1.0 do
+    bool is_no_member;     // its certificate is a client host's, so it may only name a member
     bool is_spare;         // it was kept while another member answered
 };
 
@@ -191,7 +192,7 @@ static void link_close(struct store_link *link)
     link->owed_until = 0;
     link->base.length = 0;
     link->refuses_patches = false;
-    link->is_spare = false;
+    link->is_spare = link->is_no_member = false;
 }
 
 static bool link_is_closed_by_member(const struct store_link *link)
@@ -244,7 +245,8 @@ static void client_settle_kept(struct store_client *client)
 {
     for (unsigned i = client->kept_count; i--;) {
         struct store_link *link = &client->kept[i];
-        link->is_spare = !link->owed_until && client_may_keep_spare(client, link->address);
+        link->is_spare = !link->owed_until && !link->is_no_member &&
+                         client_may_keep_spare(client, link->address);
         if (!link->is_spare)
             client_close_kept(client, i);
     }
@@ -384,6 +386,10 @@ static int client_await_link(struct store_client *client, uint64_t deadline)
     int r = link->is_shaking
                 ? tls_handshake(link->stream.session, link->stream.fd, deadline, link->stream.fault)
                 : 0;
+    struct tls_subject subject;
+    if (link->is_shaking && !r)
+        link->is_no_member = !tls_session_subject(link->stream.session, &subject) ||
+                             strcmp(subject.unit, MEMBER_UNIT_CLIENT_HOST) == 0;
     link->is_shaking = r == -ETIMEDOUT;
     if (r == -ETIMEDOUT)
         client_set_aside(client);
@@ -464,15 +470,34 @@ static int route_read(struct store_route *route, char where[MEMBER_ADDRESS_SIZE]
     return r;
 }
 
+static bool link_is_ready(const struct store_link *link)
+{
+    return !link->is_shaking && !link->owed_until && !link->is_no_member &&
+           !is_local(link->address);
+}
+
+// Whether the kept links reach all members but one. Then one of them belongs to the majority.
+static bool client_has_enough_links(const struct store_client *client)
+{
+    unsigned members = 0, ready = 0;
+    for (unsigned i = 0; i < client->count; i++)
+        members += !is_local(client->addresses[i]);
+    for (unsigned i = 0; i < client->kept_count; i++)
+        ready += link_is_ready(&client->kept[i]);
+    return ready >= 2 && ready + 1 >= members;
+}
+
 // Whether to go on with a kept link, instead of a new handshake with the next member.
 static bool client_prefers(const struct store_client *client, const struct store_link *link)
 {
     uint64_t now = clock_monotonic_ns();
     if (link->is_shaking)
         return client->route && now - link->opened_at < QUEUE_NS;
-    // An election is over by then. Afterwards the members with links may be cut off from the rest.
-    return client->keeps_spares && !link->owed_until && !is_local(link->address) &&
-           now - client->failing_since < 2 * client->timeout;
+    if (!client->keeps_spares || !link_is_ready(link))
+        return false;
+    // A member that has refused is asked again for the time of an election.
+    return link->is_spare ||
+           (client_has_enough_links(client) && now - client->failing_since < 2 * client->timeout);
 }
 
 // Chooses the address for the next attempt. Returns false if there is none for now.
@@ -599,6 +624,20 @@ static int connection_lost(struct store_client *client, int error, struct error 
     return error_set_errno(err, -error, "store: the connection is lost");
 }
 
+static bool frame_is_referral(uint16_t type, struct byte_reader payload)
+{
+    return type == PROTOCOL_ANSWER && byte_reader_u8(&payload) == STORE_NOT_LEADER;
+}
+
+// A stolen client host could confirm renewals, while the real store fences their hosts.
+static int client_refuse_impostor(struct store_client *client, struct error *err)
+{
+    client_disconnect(client);
+    return error_set(err, EPROTO,
+                     "store: %s answers as a member, but has the certificate of a client host",
+                     client->link.address);
+}
+
 int store_client_descriptor(const struct store_client *client)
 {
     return client->link.stream.fd;
@@ -631,6 +670,8 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
             byte_reader_init(payload, in->data + CONNECTION_HEADER,
                              (size_t)length - CONNECTION_HEADER);
             client->link.answered = byte_reader_u64(payload);
+            if (client->link.is_no_member && !frame_is_referral(*type, *payload))
+                return client_refuse_impostor(client, err);
             if (client->link.request - client->link.answered <= client->link.earlier &&
                 !payload->failed)
                 return 0;

@@ -4,6 +4,9 @@
 
 #include "store/state/store.h"
 
+// The unit in certificates of client hosts. They are valid for servers, but never those of members.
+#define MEMBER_UNIT_CLIENT_HOST "client-host"
+
 enum protocol_frame {
     // Between members. Each connection carries messages in one direction, and each side opens its
     // own.

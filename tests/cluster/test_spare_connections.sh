@@ -55,5 +55,17 @@ isolate "$lead"
 report "the leader is lost without a sign: the host renews its lease, too" goes_on
 heal
 check "then its agent finds the new leader" quiet on 4 cluster status
+
+# Otherwise a stolen client host could confirm the renewals of others, while the real store fences them.
+tls=$work/data4/tls
+ip netns exec "$net-4" "$ferryd" --store-only --bootstrap --data "$work/impostor" --name impostor \
+    --listen-peer 10.77.0.4:7010 --listen-client 10.77.0.4:7011 \
+    --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem" >"$work/impostor-log" 2>&1 &
+impostor=$!
+tls=$work/data1/tls
+check "a store with the certificate of a client host isn't believed" says "certificate of a client host" \
+    hub "$ferry" store put key value --store 10.77.0.4:7011 --timeout 2s \
+    --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
+kill "$impostor"
 [ "$failed" = 0 ] || show_logs
 exit 0
