@@ -21,9 +21,8 @@
 enum { STEPS_IN_A_ROW = 4 };                   // for one machine, before the next machine's turn
 #define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
 #define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // else, because events can get lost
-#define IDLE_CLIENT_NS                                                                             \
-    (30 * NSEC_PER_SEC) // the same on a client host; thousands may ask one leader
-#define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
+#define IDLE_CLIENT_NS   (30 * NSEC_PER_SEC)   // the same for client hosts, which may be many
+#define PRESS_AGAIN_NS   (5 * NSEC_PER_SEC)
 
 static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
 {
