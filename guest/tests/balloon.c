@@ -156,13 +156,6 @@ static volatile uint64_t *churn_page(const struct churn *churn, uint64_t page)
     return (volatile uint64_t *)(churn->range.start + page * PAGE_BYTES);
 }
 
-// Checks both ends of a page, to detect one that was copied only in part.
-static bool churn_page_holds(const struct churn *churn, uint64_t page, uint64_t value)
-{
-    volatile uint64_t *words = churn_page(churn, page);
-    return words[0] == value && words[PAGE_BYTES / sizeof(*words) - 1] == value;
-}
-
 static void churn_write(struct churn *churn, uint64_t chunk)
 {
     churn->generation[chunk]++;
@@ -173,18 +166,27 @@ static void churn_write(struct churn *churn, uint64_t chunk)
     }
 }
 
+static bool churn_word_is_right(const struct churn *churn, uint64_t page, uint64_t word,
+                                bool returned)
+{
+    uint32_t generation = churn->generation[page / CHUNK];
+    if (!returned)
+        return word == churn_value(page, generation);
+    return !word || (churn->stale && word >> 32 == page && (uint32_t)word <= generation);
+}
+
+// Checks both ends of each page, to detect one that was copied only in part. The ends of a stale
+// page may differ, because a snapshot can be taken between the two writes.
 static bool churn_check(const struct churn *churn, uint64_t chunk, bool returned)
 {
     for (uint64_t page = chunk * CHUNK; page < (chunk + 1) * CHUNK; page++) {
-        uint64_t first = *churn_page(churn, page);
-        uint64_t wanted = returned ? 0 : churn_value(page, churn->generation[chunk]);
-        if (returned && churn->stale && first >> 32 == page &&
-            (uint32_t)first <= churn->generation[chunk])
-            wanted = first;
-        if (churn_page_holds(churn, page, wanted))
+        volatile uint64_t *words = churn_page(churn, page);
+        uint64_t first = words[0], last = words[PAGE_BYTES / sizeof(*words) - 1];
+        if (churn_word_is_right(churn, page, first, returned) &&
+            churn_word_is_right(churn, page, last, returned))
             continue;
-        console_line("balloon churn page=%lu returned=%u generation=%u value=0x%lx", page, returned,
-                     churn->generation[chunk], first);
+        console_line("balloon churn page=%lu returned=%u generation=%u first=0x%lx last=0x%lx",
+                     page, returned, churn->generation[chunk], first, last);
         return false;
     }
     return true;
