@@ -22,10 +22,10 @@ printf 'all-hosts %s\n' "$(cat "$work/host_key.pub")" >"$work/known_hosts"
     echo sshd:x:64123:65534::/run/sshd:/usr/sbin/nologin
 } >"$work/passwd"
 free_port() { python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])'; }
-# serve NAME KEY ALLOWED ENVIRONMENT: an sshd with this host key, at $port.
+# serve NAME KEY ALLOWED ENVIRONMENT: an sshd with this host key, at $port. It passes the stand-in for KVM on.
 serve() {
     port=$(free_port)
-    printf '%s\n' "ListenAddress 127.0.0.1:$port" "HostKey $2" "AuthorizedKeysFile $3" "SetEnv $4" \
+    printf '%s\n' "ListenAddress 127.0.0.1:$port" "HostKey $2" "AuthorizedKeysFile $3" "SetEnv $4 \"LD_PRELOAD=$LD_PRELOAD\"" \
         "StrictModes no" "PidFile none" >"$work/sshd.$1"
     # shellcheck disable=SC2016 # for the inner shell
     unshare --mount $root sh -c 'mount --bind "$1/passwd" /etc/passwd && mount -t tmpfs none /run &&
