@@ -19,11 +19,6 @@ bool subject_id(const struct tls_subject *subject, uint64_t *id)
     return certificate_id_parse(subject->id, id);
 }
 
-bool subject_is_client_host(const struct tls_subject *subject)
-{
-    return strcmp(subject->unit, MEMBER_UNIT_CLIENT_HOST) == 0;
-}
-
 static bool subject_begins_with(const char *text, const char *prefix)
 {
     return strncmp(text, prefix, strlen(prefix)) == 0;

@@ -6,13 +6,13 @@
 #include <stdint.h>
 
 #include "base/tls/tls.h"
+#include "store/client/protocol.h" // subject_is_client_host(), which the store needs, too
 
 // Parses the id of a host or client as certificates and the command line write it. Returns false if
 // it is invalid.
 bool certificate_id_parse(const char *text, uint64_t *id);
 // Reads the id in a certificate. Returns false if there is none.
 bool subject_id(const struct tls_subject *subject, uint64_t *id);
-bool subject_is_client_host(const struct tls_subject *subject);
 // Whether the owner may only read.
 bool subject_is_read_only(const struct tls_subject *subject);
 // Returns the tenant whose machines alone the owner may see, or "" if it may see all.

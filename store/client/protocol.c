@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/text/hex.h"
+#include "base/tls/tls.h"
 
 static const char member_prefix[8] = {0, 'm', 'e', 'm', 'b', 'e', 'r', '/'};
 
@@ -174,4 +175,9 @@ bool watch_frame_next(struct watch_frame *frame, struct store_key_value *kv)
     frame->left--;
     frame->kind = byte_reader_u8(&frame->bytes);
     return store_key_value_decode(&frame->bytes, kv);
+}
+
+bool subject_is_client_host(const struct tls_subject *subject)
+{
+    return strcmp(subject->unit, MEMBER_UNIT_CLIENT_HOST) == 0;
 }

@@ -6,6 +6,8 @@
 
 // The unit in certificates of client hosts. They are valid for servers, but never those of members.
 #define MEMBER_UNIT_CLIENT_HOST "client-host"
+struct tls_subject;
+bool subject_is_client_host(const struct tls_subject *subject);
 
 enum protocol_frame {
     // Between members. Each connection carries messages in one direction, and each side opens its
