@@ -372,8 +372,6 @@ int api_cluster_status(struct api_call *call)
     const struct record_view *view = &call->view;
     const struct machine_counts counts =
         call->shares ? shared_view_counts(call->api->shared) : machine_counts_of(view);
-    json_auto_t *own_set = call->shares ? NULL : counts.endangered;
-    (void)own_set; // it is only there to be freed
     int alive = 0, voters = 0, voters_alive = 0;
     size_t i;
     const json_t *member;
@@ -415,6 +413,7 @@ int api_cluster_status(struct api_call *call)
             {NULL, NULL},
         });
     }
+    json_decref(counts.endangered);
     return r;
 }
 

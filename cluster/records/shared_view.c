@@ -680,6 +680,7 @@ struct machine_counts shared_view_counts(struct shared_view *shared)
     }
     shared->has_counts = true;
     const struct machine_counts counts = shared->counts;
+    json_incref(counts.endangered);
     pthread_mutex_unlock(&shared->progress);
     return counts;
 }

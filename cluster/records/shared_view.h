@@ -118,7 +118,8 @@ int shared_view_begin_part(struct shared_view *shared, struct record_client *rec
 // Whether the view has all records of this machine, or shows that it has none. Call it before
 // shared_view_end().
 bool shared_view_knows(const struct shared_view *shared, const char *uuid);
-// Returns the numbers of the view's machines. They are valid until shared_view_end().
+// Returns the numbers of the view's machines. The caller releases `endangered`, and may read it
+// until shared_view_end().
 struct machine_counts shared_view_counts(struct shared_view *shared);
 // Returns the machines that decide whether another one fits this host: those that it has or
 // receives, and all with rules. The array is as from record_view_select(). Call it before
