@@ -66,6 +66,13 @@ tls=$work/data1/tls
 check "a store with the certificate of a client host isn't believed" says "certificate of a client host" \
     hub "$ferry" store put key value --store 10.77.0.4:7011 --timeout 2s \
     --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
+ferryd_kill 4
+sed -i '/^member /d' "$work/data4/client-host"
+echo "member 10.77.0.4:7011" >>"$work/data4/client-host"
+ferryd_start 4
+check "nor by a client host that knows no other member" grep -q "no contact .* certificate of a client host" "$work/log4"
+report "and its relay doesn't lead there" says "no answer in time" \
+    "$ferry" store members --store "unix:$work/run4/.store.sock" --timeout 1s
 kill "$impostor"
 [ "$failed" = 0 ] || show_logs
 exit 0

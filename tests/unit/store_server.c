@@ -1,5 +1,6 @@
 #include "tests/unit/store_server.h"
 
+#include <arpa/inet.h>
 #include <check.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -108,6 +109,7 @@ static void answer_request(struct store_server *server, int fd, const uint8_t *p
     server->received_at = clock_boottime_ns();
     uint64_t delay_ns = server->delay_ns;
     bool silent = server->silent || server->cut;
+    enum store_status refusal = server->refusal;
     server->lost += silent;
     pthread_mutex_unlock(&server->lock);
     if (silent)
@@ -117,7 +119,9 @@ static void answer_request(struct store_server *server, int fd, const uint8_t *p
     uint64_t id = byte_reader_u64(&r);
     uint8_t kind = byte_reader_u8(&r);
     byte_writer_init(&answer);
-    if (kind == REQUEST_MEMBERS) {
+    if (refusal) {
+        store_answer_status(&answer, refusal, 0, 0);
+    } else if (kind == REQUEST_MEMBERS) {
         byte_writer_u8(&answer, STORE_OK);
         byte_writer_u64(&answer, 0);
         byte_writer_string(&answer, server->members);
@@ -171,34 +175,51 @@ static void *serve(void *opaque)
     return NULL;
 }
 
-void store_server_start(struct store_server *server)
+static void store_server_run(struct store_server *server)
 {
-    struct sockaddr_un address = {.sun_family = AF_UNIX};
-    *server = (struct store_server){.directory = "/tmp/ferry-unit-XXXXXX"};
     pthread_mutex_init(&server->lock, NULL);
-    ck_assert_ptr_nonnull(mkdtemp(server->directory));
-    snprintf(address.sun_path, sizeof(address.sun_path), "%s/store", server->directory);
-    snprintf(server->address, sizeof(server->address), "unix:%s/store", server->directory);
     ck_assert_int_eq(state_machine_create(&server->machine), 0);
-    server->listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    ck_assert_int_eq(bind(server->listener, (struct sockaddr *)&address, sizeof(address)), 0);
     ck_assert_int_eq(listen(server->listener, 1), 0);
     ck_assert_int_eq(pthread_create(&server->thread, NULL, serve, server), 0);
     server->records =
         (struct record_client){.local = server->address, .timeout_ns = UINT64_C(60000000000)};
 }
 
+void store_server_start(struct store_server *server)
+{
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    *server = (struct store_server){.directory = "/tmp/ferry-unit-XXXXXX"};
+    ck_assert_ptr_nonnull(mkdtemp(server->directory));
+    snprintf(address.sun_path, sizeof(address.sun_path), "%s/store", server->directory);
+    snprintf(server->address, sizeof(server->address), "unix:%s/store", server->directory);
+    server->listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    ck_assert_int_eq(bind(server->listener, (struct sockaddr *)&address, sizeof(address)), 0);
+    store_server_run(server);
+}
+
+void store_server_start_tcp(struct store_server *server, enum store_status refusal)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    socklen_t size = sizeof(address);
+    *server = (struct store_server){.refusal = refusal};
+    server->listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    ck_assert_int_eq(bind(server->listener, (struct sockaddr *)&address, size), 0);
+    ck_assert_int_eq(getsockname(server->listener, (struct sockaddr *)&address, &size), 0);
+    snprintf(server->address, sizeof(server->address), "127.0.0.1:%u", ntohs(address.sin_port));
+    store_server_run(server);
+}
+
 void store_server_stop(struct store_server *server)
 {
-    char path[64];
     record_client_close(&server->records);
     shutdown(server->listener, SHUT_RDWR);
     pthread_join(server->thread, NULL);
     pthread_mutex_destroy(&server->lock);
     close(server->listener);
-    snprintf(path, sizeof(path), "%s/store", server->directory);
-    unlink(path);
-    rmdir(server->directory);
+    if (server->directory[0]) {
+        unlink(server->address + strlen("unix:"));
+        rmdir(server->directory);
+    }
     state_machine_destroy(server->machine);
 }
 

@@ -22,6 +22,8 @@ struct store_server {
     bool cut;             // the same, until the present connection ends
     unsigned lost;        // requests that the present connection has lost
     unsigned lost_before; // the same for the last one that was cut
+    // The answer to all requests. STORE_OK: they are executed.
+    enum store_status refusal;
     // The answer to patches, as by version 0.1.0. STORE_OK: they are understood.
     enum store_status patch_refusal;
     unsigned patches; // that have come
@@ -35,6 +37,8 @@ struct store_server {
 };
 
 void store_server_start(struct store_server *server);
+// The same at a TCP port, like the member of another host.
+void store_server_start_tcp(struct store_server *server, enum store_status refusal);
 // Closes `records`, which must be the last user of the connection.
 void store_server_stop(struct store_server *server);
 // Writes a record.

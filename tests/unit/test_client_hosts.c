@@ -298,6 +298,36 @@ START_TEST(its_part_is_complete_after_any_changes)
 }
 END_TEST
 
+// A stolen client host fills owner records with names. The index stops growing, and still finds the
+// machine of a host whose name came too late for it.
+START_TEST(it_cannot_blow_up_the_index)
+{
+    enum { NAMES_MAX = 1 << 17, NAMES_EACH = 20 };
+    static const char late[] = "ferry/owners/11111111-0000-4000-8000-000000000000";
+    static const char owner[] =
+        "{\"v\":1,\"stage\":\"started\",\"host\":\"h4\",\"incarnation\":1,\"epoch\":1}";
+    struct part_index index = {0};
+    struct mvcc mvcc;
+    char key[RECORD_KEY_SIZE], value[NAMES_EACH * 16];
+    mvcc_init(&mvcc);
+    for (int i = 0; i < NAMES_MAX / NAMES_EACH + 10; i++) {
+        sprintf(key, "ferry/owners/00000000-0000-4000-8000-%012d", i);
+        for (int n = 0, at = 0; n < NAMES_EACH; n++)
+            at += sprintf(value + at, "\"n%d\",", i * NAMES_EACH + n);
+        ck_assert_int_eq(mvcc_put(&mvcc, ++mvcc.revision, 0, text(key), text(value), 0, NULL), 0);
+    }
+    ck_assert_int_eq(mvcc_put(&mvcc, ++mvcc.revision, 0, text(late), text(owner), 0, NULL), 0);
+    check_part(&mvcc, &index, "h4");
+    ck_assert_uint_eq(json_object_size(index.by_name), NAMES_MAX);
+    ck_assert_ptr_nonnull(json_object_get(index.for_all, late));
+    ck_assert_int_eq(mvcc_delete(&mvcc, ++mvcc.revision, 0, mvcc_find(&mvcc, text(late))), 0);
+    ck_assert(part_index_update(&index, &mvcc));
+    ck_assert_ptr_null(json_object_get(index.for_all, late));
+    part_index_clear(&index);
+    mvcc_free(&mvcc);
+}
+END_TEST
+
 START_TEST(its_file)
 {
     char directory[] = "/tmp/ferry-client-host-XXXXXX", path[64];
@@ -352,6 +382,7 @@ int main(void)
     tcase_add_test(tests, it_asks_nothing_else);
     tcase_add_test(tests, its_part_costs_little);
     tcase_add_test(tests, its_part_is_complete_after_any_changes);
+    tcase_add_test(tests, it_cannot_blow_up_the_index);
     tcase_add_test(tests, its_file);
     tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);

@@ -159,6 +159,35 @@ START_TEST(test_a_patch_restores_each_byte)
 }
 END_TEST
 
+// The first of three members, or the first two of five, are cut off from the others. A client that
+// keeps spare links has a link to each of them, but must still go on to the majority.
+START_TEST(test_a_client_leaves_members_without_a_leader)
+{
+    const int minority = _i, count = 2 * minority + 1;
+    struct store_server servers[5];
+    struct store_client *client;
+    struct store_result result;
+    struct error err = {0};
+    char addresses[5 * sizeof(servers[0].address)], *end = addresses;
+    for (int i = 0; i < count; i++) {
+        store_server_start_tcp(&servers[i], i < minority ? STORE_NO_LEADER : STORE_OK);
+        end = stpcpy(stpcpy(end, i ? "," : ""), servers[i].address);
+    }
+    ck_assert_int_eq(store_client_create(&client, addresses, &err), 0);
+    store_client_keep_spares(client);
+    const struct store_op get = {.kind = STORE_RANGE, .key = store_string("key")};
+    const struct store_txn txn = {.then = &get, .then_count = 1};
+    ck_assert_int_eq(store_client_txn(client, &txn, false, &result, &err), 0);
+    ck_assert_int_eq(result.status, STORE_OK);
+    store_result_free(&result);
+    store_client_destroy(client);
+    for (int i = 0; i < count; i++) {
+        store_server_stop(&servers[i]);
+        ck_assert_uint_eq(servers[i].requests, i <= minority);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("record client");
@@ -169,6 +198,7 @@ int main(void)
     tcase_add_test(tests, test_the_oldest_records_are_removed);
     tcase_add_loop_test(tests, test_renewals_are_patches, 0, 3);
     tcase_add_test(tests, test_a_patch_restores_each_byte);
+    tcase_add_loop_test(tests, test_a_client_leaves_members_without_a_leader, 1, 3);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
