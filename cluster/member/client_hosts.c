@@ -114,6 +114,8 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
                              const union record_value *before, const union record_value *after)
 {
     switch (kind) {
+    case RECORD_HOST: // others would take it for a member, and dial it in vain
+        return after->host.client;
     case RECORD_MACHINE:
         return origins_are_kept(before ? &before->machine : NULL, &after->machine);
     case RECORD_TENANT: // only the count of its changes
@@ -140,7 +142,7 @@ static bool may_put(struct member *member, const struct tls_subject *who, const 
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key) ||
         (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
-         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE))
+         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST))
         return true;
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
     bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&

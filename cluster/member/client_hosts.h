@@ -24,7 +24,8 @@ bool client_host_may_ask(enum protocol_request kind);
 bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *txn);
 // Whether a client host may replace a record (NULL: there is none) by another one. It can't name
 // files of hosts as if a user of a member had named them (cluster/records/origins.h), nor change
-// what a tenant may do, nor the entries of other hosts in the audit.
+// what a tenant may do, nor the entries of other hosts in the audit. Its host record must
+// say that it is a client host.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
 // Whether it may replace all records that the transaction writes.

@@ -122,6 +122,10 @@ report "and no others" says "not allowed" host4 get secret
 report "not all keys" says "not allowed" host4 get --prefix ""
 report "it changes no settings" says "not allowed" host4 put ferry/settings x
 report "and no other host's lease" says "not allowed" host4 del ferry/renewals/h1
+own_host=$(host4 get ferry/hosts/h4)
+for change in '.client = false' 'del(.client)'; do # others would take it for a member, and dial it in vain
+    report "its host record can't say $change" says "not allowed" host4 put ferry/hosts/h4 "$(echo "$own_host" | jq -c "$change")"
+done
 report "it gets no token" says "not allowed" host4 members token
 own_record() { # ORIGINS: a record as that of a machine which a user of a member has described
     echo "{\"v\":1,\"name\":\"spy\",\"wish\":\"running\",\"restart\":\"never\",\"cpus\":1,\"memory\":33554432,

@@ -85,6 +85,11 @@ START_TEST(it_keeps_what_others_decide)
     ck_assert(client_host_may_replace(&who, RECORD_AUDIT, &own, &own));
     ck_assert(!client_host_may_replace(&who, RECORD_AUDIT, &others, &own));
     ck_assert(!client_host_may_replace(&who, RECORD_REFUSAL, NULL, &others));
+    const union record_value client = {.host = {.client = true}}, member = {.host = {.cpus = 1}};
+    ck_assert(client_host_may_replace(&who, RECORD_HOST, NULL, &client));
+    ck_assert(client_host_may_replace(&who, RECORD_HOST, &member, &client)); // it was one before
+    ck_assert(!client_host_may_replace(&who, RECORD_HOST, NULL, &member));
+    ck_assert(!client_host_may_replace(&who, RECORD_HOST, &client, &member));
     const union record_value image = {.image = {.list = "a"}}, changed = {.image = {.list = "b"}};
     const union record_value named = {.image = {.list = "a", .name = "n"}};
     ck_assert(client_host_may_replace(&who, RECORD_IMAGE, NULL, &image));
