@@ -295,8 +295,7 @@ enum store_status member_request_access(struct member *member, const struct requ
     if (member_was_removed(member, id) || !member_find_client_host(member, id, &record))
         return STORE_MEMBER_NOT_FOUND;
     uint32_t sum = put_lists(member, &lists);
-    if (sum != known) // as at the host's first poll, and at its first one with each leader
-        member_end_token(member, id);
+    member_client_end_token(request->client, id);
     struct byte_writer *w = member_begin_answer(member);
     byte_writer_bytes(w, member->identity.cluster, sizeof(member->identity.cluster));
     byte_writer_u32(w, sum);

@@ -111,6 +111,12 @@ bool member_client_may_renew(struct client *client)
     return true;
 }
 
+void member_client_end_token(struct client *client, uint64_t id)
+{
+    if (client->without_token != id && !member_end_token(client->member, id))
+        client->without_token = id;
+}
+
 struct byte_writer *member_begin_answer(struct member *member)
 {
     byte_writer_reset(&member->frame);

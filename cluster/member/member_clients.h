@@ -46,6 +46,9 @@ void member_client_end(struct client *client, size_t bytes);
 const struct tls_subject *member_client_subject(const struct client *client);
 // Whether the client may get a new certificate now. It may get the next one a second later.
 bool member_client_may_renew(struct client *client);
+// Calls member_end_token() for the client host that polls, until its token is gone. So each poll
+// repeats a removal that has failed, and the polls after that cost no search.
+void member_client_end_token(struct client *client, uint64_t id);
 
 // Whether no leader has been known for so long that clients shouldn't wait any more.
 bool member_lacks_leader(const struct member *member);

@@ -25,6 +25,7 @@ struct client {
     unsigned watch_count;
     LIST_HEAD(, watch) watches;
     uint64_t renewal_again; // no new certificate for a client host before this tick
+    uint64_t without_token; // the id of a client host whose token is known to be gone, or 0
     size_t queued_before;   // unread bytes at the last check, which shows whether it reads
     uint32_t stalled_ticks;
     struct store_snapshot *streaming; // a snapshot being sent

@@ -101,7 +101,7 @@ enum store_status member_request_token(struct member *member, const struct reque
 
 // ---- using a token ----
 
-void member_end_token(struct member *member, uint64_t id)
+bool member_end_token(struct member *member, uint64_t id)
 {
     const struct store_bytes prefix = {(const uint8_t *)token_prefix, TOKEN_PREFIX};
     struct mvcc_key *key = NULL;
@@ -111,10 +111,10 @@ void member_end_token(struct member *member, uint64_t id)
             continue;
         const struct store_op removal = {.kind = STORE_DELETE, .key = key->key};
         const struct store_txn txn = {.then = &removal, .then_count = 1};
-        (void)member_propose_txn(member, &txn,
-                                 NULL); // after a failure it stays until the next call
-        return;
+        (void)member_propose_txn(member, &txn, NULL);
+        return true;
     }
+    return false;
 }
 
 // The state of one request to join.

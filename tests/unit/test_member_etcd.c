@@ -16,7 +16,7 @@
 #include "cluster/member/etcd/etcd_memory.h"
 #include "cluster/member/member.h"
 #include "cluster/records/records.h"
-#include "store/client/client.h"
+#include "store/client/store_admin.h"
 #include "tests/unit/model_etcd.h"
 #include "tests/unit/run_suite.h"
 
@@ -341,6 +341,56 @@ START_TEST(test_a_write_counts_when_the_watch_has_it)
 }
 END_TEST
 
+// ---- the token of a client host ----
+
+static const struct member_record client_host = {
+    .id = 4, .name = "h4", .client = "127.0.0.1:7001", .desired_role = DESIRED_ROLE_CLIENT};
+
+static enum store_status join_client_host(const char *secret)
+{
+    struct byte_writer body;
+    struct byte_reader answer;
+    byte_writer_init(&body);
+    byte_writer_string(&body, secret);
+    member_record_encode(&body, &client_host);
+    return store_client_send(test.client, REQUEST_JOIN, &body, &answer, NULL);
+}
+
+// Returns the checksum of the lists.
+static uint32_t poll_as_client_host(uint32_t known)
+{
+    struct byte_writer body;
+    struct byte_reader answer;
+    byte_writer_init(&body);
+    byte_writer_u64(&body, client_host.id);
+    byte_writer_u32(&body, known);
+    ck_assert_int_eq(store_client_send(test.client, REQUEST_ACCESS, &body, &answer, NULL),
+                     STORE_OK);
+    byte_reader_view(&answer, 1 + 8 + 16); // the status, the revision and the cluster
+    return byte_reader_u32(&answer);
+}
+
+// Neither the leader nor the lists change here.
+START_TEST(test_a_failed_removal_of_a_token_is_repeated)
+{
+    char token[STORE_TOKEN_SIZE], secret[STORE_SECRET_SIZE];
+    struct error err = {0};
+    ck_assert_int_eq(store_admin_token(test.client, 600, NULL, token, &err), STORE_OK);
+    ck_assert_int_eq(store_token_parse(token, strlen(token), NULL, secret, &err), 0);
+    ck_assert_int_eq(join_client_host(secret), STORE_OK);
+    MODEL_SET(&test.model, test.model.lose_requests = 1);
+    uint32_t sum = poll_as_client_host(0);
+    for (unsigned to_lose = 1; to_lose; usleep(1000))
+        MODEL_SET(&test.model, to_lose = test.model.lose_requests);
+    uint64_t before = revision_of_etcd();
+    ck_assert_uint_eq(poll_as_client_host(sum), sum);
+    while (revision_of_etcd() == before)
+        usleep(1000);
+    ck_assert(has("a", "")); // the member has the removal
+    ck_assert_int_eq(join_client_host(secret), STORE_DENIED);
+}
+END_TEST
+
 // ---- etcd goes back ----
 
 static void put_record(enum record_kind kind, const char *name, const union record_value *value)
@@ -558,6 +608,7 @@ int main(void)
     tcase_add_test(tc, test_a_change_that_was_lost_while_the_host_was_off_is_noticed);
     tcase_add_test(tc, test_an_old_state_is_no_answer);
     tcase_add_test(tc, test_a_write_counts_when_the_watch_has_it);
+    tcase_add_test(tc, test_a_failed_removal_of_a_token_is_repeated);
     tcase_add_test(tc, test_a_loss_stops_all_hosts);
     tcase_add_test(tc, test_a_lost_change_is_noticed);
     tcase_add_test(tc, test_other_changes_in_place_of_lost_ones_are_noticed);
