@@ -656,24 +656,23 @@ int api_remove_host(struct api_call *call, const char *name)
 
 enum { REMOVED_AT_ONCE = 16 };
 
-// Adds the IDs of the host's members in `list`. `host` is NULL for a witness. A host is known by
-// the ID in its certificate. Without one, members that are alive belong to another host, which had
-// the same name once.
+// Finds the IDs of a host in `list`, and returns their number. Without `host`, the name is enough.
+// With it, the host is known by the ID in its certificate. If that has none, members that are alive
+// belong to another host, which had the same name once.
 static unsigned ids_of(const json_t *list, const struct host_entry *host, const char *name,
-                       uint64_t *ids, unsigned count)
+                       uint64_t *ids)
 {
     const char *certificate = host ? host->host.certificate : "";
     const json_t *member;
+    unsigned count = 0;
     size_t i;
     json_array_foreach (list, i, member) {
-        const char *other = json_string_value(json_object_get(member, "name"));
         const char *hex = json_string_value(json_object_get(member, "id"));
-        if (!other || !hex || count == REMOVED_AT_ONCE)
+        if (!hex || strcmp(json_field_text(member, "name"), name) != 0 || count == REMOVED_AT_ONCE)
             continue;
         bool is_own = strncmp(certificate, "id:", 3) == 0
                           ? hex_parse_id(certificate + 3) == hex_parse_id(hex)
-                          : strcmp(other, name) == 0 &&
-                                (!host || !json_is_true(json_object_get(member, "alive")));
+                          : !host || !json_is_true(json_object_get(member, "alive"));
         if (is_own)
             ids[count++] = hex_parse_id(hex);
     }
@@ -695,8 +694,10 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
     if (!members)
         return -call->err.code;
     const struct host_entry *host = record_view_host(&call->view, name);
-    unsigned count = ids_of(json_object_get(members, "members"), host, name, ids, 0);
-    count = ids_of(json_object_get(members, "client_hosts"), host, name, ids, count);
+    // A client host writes its own record, so that is no proof. No other host can have its name.
+    unsigned count = ids_of(json_object_get(members, "client_hosts"), NULL, name, ids);
+    if (!count)
+        count = ids_of(json_object_get(members, "members"), host, name, ids);
     if (!count && !host_existed(call, name))
         return api_refuse_host(call, name);
     if (!count)

@@ -8,6 +8,7 @@
 #include "cluster/member/host_part.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
+#include "cluster/member/part_index.h"
 #include "cluster/member/subject.h"
 #include "cluster/records/origins.h"
 #include "cluster/records/records.h"
@@ -64,6 +65,9 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
     // Members decode these for the parts of hosts.
     if ((key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE) && op->kind == STORE_PUT)
         return op->value.length <= PART_RECORD_MAX;
+    // Others take a host without this record for a member.
+    if (key.kind == RECORD_HOST && op->kind == STORE_DELETE)
+        return false;
     // It counts what a tenant uses there, but neither creates nor removes one.
     if (key.kind == RECORD_TENANT && op->kind == STORE_DELETE)
         return false;
@@ -114,8 +118,8 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
                              const union record_value *before, const union record_value *after)
 {
     switch (kind) {
-    case RECORD_HOST: // others would take it for a member, and dial it in vain
-        return after->host.client;
+    case RECORD_HOST: // others dial members, and a host's removal refuses the certificate there
+        return after->host.client && tls_subject_is(who, after->host.certificate);
     case RECORD_MACHINE:
         return origins_are_kept(before ? &before->machine : NULL, &after->machine);
     case RECORD_TENANT: // only the count of its changes
@@ -144,6 +148,8 @@ static bool may_put(struct member *member, const struct tls_subject *who, const 
         (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
          key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST))
         return true;
+    if (key.kind == RECORD_HOST && !host_value_is_client(op->value)) // in another spelling
+        return false;
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
     bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&
                client_host_may_replace(who, key.kind, known ? &before : NULL, &after);
@@ -295,7 +301,11 @@ enum store_status member_request_access(struct member *member, const struct requ
     if (member_was_removed(member, id) || !member_find_client_host(member, id, &record))
         return STORE_MEMBER_NOT_FOUND;
     uint32_t sum = put_lists(member, &lists);
-    member_client_end_token(request->client, id);
+    // A host may only end its own token. Without certificates, nobody can tell.
+    const struct tls_subject *subject = member_client_subject(request->client);
+    uint64_t own_id;
+    if (!subject || !subject_id(subject, &own_id) || own_id == id)
+        member_client_end_token(request->client, id);
     struct byte_writer *w = member_begin_answer(member);
     byte_writer_bytes(w, member->identity.cluster, sizeof(member->identity.cluster));
     byte_writer_u32(w, sum);

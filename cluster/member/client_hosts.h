@@ -25,7 +25,7 @@ bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *
 // Whether a client host may replace a record (NULL: there is none) by another one. It can't name
 // files of hosts as if a user of a member had named them (cluster/records/origins.h), nor change
 // what a tenant may do, nor the entries of other hosts in the audit. Its host record must
-// say that it is a client host.
+// say that it is a client host, and name its own certificate.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
 // Whether it may replace all records that the transaction writes.

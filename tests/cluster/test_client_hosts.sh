@@ -113,9 +113,14 @@ check "a client host's ferryd that was killed finds its machine" runs_again
 report "which wasn't started anew" as_before
 
 # What a client host may not do, in spite of its certificate.
+store_as() { # HOST ARGUMENT...
+    tls=$work/data$1/tls
+    shift
+    hub "$ferry" store "$@" --store "$(addresses)" --timeout 5s --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" \
+        --tls-ca "$tls/ca.pem"
+}
 host4() {
-    hub "$ferry" store "$@" --store "$(addresses)" --timeout 5s --tls-cert "$work/data4/tls/host.pem" \
-        --tls-key "$work/data4/tls/host.key" --tls-ca "$work/data4/tls/ca.pem"
+    store_as 4 "$@"
 }
 report "it reads the records" quiet host4 get ferry/settings
 report "and no others" says "not allowed" host4 get secret
@@ -123,9 +128,13 @@ report "not all keys" says "not allowed" host4 get --prefix ""
 report "it changes no settings" says "not allowed" host4 put ferry/settings x
 report "and no other host's lease" says "not allowed" host4 del ferry/renewals/h1
 own_host=$(host4 get ferry/hosts/h4)
-for change in '.client = false' 'del(.client)'; do # others would take it for a member, and dial it in vain
+of_h1=".certificate = \"$(host4 get ferry/hosts/h1 | jq -r .certificate)\""
+# Others would take it for a member, and its removal would remove that one.
+for change in '.client = false' 'del(.client)' "$of_h1" '.certificate = ""'; do
     report "its host record can't say $change" says "not allowed" host4 put ferry/hosts/h4 "$(echo "$own_host" | jq -c "$change")"
 done
+report "nor spell it otherwise" says "not allowed" host4 put ferry/hosts/h4 "$(echo "$own_host" | sed 's/"client":/& /')"
+report "and it can't delete the record" says "not allowed" host4 del ferry/hosts/h4
 report "it gets no token" says "not allowed" host4 members token
 own_record() { # ORIGINS: a record as that of a machine which a user of a member has described
     echo "{\"v\":1,\"name\":\"spy\",\"wish\":\"running\",\"restart\":\"never\",\"cpus\":1,\"memory\":33554432,
@@ -180,6 +189,9 @@ check "it comes back" hosts_alive_at 4 5
 report "its machines leave it" quiet on 4 cluster drain h4 --wait
 cp -r "$work/data4/tls" "$work/stolen"
 power_off 4
+# Members of version 0.1.0 let it write that.
+report "its record names another host's certificate" \
+    quiet store_as 2 put ferry/hosts/h4 "$(store_as 2 get ferry/hosts/h4 | jq -c "$of_h1")"
 removed() {
     on 1 cluster remove h4 2>/dev/null
 }
@@ -189,6 +201,10 @@ worthless() {
         "$work/stolen/host.pem" --tls-key "$work/stolen/host.key" --tls-ca "$work/stolen/ca.pem"
 }
 report "then its certificate is worth nothing" worthless
+still_member() {
+    store_as 2 members --format json | jq -e 'any(.[]; .name == "h1")' >/dev/null
+}
+report "and the other host is still a member" still_member
 host_boot 4
 says_removed() {
     grep -q "this host was removed from the cluster" "$work/log4"

@@ -12,7 +12,7 @@
 #include "cluster/member/member.h"
 #include "tests/unit/run_suite.h"
 
-static const struct tls_subject who = {.name = "h4", .unit = MEMBER_UNIT_CLIENT_HOST};
+static const struct tls_subject who = {.name = "h4", .id = "44", .unit = MEMBER_UNIT_CLIENT_HOST};
 
 static struct store_bytes text(const char *key)
 {
@@ -31,9 +31,9 @@ static bool may(struct store_op op)
 START_TEST(it_writes_what_an_agent_does)
 {
     static const char *const good[] = {
-        "ferry/hosts/h4",   "ferry/lives/h4",     "ferry/renewals/h4", "ferry/owners/a",
-        "ferry/states/a",   "ferry/machines/a",   "ferry/names/web",   "ferry/tombstones/a",
-        "ferry/requests/a", "ferry/holders/d/h4", "ferry/orders/h4/d"};
+        "ferry/lives/h4",     "ferry/renewals/h4", "ferry/owners/a",     "ferry/states/a",
+        "ferry/machines/a",   "ferry/names/web",   "ferry/tombstones/a", "ferry/requests/a",
+        "ferry/holders/d/h4", "ferry/orders/h4/d"};
     static const char *const bad[] = {"ferry/settings",
                                       "ferry/tokens/a",
                                       "ferry/holders/h4/h1",
@@ -61,6 +61,8 @@ START_TEST(it_writes_what_an_agent_does)
         ck_assert(!may(
             (struct store_op){.kind = STORE_DELETE, .key = text(good[i]), .span = STORE_REST}));
     }
+    ck_assert(may((struct store_op){.kind = STORE_PUT, .key = text("ferry/hosts/h4")}));
+    ck_assert(!may((struct store_op){.kind = STORE_DELETE, .key = text("ferry/hosts/h4")}));
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
         ck_assert_msg(!may((struct store_op){.kind = STORE_PUT, .key = text(bad[i])}), "%s",
                       bad[i]);
@@ -85,7 +87,10 @@ START_TEST(it_keeps_what_others_decide)
     ck_assert(client_host_may_replace(&who, RECORD_AUDIT, &own, &own));
     ck_assert(!client_host_may_replace(&who, RECORD_AUDIT, &others, &own));
     ck_assert(!client_host_may_replace(&who, RECORD_REFUSAL, NULL, &others));
-    const union record_value client = {.host = {.client = true}}, member = {.host = {.cpus = 1}};
+    const union record_value client = {.host = {.client = true, .certificate = "id:44"}};
+    const union record_value member = {.host = {.certificate = "id:44"}};
+    const union record_value posing = {.host = {.client = true, .certificate = "id:11"}};
+    ck_assert(!client_host_may_replace(&who, RECORD_HOST, &client, &posing));
     ck_assert(client_host_may_replace(&who, RECORD_HOST, NULL, &client));
     ck_assert(client_host_may_replace(&who, RECORD_HOST, &member, &client)); // it was one before
     ck_assert(!client_host_may_replace(&who, RECORD_HOST, NULL, &member));
