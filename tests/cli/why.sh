@@ -4,6 +4,7 @@
 . "$(dirname "$0")/lib.sh"
 
 run lazy idle >/dev/null
+await grep -q "idle beat=1 " "$FERRY_RUNTIME_DIR/lazy/console.log" # its start is busy
 says "an idle guest" 0 "Nothing slows it down*" ferry why lazy --interval 500ms
 says "a machine that isn't there" 1 "ferry: why: there is no machine named 'nobody'*" ferry why nobody
 

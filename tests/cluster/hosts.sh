@@ -55,6 +55,7 @@ etcd_kill() { # I
     ended=$(cat "$work/etcd-pid$1" 2>/dev/null) || return 0
     kill -KILL "$ended" 2>/dev/null
     wait "$ended" 2>/dev/null # until its ports are free
+    rm -f "$work/etcd-pid$1"
 }
 
 etcd_signal() { # NAME I

@@ -142,6 +142,7 @@ member_pid() {
 member_kill() {
     kill -KILL "$(member_pid "$1")" 2>/dev/null
     wait "$(member_pid "$1")" 2>/dev/null
+    : >"$work/pid$1" # another test's process may get the number
 }
 
 store() {

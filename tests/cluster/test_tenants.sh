@@ -157,7 +157,7 @@ report "its share of CPU time isn't its own choice" answers "403$" \
 head -c 1M /dev/zero >"$work/unnamed"
 "$ferry" image import "$work/unnamed" --image-dir "$work/images1" --quiet >/dev/null
 unnamed=$(sha256sum <"$work/unnamed" | awk '{print $1}')
-for digits in "$unnamed" "$(echo "$unnamed" | cut -c 1-8)" 00000000; do
+for digits in "$unnamed" "$(printf %.8s "$unnamed")" 00000000; do
     report "a tenant can't name an image by ${#digits} digits" answers "only use images that have a name.*403$" \
         web "$operator" POST /v1/machines "{\"name\": \"x\", \"image\": \"$digits\", \"disk_size\": 1073741824}"
 done
