@@ -27,11 +27,11 @@ says "a wrong key" 1 "ferry: store put: not a valid request*" ferry store put ""
 # txn NAME STATUS PATTERN JSON
 txn() {
     printf '%s' "$4" >"$work/txn"
-    says "$1" "$2" "$3" sh -c "ferry store txn --format json <'$work/txn' | jq -c .; exit 0"
+    says "$1" "$2" "$3" sh -c "ferry store txn --format json <'$work/txn' | jq -c '[.succeeded, .results[].keys[]?.value]'; exit 0"
 }
-txn "a transaction whose condition holds" 0 '*"succeeded":true*"value":"new"*' \
+txn "a transaction whose condition holds" 0 '?true,"new"?' \
     '{"if":[{"key":"key","target":"value","is":"=","to":"value"}],"then":[{"put":"key","value":"new"},{"get":"key"}]}'
-txn "and one whose doesn't" 0 '*"succeeded":false*"value":"new"*' \
+txn "and one whose doesn't" 0 '?false,"new"?' \
     '{"if":[{"key":"key","target":"value","is":"=","to":"value"}],"then":[{"put":"key","value":"no"}],"else":[{"get":"key"}]}'
 for wrong in '{"compare":[],"then":[{"put":"key","value":"no"}]}' \
     '{"if":{"key":"key","target":"value","is":"=","to":"x"},"then":[{"put":"key","value":"no"}]}' \
