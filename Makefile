@@ -38,9 +38,10 @@ WARN := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wvla -W
 STD := -std=gnu11 -D_GNU_SOURCE -DFERRY_VERSION='"$(VERSION)"'
 CFLAGS_release := -O2 -g -fstack-protector-strong -fstack-clash-protection -fcf-protection -D_FORTIFY_SOURCE=2 -fPIE
 LDFLAGS_release := -pie -Wl,-z,relro,-z,now,-z,noexecstack -Wl,--as-needed
-CFLAGS_asan := -O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined
+# These two have line numbers, but no names of variables: they compile faster so. For a debugger, add EXTRA_CFLAGS=-g.
+CFLAGS_asan := -Og -g1 -Wno-format-truncation -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined
 LDFLAGS_asan := -fsanitize=address,undefined
-CFLAGS_fuzz := -O1 -g -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=undefined -DFERRY_FUZZ
+CFLAGS_fuzz := -O1 -g1 -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=undefined -DFERRY_FUZZ
 LDFLAGS_fuzz := -fsanitize=fuzzer,address,undefined
 ifeq ($(FLAVOUR),fuzz)
 CC := $(CLANG)

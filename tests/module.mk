@@ -9,7 +9,7 @@ FUZZ_SRCS := $(sort $(wildcard tests/fuzz/fuzz_*.c))
 FUZZ_BINS := $(FUZZ_SRCS:%.c=$(BUILD_ROOT)/fuzz/%)
 
 CHECK_CFLAGS := $(shell pkg-config --cflags check 2>/dev/null)
-CHECK_LIBS := $(shell pkg-config --libs check 2>/dev/null)
+CHECK_LIBS := $(shell pkg-config --libs check 2>/dev/null) -Wl,--wrap=_mark_point
 
 $(B)/obj/tests/unit/%.o: CPPFLAGS += $(CHECK_CFLAGS)
 
