@@ -8,5 +8,5 @@ tests/boot/boot_disk gpt build/tests/boot/uefi.img && tests/boot/boot_disk mbr b
 cp build/tests/boot/uefi.img build/tests/boot/installed.img &&
     mmove -i build/tests/boot/installed.img@@1M ::/EFI/BOOT/BOOTX64.EFI ::/EFI/BOOT/grubx64.efi &&
     mren -i build/tests/boot/installed.img@@1M ::/EFI/BOOT ::/EFI/debian || exit 1
-exec scripts/lab --timeout 2100 --memory 4G --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin \
+exec scripts/lab --timeout 2100 --cpus 1 --memory 4G --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin \
     --file "$(command -v ssh-keygen)" --file /etc/passwd -- tests/boot/firmware.sh

@@ -2,7 +2,7 @@
 # The images of kvm-unit-tests, unchanged, if they were built: KVM_UNIT_TESTS=DIR names a folder with *.flat
 # and, if there is one, unittests.cfg (file, smp and -append of each test are taken from it). An `environ` file there is
 # passed as the initrd, as that suite's own runner does. Nothing of that suite is in this project.
-# needs: linux kvm-unit-tests
+# needs: linux smp kvm-unit-tests
 . "$(dirname "$0")/../cli/lib.sh"
 
 # "name|file|cpus|arguments" a line, from unittests.cfg, or one for each image.

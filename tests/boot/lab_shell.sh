@@ -3,7 +3,7 @@
 cd "$(dirname "$0")/../.." || exit 1
 
 if [ "$1" != inside ]; then
-    script -qec "scripts/lab --timeout 280 --hosts 2 --shell -- sh tests/boot/lab_shell.sh inside" /dev/null </dev/null |
+    script -qec "scripts/lab --timeout 280 --hosts 2 --cpus 1 --shell -- sh tests/boot/lab_shell.sh inside" /dev/null </dev/null |
         tr -d '\r\000' | sed 's/^\^@//' # a terminal's echo, which would hide the first test
     exit 0
 fi

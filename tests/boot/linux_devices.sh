@@ -1,5 +1,5 @@
 #!/bin/sh
-# needs: linux
+# needs: linux smp
 # Stock Linux boots with one and two CPUs, its own drivers find every device, and the devices work: disks keep what is
 # written, the network answers, random numbers are random, the virtio console carries both ways.
 cd "$(dirname "$0")/../.." || exit 1

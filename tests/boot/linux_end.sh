@@ -1,5 +1,5 @@
 #!/bin/sh
-# needs: linux
+# needs: linux smp
 # Stock Linux ends as it should: `ferry stop` presses the power button, which the guest hears and obeys; a reboot
 # starts it again, or ends the machine where that was asked for.
 cd "$(dirname "$0")/../.." || exit 1

@@ -1,5 +1,5 @@
 #!/bin/sh
-# needs: linux
+# needs: linux smp
 # Stock Linux finds the platform right: its log has no complaint about ACPI, PCI, serial port or clock, every device has
 # its driver, and the clock's alarm interrupt comes.
 work=$(mktemp -d "${TMPDIR:-/tmp}/ferry-platform.XXXXXX")
@@ -34,7 +34,7 @@ done
 echo "alarm: $(($(awk '/rtc0/ {print $2 + $3}' /proc/interrupts) > before))"
 SCRIPT
 ferry run --kernel build/linux/vmlinuz --initrd build/linux/initramfs.cpio.gz --memory 384M --cpus 2 \
-    --append "console=ttyS0 quiet ferry.mode=cmd64=$(base64 "$work/script" | tr -d '\n')" \
+    --append "console=ttyS0 quiet nokaslr mitigations=off cryptomgr.notests ferry.mode=cmd64=$(base64 "$work/script" | tr -d '\n')" \
     >"$work/out" 2>&1 </dev/null
 result $? "Linux boots, runs a script and switches itself off"
 

@@ -152,7 +152,7 @@ class Lab:
             qemu = f"""-chardev socket,id=shell,path={work}/shell -device virtserialport,bus=ports.0,chardev=shell,name=installer
                 -netdev user,id=out,ipv6=off -device virtio-net-pci,netdev=out,romfile=""".split()
             self.process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "TERM", ROOT / "scripts/lab", "--memory", "8G", "--file", f"{iso}:/installer.iso",
+                ["setpriv", "--pdeathsig", "TERM", ROOT / "scripts/lab", "--cpus=1", "--memory=8G", "--file", f"{iso}:/installer.iso",
                  *(f"--file={path}" for path in FIRMWARE), *(f"--qemu={word}" for word in qemu), "--", "sh", "-c", LAB_SCRIPT])
             self.shell = listener.accept()[0].makefile("rwb")
 

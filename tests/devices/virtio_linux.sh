@@ -1,5 +1,5 @@
 #!/bin/sh
-# needs: linux
+# needs: linux smp
 # Stock Linux uses every virtio device: its own drivers read, write, verify, discard and transfer, by two vCPUs.
 work=$(mktemp -d "${TMPDIR:-/tmp}/ferry-virtio.XXXXXX")
 export FERRY_RUNTIME_DIR="$work/run"
@@ -103,7 +103,7 @@ server="$server $!"
 
 ferry run --name virtio --kernel build/linux/vmlinuz --initrd build/linux/initramfs.cpio.gz --memory 384M --cpus 2 \
     --disk "$work/a.img" --disk "$work/b.img,ro" --net "tap=$tap,queues=2" \
-    --append "console=ttyS0 quiet ferry.ip=10.77.0.2/24 ferry.mode=cmd64=$(echo "$run" | base64 | tr -d '\n')" \
+    --append "console=ttyS0 quiet nokaslr mitigations=off cryptomgr.notests ferry.ip=10.77.0.2/24 ferry.mode=cmd64=$(echo "$run" | base64 | tr -d '\n')" \
     >"$work/out" 2>&1 </dev/null
 result $? "Linux with disks, network, console and entropy runs a script and switches itself off"
 for name in verify parallel discard discarded-is-zero cache read-only serial file-system entropy ping ping-large sent \

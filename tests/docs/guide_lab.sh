@@ -7,4 +7,8 @@ for program in cp curl passt dnsmasq; do
 done
 page=$1
 shift
-exec scripts/lab --timeout 540 --memory 4G "$@" -- tests/docs/guide.sh "$page"
+case $page in
+*/cluster.md) cpus=2 ;;
+*) cpus=1 ;;
+esac
+exec scripts/lab --timeout 540 --cpus $cpus --memory 4G "$@" -- tests/docs/guide.sh "$page"

@@ -88,11 +88,11 @@ check "--collect brings files back" contains "$work/out" \
 
 # --- three at once: one ended by TERM, one by KILL, one by its timeout
 mkfifo "$work/term.out" "$work/kill.out"
-scripts/lab -- sh -c 'echo running; sleep 1000' >"$work/term.out" 2>&1 &
+scripts/lab --cpus 1 -- sh -c 'echo running; sleep 1000' >"$work/term.out" 2>&1 &
 term=$!
-scripts/lab -- sh -c 'echo running; sleep 1000' >"$work/kill.out" 2>&1 &
+scripts/lab --cpus 1 -- sh -c 'echo running; sleep 1000' >"$work/kill.out" 2>&1 &
 kill=$!
-scripts/lab --timeout 1 -- sleep 1000 >"$work/timeout.out" 2>&1
+scripts/lab --cpus 1 --timeout 1 -- sleep 1000 >"$work/timeout.out" 2>&1
 check "--timeout ends it with 124, even while it boots" same $? 124
 read -r line <"$work/term.out"
 check "output comes while the command runs" same "$line" running
@@ -109,7 +109,7 @@ wait $kill 2>/dev/null
 check "KILL leaves no emulator" wait_for 10 gone "$kill_emulator"
 
 # --- failures of the lab itself
-scripts/lab -- sh -c 'echo c >/proc/sysrq-trigger; sleep 1000' >"$work/out" 2>&1
+scripts/lab --cpus 1 -- sh -c 'echo c >/proc/sysrq-trigger; sleep 1000' >"$work/out" 2>&1
 check "a crash of the lab is status 125" same $? 125
 check "a crash shows the console" contains "$work/out" 'console: .*Kernel panic'
 scripts/lab --file /nonexistent -- true >"$work/out" 2>&1
@@ -117,7 +117,7 @@ check "a missing --file is status 125" same $? 125
 check "a missing --file is named" contains "$work/out" '/nonexistent: no such file'
 
 # --- three hosts
-scripts/lab --hosts 3 --on 2 'echo "I am $LAB_HOST"; exit 0' -- sh -c '
+scripts/lab --cpus 1 --hosts 3 --on 2 'echo "I am $LAB_HOST"; exit 0' -- sh -c '
     next=lab$((LAB_INDEX % LAB_HOSTS + 1))
     ping -c 3 -W 30 -s 4000 $next | grep -q "3 packets received" && echo "reached $next"
     lab-exec $next "printf \"this is %s\n\" \$LAB_HOST; exit 40"
@@ -128,7 +128,7 @@ check "host 1 reaches host 2" contains "$work/out" '^lab1| reached lab2$'
 check "host 3 reaches host 1" contains "$work/out" '^lab3| reached lab1$'
 check "lab-exec runs on the other host" contains "$work/out" '^lab3| this is lab1$'
 check "lab-exec returns the status" contains "$work/out" '^lab3| status 40$'
-scripts/lab --hosts 2 --on 1 'exit 3' --on 2 'sleep 1000' >"$work/out" 2>&1
+scripts/lab --cpus 1 --hosts 2 --on 1 'exit 3' --on 2 'sleep 1000' >"$work/out" 2>&1
 check "a failed host ends the others, and its status is returned" same $? 3
 
 echo "1..$tests"

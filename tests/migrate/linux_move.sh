@@ -1,7 +1,7 @@
 #!/bin/sh
 # Stock Linux, while it ticks and checks its disk, migrates to another "host" and back. It must not notice but for a moment
 # without time: no tick lacks or comes twice, no clock goes back, and the kernel complains of nothing.
-# needs: linux
+# needs: linux smp
 . "$(dirname "$0")/lib.sh"
 
 cat >"$work/script" <<'SCRIPT'
@@ -33,7 +33,7 @@ echo "clocksource $(cat /sys/devices/system/clocksource/clocksource0/current_clo
 SCRIPT
 dd if=/dev/zero of="$work/disk" bs=1M count=8 2>/dev/null
 at a ferry run --name linux --detach --kernel build/linux/vmlinuz --initrd build/linux/initramfs.cpio.gz --memory 256M --cpus 2 \
-    --disk "$work/disk" --append "console=ttyS0 quiet ferry.mode=cmd64=$(base64 "$work/script" | tr -d '\n')" >/dev/null
+    --disk "$work/disk" --append "console=ttyS0 quiet nokaslr mitigations=off cryptomgr.notests ferry.mode=cmd64=$(base64 "$work/script" | tr -d '\n')" >/dev/null
 ticks_at() { grep -q 'tick [0-9]* [0-9.]* end' "$work/$1/linux/console.log"; }
 move() {
     receive "$2"

@@ -1,6 +1,6 @@
 #!/bin/sh
 # The backend cgroup2: checks the files of the control groups, not the CPU time that results.
-# needs: linux
+# needs: linux smp
 . "$(dirname "$0")/../cli/lib.sh"
 
 root=/sys/fs/cgroup
