@@ -12,6 +12,7 @@ enum {
     MOST_DISK_STEPS = 16,
 };
 #define SIGNIFICANT_ROUND (100 * NSEC_PER_MSEC)
+#define PATIENCE          (5 * NSEC_PER_SEC) // without progress, before the downtime grows
 
 static uint64_t time_for(uint64_t bytes, uint64_t bandwidth)
 {
@@ -80,9 +81,24 @@ static void slow_disks(struct convergence *c, const struct convergence_sample *s
     c->flat_rounds = 0;
 }
 
+// Progress is a round that leaves a quarter less than the last such round.
+static void allow_more_downtime(struct convergence *c, const struct convergence_sample *sample)
+{
+    if (!c->least_remaining || sample->remaining < c->least_remaining / 4 * 3) {
+        c->least_remaining = sample->remaining;
+        c->progress_ns = sample->elapsed_ns;
+    } else if (sample->elapsed_ns - c->progress_ns >= PATIENCE) {
+        bool fits = c->downtime_ns && c->downtime_ns < c->downtime_limit_ns / 2;
+        c->downtime_ns = fits ? 2 * c->downtime_ns : c->downtime_limit_ns;
+        c->progress_ns = sample->elapsed_ns;
+    }
+}
+
 enum convergence_decision convergence_decide(struct convergence *c,
                                              const struct convergence_sample *sample)
 {
+    if (c->downtime_ns < c->downtime_limit_ns)
+        allow_more_downtime(c, sample);
     c->expected_downtime_ns = downtime_for(c, sample->remaining, sample->bandwidth);
     if (c->expected_downtime_ns <= c->downtime_ns || sample->remaining == 0)
         return CONVERGENCE_SWITCH;

@@ -13,6 +13,9 @@
 // what the link transfers, and by half of that if it isn't enough. So disks never keep a migration
 // from its end.
 //
+// If the caller allows a longer downtime than its target, the target doubles whenever the rounds
+// haven't got smaller for five seconds.
+//
 // At the timeout it cancels, or switches anyway if the user asked for that.
 #pragma once
 
@@ -28,8 +31,9 @@ enum convergence_decision {
 
 struct convergence {
     // Set by the caller.
-    uint64_t downtime_ns; // the target
-    uint64_t timeout_ns;  // 0 = none
+    uint64_t downtime_ns;       // the target
+    uint64_t downtime_limit_ns; // the target may grow up to this
+    uint64_t timeout_ns;        // 0 = none
     bool force_on_timeout;
     unsigned throttle_limit; // thousandths, below 1000
     uint64_t fixed_cost_ns;  // of a switch without any page
@@ -39,6 +43,8 @@ struct convergence {
     unsigned throttle;             // thousandths that the caller shall apply now
     unsigned disk_steps;           // how many times the writes to disks were slowed
     uint64_t disk_limit;           // bytes a second by which copied disks may change; 0: any
+    uint64_t least_remaining;      // after the last round that was progress; 0 before the first
+    uint64_t progress_ns;          // when that was, or when the target last grew
     uint64_t expected_downtime_ns; // of the last call
 };
 

@@ -68,6 +68,8 @@ static int read_params(const json_t *object, struct migration_params *params, st
     params->force_on_timeout = json_is_true(json_object_get(object, "force_on_timeout"));
     int rc = read_number(object, "downtime_ns", 10000000, 0, any, &params->downtime_ns, err);
     if (rc == 0)
+        rc = read_number(object, "downtime_limit_ns", 0, 0, any, &params->downtime_limit_ns, err);
+    if (rc == 0)
         rc = read_number(object, "timeout_ns", 0, 0, any, &params->timeout_ns, err);
     if (rc == 0)
         rc = read_number(object, "bandwidth", 0, 0, any, &params->bandwidth, err);

@@ -420,7 +420,8 @@ static void on_watchdog(uv_timer_t *watchdog)
                        !s->params.force_on_timeout && now - s->started_ns > s->params.timeout_ns;
     bool switch_late = s->phase == PHASE_FROZEN && !s->params.force_on_timeout &&
                        now - s->frozen_ns > FROZEN_LIMIT &&
-                       now - s->frozen_ns - FROZEN_LIMIT > s->params.downtime_ns;
+                       now - s->frozen_ns - FROZEN_LIMIT > s->params.downtime_ns &&
+                       now - s->frozen_ns - FROZEN_LIMIT > s->params.downtime_limit_ns;
     if (!s->timed_out && (rounds_late || switch_late)) {
         s->timed_out = true;
         s->cancelled = true; // like a cancellation, but with another message
@@ -486,6 +487,7 @@ int migration_source_start(struct migration_source **source, struct machine *mac
     s->started_ns = clock_monotonic_ns();
     s->convergence = (struct convergence){
         .downtime_ns = params->downtime_ns,
+        .downtime_limit_ns = params->downtime_limit_ns,
         .timeout_ns = params->timeout_ns,
         .force_on_timeout = params->force_on_timeout,
         .throttle_limit = params->throttle_limit,

@@ -7,8 +7,4 @@ for program in cp curl passt dnsmasq; do
 done
 page=$1
 shift
-case $page in
-*/cluster.md) cpus=2 ;;
-*) cpus=1 ;;
-esac
-exec scripts/lab --timeout 540 --cpus $cpus --memory 4G "$@" -- tests/docs/guide.sh "$page"
+exec scripts/lab --timeout 540 --cpus 1 --memory 4G "$@" -- tests/docs/guide.sh "$page"

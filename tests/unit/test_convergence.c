@@ -163,12 +163,48 @@ START_TEST(test_disks_are_slowed)
 }
 END_TEST
 
+// Returns when a guest switches whose rounds always take `round_ms`, or 0 if not within an hour.
+static uint64_t second_of_switch(uint64_t round_ms, uint64_t limit_ns)
+{
+    struct convergence c = {.downtime_ns = 10 * MS, .downtime_limit_ns = limit_ns};
+    struct convergence_sample sample = {
+        .remaining = round_ms * MB, .sent = round_ms * MB, .bandwidth = 1000 * MB};
+    for (uint64_t second = 1; second < 3600; second++) {
+        sample.elapsed_ns = second * NSEC_PER_SEC;
+        if (convergence_decide(&c, &sample) == CONVERGENCE_SWITCH)
+            return second;
+    }
+    return 0;
+}
+
+START_TEST(test_the_downtime_grows_without_progress)
+{
+    ck_assert_uint_eq(second_of_switch(15, 0), 0);
+    ck_assert_uint_eq(second_of_switch(15, 1000 * MS), 6);
+    ck_assert_uint_eq(second_of_switch(1000, 1000 * MS), 36);
+    ck_assert_uint_eq(second_of_switch(1001, 1000 * MS), 0);
+}
+END_TEST
+
+START_TEST(test_the_downtime_stays_while_rounds_shrink)
+{
+    struct convergence c = {.downtime_ns = 10 * MS, .downtime_limit_ns = 1000 * MS};
+    struct convergence_sample sample = {.remaining = 100000 * MB, .bandwidth = 1000 * MB};
+    for (; sample.remaining > 10 * MB; sample.remaining /= 2) {
+        sample.elapsed_ns += 60 * NSEC_PER_SEC;
+        ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("convergence");
     TCase *tc = tcase_create("convergence");
     tcase_add_loop_test(tc, test_run, 0, sizeof(runs) / sizeof(runs[0]));
     tcase_add_test(tc, test_disks_are_slowed);
+    tcase_add_test(tc, test_the_downtime_grows_without_progress);
+    tcase_add_test(tc, test_the_downtime_stays_while_rounds_shrink);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }
