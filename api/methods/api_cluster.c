@@ -657,22 +657,24 @@ int api_remove_host(struct api_call *call, const char *name)
 enum { REMOVED_AT_ONCE = 16 };
 
 // Finds the IDs of a host in `list`, and returns their number. Without `host`, the name is enough.
-// With it, the host is known by the ID in its certificate. If that has none, members that are alive
-// belong to another host, which had the same name once.
+// With it, a member is known by the ID in its certificate, because version 0.1.0 let it change its
+// name. Without such an ID, members that are alive belong to another host, which had the same name
+// once.
 static unsigned ids_of(const json_t *list, const struct host_entry *host, const char *name,
                        uint64_t *ids)
 {
-    const char *certificate = host ? host->host.certificate : "";
+    const char *certificate = host && !host->host.client ? host->host.certificate : "";
     const json_t *member;
     unsigned count = 0;
     size_t i;
     json_array_foreach (list, i, member) {
         const char *hex = json_string_value(json_object_get(member, "id"));
-        if (!hex || strcmp(json_field_text(member, "name"), name) != 0 || count == REMOVED_AT_ONCE)
+        if (!hex || count == REMOVED_AT_ONCE)
             continue;
         bool is_own = strncmp(certificate, "id:", 3) == 0
                           ? hex_parse_id(certificate + 3) == hex_parse_id(hex)
-                          : !host || !json_is_true(json_object_get(member, "alive"));
+                          : strcmp(json_field_text(member, "name"), name) == 0 &&
+                                (!host || !json_is_true(json_object_get(member, "alive")));
         if (is_own)
             ids[count++] = hex_parse_id(hex);
     }
