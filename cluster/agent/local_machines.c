@@ -623,7 +623,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                departs ? "tcp://127.0.0.1:1" : migration->address, "host",
                                departs ? migration->target : NULL, "token", migration->token,
                                "migration_id", migration->id);
-    // Nobody is there to choose another downtime, and a drain has to end.
+    // Users of a cluster can't choose another downtime, and a drain has to end.
     json_object_set_new(params, "downtime_limit_ns", json_integer(NSEC_PER_SEC));
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;

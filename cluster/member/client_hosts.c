@@ -301,7 +301,7 @@ enum store_status member_request_access(struct member *member, const struct requ
     if (member_was_removed(member, id) || !member_find_client_host(member, id, &record))
         return STORE_MEMBER_NOT_FOUND;
     uint32_t sum = put_lists(member, &lists);
-    // A host may only end its own token. Without certificates, nobody can tell.
+    // A host may only end its own token. Without a certificate, its id is believed.
     const struct tls_subject *subject = member_client_subject(request->client);
     uint64_t own_id;
     if (!subject || !subject_id(subject, &own_id) || own_id == id)
