@@ -40,7 +40,7 @@ time_goes_on() {
     grep 'gap cpu=.*kvmclock_backwards=' "$work/b/gap/console.log" | tail -2 | tee "$work/gap"
     ! grep -Ev ' backwards=0 .*kvmclock_backwards=0' "$work/gap"
 }
-await_lines() { await [ "$1" ] && await has_lines "$@"; }
+await_lines() { await has_lines "$@"; }
 has_lines() { [ "$(grep -c "$1" "$3")" -ge "$2" ]; }
 check "clocks don't go backwards" time_goes_on
 at b ferry kill gap >/dev/null 2>&1

@@ -123,14 +123,15 @@ says "the second, whose clock doesn't follow" 0 "second" at b ferry restore --de
 first=$(generation a first)
 second=$(generation b second)
 check "each has a generation ID of its own" [ "$(printf '%s\n' "$original" "$first" "$second" | grep -xE '[0-9a-f]{32}' | sort -u | wc -l)" = 3 ]
-jump() { # HOST NAME: by how many seconds the guest's clock once advanced
-    await grep -q 'gap cpu=0 .*kvmclock_max_us=[0-9]* ' "$work/$1/$2/console.log"
-    echo $(($(sed -n 's/.*kvmclock_max_us=\([0-9]*\) .*/\1/p' "$work/$1/$2/console.log" | tail -1) / 1000000))
+jumps() { # HOST NAME: for each report, by how many seconds the guest's clock once advanced
+    sed -n 's/.*gap cpu=0 .*kvmclock_max_us=\([0-9]*\) .*/\1/p' "$work/$1/$2/console.log" | awk '{print int($1 / 1000000)}'
 }
-# Its first report can be older than the jump.
-has_jumped() { [ "$(jump a first)" -ge "$passed" ]; }
-check "the first one's clock advanced by the time since the snapshot" await has_jumped
-check "the second one's did not" [ "$(jump b second)" -lt "$passed" ]
+# The first report can be older than the snapshot.
+has_reported() { [ "$(jumps "$@" | wc -l)" -ge 2 ]; }
+check "the first one reports its clock" await has_reported a first
+check "it advanced by the time since the snapshot" [ "$(jumps a first | tail -1)" -ge "$passed" ]
+check "the second one reports its clock" await has_reported b second
+check "it did not advance" [ "$(jumps b second | tail -1)" -lt "$passed" ]
 keeps_generation() { [ "$(generation "$1" first)" = "$first" ]; }
 at a ferry pause first >/dev/null
 at a ferry resume first >/dev/null
