@@ -23,7 +23,7 @@
 #include "cluster/records/view.h"
 
 enum {
-    MANAGER_CHANGES = 256,      // a step that places machines costs as much as all machines do
+    MANAGER_CHANGES = 256,      // of one step, which visits all machines
     MANAGER_RETRY_SECONDS = 10, // before a drain tries an aborted migration again
     MANAGER_SILENCE = 3,        // missing signs of life after which a manager is replaced
 };

@@ -8,20 +8,25 @@
 #include "base/log.h"
 #include "cluster/records/own_disks.h"
 
+// A placement keeps each name that it has ever seen, so it is replaced after so many updates.
+enum { PLACEMENT_UPDATES_MAX = 1000 };
+
 static void forget_placement(struct manager_driver *driver)
 {
     placement_destroy(driver->placement);
     driver->placement = NULL;
-    driver->placement_used = false;
+    driver->placement_updates = 0;
 }
 
 static bool manager_have_placement(struct manager_driver *driver, const struct record_view *view)
 {
-    if (driver->placement && driver->placement_changes != driver->shared->changes)
+    if (driver->placement && !driver->placement_is_current &&
+        (++driver->placement_updates == PLACEMENT_UPDATES_MAX ||
+         !placer_update(driver->placement, view)))
         forget_placement(driver);
     if (!driver->placement)
         driver->placement = placer_create(view);
-    driver->placement_changes = driver->shared->changes;
+    driver->placement_is_current = true;
     return driver->placement != NULL;
 }
 
@@ -43,7 +48,6 @@ static bool manager_place(void *opaque, const struct record_view *view,
         return false;
     }
     snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
-    driver->placement_used = true;
     bool leaves = (owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner)) ||
                   own_disks_must_leave(view, machine);
     placement_set_machine_host(driver->placement, machine->uuid,
@@ -61,7 +65,6 @@ static bool manager_fits(void *opaque, const struct record_view *view,
         placement_explain_host(driver->placement, machine->uuid, host, &verdict) != 0 ||
         verdict.reason != PLACEMENT_FITS)
         return false;
-    driver->placement_used = true;
     placement_set_machine_host(driver->placement, machine->uuid,
                                migration_source_of(&machine->owner), host);
     return true;
@@ -152,6 +155,8 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
         log_info("manager: this host %s", own ? "is the manager" : "isn't the manager any more");
     atomic_store(&driver->leads, own);
     shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->thread.sleeper : NULL);
+    if (!own)
+        forget_placement(driver);
     if (!own || driver->operations_rereads != driver->shared->rereads)
         open_operations_reset(&driver->operations);
     driver->operations_rereads = driver->shared->rereads;
@@ -159,9 +164,8 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     changes->count = lead_now;
     if (lead_now || !own)
         return;
+    driver->placement_is_current = false;
     manager_take_step(driver, view, now);
-    if (driver->placement_used)
-        forget_placement(driver);
     keep_texts(changes);
     open_operations_check(&driver->operations, view, now);
 }

@@ -23,8 +23,8 @@ struct manager_driver {
     struct manager core;
     // Only for the thread.
     struct placement *placement; // created when it is first needed
-    uint64_t placement_changes;  // the view's counter when it was created
-    bool placement_used;         // it includes placements of a step that may not be committed
+    unsigned placement_updates;  // since then
+    bool placement_is_current;   // it was updated in the present step
     uint64_t rest_changes;       // the view's counter at the last whole step
     uint64_t rest_until;         // the next one can wait so long, unless the counter changes
     struct open_operations operations;

@@ -8,6 +8,32 @@
 
 enum { COPIES_LIMIT = 16 }; // pools with disks of one machine
 
+// A version is a hash of the revisions of all records from which a host or machine is made.
+static uint64_t version_add(uint64_t version, uint64_t number)
+{
+    version = (version ^ number) * UINT64_C(0x9e3779b97f4a7c15);
+    return (version ^ version >> 32) + 1;
+}
+
+static uint64_t placer_host_version(const struct record_view *view, const struct host_entry *host)
+{
+    uint64_t version = version_add(0, view->settings.generation); // revisions begin anew with it
+    return host ? version_add(version_add(version, host->host.mod), host->status.mod) : version;
+}
+
+static uint64_t placer_machine_version(const struct record_view *view,
+                                       const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *holder = own_disks_holder(owner);
+    uint64_t version = placer_host_version(view, record_view_host(view, owner->host));
+    if (strcmp(holder, owner->host) != 0)
+        version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
+    version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
+    // A step of the manager shows a new epoch before it has a revision.
+    return version_add(version_add(version, owner->mod), owner->epoch);
+}
+
 static uint32_t placer_number_of(const json_t *facts, const char *key)
 {
     json_int_t value = json_integer_value(json_object_get(facts, key));
@@ -35,11 +61,10 @@ static unsigned placer_list_space(const struct host_record *host, const json_t *
     return count;
 }
 
-static int placer_add_host(struct placement *placement, const struct host_entry *entry)
+static int placer_add_host(struct placement *placement, const struct host_entry *entry,
+                           uint64_t version)
 {
     const struct host_record *about = &entry->host;
-    if (!entry->host.mod)
-        return 0;
     json_t *facts = about->facts ? json_loads(about->facts, 0, NULL) : NULL;
     json_t *pool_names = facts_pool_names(facts, false);
     struct word_list labels = {0}, pools = {0}, nets = {0}, features = {0};
@@ -64,6 +89,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
         .nets = nets.list,
         .space = space,
         .space_count = placer_list_space(about, facts, space),
+        .version = version,
     };
     r = r ? -ENOMEM : placement_set_host(placement, &host);
     word_list_free(&labels);
@@ -90,15 +116,20 @@ static const char *find_named(const struct record_view *view, const char *tenant
     return named && strcmp(named->machine.tenant, tenant) != 0 ? "-" : name;
 }
 
-// Rules contain the names of machines, but placement knows machines by UUID.
-static void name_by_uuid(const struct record_view *view, const char *tenant,
+// Rules contain the names of machines, but placement knows machines by UUID. Returns whether there
+// is such a rule.
+static bool name_by_uuid(const struct record_view *view, const char *tenant,
                          struct constraints *constraints)
 {
+    bool named = false;
     for (unsigned i = 0; i < constraints->rule_count; i++) {
         struct placement_rule *rule = &constraints->rules[i];
-        if (rule->scope == PLACEMENT_MACHINE)
-            rule->value = find_named(view, tenant, rule->value);
+        if (rule->scope != PLACEMENT_MACHINE)
+            continue;
+        rule->value = find_named(view, tenant, rule->value);
+        named = true;
     }
+    return named;
 }
 
 // Whether the machine has files in a pool that only the host with these facts has.
@@ -186,8 +217,9 @@ static void placer_find_disks(struct placement_machine *machine,
         placer_list_copies(machine, copies, facts, constraints->description, owner->usage.disks);
 }
 
+// Returns -EINVAL for a machine that placement can't have.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
-                              const struct machine_entry *entry)
+                              const struct machine_entry *entry, uint64_t version)
 {
     struct machine_record wanted = entry->machine;
     const struct owner_record *owner = &entry->owner;
@@ -196,7 +228,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     bool leaves = own_disks_must_leave(view, entry);
     struct constraints constraints;
     if (!entry->machine.mod || !entry->owner.mod)
-        return 0;
+        return -EINVAL;
     if (!placed || owner->stage == OWNER_ASSIGNED) // it starts with its next sizes
         machine_record_advance(&wanted);
     if ((leaves || owner->offline) &&
@@ -204,7 +236,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         wanted.memory = wanted.cpus = 0;
     if (constraints_read(&constraints, wanted.tenant, wanted.placement, wanted.description))
         return -ENOMEM;
-    name_by_uuid(view, wanted.tenant, &constraints);
+    if (name_by_uuid(view, wanted.tenant, &constraints))
+        version = 0; // it depends on other machines, so each update makes it anew
     // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
     bool same_cpu = constraints.host_cpu &&
                     (leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline)));
@@ -233,6 +266,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .near = owner->ran ? NULL : constraints.near.list, // later it only needs its own disk
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
+        .version = version,
     };
     // Of the two sides of a migration between clusters, only one is a host of this one.
     if (host_is_cluster(owner->host))
@@ -246,16 +280,55 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     return r;
 }
 
+static bool placer_update_hosts(struct placement *placement, const struct record_view *view)
+{
+    uint64_t known_version;
+    unsigned at = 0;
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *entry = &view->hosts[i];
+        if (!entry->host.mod)
+            continue;
+        const char *known = placement_host_at(placement, at++, &known_version);
+        uint64_t version = placer_host_version(view, entry);
+        bool same = known && known_version == version && strcmp(known, entry->name) == 0;
+        if (!same && placer_add_host(placement, entry, version))
+            return false;
+    }
+    return !placement_host_at(placement, at, &known_version); // else one was removed
+}
+
+static bool placer_update_machines(struct placement *placement, const struct record_view *view)
+{
+    uint64_t known_version;
+    const char *known;
+    unsigned at = 0;
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        while ((known = placement_machine_at(placement, at, &known_version)) &&
+               strcmp(known, entry->uuid) < 0)
+            placement_remove_machine(placement, known);
+        uint64_t version = placer_machine_version(view, entry);
+        bool same = known && known_version == version && strcmp(known, entry->uuid) == 0;
+        int r = same ? 0 : placer_add_machine(placement, view, entry, version);
+        if (r == -ENOMEM)
+            return false;
+        at += r == 0; // otherwise an old version of it is removed next
+    }
+    while ((known = placement_machine_at(placement, at, &known_version)))
+        placement_remove_machine(placement, known);
+    return true;
+}
+
+bool placer_update(struct placement *placement, const struct record_view *view)
+{
+    return placer_update_hosts(placement, view) && placer_update_machines(placement, view);
+}
+
 struct placement *placer_create(const struct record_view *view)
 {
     static const struct placement_policy policy = {.cpu_ratio = PLACER_CPU_RATIO};
     struct placement *placement = placement_create(&policy);
-    int r = placement ? 0 : -ENOMEM;
-    for (size_t i = 0; i < view->host_count && !r; i++)
-        r = placer_add_host(placement, &view->hosts[i]);
-    for (size_t i = 0; i < view->machine_count && r != -ENOMEM; i++)
-        r = placer_add_machine(placement, view, &view->machines[i]);
-    if (r != -ENOMEM)
+    if (!placement || placer_update(placement, view))
         return placement;
     placement_destroy(placement);
     return NULL;

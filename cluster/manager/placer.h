@@ -10,3 +10,7 @@ enum { PLACER_CPU_RATIO = 4000 }; // vCPUs for each CPU, in thousandths
 // Returns a placement with all hosts and machines of the view, or NULL without memory. It copies
 // names.
 struct placement *placer_create(const struct record_view *view);
+// Makes a placement from placer_create() that of a later view. It decodes only the records that
+// have changed, and undoes placement_set_machine_host(). Returns false if a host was removed, or
+// without memory. The caller then needs a new placement.
+bool placer_update(struct placement *placement, const struct record_view *view);

@@ -241,6 +241,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
         return NULL;
     }
     h->word = intern(p, host->name, rc);
+    h->version = host->version;
     h->healthy = host->healthy;
     h->draining = host->draining;
     h->cpus = host->cpus;
@@ -303,6 +304,14 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
     return 0;
 }
 
+const char *placement_host_at(const struct placement *p, unsigned index, uint64_t *version)
+{
+    if (index >= p->host_count)
+        return NULL;
+    *version = p->hosts[index]->version;
+    return p->hosts[index]->name;
+}
+
 // ---- machines ----
 
 static void free_machine(struct known_machine *m)
@@ -348,6 +357,7 @@ static struct known_machine *make_machine(struct placement *p,
     m->migrating_to = intern(p, machine->migrating_to, rc);
     m->only_on = intern(p, machine->only_on, rc);
     m->disks_on = intern(p, machine->disks_on, rc);
+    m->version = machine->version;
     m->cpus = machine->cpus;
     m->memory = machine->memory;
     m->cpu_level = machine->cpu_level;
@@ -432,8 +442,17 @@ int placement_set_machine_host(struct placement *p, const char *id, const char *
         return rc;
     m->host = to_host;
     m->migrating_to = target;
+    m->version = 0;
     placement_settle(p, m);
     return 0;
+}
+
+const char *placement_machine_at(const struct placement *p, unsigned index, uint64_t *version)
+{
+    if (index >= p->machine_count)
+        return NULL;
+    *version = p->machines[index]->version;
+    return p->machines[index]->id;
 }
 
 // ---- life ----

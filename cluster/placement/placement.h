@@ -42,6 +42,7 @@ struct placement_host {
     placement_names labels, pools, nets;
     const struct placement_space *space; // what is free for copies of disks
     unsigned space_count;
+    uint64_t version; // for the caller: see placement_host_at()
 };
 
 enum placement_scope {
@@ -77,6 +78,7 @@ struct placement_machine {
     unsigned copy_count;
     const struct placement_rule *rules;
     unsigned rule_count; // up to PLACEMENT_RULES_LIMIT
+    uint64_t version;    // for the caller: see placement_machine_at()
 };
 
 struct placement_policy {
@@ -95,9 +97,14 @@ int placement_set_host(struct placement *placement, const struct placement_host 
 int placement_set_machine(struct placement *placement, const struct placement_machine *machine);
 // Returns -ENOENT if there is none.
 int placement_remove_machine(struct placement *placement, const char *id);
-// Changes only the host of a machine, and the target of its migration.
+// Changes only the host of a machine, and the target of its migration. Its version becomes 0.
 int placement_set_machine_host(struct placement *placement, const char *id, const char *host,
                                const char *migrating_to);
+// These return the name or ID with this index in their order, or NULL after the last one. By
+// *version the caller can tell what it has to replace.
+const char *placement_host_at(const struct placement *placement, unsigned index, uint64_t *version);
+const char *placement_machine_at(const struct placement *placement, unsigned index,
+                                 uint64_t *version);
 
 enum placement_reason {
     PLACEMENT_FITS,

@@ -33,6 +33,7 @@ struct known_rule {
 
 struct known_host {
     char *name; // text of the word
+    uint64_t version;
     word word;
     bool healthy, draining;
     uint32_t cpus, cpu_level;
@@ -49,6 +50,7 @@ struct known_host {
 
 struct known_machine {
     char *id;
+    uint64_t version;
     word word;
     word host, migrating_to, only_on, disks_on; // hosts, known or not
     struct known_host *at, *to;                 // NULL: nowhere, or not known

@@ -2,6 +2,7 @@
 // with which sizes, and where it may run.
 #include <check.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "cluster/manager/placer.h"
@@ -312,6 +313,83 @@ START_TEST(test_rules_name_machines_of_the_same_tenant)
 }
 END_TEST
 
+// Changes or removes a record of one of four hosts or six machines.
+static void change_at_random(unsigned *seed)
+{
+    static const char *const placements[] = {NULL, NULL, "{\"labels\":[\"web\"]}",
+                                             "{\"rules\":[{\"away\":\"label:web\"}]}",
+                                             "{\"rules\":[{\"away\":\"machine:name\"}]}"};
+    static const enum record_kind kinds[] = {RECORD_MACHINE, RECORD_OWNER, RECORD_HOST,
+                                             RECORD_HOST_STATUS};
+    const char host[2] = {(char)('a' + rand_r(seed) % 4)},
+               uuid[2] = {(char)('0' + rand_r(seed) % 6)};
+    int what = rand_r(seed) % 10;
+    if (what < 3) {
+        set_host(host, NULL, rand_r(seed) % 4 == 0, rand_r(seed) % 4 == 0);
+    } else if (what < 5) {
+        struct record_key key = {.kind = kinds[rand_r(seed) % 4]};
+        strcpy(key.name, key.kind == RECORD_MACHINE || key.kind == RECORD_OWNER ? uuid : host);
+        record_view_remove(&view, &key);
+    } else if (what < 6) { // as a step of the manager whose change isn't committed
+        placement_set_machine_host(placement, uuid, host, NULL);
+    } else {
+        const struct machine_record machine = {.memory = (uint64_t)(100 + rand_r(seed) % 400),
+                                               .placement =
+                                                   (char *)(uintptr_t)placements[rand_r(seed) % 5]};
+        struct owner_record owner =
+            users[(size_t)rand_r(seed) % (sizeof(users) / sizeof(users[0]))].owner;
+        strcpy(owner.host[0] ? owner.host : owner.home, host);
+        set_machine(uuid, &machine, &owner);
+        if (what == 9)
+            strcpy(view.machines[record_view_machines_after(&view, uuid) - 1].machine.name, "name");
+    }
+}
+
+static int append_verdict(void *opaque, const struct placement_verdict *verdict)
+{
+    char *text = opaque;
+    sprintf(text + strlen(text), "%s: %s\n", verdict->host, verdict->text);
+    return 0;
+}
+
+START_TEST(test_an_updated_placement_decides_as_a_new_one)
+{
+    unsigned seed = 1, updates = 0;
+    placement = placer_create(&view);
+    for (int round = 0; round < 3000; round++) {
+        for (int changes = rand_r(&seed) % 4; changes > 0; changes--)
+            change_at_random(&seed);
+        struct placement *fresh = placer_create(&view);
+        bool updated = placer_update(placement, &view);
+        for (char uuid[2] = "0"; updated && uuid[0] < '6'; uuid[0]++) {
+            char one[1024] = "", other[1024] = "";
+            ck_assert_int_eq(placement_explain(placement, uuid, append_verdict, one),
+                             placement_explain(fresh, uuid, append_verdict, other));
+            ck_assert_str_eq(one, other);
+        }
+        updates += updated;
+        placement_destroy(updated ? fresh : placement);
+        placement = updated ? placement : fresh;
+    }
+    ck_assert_uint_gt(updates, 2500);
+}
+END_TEST
+
+// The records are changed behind its back, without a new revision.
+START_TEST(test_an_update_reads_only_what_has_changed)
+{
+    struct placement_verdict verdict;
+    set_machine("new", &(struct machine_record){0}, &(struct owner_record){0});
+    placement = placer_create(&view);
+    view.machines[0].machine.memory = 5000;
+    view.hosts[0].host.draining = true;
+    set_host("b", NULL, true, false);
+    ck_assert(placer_update(placement, &view));
+    ck_assert_int_eq(placement_explain_host(placement, "new", "a", &verdict), 0);
+    ck_assert_int_eq(verdict.reason, PLACEMENT_FITS);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("placer");
@@ -325,6 +403,8 @@ int main(void)
     tcase_add_test(tc, test_a_running_machine_takes_its_disks_along);
     tcase_add_test(tc, test_a_migration_needs_the_same_cpu);
     tcase_add_test(tc, test_rules_name_machines_of_the_same_tenant);
+    tcase_add_test(tc, test_an_updated_placement_decides_as_a_new_one);
+    tcase_add_test(tc, test_an_update_reads_only_what_has_changed);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }
