@@ -141,8 +141,6 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
 
 static bool may_put(struct member *member, const struct tls_subject *who, const struct store_op *op)
 {
-    const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
-    union record_value before = {0}, after = {0};
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key) ||
         (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
@@ -150,6 +148,8 @@ static bool may_put(struct member *member, const struct tls_subject *who, const 
         return true;
     if (key.kind == RECORD_HOST && !host_value_is_client(op->value)) // in another spelling
         return false;
+    const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
+    union record_value before = {0}, after = {0};
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
     bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&
                client_host_may_replace(who, key.kind, known ? &before : NULL, &after);
@@ -292,7 +292,7 @@ bool member_access_has_changed(const struct member *member, uint64_t since)
 enum store_status member_request_access(struct member *member, const struct request *request,
                                         struct byte_reader *body)
 {
-    struct byte_writer lists;
+    struct byte_writer lists = {0};
     struct member_record record;
     uint64_t id = byte_reader_u64(body);
     uint32_t known = byte_reader_u32(body);
@@ -300,7 +300,9 @@ enum store_status member_request_access(struct member *member, const struct requ
         return STORE_INVALID;
     if (member_was_removed(member, id) || !member_find_client_host(member, id, &record))
         return STORE_MEMBER_NOT_FOUND;
-    uint32_t sum = put_lists(member, &lists);
+    uint32_t sum = member_clients_access_sum(member);
+    if (sum != known)
+        sum = put_lists(member, &lists);
     // A host may only end its own token. Without a certificate, its id is believed.
     const struct tls_subject *subject = member_client_subject(request->client);
     uint64_t own_id;

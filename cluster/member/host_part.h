@@ -22,6 +22,7 @@ enum { PART_RECORD_MAX = 16 << 10 };
 struct host_part {
     char host[NAME_LIMIT + 1];
     json_t *hosts, *machines; // their names are the keys
+    struct byte_writer marks; // a u16 for each name: see struct part_news
     bool has_state;           // host_part_write_state() has ended
     // The events are incomplete: the part is too large, memory was short, or a record can't be
     // decoded. The watch has to end.
@@ -41,6 +42,19 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
 // Writes the events that follow from a change, and returns their number.
 uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
                                 const struct mvcc_event *event, struct byte_writer *w);
+
+// What the changes after a revision are about. A member finds that out once, and then searches the
+// changes only for the few parts that they may concern.
+struct part_news {
+    bool for_all; // they may concern each part
+    bool has_marks;
+    uint8_t marks[(UINT16_MAX + 1) / 8]; // a bit for each name of a host or machine, by its hash
+};
+
+void part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after);
+// Returns false if host_part_write_change() has nothing for these changes, besides the manager's
+// record.
+bool host_part_has_news(const struct host_part *part, const struct part_news *news);
 
 // Writes one event of any watch. `kind` is STORE_PUT, STORE_DELETE, or in enum protocol_event.
 void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,

@@ -117,6 +117,13 @@ void member_client_end_token(struct client *client, uint64_t id)
         client->without_token = id;
 }
 
+uint32_t member_clients_access_sum(struct member *member)
+{
+    const struct clients *clients = member->clients;
+    bool is_current = clients->led && !member_access_has_changed(member, clients->access_revision);
+    return is_current ? clients->access_sum : member_access_sum(member);
+}
+
 struct byte_writer *member_begin_answer(struct member *member)
 {
     byte_writer_reset(&member->frame);
@@ -329,7 +336,7 @@ static enum store_status request_access_wait(struct member *member, const struct
     client->access_request.client = NULL;
     if (body->failed || byte_reader_left(body))
         return STORE_INVALID;
-    if (client->access_sum == member_access_sum(member))
+    if (client->access_sum == member_clients_access_sum(member))
         client->access_request = *request;
     else
         member_answer_status(request, STORE_OK);
@@ -519,6 +526,8 @@ static void member_clients_end_unauthenticated(struct member *member)
 {
     struct client *client, *next;
     LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
+        if (client->has_subject)
+            continue;
         unsigned seconds =
             connection_is_ready(client->connection) ? JOIN_SECONDS : MEMBER_AUTHENTICATION_SECONDS;
         if (connection_awaits_turn(client->connection))
@@ -539,7 +548,7 @@ static void member_clients_count_host(void *context, const struct member_record 
 static void member_clients_check_access(struct member *member, bool leads, bool all)
 {
     struct client *client, *next;
-    uint32_t sum = leads ? member_access_sum(member) : 0;
+    uint32_t sum = member->clients->access_sum = leads ? member_access_sum(member) : 0;
     LIST_FOREACH_SAFE (client, &member->clients->list, link, next) {
         if (client->access_request.client && (!leads || client->access_sum != sum)) {
             member_answer_status(&client->access_request, STORE_OK);

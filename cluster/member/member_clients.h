@@ -49,6 +49,9 @@ bool member_client_may_renew(struct client *client);
 // Calls member_end_token() for the client host that polls, until its token is gone. So each poll
 // repeats a removal that has failed, and the polls after that cost no search.
 void member_client_end_token(struct client *client, uint64_t id);
+// Returns member_access_sum(), usually without making the lists. A member's new address may count a
+// second later.
+uint32_t member_clients_access_sum(struct member *member);
 
 // Whether no leader has been known for so long that clients shouldn't wait any more.
 bool member_lacks_leader(const struct member *member);

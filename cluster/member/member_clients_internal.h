@@ -55,6 +55,7 @@ struct clients {
     uint64_t watched_revision; // watches are served up to this revision
     uint64_t access_revision;  // certificates in use were checked up to this revision
     bool led;                  // this member was the leader at that check
+    uint32_t access_sum;       // member_access_sum() at that check, if it was
     uint64_t leaderless_ticks;
 };
 

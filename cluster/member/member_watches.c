@@ -7,6 +7,7 @@
 #include "cluster/member/host_part.h"
 #include "cluster/member/member_clients_internal.h"
 #include "cluster/member/subject.h"
+#include "cluster/records/records.h"
 
 enum {
     WATCHES_MAX = 4096, // of one client
@@ -26,9 +27,9 @@ struct watch {
     uint64_t reported; // the last revision reported as progress
     enum store_span span;
     struct store_bytes key, end, except, lazy; // point to memory behind this struct
-    uint64_t lazy_next; // the first revision of the lazy key that was not delivered
-    bool has_part;      // PROTOCOL_WATCH_PART
-    bool filtered;      // the part has had to decide about an event in the last search
+    uint64_t lazy_next;   // the first revision of the lazy key that was not delivered
+    bool has_part;        // PROTOCOL_WATCH_PART
+    bool is_manager_lazy; // the lazy key is the manager's record
     struct host_part part;
     size_t counted; // its bytes in the limits of the client and of the member
 };
@@ -125,7 +126,6 @@ static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc, size
         if (!watch_sees(watch, event->key->key) || store_bytes_equal(event->key->key, watch->lazy))
             continue;
         if (watch->has_part) {
-            watch->filtered = true;
             count += host_part_write_change(&watch->part, mvcc, event, w);
             continue;
         }
@@ -215,6 +215,8 @@ static enum store_status watch_decode(struct watch *wanted, struct byte_reader *
         wanted->except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->except.length);
     if (flags & PROTOCOL_WATCH_LAZY)
         wanted->lazy.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->lazy.length);
+    wanted->is_manager_lazy =
+        store_bytes_equal(wanted->lazy, store_string(record_kind_prefix(RECORD_MANAGER)));
     if (wanted->has_part && (wanted->next || !host_part_decode(&wanted->part, body)))
         return STORE_INVALID;
     if (body->failed || byte_reader_left(body) || wanted->span > STORE_REST ||
@@ -350,35 +352,28 @@ void member_watches_free(struct client *client)
         watch_free(watch);
 }
 
-static bool watch_is_alike(const struct watch *one, const struct watch *other)
-{
-    return one->has_part == other->has_part && one->span == other->span &&
-           store_bytes_equal(one->key, other->key) && store_bytes_equal(one->end, other->end) &&
-           store_bytes_equal(one->except, other->except) &&
-           store_bytes_equal(one->lazy, other->lazy);
-}
-
-// The watches of client hosts differ only in their parts, and most revisions have nothing for any
-// part. So if one watch got nothing, those that are alike don't search the events again.
+// Most changes concern few hosts. So the watches of the other hosts' parts don't search them.
 void member_serve_watches(struct member *member)
 {
-    uint64_t revision = member->state_machine->mvcc.revision, quiet_from = 0;
-    struct watch *watch, *next, *quiet = NULL;
-    if (member->clients->watched_revision == revision)
+    const struct mvcc *mvcc = &member->state_machine->mvcc;
+    uint64_t before = member->clients->watched_revision;
+    struct watch *watch, *next;
+    struct part_news news;
+    bool has_news = false;
+    if (before == mvcc->revision)
         return;
-    member->clients->watched_revision = revision;
+    member->clients->watched_revision = mvcc->revision;
     LIST_FOREACH_SAFE (watch, &member->clients->watches, member_link, next) {
-        uint64_t from = watch->next, reported = watch->reported;
-        watch->filtered = false;
-        if (quiet && from == quiet_from && watch_is_alike(watch, quiet) &&
-            !watch_has_to_report(watch, revision)) {
-            watch->next = quiet->next;
-        } else if (!serve_watch(watch)) {
-            watch_free(watch);
-        } else if (watch->reported == reported && watch->next > revision && !watch->filtered) {
-            quiet = watch;
-            quiet_from = from;
+        bool may_skip = watch->has_part && watch->is_manager_lazy && watch->next > before &&
+                        !watch_has_to_report(watch, mvcc->revision);
+        if (may_skip && !has_news) {
+            part_news_read(&news, mvcc, before);
+            has_news = true;
         }
+        if (may_skip && !host_part_has_news(&watch->part, &news))
+            watch->next = mvcc->revision + 1;
+        else if (!serve_watch(watch))
+            watch_free(watch);
     }
 }
 

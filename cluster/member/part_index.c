@@ -41,10 +41,12 @@ bool host_value_is_client(struct store_bytes value)
     return value.length && memmem(value.data, value.length, client_field, sizeof(client_field) - 1);
 }
 
-// Finds the next valid name between two quotes that isn't the name of a field, from `*at` on.
-static bool version_next_name(const struct mvcc_version *version, size_t *at,
-                              char name[NAME_LIMIT + 1])
+// That is a valid name between two quotes, and not the name of a field.
+bool stored_record_next_name(const struct mvcc_version *version, size_t *at,
+                             char name[NAME_LIMIT + 1])
 {
+    if (!version || !version->value)
+        return false;
     const uint8_t *end = version->value + version->length, *close;
     const uint8_t *open = memchr(version->value + *at, '"', version->length - *at);
     for (; open && (close = memchr(open + 1, '"', (size_t)(end - open - 1))); open = close) {
@@ -69,7 +71,7 @@ static bool part_index_change_machine(struct part_index *index, const char *key,
     size_t at = 0;
     if (!version)
         return true;
-    for (unsigned count = 0; version_next_name(version, &at, name); count++) {
+    for (unsigned count = 0; stored_record_next_name(version, &at, name); count++) {
         bool is_full = add && json_object_size(index->by_name) >= INDEX_NAMES_MAX &&
                        !json_object_get(index->by_name, name);
         if (count == RECORD_NAMES_MAX || is_full)

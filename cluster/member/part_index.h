@@ -7,6 +7,7 @@
 
 #include <jansson.h>
 
+#include "base/ids.h"
 #include "store/state/mvcc.h"
 
 // All zero is an empty index. The sets are JSON objects, of which only the keys count.
@@ -26,6 +27,9 @@ void part_index_clear(struct part_index *index);
 
 // This may also be true for a record that has the name in another field.
 bool stored_record_names(const struct mvcc_version *version, const char *host);
+// Finds the next text that could be a host's name, from the offset `*at` on. Begin with 0.
+bool stored_record_next_name(const struct mvcc_version *version, size_t *at,
+                             char name[NAME_LIMIT + 1]);
 bool stored_owner_is_switching(const struct mvcc_version *owner);
 bool stored_host_is_client(const struct mvcc_version *host);
 // What stored_host_is_client() will say once the value is stored.

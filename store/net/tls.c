@@ -161,17 +161,18 @@ int tls_session_send(struct tls_session *session)
 int tls_session_receive(struct tls_session *session)
 {
     uint8_t plain[16384];
-    for (;;) {
+    // GnuTLS doesn't read ahead, and a call that finds nothing costs it an allocation.
+    while (session->cipher.length || gnutls_record_check_pending(session->session)) {
         ssize_t got = gnutls_record_recv(session->session, plain, sizeof(plain));
         if (got == GNUTLS_E_AGAIN || got == GNUTLS_E_INTERRUPTED)
             return 0;
         if (got == 0)
             return -ECONNRESET;
-        if (got < 0) {
+        if (got < 0)
             return session_failed(session, (int)got);
-        }
         byte_writer_bytes(&session->connection->in, plain, (size_t)got);
         if (session->connection->in.failed)
             return -ENOMEM;
     }
+    return 0;
 }

@@ -308,6 +308,74 @@ START_TEST(its_part_is_complete_after_any_changes)
 }
 END_TEST
 
+// Returns whether the part has got an event for the changes after a revision.
+static bool follow_changes(struct host_part *part, const struct mvcc *mvcc, uint64_t after)
+{
+    struct byte_writer w = {0};
+    uint32_t count = 0;
+    for (size_t at = mvcc_event_find(mvcc, after + 1); at < mvcc->event_count; at++)
+        count += host_part_write_change(part, mvcc, mvcc_event_at(mvcc, at), &w);
+    ck_assert(!part->failed);
+    byte_writer_free(&w);
+    return count;
+}
+
+static void put_record_of_any_kind(struct mvcc *mvcc, unsigned *seed)
+{
+    struct record_key key = {.kind = (enum record_kind)(rand_r(seed) % RECORD_KINDS)};
+    char formatted[RECORD_KEY_SIZE];
+    const char *prefix = record_kind_prefix(key.kind);
+    if (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE || key.kind == RECORD_MANAGER)
+        return;
+    if (key.kind == RECORD_MACHINE || key.kind == RECORD_STATE)
+        sprintf(key.name, "00000000-0000-4000-8000-%012d", rand_r(seed) % FEW_MACHINES);
+    else if (prefix[strlen(prefix) - 1] == '/')
+        sprintf(key.name, "h%d%s", rand_r(seed) % FEW_HOSTS,
+                key.kind == RECORD_IMAGE_ORDER ? "/image" : "");
+    record_key_format(&key, formatted);
+    ck_assert_int_eq(mvcc_put(mvcc, ++mvcc->revision, 0, text(formatted), text("{}"), 0, NULL), 0);
+}
+
+// A member skips the changes for a part that has no news. That must lose nothing, and it must spare
+// the search for most changes that are nothing to the part.
+START_TEST(its_part_has_news_when_it_gets_events)
+{
+    unsigned seed = 1, needless = 0, skipped = 0;
+    for (int round = 0; round < 400; round++) {
+        struct host_part part = {.host = "h1", .hosts = json_object(), .machines = json_object()};
+        struct part_index index = {0};
+        struct byte_writer w = {0};
+        struct part_news news;
+        struct mvcc mvcc;
+        mvcc_init(&mvcc);
+        for (int changes = round % 30; changes > 0; changes--)
+            change_at_random(&mvcc, &seed);
+        host_part_write_state(&part, &mvcc, &index, &w);
+        for (int step = 0; step < 30; step++) {
+            uint64_t before = mvcc.revision;
+            for (int changes = step % 5 ? 1 : 3; changes > 0; changes--)
+                (rand_r(&seed) % 2 ? change_at_random : put_record_of_any_kind)(&mvcc, &seed);
+            part_news_read(&news, &mvcc, before);
+            bool has_news = host_part_has_news(&part, &news);
+            bool has_events = follow_changes(&part, &mvcc, before);
+            ck_assert(has_news || !has_events);
+            needless += has_news && !has_events;
+            skipped += !has_news;
+        }
+        // Changes that are compacted may have been about anything.
+        mvcc.compacted = mvcc.revision;
+        mvcc_prune(&mvcc, SIZE_MAX);
+        part_news_read(&news, &mvcc, mvcc.revision - 1);
+        ck_assert(host_part_has_news(&part, &news));
+        byte_writer_free(&w);
+        part_index_clear(&index);
+        host_part_free(&part);
+        mvcc_free(&mvcc);
+    }
+    ck_assert_uint_gt(skipped, needless);
+}
+END_TEST
+
 // A stolen client host fills owner records with names. The index stops growing, and still finds the
 // machine of a host whose name came too late for it.
 START_TEST(it_cannot_blow_up_the_index)
@@ -392,6 +460,7 @@ int main(void)
     tcase_add_test(tests, it_asks_nothing_else);
     tcase_add_test(tests, its_part_costs_little);
     tcase_add_test(tests, its_part_is_complete_after_any_changes);
+    tcase_add_test(tests, its_part_has_news_when_it_gets_events);
     tcase_add_test(tests, it_cannot_blow_up_the_index);
     tcase_add_test(tests, its_file);
     tcase_set_timeout(tests, 60);
