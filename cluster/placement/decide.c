@@ -151,7 +151,27 @@ static void apply_host_rules(struct placement *p, const struct known_machine *m)
     }
 }
 
-// Visits all machines once, and stores the effect of the rules in each host.
+static void decide_consider(struct question *q, const struct known_machine *other,
+                            uint32_t *anchored)
+{
+    const struct known_machine *m = q->machine;
+    if (other == m)
+        return;
+    promise_space(other);
+    if (other->at)
+        decide_apply_machine(m, other, other->at, anchored);
+    if (other->to)
+        decide_apply_machine(m, other, other->to, anchored);
+    if (is_anchor(other->at)) {
+        note_pull(&q->pull, m, other);
+    } else if (must_be_together(m, other) || must_be_together(other, m)) {
+        q->need.cpus += (uint64_t)other->cpus * 1000;
+        q->need.memory += other->memory;
+        q->need.companions++;
+    }
+}
+
+// Visits the other machines that matter once, and stores the effect of the rules in each host.
 static void decide_prepare(struct placement *p, const struct known_machine *m, struct question *q)
 {
     uint32_t anchored = 0;
@@ -163,23 +183,13 @@ static void decide_prepare(struct placement *p, const struct known_machine *m, s
         if (m->rules[i].strict && !m->rules[i].away &&
             (m->rules[i].scope == PLACEMENT_HOST || m->rules[i].scope == PLACEMENT_HOST_LABEL))
             q->with |= 1u << i;
-    for (unsigned i = 0; i < p->machine_count; i++) {
-        const struct known_machine *other = p->machines[i];
-        if (other != m)
-            promise_space(other);
-        if (other == m || (m->rule_count == 0 && other->rule_count == 0))
-            continue;
-        if (other->at)
-            decide_apply_machine(m, other, other->at, &anchored);
-        if (other->to)
-            decide_apply_machine(m, other, other->to, &anchored);
-        if (is_anchor(other->at)) {
-            note_pull(&q->pull, m, other);
-        } else if (must_be_together(m, other) || must_be_together(other, m)) {
-            q->need.cpus += (uint64_t)other->cpus * 1000;
-            q->need.memory += other->memory;
-            q->need.companions++;
-        }
+    if (m->rule_count) {
+        for (unsigned i = 0; i < p->machine_count; i++)
+            decide_consider(q, p->machines[i], &anchored);
+    } else {
+        for (const struct known_machine *other = placement_influential(p); other;
+             other = other->next_influential)
+            decide_consider(q, other, &anchored);
     }
     // A rule that no host can meet is ignored, so that the first machine of a group can start.
     q->with |= anchored;

@@ -202,15 +202,41 @@ static void charge(struct known_host *host, const struct known_machine *m, bool 
     host->memory_used += on ? m->memory : -m->memory;
 }
 
-// Removes the machine's share from its old hosts, and adds it to the present ones.
-static void placement_settle(const struct placement *p, struct known_machine *m)
+static bool is_influential(const struct known_machine *m)
 {
-    charge(m->at, m, false);
-    charge(m->to, m, false);
+    return m->rule_count || m->to;
+}
+
+const struct known_machine *placement_influential(struct placement *p)
+{
+    struct known_machine **end = &p->influential;
+    if (p->knows_influential)
+        return p->influential;
+    for (unsigned i = 0; i < p->machine_count; i++) {
+        if (!is_influential(p->machines[i]))
+            continue;
+        *end = p->machines[i];
+        end = &p->machines[i]->next_influential;
+    }
+    *end = NULL;
+    p->knows_influential = true;
+    return p->influential;
+}
+
+static void charge_hosts(struct placement *p, const struct known_machine *m, bool on)
+{
+    charge(m->at, m, on);
+    charge(m->to, m, on);
+    p->knows_influential = p->knows_influential && !is_influential(m);
+}
+
+// Removes the machine's share from its old hosts, and adds it to the present ones.
+static void placement_settle(struct placement *p, struct known_machine *m)
+{
+    charge_hosts(p, m, false);
     m->at = placement_find_host(p, m->host);
     m->to = m->migrating_to == m->host ? NULL : placement_find_host(p, m->migrating_to);
-    charge(m->at, m, true);
-    charge(m->to, m, true);
+    charge_hosts(p, m, true);
 }
 
 // ---- hosts ----
@@ -262,7 +288,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     return h;
 }
 
-static void settle_all(const struct placement *p, word host)
+static void settle_all(struct placement *p, word host)
 {
     for (unsigned i = 0; i < p->machine_count; i++) {
         struct known_machine *m = p->machines[i];
@@ -405,8 +431,7 @@ int placement_set_machine(struct placement *p, const struct placement_machine *m
         return rc;
     }
     if (found) {
-        charge(p->machines[at]->at, p->machines[at], false);
-        charge(p->machines[at]->to, p->machines[at], false);
+        charge_hosts(p, p->machines[at], false);
         free_machine(p->machines[at]);
         p->machines[at] = m;
     } else {
@@ -423,8 +448,7 @@ int placement_remove_machine(struct placement *p, const char *id)
     if (!found)
         return -ENOENT;
     struct known_machine *m = p->machines[at];
-    charge(m->at, m, false);
-    charge(m->to, m, false);
+    charge_hosts(p, m, false);
     take_out((void **)p->machines, &p->machine_count, at);
     free_machine(m);
     return 0;

@@ -61,6 +61,7 @@ struct known_machine {
     struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
+    struct known_machine *next_influential;
 };
 
 struct placement {
@@ -69,6 +70,9 @@ struct placement {
     unsigned host_count, host_capacity;
     struct known_machine **machines; // in the order of their ids
     unsigned machine_count, machine_capacity;
+    // The list of placement_influential(), if it is known.
+    struct known_machine *influential;
+    bool knows_influential;
     // Words: texts by number, and an open hash table of numbers.
     char **texts;
     unsigned word_count, word_capacity;
@@ -77,6 +81,9 @@ struct placement {
 };
 
 struct known_machine *placement_find_machine(const struct placement *p, const char *id);
+// Returns the first of the machines that matter to a machine without rules, beyond their share of a
+// host: those with rules, and those that migrate. They are in the order of their ids.
+const struct known_machine *placement_influential(struct placement *p);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none
