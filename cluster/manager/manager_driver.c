@@ -10,6 +10,7 @@
 
 // A placement keeps each name that it has ever seen, so it is replaced after so many updates.
 enum { PLACEMENT_UPDATES_MAX = 1000 };
+#define REST_NS (2 * NSEC_PER_MSEC) // for each machine: see manager_take_step()
 
 static void forget_placement(struct manager_driver *driver)
 {
@@ -122,7 +123,8 @@ static void keep_texts(struct manager_changes *changes)
 }
 
 // A whole step visits all machines. If it has found nothing to do, the next one can wait for a
-// change of the records, or for the few decisions that depend on the time.
+// change of the records, or for the few decisions that depend on the time. With many machines it
+// waits longer, so that an idle cluster costs the same at any size.
 static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
     pthread_mutex_lock(&driver->lock);
@@ -131,8 +133,8 @@ static void manager_take_step(struct manager_driver *driver, struct record_view 
     } else {
         manager_step(&driver->core, view, now, new_id, driver, driver->changes);
         driver->rest_changes = driver->shared->changes;
-        driver->rest_until =
-            driver->changes->count ? 0 : now + 2 * settings_pace_ns(&view->settings);
+        uint64_t rest = 2 * settings_pace_ns(&view->settings) + view->machine_count * REST_NS;
+        driver->rest_until = driver->changes->count ? 0 : now + rest;
     }
     pthread_mutex_unlock(&driver->lock);
 }
