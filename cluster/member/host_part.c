@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/array.h"
 #include "base/crc32c.h"
 #include "cluster/records/records.h"
 #include "store/client/protocol.h"
@@ -51,7 +52,7 @@ static size_t part_size(const struct host_part *part)
 
 static uint16_t part_mark_of(const char *name)
 {
-    return (uint16_t)crc32c(0, name, strlen(name));
+    return crc32c(0, name, strlen(name)) % PART_MARKS;
 }
 
 // Returns true if the name is new.
@@ -59,9 +60,10 @@ static bool part_add_name(struct host_part *part, json_t *names, const char *nam
 {
     if (part->failed || json_object_get(names, name))
         return false;
-    byte_writer_u16(&part->marks, part_mark_of(name));
+    uint16_t mark = part_mark_of(name);
+    part->marks[mark / 8] |= (uint8_t)(1 << mark % 8);
     part->failed = part_size(part) == (part->has_state ? NAMES_MAX : FIRST_NAMES_MAX) ||
-                   part->marks.failed || json_object_set_new_nocheck(names, name, json_true());
+                   json_object_set_new_nocheck(names, name, json_true());
     return !part->failed;
 }
 
@@ -83,7 +85,6 @@ void host_part_free(struct host_part *part)
 {
     json_decref(part->hosts);
     json_decref(part->machines);
-    byte_writer_free(&part->marks);
 }
 
 size_t host_part_bytes(const struct host_part *part)
@@ -281,53 +282,77 @@ uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
 
 // ---- news ----
 
-static void part_news_mark(struct part_news *news, const char *name)
+static bool part_news_add(struct part_news *news, uint64_t revision, uint16_t mark)
 {
-    uint16_t mark = part_mark_of(name);
-    news->marks[mark / 8] |= (uint8_t)(1 << mark % 8);
-    news->has_marks = true;
+    if (array_reserve(news->items, news->count, news->capacity))
+        return false;
+    news->items[news->count++] = (struct part_news_item){revision, mark};
+    return true;
 }
 
-// Has a case for each reason for which host_part_write_change() writes something.
-static void part_news_take(struct part_news *news, const struct mvcc *mvcc,
-                           const struct mvcc_event *event)
+// Has a case for each reason for which host_part_write_change() writes to a part whose names the
+// record doesn't have.
+static bool event_is_for_all(const struct mvcc *mvcc, const struct mvcc_event *event,
+                             const struct record_key *key)
 {
     const struct part_writer at_event = {.mvcc = mvcc, .revision = event->revision};
+    if (key->kind == RECORD_OWNER)
+        return stored_owner_is_switching(mvcc_at(event->key, event->revision)) ||
+               stored_owner_is_switching(mvcc_at(event->key, event->revision - 1));
+    if (key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS)
+        return !part_is_client_host(&at_event, key->name);
+    return key->kind == RECORD_SETTINGS || key->kind == RECORD_TENANT;
+}
+
+static bool part_news_take(struct part_news *news, const struct mvcc *mvcc,
+                           const struct mvcc_event *event)
+{
     struct record_key key;
     char name[NAME_LIMIT + 1];
-    if (record_key_parse(event->key->key, &key) || key.kind == RECORD_RENEWAL)
-        return;
-    const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
-    if (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE)
-        for (size_t at = 0; stored_record_next_name(version, &at, name);)
-            part_news_mark(news, name);
-    if (key.kind == RECORD_OWNER)
-        news->for_all |= stored_owner_is_switching(version) ||
-                         stored_owner_is_switching(mvcc_at(event->key, event->revision - 1));
-    if (key.kind == RECORD_HOST || key.kind == RECORD_HOST_STATUS)
-        news->for_all |= !part_is_client_host(&at_event, key.name);
-    news->for_all |= key.kind == RECORD_SETTINGS || key.kind == RECORD_TENANT;
+    if (record_key_parse(event->key->key, &key) || key.kind == RECORD_RENEWAL ||
+        key.kind == RECORD_MANAGER)
+        return true;
+    if (event_is_for_all(mvcc, event, &key))
+        return part_news_add(news, event->revision, PART_MARKS);
     if (key.kind == RECORD_IMAGE_ORDER)
         *strchr(key.name, '/') = 0; // the host's name stays
-    if (key.name[0])
-        part_news_mark(news, key.name);
-}
-
-void part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after)
-{
-    // The changes may be gone, or the store may have been replaced.
-    *news = (struct part_news){.for_all = after < mvcc->compacted || after > mvcc->revision};
-    for (size_t at = mvcc_event_find(mvcc, after + 1); at < mvcc->event_count && !news->for_all;
-         at++)
-        part_news_take(news, mvcc, mvcc_event_at(mvcc, at));
-}
-
-bool host_part_has_news(const struct host_part *part, const struct part_news *news)
-{
-    for (size_t at = 0; news->has_marks && at < part->marks.length; at += sizeof(uint16_t)) {
-        uint16_t mark = bytes_get_u16(part->marks.data + at);
-        if (news->marks[mark / 8] >> mark % 8 & 1)
-            return true;
+    bool done = part_news_add(news, event->revision, part_mark_of(key.name));
+    if (key.kind != RECORD_OWNER && key.kind != RECORD_TOMBSTONE)
+        return done;
+    const struct mvcc_version *version = mvcc_at(event->key, event->revision);
+    for (size_t at = 0, count = 0; done && stored_record_next_name(version, &at, name); count++) {
+        if (count == RECORD_NAMES_MAX)
+            return part_news_add(news, event->revision, PART_MARKS);
+        done = part_news_add(news, event->revision, part_mark_of(name));
     }
-    return news->for_all;
+    return done;
+}
+
+bool part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after)
+{
+    // With a later revision, the store has been replaced.
+    bool done = after >= mvcc->compacted && after <= mvcc->revision;
+    *news = (struct part_news){0};
+    for (size_t at = mvcc_event_find(mvcc, after + 1); done && at < mvcc->event_count; at++)
+        done = part_news_take(news, mvcc, mvcc_event_at(mvcc, at));
+    return done;
+}
+
+uint64_t host_part_next_news(const struct host_part *part, const struct part_news *news,
+                             uint64_t from)
+{
+    size_t at = 0;
+    for (size_t end = news->count; at < end;) {
+        size_t middle = at + (end - at) / 2;
+        if (news->items[middle].revision < from)
+            at = middle + 1;
+        else
+            end = middle;
+    }
+    for (; at < news->count; at++) {
+        uint16_t mark = news->items[at].mark;
+        if (mark == PART_MARKS || part->marks[mark / 8] >> mark % 8 & 1)
+            return news->items[at].revision;
+    }
+    return UINT64_MAX;
 }

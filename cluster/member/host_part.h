@@ -18,12 +18,13 @@
 
 // Bytes of an owner record or a tombstone. No real one has so many, whatever its texts are.
 enum { PART_RECORD_MAX = 16 << 10 };
+enum { PART_MARKS = 4096 };
 
 struct host_part {
     char host[NAME_LIMIT + 1];
-    json_t *hosts, *machines; // their names are the keys
-    struct byte_writer marks; // a u16 for each name: see struct part_news
-    bool has_state;           // host_part_write_state() has ended
+    json_t *hosts, *machines;      // their names are the keys
+    uint8_t marks[PART_MARKS / 8]; // a bit for each name, by its hash: see struct part_news
+    bool has_state;                // host_part_write_state() has ended
     // The events are incomplete: the part is too large, memory was short, or a record can't be
     // decoded. The watch has to end.
     bool failed;
@@ -43,18 +44,22 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
 uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
                                 const struct mvcc_event *event, struct byte_writer *w);
 
-// What the changes after a revision are about. A member finds that out once, and then searches the
-// changes only for the few parts that they may concern.
+// The hosts and machines that some changes are about. A member finds them once. Then each watch
+// reads only those changes that may concern its part.
 struct part_news {
-    bool for_all; // they may concern each part
-    bool has_marks;
-    uint8_t marks[(UINT16_MAX + 1) / 8]; // a bit for each name of a host or machine, by its hash
+    struct part_news_item {
+        uint64_t revision;
+        uint16_t mark; // the hash of a name; PART_MARKS: it concerns all parts
+    } * items;         // the caller frees them
+    size_t count, capacity;
 };
 
-void part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after);
-// Returns false if host_part_write_change() has nothing for these changes, besides the manager's
-// record.
-bool host_part_has_news(const struct host_part *part, const struct part_news *news);
+// Reads the changes after a revision. Returns false if they are gone, or without memory.
+bool part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after);
+// Returns the first revision from `from` on for which host_part_write_change() may write something,
+// or UINT64_MAX. Changes of the manager's record don't count.
+uint64_t host_part_next_news(const struct host_part *part, const struct part_news *news,
+                             uint64_t from);
 
 // Writes one event of any watch. `kind` is STORE_PUT, STORE_DELETE, or in enum protocol_event.
 void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,

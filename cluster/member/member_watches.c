@@ -113,17 +113,22 @@ static uint32_t watch_add_lazy(const struct watch *watch, const struct mvcc *mvc
 }
 
 // Writes the events of whole revisions from number `*at` on, as many as a frame should have.
-// Returns their number, and sets `*through` to the last revision.
-static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc, size_t *at,
-                              uint64_t *through, struct byte_writer *w)
+// Returns their number, and sets `*through` to the last revision. `news` may be NULL.
+static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc,
+                              const struct part_news *news, size_t *at, uint64_t *through,
+                              struct byte_writer *w)
 {
     uint32_t count = 0;
+    uint64_t wanted = 0; // the next revision that may concern the part
     for (; *at < mvcc->event_count; ++*at) {
         const struct mvcc_event *event = mvcc_event_at(mvcc, *at);
         if (event->revision != *through && w->length > EVENTS_BYTES)
             break;
         *through = event->revision;
-        if (!watch_sees(watch, event->key->key) || store_bytes_equal(event->key->key, watch->lazy))
+        if (news && event->revision > wanted)
+            wanted = host_part_next_news(&watch->part, news, event->revision);
+        if (event->revision < wanted || !watch_sees(watch, event->key->key) ||
+            store_bytes_equal(event->key->key, watch->lazy))
             continue;
         if (watch->has_part) {
             count += host_part_write_change(&watch->part, mvcc, event, w);
@@ -143,8 +148,8 @@ static bool watch_has_to_report(const struct watch *watch, uint64_t revision)
 }
 
 // Sends events while the client has capacity for them, always whole revisions. Returns false if the
-// watch has ended.
-static bool serve_watch(struct watch *watch)
+// watch has ended. `news` is NULL, or covers all revisions that the watch lacks.
+static bool serve_watch(struct watch *watch, const struct part_news *news)
 {
     struct client *client = watch->request.client;
     struct mvcc *mvcc = &client->member->state_machine->mvcc;
@@ -160,7 +165,7 @@ static bool serve_watch(struct watch *watch)
         if (at < mvcc->event_count && !member_client_has_capacity(client))
             break;
         byte_writer_reset(w);
-        uint32_t count = watch_collect(watch, mvcc, &at, &through, w);
+        uint32_t count = watch_collect(watch, mvcc, news, &at, &through, w);
         bool reports = !count && watch_has_to_report(watch, mvcc->revision);
         if (reports)
             through = mvcc->revision;
@@ -255,7 +260,7 @@ static enum store_status watch_begin(struct member *member, struct watch *wanted
     LIST_INSERT_HEAD(&client->watches, watch, link);
     client->watch_count++;
     member_answer(&watch->request, answer);
-    if (!serve_watch(watch))
+    if (!serve_watch(watch, NULL))
         watch_free(watch);
     return STORE_OK;
 }
@@ -329,7 +334,7 @@ enum store_status member_request_progress(struct member *member, const struct re
     if (!watch || body->failed || byte_reader_left(body))
         return STORE_INVALID;
     watch->asked = revision;
-    if (!serve_watch(watch))
+    if (!serve_watch(watch, NULL))
         watch_free(watch);
     return STORE_OK;
 }
@@ -341,7 +346,7 @@ void member_watches_continue(struct client *client)
         return;
     client->lags = false;
     LIST_FOREACH_SAFE (watch, &client->watches, link, next)
-        if (!serve_watch(watch))
+        if (!serve_watch(watch, NULL))
             watch_free(watch);
 }
 
@@ -352,29 +357,31 @@ void member_watches_free(struct client *client)
         watch_free(watch);
 }
 
-// Most changes concern few hosts. So the watches of the other hosts' parts don't search them.
+// Most changes concern few hosts. So the watches of the other hosts' parts don't read them.
 void member_serve_watches(struct member *member)
 {
     const struct mvcc *mvcc = &member->state_machine->mvcc;
     uint64_t before = member->clients->watched_revision;
     struct watch *watch, *next;
-    struct part_news news;
-    bool has_news = false;
+    struct part_news news = {0};
+    bool has_read = false, has_news = false;
     if (before == mvcc->revision)
         return;
     member->clients->watched_revision = mvcc->revision;
     LIST_FOREACH_SAFE (watch, &member->clients->watches, member_link, next) {
-        bool may_skip = watch->has_part && watch->is_manager_lazy && watch->next > before &&
-                        !watch_has_to_report(watch, mvcc->revision);
-        if (may_skip && !has_news) {
-            part_news_read(&news, mvcc, before);
-            has_news = true;
+        bool fits = watch->has_part && watch->is_manager_lazy && watch->next > before;
+        if (fits && !has_read) {
+            has_news = part_news_read(&news, mvcc, before);
+            has_read = true;
         }
-        if (may_skip && !host_part_has_news(&watch->part, &news))
+        fits = fits && has_news;
+        if (fits && host_part_next_news(&watch->part, &news, watch->next) > mvcc->revision &&
+            !watch_has_to_report(watch, mvcc->revision))
             watch->next = mvcc->revision + 1;
-        else if (!serve_watch(watch))
+        else if (!serve_watch(watch, fits ? &news : NULL))
             watch_free(watch);
     }
+    free(news.items);
 }
 
 bool member_lacks_leader(const struct member *member)

@@ -5,12 +5,9 @@
 #include "base/json_fields.h"
 #include "cluster/records/records.h"
 
-// Without limits, a client host could make the index far larger than the store. Each part checks
-// the records that exceed them.
-enum {
-    RECORD_NAMES_MAX = 24, // of one record; real ones have fewer
-    INDEX_NAMES_MAX = 1 << 17,
-};
+// Without this limit and RECORD_NAMES_MAX, a client host could make the index far larger than the
+// store. Each part checks the records that exceed them.
+enum { INDEX_NAMES_MAX = 1 << 17 };
 
 static bool version_has(const struct mvcc_version *version, const char *text)
 {

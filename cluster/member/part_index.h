@@ -10,6 +10,8 @@
 #include "base/ids.h"
 #include "store/state/mvcc.h"
 
+enum { RECORD_NAMES_MAX = 24 }; // texts in one record; real ones have fewer
+
 // All zero is an empty index. The sets are JSON objects, of which only the keys count.
 struct part_index {
     uint64_t revision; // of the store; 0: empty

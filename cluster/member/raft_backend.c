@@ -162,11 +162,20 @@ static bool writes_more(const struct member *member, const struct store_op *ops,
     return false;
 }
 
-static enum store_status raft_backend_check_capacity(struct member *member, bool more)
+static bool txn_writes_more(const struct member *member, const struct store_txn *txn)
+{
+    return writes_more(member, txn->then, txn->then_count) ||
+           writes_more(member, txn->otherwise, txn->otherwise_count);
+}
+
+// `txn` is NULL for a change that always needs memory.
+static enum store_status raft_backend_check_capacity(struct member *member,
+                                                     const struct store_txn *txn)
 {
     if (wal_is_full(member->wal, DISK_RESERVE) && wal_thread_is_full(member->wal_thread))
         return STORE_DISK_FULL;
-    if (more && member->state_machine->mvcc.bytes > member->options.memory_limit)
+    if (member->state_machine->mvcc.bytes > member->options.memory_limit &&
+        (!txn || txn_writes_more(member, txn)))
         return STORE_FULL;
     return STORE_OK;
 }
@@ -187,9 +196,7 @@ static enum store_status raft_backend_write(struct member *member, const struct 
     enum store_status status = STORE_OK;
     // The members' own changes must get through, also when the store is full.
     if (request && request->kind == REQUEST_TXN)
-        status = raft_backend_check_capacity(
-            member, writes_more(member, txn->then, txn->then_count) ||
-                        writes_more(member, txn->otherwise, txn->otherwise_count));
+        status = raft_backend_check_capacity(member, txn);
     if (status != STORE_OK)
         return status;
     byte_writer_init(&bytes);
@@ -217,7 +224,7 @@ static enum store_status request_lease(struct member *member, const struct reque
         if (id == 0 && random_bytes(&id, sizeof(id)))
             return STORE_BUSY;
         id &= (UINT64_C(1) << 53) - 1; // JSON tools represent integers only up to 53 bits exactly
-        enum store_status status = raft_backend_check_capacity(member, true);
+        enum store_status status = raft_backend_check_capacity(member, NULL);
         if (status != STORE_OK)
             return status;
     }

@@ -308,16 +308,23 @@ START_TEST(its_part_is_complete_after_any_changes)
 }
 END_TEST
 
-// Returns whether the part has got an event for the changes after a revision.
-static bool follow_changes(struct host_part *part, const struct mvcc *mvcc, uint64_t after)
+// Passes the changes after a revision to the part. Returns how many of them a watch would skip.
+static unsigned follow_changes(struct host_part *part, const struct mvcc *mvcc, uint64_t after)
 {
     struct byte_writer w = {0};
-    uint32_t count = 0;
-    for (size_t at = mvcc_event_find(mvcc, after + 1); at < mvcc->event_count; at++)
-        count += host_part_write_change(part, mvcc, mvcc_event_at(mvcc, at), &w);
+    struct part_news news;
+    unsigned skipped = 0;
+    ck_assert(part_news_read(&news, mvcc, after));
+    for (size_t at = mvcc_event_find(mvcc, after + 1); at < mvcc->event_count; at++) {
+        const struct mvcc_event *event = mvcc_event_at(mvcc, at);
+        bool skips = host_part_next_news(part, &news, event->revision) > event->revision;
+        ck_assert(host_part_write_change(part, mvcc, event, &w) == 0 || !skips);
+        skipped += skips;
+    }
     ck_assert(!part->failed);
     byte_writer_free(&w);
-    return count;
+    free(news.items);
+    return skipped;
 }
 
 static void put_record_of_any_kind(struct mvcc *mvcc, unsigned *seed)
@@ -336,11 +343,10 @@ static void put_record_of_any_kind(struct mvcc *mvcc, unsigned *seed)
     ck_assert_int_eq(mvcc_put(mvcc, ++mvcc->revision, 0, text(formatted), text("{}"), 0, NULL), 0);
 }
 
-// A member skips the changes for a part that has no news. That must lose nothing, and it must spare
-// the search for most changes that are nothing to the part.
+// A watch skips the changes that are no news for its part. That must lose nothing.
 START_TEST(its_part_has_news_when_it_gets_events)
 {
-    unsigned seed = 1, needless = 0, skipped = 0;
+    unsigned seed = 1, skipped = 0;
     for (int round = 0; round < 400; round++) {
         struct host_part part = {.host = "h1", .hosts = json_object(), .machines = json_object()};
         struct part_index index = {0};
@@ -355,24 +361,18 @@ START_TEST(its_part_has_news_when_it_gets_events)
             uint64_t before = mvcc.revision;
             for (int changes = step % 5 ? 1 : 3; changes > 0; changes--)
                 (rand_r(&seed) % 2 ? change_at_random : put_record_of_any_kind)(&mvcc, &seed);
-            part_news_read(&news, &mvcc, before);
-            bool has_news = host_part_has_news(&part, &news);
-            bool has_events = follow_changes(&part, &mvcc, before);
-            ck_assert(has_news || !has_events);
-            needless += has_news && !has_events;
-            skipped += !has_news;
+            skipped += follow_changes(&part, &mvcc, before);
         }
         // Changes that are compacted may have been about anything.
         mvcc.compacted = mvcc.revision;
         mvcc_prune(&mvcc, SIZE_MAX);
-        part_news_read(&news, &mvcc, mvcc.revision - 1);
-        ck_assert(host_part_has_news(&part, &news));
+        ck_assert(!part_news_read(&news, &mvcc, mvcc.revision - 1));
         byte_writer_free(&w);
         part_index_clear(&index);
         host_part_free(&part);
         mvcc_free(&mvcc);
     }
-    ck_assert_uint_gt(skipped, needless);
+    ck_assert_uint_gt(skipped, 4000);
 }
 END_TEST
 
