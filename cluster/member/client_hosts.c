@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/crc32c.h"
 #include "cluster/member/host_part.h"
 #include "cluster/member/member_certificates.h"
@@ -139,34 +141,67 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
     }
 }
 
-static bool may_put(struct member *member, const struct tls_subject *who, const struct store_op *op)
+// Others take a host with a lease for a member, unless its host record marks it as a client host.
+// In the failsafe mode they would wait for its answers. Agents write that record only after their
+// registration. So the member writes the mark, and the host has to repeat its request.
+static enum store_status client_host_require_mark(struct member *member, const char *name)
 {
-    const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
+    const struct record_key parsed = record_key_of(RECORD_HOST, name);
+    union record_value value = {0};
+    char key[RECORD_KEY_SIZE];
+    record_key_format(&parsed, key);
+    const struct mvcc_version *old = member_stored(member, key, strlen(key));
+    if (stored_host_is_client(old))
+        return STORE_OK;
+    if (old) // of an earlier member with this name, which may be drained
+        record_decode(RECORD_HOST, mvcc_value(old), &value, NULL);
+    value.host.client = true;
+    auto_free char *text = record_encode(RECORD_HOST, &value, clock_realtime_ns() / NSEC_PER_MSEC);
+    record_free(RECORD_HOST, &value);
+    if (!text)
+        return STORE_BUSY;
+    const struct store_op put = {
+        .kind = STORE_PUT, .key = store_string(key), .value = store_string(text)};
+    const struct store_compare unchanged = {
+        .target = STORE_MOD, .relation = STORE_EQUAL, .key = put.key, .number = old ? old->mod : 0};
+    const struct store_txn txn = {
+        .compares = &unchanged, .compare_count = 1, .then = &put, .then_count = 1};
+    enum store_status status = member_propose_txn(member, &txn, NULL);
+    return status == STORE_OK ? STORE_BUSY : status;
+}
+
+static enum store_status client_host_check_put(struct member *member, const struct tls_subject *who,
+                                               const struct store_op *op)
+{
     union record_value before = {0}, after = {0};
     struct record_key key;
-    if (op->kind != STORE_PUT || record_key_parse(op->key, &key) ||
-        (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
-         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST))
-        return true;
+    if (op->kind != STORE_PUT || record_key_parse(op->key, &key))
+        return STORE_OK;
+    if (key.kind == RECORD_HOST_STATUS || key.kind == RECORD_RENEWAL)
+        return client_host_require_mark(member, key.name);
+    if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
+        key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST)
+        return STORE_OK;
     if (key.kind == RECORD_HOST && !host_value_is_client(op->value)) // in another spelling
-        return false;
+        return STORE_DENIED;
+    const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
     bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&
                client_host_may_replace(who, key.kind, known ? &before : NULL, &after);
     record_free(key.kind, &before);
     record_free(key.kind, &after);
-    return may;
+    return may ? STORE_OK : STORE_DENIED;
 }
 
-bool client_host_may_put(struct member *member, const struct tls_subject *who,
-                         const struct store_txn *txn)
+enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,
+                                        const struct store_txn *txn)
 {
-    bool may = true;
-    for (size_t i = 0; i < txn->then_count; i++)
-        may = may && may_put(member, who, &txn->then[i]);
-    for (size_t i = 0; i < txn->otherwise_count; i++)
-        may = may && may_put(member, who, &txn->otherwise[i]);
-    return may;
+    enum store_status status = client_host_may_txn(who, txn) ? STORE_OK : STORE_DENIED;
+    for (size_t i = 0; status == STORE_OK && i < txn->then_count; i++)
+        status = client_host_check_put(member, who, &txn->then[i]);
+    for (size_t i = 0; status == STORE_OK && i < txn->otherwise_count; i++)
+        status = client_host_check_put(member, who, &txn->otherwise[i]);
+    return status;
 }
 
 bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,

@@ -28,9 +28,11 @@ bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *
 // say that it is a client host, and name its own certificate.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
-// Whether it may replace all records that the transaction writes.
-bool client_host_may_put(struct member *member, const struct tls_subject *who,
-                         const struct store_txn *txn);
+// Returns STORE_DENIED unless the two functions above allow all of the transaction. A host gets no
+// lease before its host record marks it as a client host. If that mark is missing, this proposes
+// it, and returns STORE_BUSY or the reason why it couldn't.
+enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,
+                                        const struct store_txn *txn);
 // `part_of` is the host whose part it asks for (host_part.h), or NULL.
 bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,
                            enum store_span span, struct store_bytes end, const char *part_of);

@@ -53,12 +53,11 @@ enum store_status member_request_txn(struct member *member, const struct request
     if (byte_reader_left(body))
         return STORE_INVALID;
     status = store_txn_check(&member->txn->txn, false);
+    bool of_client_host = subject && subject_is_client_host(subject);
+    if (status == STORE_OK && of_client_host)
+        status = client_host_check_txn(member, subject, &member->txn->txn);
     if (status != STORE_OK)
         return status;
-    bool of_client_host = subject && subject_is_client_host(subject);
-    if (of_client_host && (!client_host_may_txn(subject, &member->txn->txn) ||
-                           !client_host_may_put(member, subject, &member->txn->txn)))
-        return STORE_DENIED;
     bool is_past = reads_past(member->txn->txn.then, member->txn->txn.then_count);
     if (store_txn_is_read_only(&member->txn->txn))
         return flags & PROTOCOL_STALE ? member_answer_read(member, request, bytes, length)

@@ -189,6 +189,15 @@ check "it comes back" hosts_alive_at 4 5
 report "its machines leave it" quiet on 4 cluster drain h4 --wait
 cp -r "$work/data4/tls" "$work/stolen"
 power_off 4
+# In the failsafe mode, all hosts would wait for the answer of one that has a lease and no client host's record.
+is_marked_by() { # KEY
+    quiet host4 put "$1" "$(host4 get "$1")" && host4 get ferry/hosts/h4 | jq -e .client >/dev/null
+}
+quiet store_as 2 del ferry/hosts/h4
+report "it can't register without a host record that marks it" is_marked_by ferry/lives/h4
+quiet store_as 2 put ferry/hosts/h4 "$(echo "$own_host" | jq -c 'del(.client) | .draining = true')"
+report "nor renew a lease under the record of an earlier member" is_marked_by ferry/renewals/h4
+report "and stays drained as that one was" test "$(host4 get ferry/hosts/h4 | jq .draining)" = true
 # Members of version 0.1.0 let it write that.
 report "its record names another host's certificate" \
     quiet store_as 2 put ferry/hosts/h4 "$(store_as 2 get ferry/hosts/h4 | jq -c "$of_h1")"
