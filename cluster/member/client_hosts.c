@@ -182,7 +182,9 @@ static enum store_status client_host_check_put(struct member *member, const stru
     if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST)
         return STORE_OK;
-    if (key.kind == RECORD_HOST && !host_value_is_client(op->value)) // in another spelling
+    const struct mvcc_version next = {.value = (uint8_t *)(uintptr_t)op->value.data,
+                                      .length = (uint32_t)op->value.length};
+    if (key.kind == RECORD_HOST && !stored_host_is_client(&next)) // in another spelling
         return STORE_DENIED;
     const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;

@@ -29,16 +29,9 @@ bool stored_owner_is_switching(const struct mvcc_version *owner)
     return version_has(owner, "\"switching\"");
 }
 
-static const char client_field[] = "\"client\":true";
-
 bool stored_host_is_client(const struct mvcc_version *host)
 {
-    return version_has(host, client_field);
-}
-
-bool host_value_is_client(struct store_bytes value)
-{
-    return value.length && memmem(value.data, value.length, client_field, sizeof(client_field) - 1);
+    return version_has(host, "\"client\":true");
 }
 
 // Finds the next valid name between two quotes that isn't the name of a field, from `*at` on.

@@ -28,5 +28,3 @@ void part_index_clear(struct part_index *index);
 bool stored_record_names(const struct mvcc_version *version, const char *host);
 bool stored_owner_is_switching(const struct mvcc_version *owner);
 bool stored_host_is_client(const struct mvcc_version *host);
-// What stored_host_is_client() will say once the value is stored.
-bool host_value_is_client(struct store_bytes value);
