@@ -18,18 +18,22 @@
         answered before that
     store_requests.py patches ADDRESS
         writes a key, and sends patches of that request: one that fits, and some that don't. Prints the statuses
+    store_requests.py foreign_poll ADDRESS SECRET MEMBER-TLS OTHER-TLS
+        joins as a client host, polls with that host's ID and another one's certificate, and joins again, as if the
+        first answer was lost. Prints the statuses. The directories have host.pem and host.key
 """
 import collections
 import socket
 import secrets
+import ssl
 import struct
 import sys
 
 # Numbers of docs/reference/store.md.
 REQUEST, ANSWER = 16, 17
-TRANSACTION, TOKEN, PATCH = 1, 14, 26
+TRANSACTION, TOKEN, JOIN, POLL, PATCH = 1, 14, 15, 22, 26
 STATUSES = {0: "done", 1: "unknown", 2: "invalid", 3: "too large", 9: "full", 11: "not leader", 12: "busy",
-            17: "no leader"}
+            16: "denied", 17: "no leader"}
 TIMEOUT = 60  # seconds without any answer
 
 
@@ -74,10 +78,16 @@ def frame(payload):
 
 
 class Connection:
-    def __init__(self, address):
+    def __init__(self, address, tls=None):
         host, port = address.rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)), timeout=TIMEOUT)
         self.buffer = b""
+        if tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+            context.load_cert_chain(tls + "/host.pem", tls + "/host.key")
+            self.socket = context.wrap_socket(self.socket)
 
     def send(self, data):
         self.socket.sendall(data)
@@ -199,6 +209,18 @@ def patches(address):
     statuses.append(patch(12, at, ord("x")))  # after one that was refused
     ask(transaction(20, whole))
     print(*statuses, patch(21, at, ord("b")), patch(22, at, ord("c")))
+
+
+def foreign_poll(address, secret, member_tls, other_tls):
+    member, other = Connection(address, member_tls), Connection(address, other_tls)
+    host_id = 77
+    record = struct.pack("<HQ", 1, host_id) + blob(b"late") + blob(b"") + blob(b"10.77.0.77:7001") + b"\3"
+    join = frame(struct.pack("<QB", 1, JOIN) + blob(secret.encode()) + record)
+    poll = frame(struct.pack("<QBQI", 1, POLL, host_id, 0))
+    # The leader would propose the removal of the token before it answers the poll.
+    for connection, request in (member, join), (other, poll), (member, join):
+        connection.send(request)
+        print(connection.answer()[1])
 
 
 if __name__ == "__main__":

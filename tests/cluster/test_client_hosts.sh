@@ -226,6 +226,14 @@ turned_away() { # a client host's own port
         grep -q "its host was removed"
 }
 check "other client hosts turn it away as well" turned_away
+keeps_token() {
+    token=$(on 1 cluster token --quiet)
+    lead=$(on 1 cluster status --format json | jq -r '.members[] | select(.role == "leader") | .name' | tr -d h)
+    statuses=$(hub python3 "$root/tests/cluster/store_requests.py" foreign_poll "$(member_address "$lead")" \
+        "${token%.*}" "$work/data1/tls" "$work/data5/tls" | xargs)
+    [ "$statuses" = "done done done" ] || { echo "# $statuses" && false; }
+}
+report "a client host's poll doesn't end another host's token" keeps_token
 report "no machine ran twice" check_traces
 [ "$failed" = 0 ] || show_logs
 exit 0
