@@ -1,6 +1,6 @@
 // Pending cleanup: hosts that may still have a process or memory of a machine. Such a host was lost
 // while it ran the machine, or took part in a migration, and its agent hasn't confirmed since that
-// nothing is left. Or it has given up a machine that never ran, and still has disks of it.
+// nothing is left. Or it has had a machine that never ran, and may still have disks of it.
 //
 // The owner record lists a host from the moment when it no longer names it as owner, source or
 // target. When the machine is deleted, its tombstone takes over the list. The tombstone is removed
@@ -18,7 +18,8 @@ void cleanup_hosts_add(const struct record_view *view, struct cleanup_hosts *hos
 void cleanup_hosts_add_migration(const struct record_view *view, struct cleanup_hosts *hosts,
                                  const struct migration_record *migration);
 // Adds all hosts of an owner record that is about to be replaced: those that it lists, its host if
-// the machine was started there, and the other side of a migration.
+// the machine was started there or may have got its first disks there, and the other side of a
+// migration.
 void cleanup_hosts_add_owner(const struct record_view *view, struct cleanup_hosts *hosts,
                              const struct owner_record *owner);
 // Whether the host is listed with this incarnation or an earlier one.

@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "cluster/agent/failsafe.h"
 #include "cluster/manager/manager.h"
+#include "cluster/records/pending_cleanup.h"
 #include "tests/unit/run_suite.h"
 
 static bool place_at_home(void *opaque, const struct record_view *view,
@@ -179,6 +180,18 @@ START_TEST(test_the_process_of_an_offline_migration_never_continues)
 }
 END_TEST
 
+// The host may have made the machine's first disks. Those of a machine that has run have a holder.
+START_TEST(test_a_host_that_is_lost_before_the_first_start_has_to_clean_up)
+{
+    for (int ran = 0; ran < 2; ran++) {
+        const struct change *made = change_for_owner((struct owner_record){
+            .stage = OWNER_ASSIGNED, .host = "a", .incarnation = 8, .epoch = 7, .ran = ran});
+        ck_assert_int_eq(cleanup_hosts_has(&made->puts[0].value.owner.pending_cleanup, "a", 8),
+                         !ran);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("fences");
@@ -186,6 +199,7 @@ int main(void)
     tcase_add_test(tc, test_a_fence_compares_all_that_it_is_based_on);
     tcase_add_test(tc, test_a_placement_compares_all_that_it_is_based_on);
     tcase_add_test(tc, test_the_process_of_an_offline_migration_never_continues);
+    tcase_add_test(tc, test_a_host_that_is_lost_before_the_first_start_has_to_clean_up);
     tcase_add_test(tc, test_confirmations_belong_to_one_incarnation_and_store);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
