@@ -118,11 +118,12 @@ try_proxy() { # NAME
     report "$1: bodies that are refused before they arrive" answers 403 /v1/machines --data-binary "@$work/allowed"
     as=$token
     report "$1: long headers" answers 200 /v1/hosts -H "X-Long: $(head -c 6000 /dev/zero | tr '\0' a)"
-    web /v1/events --no-buffer >"$work/events" 2>/dev/null &
+    # A file for each proxy. The check could read the last one's events before the new job empties the file.
+    web /v1/events --no-buffer >"$work/events-$1" 2>/dev/null &
     events=$!
-    report "$1: a stream of events begins at once" wait_until grep -q "^id: " "$work/events"
+    report "$1: a stream of events begins at once" wait_until grep -qs "^id: " "$work/events-$1"
     on 1 vm create "seen-$1" --kernel "$guest" --memory 64M --stopped >/dev/null
-    report "$1: and events come when they happen" wait_until grep -q "seen-$1" "$work/events"
+    report "$1: and events come when they happen" wait_until grep -q "seen-$1" "$work/events-$1"
     kill $events
     report "$1: the console" hub timeout 60 "$(dirname "$0")/web_console.py" ferry.example.org 127.0.0.1:443 talk \
         "$work/client" "line=\"hello $1\"" --token "$token" --send "hello $1
