@@ -12,6 +12,7 @@ struct tls_session {
     gnutls_session_t session;
     struct byte_writer cipher; // received, not yet decrypted
     size_t taken;
+    bool has_read; // GnuTLS has taken the first byte
 };
 
 static ssize_t session_push(gnutls_transport_ptr_t opaque, const void *bytes, size_t length)
@@ -36,6 +37,7 @@ static ssize_t session_pull(gnutls_transport_ptr_t opaque, void *bytes, size_t l
     if (length > left)
         length = left;
     memcpy(bytes, session->cipher.data + session->taken, length);
+    session->has_read = true;
     session->taken += length;
     if (session->taken == session->cipher.length) {
         byte_writer_reset(&session->cipher);
@@ -139,6 +141,12 @@ static int session_failed(struct tls_session *session, int code)
 
 int tls_session_handshake(struct tls_session *session)
 {
+    // A plain frame can begin like a header of SSL 2. GnuTLS would wait for the rest of that
+    // record, and the client would never learn that it needs TLS.
+    if (!session->has_read && session->cipher.length && session->cipher.data[0] & 0x80) {
+        gnutls_alert_send_appropriate(session->session, GNUTLS_E_UNEXPECTED_PACKET);
+        return session_failed(session, GNUTLS_E_UNEXPECTED_PACKET);
+    }
     int code, r = tls_handshake_continue(session->session, &code);
     // The alert is in connection->wire. connection.c transmits it.
     return r == -EPROTO ? session_failed(session, code) : r;

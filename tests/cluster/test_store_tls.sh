@@ -74,6 +74,15 @@ report "a key that is too short isn't" weak_out
 report "one of another CA isn't, and gets that error" says "TLS: the other side refused" as unknown get key
 report "nor is plain text, which gets the reason" says "the member speaks TLS: give --tls-cert" \
     hub "$ferry" store get key --store "$(member_address 1)" --timeout 2s
+report "also if its length looks like a header of SSL 2" says "the member speaks TLS: give --tls-cert" \
+    hub "$ferry" store put key "$(printf '%120s' x)" --store "$(member_address 1)" --timeout 10s
+# A member may refer to an address that leads to another program from the client's network.
+hub timeout 60 python3 -c 'import socket
+client, _ = socket.create_server(("10.77.0.254", 7001)).accept()
+client.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+while client.recv(4096): pass' 2>/dev/null &
+report "an answer of another program is reported with its address" says "10.77.0.254:7001 .*check that a member" \
+    hub "$ferry" store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
 report "nor one that has expired" says "TLS: the other side refused" as expired get key
 with_ca() { # CA file that the client trusts
