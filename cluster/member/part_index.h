@@ -34,5 +34,3 @@ bool stored_record_next_name(const struct mvcc_version *version, size_t *at,
                              char name[NAME_LIMIT + 1]);
 bool stored_owner_is_switching(const struct mvcc_version *owner);
 bool stored_host_is_client(const struct mvcc_version *host);
-// What stored_host_is_client() will say once the value is stored.
-bool host_value_is_client(struct store_bytes value);
