@@ -1,6 +1,6 @@
 #!/bin/sh
 # Snapshots: a file that holds all of a machine, and what becomes of one that doesn't.
-# needs: kvm smp
+# needs: kvm
 . "$(dirname "$0")/lib.sh"
 disk=$work/disk.img
 snap=$work/snap
