@@ -223,6 +223,25 @@ static void remove_replaced_members(struct host_lease *lease)
                     store_status_text(status));
 }
 
+// In the failsafe mode, others don't ask a host that is marked as a client host. An earlier host
+// with this name may have left that mark. So a host that could fence others removes it in the same
+// change in which it registers.
+static int host_lease_remove_client_mark(struct host_lease *lease, struct change *change,
+                                         struct error *err)
+{
+    struct record record;
+    int r = record_client_get(&lease->records, RECORD_HOST, lease->host, &record, err);
+    if (r)
+        return r;
+    record_free(RECORD_HOST, &record.value); // the agent writes the facts of this host later
+    change_compare(change, RECORD_HOST, lease->host, record.value.mod);
+    if (!record.value.host.client)
+        return 0;
+    record.value.host.client = false;
+    change_put(change, RECORD_HOST, lease->host)->host = record.value.host;
+    return 0;
+}
+
 static int do_register(struct host_lease *lease, struct error *err)
 {
     struct registration *registration = &lease->registration;
@@ -249,6 +268,8 @@ static int do_register(struct host_lease *lease, struct error *err)
         registration->start_is_old = registration->start == last.value.renewal.start;
     }
     if (r > 0) {
+        if (!lease->route && host_lease_remove_client_mark(lease, &change, err))
+            return -err->code;
         if (record_client_commit(&lease->records, &change, &revision, err) != CHANGE_COMMITTED)
             return error_set(err, EAGAIN, "registering this host: the store hasn't confirmed it");
         *status = change.puts[0].value.host_status;

@@ -234,6 +234,16 @@ keeps_token() {
     [ "$statuses" = "done done done" ] || { echo "# $statuses" && false; }
 }
 report "a client host's poll doesn't end another host's token" keeps_token
+# In the failsafe mode, hosts don't ask one that is marked as a client host. So a member must never be registered under that mark.
+quiet store_as 2 put ferry/hosts/h6 "$own_host"
+members=6
+network_add 6
+host_boot 6 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+was_never_marked() {
+    registered=$(store_as 2 get ferry/lives/h6 --format json | jq -e '.. | .create_revision? // empty') &&
+        store_as 2 get ferry/hosts/h6 --revision "$registered" | jq -e '.client | not' >/dev/null
+}
+check "a member that takes the name of a client host removes the mark with its registration" was_never_marked
 report "no machine ran twice" check_traces
 [ "$failed" = 0 ] || show_logs
 exit 0
