@@ -33,9 +33,6 @@ struct channel_tls {
 
 // ---- below the session ----
 
-// Unlike base/tls/tls_stream.c, this has a transport of its own. GnuTLS's would make at least one
-// system call for each record of 16 KiB, and a migration sends gigabytes.
-
 static int channel_tls_flush(struct channel_tls *t)
 {
     struct iovec iov = {t->out, t->out_length};

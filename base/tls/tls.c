@@ -11,7 +11,6 @@
 #include "base/text/hex.h"
 #include "base/text/utc.h"
 #include "base/tls/tls_signer.h"
-#include "base/wait_ready.h"
 
 enum {
     PEM_LIMIT = 1 << 20, // larger than any chain of certificates
@@ -312,11 +311,14 @@ void tls_credentials_free(struct tls_credentials *c)
 int tls_session_open(gnutls_session_t *session, const struct tls_credentials *c, bool server,
                      unsigned flags, const char *peer_name)
 {
-    if (gnutls_init(session, (server ? GNUTLS_SERVER : GNUTLS_CLIENT) | flags) < 0)
+    if (gnutls_init(session, (server ? GNUTLS_SERVER : GNUTLS_CLIENT) | flags) < 0) {
+        *session = NULL;
         return -ENOMEM;
+    }
     if (gnutls_priority_set(*session, c->priority) < 0 ||
         gnutls_credentials_set(*session, GNUTLS_CRD_CERTIFICATE, c->certificates) < 0) {
         gnutls_deinit(*session);
+        *session = NULL;
         return -EINVAL;
     }
     if (server)
@@ -490,25 +492,6 @@ int tls_handshake_continue(gnutls_session_t session, int *code)
     // Without an alert, the other side wouldn't learn why it was refused.
     gnutls_alert_send_appropriate(session, *code);
     return -EPROTO;
-}
-
-int tls_wait_ready(gnutls_session_t session, int fd, uint64_t deadline_ns)
-{
-    return wait_ready(fd, gnutls_record_get_direction(session) ? POLLOUT : POLLIN, deadline_ns);
-}
-
-int tls_handshake(gnutls_session_t session, int fd, uint64_t deadline_ns,
-                  char fault[TLS_FAILURE_SIZE])
-{
-    int code, r;
-    while ((r = tls_handshake_continue(session, &code)) == -EAGAIN) {
-        r = tls_wait_ready(session, fd, deadline_ns);
-        if (r)
-            return r;
-    }
-    if (r)
-        tls_describe_failure(session, code, fault);
-    return r;
 }
 
 bool tls_subject_text_is_valid(const char *text)

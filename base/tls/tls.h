@@ -1,5 +1,12 @@
 // TLS for all connections of ferry: version 1.3, with certificates on both sides, each signed by
-// the CA that the other side trusts. This module creates sessions. The callers transfer the data.
+// the CA that the other side trusts. This module has the credentials, the sessions, the steps of
+// the handshake and the texts of failures.
+//
+// Three transports carry the data. They differ in who waits for the socket:
+//   base/tls/tls_stream.c   the calling thread. Use this one wherever a thread may block.
+//   store/net/tls.c         ferryd's event loop, which must not block: GnuTLS works in memory.
+//   migrate/channel_tls.c   a migration's threads. It collects records, because tls_stream.c makes
+//                           a system call for each 16 KiB, and a migration sends gigabytes.
 #pragma once
 
 #include <stdbool.h>
@@ -55,7 +62,7 @@ void tls_credentials_free(struct tls_credentials *credentials);
 // the peer has no certificate of the CA. It also fails if the peer's extended key usage contains
 // client authentication, but not server authentication, because such a certificate does not
 // identify a host. With `peer_name`, the certificate must also be for that DNS name or address; the
-// string must outlive the session. Returns 0 or -errno.
+// string must outlive the session. Returns 0, or -errno and sets *session to NULL.
 int tls_session_open(gnutls_session_t *session, const struct tls_credentials *credentials,
                      bool server, unsigned flags, const char *peer_name);
 
@@ -64,12 +71,6 @@ int tls_session_open(gnutls_session_t *session, const struct tls_credentials *cr
 // has sent an alert to the other side. The caller transmits the alert if the transport has a
 // buffer.
 int tls_handshake_continue(gnutls_session_t session, int *code);
-// The whole handshake, over a socket that doesn't block. Returns 0; -ETIMEDOUT or another error of
-// the socket; or -EPROTO, with the reason in `fault`. `deadline_ns` as in base/wait_ready.h.
-int tls_handshake(gnutls_session_t session, int fd, uint64_t deadline_ns,
-                  char fault[TLS_FAILURE_SIZE]);
-// Waits until such a socket can continue with what the session was doing.
-int tls_wait_ready(gnutls_session_t session, int fd, uint64_t deadline_ns);
 
 // ---- owners of certificates ----
 

@@ -15,15 +15,12 @@
 
 enum { SILENCE_MS = 30000 };
 
-static int connect_one(struct tls_stream *stream, const struct addrinfo *to, uint64_t deadline)
+static void tls_stream_take_socket(struct tls_stream *stream, int fd)
 {
-    int one = 1, fd = tcp_connect(to->ai_addr, to->ai_addrlen, deadline);
-    if (fd < 0)
-        return fd;
+    int one = 1;
     stream->fd = fd;
     setsockopt(stream->fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
     tcp_limit_silence(stream->fd, SILENCE_MS, true); // the guest behind a console may pause too
-    return 0;
 }
 
 int tls_stream_connect(struct tls_stream *stream, const char *host, const char *port,
@@ -31,13 +28,16 @@ int tls_stream_connect(struct tls_stream *stream, const char *host, const char *
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
     struct addrinfo *found = NULL;
-    int code = getaddrinfo(host, port, &hints, &found), r = -EHOSTUNREACH;
+    int code = getaddrinfo(host, port, &hints, &found), fd = -EHOSTUNREACH;
     if (code)
         return error_set(err, EHOSTUNREACH, "%s:%s: %s", host, port, gai_strerror(code));
-    for (const struct addrinfo *one = found; one && r; one = one->ai_next)
-        r = connect_one(stream, one, deadline);
+    for (const struct addrinfo *one = found; one && fd < 0; one = one->ai_next)
+        fd = tcp_connect(one->ai_addr, one->ai_addrlen, deadline);
     freeaddrinfo(found);
-    return r ? error_set_errno(err, -r, "%s:%s: no connection", host, port) : 0;
+    if (fd < 0)
+        return error_set_errno(err, -fd, "%s:%s: no connection", host, port);
+    tls_stream_take_socket(stream, fd);
+    return 0;
 }
 
 static bool is_again(ssize_t code)
@@ -46,10 +46,38 @@ static bool is_again(ssize_t code)
            code == GNUTLS_E_WARNING_ALERT_RECEIVED;
 }
 
+// Waits until the socket can continue with what the session was doing.
+static int tls_stream_wait(const struct tls_stream *stream, uint64_t deadline_ns)
+{
+    return wait_ready(stream->fd, gnutls_record_get_direction(stream->session) ? POLLOUT : POLLIN,
+                      deadline_ns);
+}
+
 static int tls_stream_failed(struct tls_stream *stream, ssize_t code)
 {
     tls_describe_failure(stream->session, (int)code, stream->fault);
     return -EPROTO;
+}
+
+int tls_stream_begin(struct tls_stream *stream, const struct tls_credentials *credentials,
+                     bool server, const char *peer_name)
+{
+    int r = tls_session_open(&stream->session, credentials, server,
+                             GNUTLS_NONBLOCK | GNUTLS_NO_SIGNAL, peer_name);
+    if (r == 0)
+        gnutls_transport_set_int(stream->session, stream->fd);
+    return r;
+}
+
+int tls_stream_handshake(struct tls_stream *stream, uint64_t deadline_ns)
+{
+    int code, r;
+    while ((r = tls_handshake_continue(stream->session, &code)) == -EAGAIN) {
+        r = tls_stream_wait(stream, deadline_ns);
+        if (r)
+            return r;
+    }
+    return r ? tls_stream_failed(stream, code) : 0;
 }
 
 int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
@@ -61,17 +89,14 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
         return error_set(err, ENOMEM, "out of memory");
     stream->fd = -1;
     int r = tls_stream_connect(stream, host, port, deadline_ns, err);
-    if (!r && tls_session_open(&stream->session, credentials, false, GNUTLS_NONBLOCK, NULL)) {
-        stream->session = NULL;
+    if (!r && tls_stream_begin(stream, credentials, false, NULL))
         r = error_set(err, ENOMEM, "TLS: out of memory");
-    }
     if (r) {
         tls_stream_close(stream);
         return r;
     }
-    gnutls_transport_set_int2(stream->session, stream->fd, stream->fd);
     tls_session_offer(stream->session, &protocol, 1);
-    r = tls_handshake(stream->session, stream->fd, deadline_ns, stream->fault);
+    r = tls_stream_handshake(stream, deadline_ns);
     if (r == -EPROTO)
         error_set(err, EPROTO, "%s:%s: TLS: %s", host, port, stream->fault);
     else if (r)
@@ -93,18 +118,16 @@ int tls_stream_accept(struct tls_stream **out, int fd, const struct tls_credenti
                       const char *protocol, uint64_t deadline_ns)
 {
     struct tls_stream *stream = calloc(1, sizeof(*stream));
-    int one = 1;
-    if (!stream || tls_session_open(&stream->session, credentials, true, GNUTLS_NONBLOCK, NULL)) {
-        free(stream);
+    if (!stream) {
         close(fd);
         return -ENOMEM;
     }
-    stream->fd = fd;
-    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
-    tcp_limit_silence(fd, SILENCE_MS, true);
-    gnutls_transport_set_int2(stream->session, fd, fd);
-    tls_session_offer(stream->session, &protocol, 1);
-    int r = tls_handshake(stream->session, fd, deadline_ns, stream->fault);
+    tls_stream_take_socket(stream, fd);
+    int r = tls_stream_begin(stream, credentials, true, NULL);
+    if (r == 0) {
+        tls_session_offer(stream->session, &protocol, 1);
+        r = tls_stream_handshake(stream, deadline_ns);
+    }
     if (r == 0 && !tls_session_speaks(stream->session, protocol))
         r = -EPROTO;
     if (r)
@@ -168,7 +191,7 @@ ssize_t tls_stream_read(struct tls_stream *stream, void *bytes, size_t length, u
             return -ECONNRESET;
         if (!is_again(n))
             return tls_stream_failed(stream, n);
-        int r = tls_wait_ready(stream->session, stream->fd, deadline_ns);
+        int r = tls_stream_wait(stream, deadline_ns);
         if (r)
             return r;
     }
@@ -199,7 +222,7 @@ int tls_stream_write(struct tls_stream *stream, const void *bytes, size_t length
         if (n < 0 && !is_again(n))
             return tls_stream_failed(stream, n);
         if (n < 0) {
-            int r = tls_wait_ready(stream->session, stream->fd, deadline_ns);
+            int r = tls_stream_wait(stream, deadline_ns);
             if (r)
                 return r;
             continue;

@@ -20,10 +20,16 @@ struct tls_stream {
 // may be NULL. Returns 0, -ETIMEDOUT, -ECONNREFUSED or another network error.
 int tls_stream_connect(struct tls_stream *stream, const char *host, const char *port,
                        uint64_t deadline_ns, struct error *err);
-// Connects in the same way, and selects `protocol` (ALPN), which the
-// server must support. `credentials` must outlive the stream. Returns 0; -ETIMEDOUT, -ECONNREFUSED
-// or another network error; or -EPROTO if TLS failed or the server does not support the protocol;
-// with a message.
+// Gives a plain stream a session, as tls_session_open() does. The caller may adjust it before the
+// handshake. Returns 0 or -errno.
+int tls_stream_begin(struct tls_stream *stream, const struct tls_credentials *credentials,
+                     bool server, const char *peer_name);
+// Does the whole handshake. Returns 0; -ETIMEDOUT, after which it can be called again; another
+// error of the socket; or -EPROTO, for which tls_stream_fault() has the reason.
+int tls_stream_handshake(struct tls_stream *stream, uint64_t deadline_ns);
+// Connects, does the handshake, and selects `protocol` (ALPN), which the server must support.
+// `credentials` must outlive the stream. Returns 0; -ETIMEDOUT, -ECONNREFUSED or another network
+// error; or -EPROTO if TLS failed or the server does not support the protocol; with a message.
 int tls_stream_dial(struct tls_stream **stream, const char *host, const char *port,
                     const struct tls_credentials *credentials, const char *protocol,
                     uint64_t deadline_ns, struct error *err);

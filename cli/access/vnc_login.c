@@ -123,18 +123,17 @@ static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *v
         !vnc_peer_write(viewer, "\1", 1))
         return error_set(err, EPROTO, "it doesn't know TLS with a password (X509Vnc)");
     struct tls_credentials *credentials;
-    char fault[TLS_FAILURE_SIZE] = "no handshake";
     int r = vnc_login_load(login, &credentials, err);
     if (r < 0)
         return r;
-    r = tls_session_open(&viewer->stream.session, credentials, true,
-                         GNUTLS_NONBLOCK | GNUTLS_NO_SIGNAL, NULL);
+    r = tls_stream_begin(&viewer->stream, credentials, true, NULL);
     if (r < 0)
         return error_set_errno(err, -r, "TLS");
     gnutls_certificate_server_set_request(viewer->stream.session, GNUTLS_CERT_IGNORE);
-    gnutls_transport_set_int(viewer->stream.session, viewer->stream.fd);
-    r = tls_handshake(viewer->stream.session, viewer->stream.fd, viewer->deadline_ns, fault);
-    return r < 0 ? error_set(err, -r, "TLS: %s", fault) : 0;
+    r = tls_stream_handshake(&viewer->stream, viewer->deadline_ns);
+    return r < 0 ? error_set(err, -r, "TLS: %s",
+                             r == -EPROTO ? tls_stream_fault(&viewer->stream) : "no handshake")
+                 : 0;
 }
 
 // Agrees on the only kind of security. Viewers of version 3.3, such as that of macOS, get no

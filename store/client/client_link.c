@@ -76,18 +76,12 @@ static int client_load_tls(struct store_client *client, struct store_link *link)
 static int client_begin_tls(struct store_client *client, struct store_link *link)
 {
     int r = client->credentials ? 0 : client_load_tls(client, link);
+    if (!r)
+        r = tls_stream_begin(&link->stream, client->credentials, false, client->tls_name);
     if (r)
         return r;
-    struct tls_stream *stream = &link->stream;
-    int opened = tls_session_open(&stream->session, client->credentials, false, GNUTLS_NONBLOCK,
-                                  client->tls_name);
-    if (opened) {
-        stream->session = NULL;
-        return opened;
-    }
     if (client->pinned)
-        tls_session_pin(stream->session, client->pin);
-    gnutls_transport_set_int(stream->session, stream->fd);
+        tls_session_pin(link->stream.session, client->pin);
     link->is_shaking = true;
     link->opened_at = clock_monotonic_ns();
     return 0;
@@ -116,7 +110,7 @@ int store_link_await(struct store_link *link, uint64_t deadline)
     struct tls_subject subject;
     if (!link->is_shaking)
         return 0;
-    int r = tls_handshake(link->stream.session, link->stream.fd, deadline, link->stream.fault);
+    int r = tls_stream_handshake(&link->stream, deadline);
     link->is_shaking = r == -ETIMEDOUT;
     if (!r)
         link->is_no_member = !tls_session_subject(link->stream.session, &subject) ||

@@ -114,6 +114,8 @@ static int load_key(struct nbd_tls *t, const struct block_nbd_place *place, stru
     return code < 0 ? nbd_tls_fail(err, place->psk_file, code) : 0;
 }
 
+// NBD servers aren't ferry: they may have TLS 1.2, shared keys or the CAs of this host. So
+// tls_stream_begin() doesn't fit.
 static int open_session(struct nbd_tls *t, const struct block_nbd_place *place, struct error *err)
 {
     bool has_key = *place->psk_file;
@@ -222,7 +224,7 @@ static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_place *place
         return r;
     t->server.session = t->session;
     t->session = NULL;
-    r = tls_handshake(t->server.session, t->server.fd, deadline, t->server.fault);
+    r = tls_stream_handshake(&t->server, deadline);
     if (r < 0)
         return error_set(err, -r, "TLS: %s", *fault ? fault : strerror(-r));
     r = nbd_tls_confirm(t, deadline);
