@@ -18,10 +18,15 @@ static inline int clock_poll_ms(uint64_t ns)
     return ns / NSEC_PER_MSEC < INT_MAX ? (int)(ns / NSEC_PER_MSEC) + 1 : INT_MAX;
 }
 
+static inline struct timespec clock_timespec(uint64_t ns)
+{
+    return (struct timespec){(time_t)(ns / NSEC_PER_SEC), (long)(ns % NSEC_PER_SEC)};
+}
+
 // A signal ends the sleep. Threads that wait for an event use base/sleeper.h instead.
 static inline void clock_sleep_ns(uint64_t ns)
 {
-    const struct timespec t = {(time_t)(ns / NSEC_PER_SEC), (long)(ns % NSEC_PER_SEC)};
+    const struct timespec t = clock_timespec(ns);
     nanosleep(&t, NULL);
 }
 

@@ -19,3 +19,9 @@ int wait_ready(int fd, short events, uint64_t deadline_ns)
             return -ETIMEDOUT;
     }
 }
+
+bool wait_condition(pthread_cond_t *condition, pthread_mutex_t *lock, uint64_t deadline_ns)
+{
+    const struct timespec end = clock_timespec(deadline_ns);
+    return pthread_cond_clockwait(condition, lock, CLOCK_MONOTONIC, &end) == 0;
+}

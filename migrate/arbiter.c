@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/wait_ready.h"
 
 #define FIRST_WAIT   (100 * NSEC_PER_MSEC)
 #define LONGEST_WAIT (2 * NSEC_PER_SEC)
@@ -34,13 +35,11 @@ void arbiter_pose(struct arbiter *a, enum arbiter_question question)
 enum arbiter_decision arbiter_await(struct arbiter *a, uint64_t timeout_ns)
 {
     uint64_t until = clock_monotonic_ns() + timeout_ns;
-    struct timespec deadline = {.tv_sec = (time_t)(until / NSEC_PER_SEC),
-                                .tv_nsec = (long)(until % NSEC_PER_SEC)};
     pthread_mutex_lock(&a->lock);
-    int rc = 0;
     // UNKNOWN does not end the wait: the same question would get the same answer at once.
-    while (rc == 0 && !(a->answered && a->decision != ARBITER_UNKNOWN))
-        rc = pthread_cond_clockwait(&a->changed, &a->lock, CLOCK_MONOTONIC, &deadline);
+    while (!(a->answered && a->decision != ARBITER_UNKNOWN) &&
+           wait_condition(&a->changed, &a->lock, until))
+        continue;
     enum arbiter_decision decision = a->answered ? a->decision : ARBITER_UNKNOWN;
     pthread_mutex_unlock(&a->lock);
     return decision;

@@ -16,6 +16,7 @@
 #include "base/clock.h"
 #include "base/control/control_client.h"
 #include "base/log.h"
+#include "base/wait_ready.h"
 
 enum {
     INTERVAL_MS = 2000,
@@ -208,11 +209,9 @@ static void sample(struct sampler *sampler)
 
 // ---- the thread ----
 
-static struct timespec in_ms(uint64_t ms)
+static uint64_t in_ms(uint64_t ms)
 {
-    uint64_t at = clock_monotonic_ns() + ms * NSEC_PER_MSEC;
-    return (struct timespec){.tv_sec = (time_t)(at / NSEC_PER_SEC),
-                             .tv_nsec = (long)(at % NSEC_PER_SEC)};
+    return clock_monotonic_ns() + ms * NSEC_PER_MSEC;
 }
 
 static bool sampler_is_wanted(const struct sampler *sampler)
@@ -233,19 +232,19 @@ static void sampler_rest(struct sampler *sampler)
     }
     series_clear(&sampler->host);
     sampler->rounds = 0;
-    struct timespec next =
+    uint64_t next =
         in_ms(HISTORY_STEP_MS - clock_realtime_ns() / NSEC_PER_MSEC % HISTORY_STEP_MS + FIRST_MS);
     while (!sampler->stop && !sampler_is_wanted(sampler) &&
-           pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
+           wait_condition(&sampler->changed, &sampler->lock, next))
         ;
 }
 
 // Call it with the lock.
 static void sampler_pause(struct sampler *sampler)
 {
-    struct timespec next = in_ms(sampler->rounds == 1 ? FIRST_MS : INTERVAL_MS);
+    uint64_t next = in_ms(sampler->rounds == 1 ? FIRST_MS : INTERVAL_MS);
     pthread_cond_broadcast(&sampler->changed);
-    while (!sampler->stop && pthread_cond_timedwait(&sampler->changed, &sampler->lock, &next) == 0)
+    while (!sampler->stop && wait_condition(&sampler->changed, &sampler->lock, next))
         ;
 }
 
@@ -273,7 +272,6 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
                    struct error *err)
 {
     struct sampler *sampler = calloc(1, sizeof(*sampler));
-    pthread_condattr_t attributes;
     if (!sampler)
         return error_set(err, ENOMEM, "out of memory");
     sampler->dir = dir;
@@ -281,10 +279,7 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
     snprintf(sampler->copies, sizeof(sampler->copies), "%s/history-copies", data);
     sampler->host.columns = measure_host_columns;
     pthread_mutex_init(&sampler->lock, NULL);
-    pthread_condattr_init(&attributes);
-    pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC);
-    pthread_cond_init(&sampler->changed, &attributes);
-    pthread_condattr_destroy(&attributes);
+    pthread_cond_init(&sampler->changed, NULL);
     int r = pthread_create(&sampler->thread, NULL, sampler_run, sampler);
     if (r) {
         free(sampler);
@@ -321,13 +316,13 @@ void sampler_free(struct sampler *sampler)
 // Notes the question, and waits for the first rates. Returns with the lock.
 static void await_sample(struct sampler *sampler)
 {
-    struct timespec end = in_ms(WAIT_MS);
+    uint64_t end = in_ms(WAIT_MS);
     pthread_mutex_lock(&sampler->lock);
     sampler->wanted_ns = clock_monotonic_ns();
     if (sampler->rounds == 0)
         pthread_cond_broadcast(&sampler->changed);
     while (sampler->rounds < 2 && !sampler->stop &&
-           pthread_cond_timedwait(&sampler->changed, &sampler->lock, &end) == 0)
+           wait_condition(&sampler->changed, &sampler->lock, end))
         ;
 }
 

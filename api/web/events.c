@@ -11,6 +11,7 @@
 #include "base/background.h"
 #include "base/clock.h"
 #include "base/units.h"
+#include "base/wait_ready.h"
 
 enum {
     HEARTBEAT_SECONDS = 15,   // proxies close connections that are silent for longer
@@ -116,10 +117,8 @@ static void *events_run(void *opaque)
         bool behind = web_events_serve(events);
         uint64_t at =
             behind ? clock_monotonic_ns() + BEHIND_MS * NSEC_PER_MSEC : events->heartbeat_ns;
-        const struct timespec end = {.tv_sec = (time_t)(at / NSEC_PER_SEC),
-                                     .tv_nsec = (long)(at % NSEC_PER_SEC)};
         while (!events->stop && !events->wake_up &&
-               pthread_cond_timedwait(&events->changed, &events->lock, &end) == 0)
+               wait_condition(&events->changed, &events->lock, at))
             ;
     }
     LIST_FOREACH_SAFE (follower, &events->followers, link, next) {
@@ -141,17 +140,13 @@ static void added(void *context)
 int events_start(struct events **out, const struct record_client *records, struct error *err)
 {
     struct events *events = calloc(1, sizeof(*events));
-    pthread_condattr_t attributes;
     if (!events)
         return error_set(err, ENOMEM, "out of memory");
     events->feed.records = *records;
     events->feed.added = added;
     events->feed.context = events;
     pthread_mutex_init(&events->lock, NULL);
-    pthread_condattr_init(&attributes);
-    pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC);
-    pthread_cond_init(&events->changed, &attributes);
-    pthread_condattr_destroy(&attributes);
+    pthread_cond_init(&events->changed, NULL);
     int r = event_feed_start(&events->feed, err);
     if (!r) {
         r = pthread_create(&events->thread, NULL, events_run, events);

@@ -9,6 +9,7 @@
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/wait_ready.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/images/piece_order.h"
 #include "host/images/pieces.h"
@@ -73,13 +74,6 @@ static uint32_t fetch_random(uint32_t limit)
     uint32_t number = 0;
     random_bytes(&number, sizeof(number));
     return number % limit;
-}
-
-// With the lock.
-static void fetch_wait(struct fetch *fetch, uint64_t until)
-{
-    const struct timespec end = {(time_t)(until / NSEC_PER_SEC), (long)(until % NSEC_PER_SEC)};
-    pthread_cond_clockwait(&fetch->changed, &fetch->lock, CLOCK_MONOTONIC, &end);
 }
 
 // With the lock.
@@ -356,7 +350,7 @@ static void *fetch_link_run(void *opaque)
         if (peer)
             fetch_link_use(link, peer);
         else
-            fetch_wait(fetch, clock_monotonic_ns() + TICK_NS);
+            wait_condition(&fetch->changed, &fetch->lock, clock_monotonic_ns() + TICK_NS);
     }
     pthread_mutex_unlock(&fetch->lock);
     return NULL;
@@ -438,7 +432,7 @@ static void fetch_supervise(struct fetch *fetch)
         }
         pthread_mutex_lock(&fetch->lock);
         if (!fetch->ends)
-            fetch_wait(fetch, now + TICK_NS);
+            wait_condition(&fetch->changed, &fetch->lock, now + TICK_NS);
         fetch->ends = fetch->ends || fetch_is_hopeless(fetch, knows_peers, clock_monotonic_ns());
         fetch_check_end(fetch);
         ends = fetch->ends;

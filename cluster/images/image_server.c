@@ -113,9 +113,7 @@ static bool image_sender_await_turn(struct image_sender *sender, uint64_t deadli
             sender->ticket = 0;
             break;
         }
-        uint64_t until = is_next ? server->last_ns + pace : deadline;
-        const struct timespec end = {(time_t)(until / NSEC_PER_SEC), (long)(until % NSEC_PER_SEC)};
-        pthread_cond_clockwait(&sender->called, &server->lock, CLOCK_MONOTONIC, &end);
+        wait_condition(&sender->called, &server->lock, is_next ? server->last_ns + pace : deadline);
     }
     sender->waits = false;
     image_server_call_next(server);

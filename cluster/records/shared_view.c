@@ -9,6 +9,7 @@
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/wait_ready.h"
 
 enum {
     CATCH_UP_MS = 500,
@@ -421,7 +422,6 @@ static uint64_t shared_view_retry_ns(const struct shared_view *shared)
 static void shared_view_init(struct shared_view *shared, const struct record_client *records)
 {
     pthread_rwlockattr_t attributes;
-    pthread_condattr_t clock;
     shared->records = *records;
     record_view_init(&shared->view);
     // Otherwise readers that follow each other without a pause would keep the view from changing.
@@ -430,10 +430,7 @@ static void shared_view_init(struct shared_view *shared, const struct record_cli
     pthread_rwlock_init(&shared->lock, &attributes);
     pthread_rwlockattr_destroy(&attributes);
     pthread_mutex_init(&shared->progress, NULL);
-    pthread_condattr_init(&clock);
-    pthread_condattr_setclock(&clock, CLOCK_MONOTONIC);
-    pthread_cond_init(&shared->progressed, &clock);
-    pthread_condattr_destroy(&clock);
+    pthread_cond_init(&shared->progressed, NULL);
 }
 
 static void shared_view_free(struct shared_view *shared)
@@ -717,8 +714,6 @@ static int await_present(struct shared_view *shared, struct record_client *recor
     if (r)
         return r;
     limit = clock_monotonic_ns() + CATCH_UP_MS * NSEC_PER_MSEC;
-    const struct timespec end = {.tv_sec = (time_t)(limit / NSEC_PER_SEC),
-                                 .tv_nsec = (long)(limit % NSEC_PER_SEC)};
     pthread_mutex_lock(&shared->progress);
     // The caller's own changes may be later than an old state. After a restore, revisions begin
     // anew.
@@ -729,7 +724,7 @@ static int await_present(struct shared_view *shared, struct record_client *recor
         sleeper_wake(&shared->thread.sleeper);
     }
     while (!r && (!shared->through || shared->through < revision || (all && !shared->has_all)))
-        r = pthread_cond_timedwait(&shared->progressed, &shared->progress, &end);
+        r = wait_condition(&shared->progressed, &shared->progress, limit) ? 0 : -ETIMEDOUT;
     pthread_mutex_unlock(&shared->progress);
     return r ? error_set(err, EBUSY, "this ferryd hasn't read the latest changes of the store yet")
              : 0;

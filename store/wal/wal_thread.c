@@ -3,9 +3,10 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
+#include "base/clock.h"
 #include "base/log.h"
+#include "base/wait_ready.h"
 
 enum { RETRY_MILLISECONDS = 200 };
 
@@ -42,12 +43,7 @@ struct wal_thread {
 // is set back.
 static void wait_for_a_while(pthread_cond_t *condition, pthread_mutex_t *mutex)
 {
-    struct timespec until;
-    clock_gettime(CLOCK_MONOTONIC, &until);
-    until.tv_nsec += RETRY_MILLISECONDS * 1000000L;
-    until.tv_sec += until.tv_nsec / 1000000000L;
-    until.tv_nsec %= 1000000000L;
-    pthread_cond_clockwait(condition, mutex, CLOCK_MONOTONIC, &until);
+    wait_condition(condition, mutex, clock_monotonic_ns() + RETRY_MILLISECONDS * NSEC_PER_MSEC);
 }
 
 static void *wal_thread_writer_main(void *argument)

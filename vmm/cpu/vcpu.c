@@ -15,6 +15,7 @@
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/process/fatal_signal.h"
+#include "base/wait_ready.h"
 #include "vmm/sched/sched_attributes.h"
 #include "vmm/sched/slicer.h"
 
@@ -448,12 +449,8 @@ void vcpus_finish_exits(struct vcpus *vcpus)
     pthread_mutex_lock(&vcpus->lock);
     pthread_cond_broadcast(&vcpus->changed);
     // If the lease is lost once more, the vCPUs keep their pending exits.
-    while ((vcpus->unfinished > 0 && lease_holds(vcpus->lease)) || vcpus->parked < all) {
-        struct timespec soon;
-        clock_gettime(CLOCK_MONOTONIC, &soon);
-        soon.tv_sec++;
-        pthread_cond_clockwait(&vcpus->changed, &vcpus->lock, CLOCK_MONOTONIC, &soon);
-    }
+    while ((vcpus->unfinished > 0 && lease_holds(vcpus->lease)) || vcpus->parked < all)
+        wait_condition(&vcpus->changed, &vcpus->lock, clock_monotonic_ns() + NSEC_PER_SEC);
     pthread_mutex_unlock(&vcpus->lock);
 }
 
