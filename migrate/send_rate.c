@@ -1,13 +1,11 @@
 #include "migrate/send_rate.h"
 
-#include <time.h>
-
 #include "base/clock.h"
+#include "base/wait_ready.h"
 
 enum {
     BURST_MS = 20,  // how far the sent bytes may run ahead of the limit
     PIECE_MS = 100, // how long a piece may take
-    SLEEP_MS = 50,  // how often a sleeping sender checks for a cancellation
     PIECE_LEAST = 4096,
 };
 
@@ -15,11 +13,21 @@ void send_rate_init(struct send_rate *rate, uint64_t limit)
 {
     *rate = (struct send_rate){.limit = limit};
     pthread_mutex_init(&rate->lock, NULL);
+    pthread_cond_init(&rate->woken, NULL);
 }
 
 void send_rate_destroy(struct send_rate *rate)
 {
+    pthread_cond_destroy(&rate->woken);
     pthread_mutex_destroy(&rate->lock);
+}
+
+void send_rate_cancel(struct send_rate *rate)
+{
+    pthread_mutex_lock(&rate->lock);
+    atomic_store(&rate->cancelled, true);
+    pthread_cond_broadcast(&rate->woken);
+    pthread_mutex_unlock(&rate->lock);
 }
 
 void send_rate_take(struct send_rate *rate, uint64_t bytes)
@@ -34,15 +42,10 @@ void send_rate_take(struct send_rate *rate, uint64_t bytes)
         rate->clock = now;
     rate->clock += cost;
     uint64_t until = rate->clock;
+    while (until > now + burst && !atomic_load(&rate->cancelled) &&
+           wait_condition(&rate->woken, &rate->lock, until - burst))
+        continue;
     pthread_mutex_unlock(&rate->lock);
-    if (until <= now + burst)
-        return;
-    for (uint64_t wake = until - burst; now < wake && !atomic_load(&rate->cancelled);
-         now = clock_monotonic_ns()) {
-        uint64_t left = wake - now, most = SLEEP_MS * NSEC_PER_MSEC;
-        struct timespec t = {.tv_nsec = (long)(left < most ? left : most)};
-        nanosleep(&t, NULL);
-    }
 }
 
 size_t send_rate_piece(const struct send_rate *rate, size_t most)

@@ -13,11 +13,14 @@ struct send_rate {
     atomic_bool cancelled;
     _Atomic uint64_t bytes; // sent so far
     pthread_mutex_t lock;   // guards `clock`
+    pthread_cond_t woken;   // by send_rate_cancel()
     uint64_t clock;         // when the bytes sent so far may have left, by the limit
 };
 
 void send_rate_init(struct send_rate *rate, uint64_t limit);
 void send_rate_destroy(struct send_rate *rate);
+// Sets `cancelled`, and ends all waits in send_rate_take().
+void send_rate_cancel(struct send_rate *rate);
 // Counts the bytes, and waits until they may leave or the migration is cancelled.
 void send_rate_take(struct send_rate *rate, uint64_t bytes);
 // The largest piece to send at once, in bytes: at most `most`. A larger one would take so long that

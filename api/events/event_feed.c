@@ -246,6 +246,8 @@ static int event_feed_begin(struct event_feed *feed)
         return r;
     feed->through = revision;
     event_log_reset(feed->log, revision);
+    if (feed->added)
+        feed->added(feed->context);
     return 0;
 }
 

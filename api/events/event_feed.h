@@ -14,7 +14,7 @@ struct known_machine;
 struct event_feed {
     // Set before the start, and constant afterwards.
     struct record_client records; // addresses and certificates
-    // Called after new events were added, on the feed's thread.
+    // Called after the log has begun or has got new events, on the feed's thread.
     void (*added)(void *context);
     void *context;
 

@@ -133,7 +133,7 @@ static void added(void *context)
     struct events *events = context;
     pthread_mutex_lock(&events->lock);
     events->fresh = events->wake_up = true;
-    pthread_cond_signal(&events->changed);
+    pthread_cond_broadcast(&events->changed);
     pthread_mutex_unlock(&events->lock);
 }
 
@@ -168,7 +168,7 @@ void events_stop(struct events *events)
         return;
     pthread_mutex_lock(&events->lock);
     events->stop = true;
-    pthread_cond_signal(&events->changed);
+    pthread_cond_broadcast(&events->changed);
     pthread_mutex_unlock(&events->lock);
     pthread_join(events->thread, NULL);
     event_feed_stop(&events->feed);
@@ -190,13 +190,15 @@ void events_free(struct events *events)
 static int await_log(struct events *events, uint64_t *oldest, uint64_t *newest, struct error *err)
 {
     uint64_t end = clock_monotonic_ns() + BEGIN_MS * NSEC_PER_MSEC;
-    while (!event_log_range(events->feed.log, oldest, newest)) {
-        if (clock_monotonic_ns() > end)
-            return error_set(err, EAGAIN,
-                             "the store has no leader now, and so there are no events");
-        clock_sleep_ns(BEHIND_MS * NSEC_PER_MSEC);
-    }
-    return 0;
+    pthread_mutex_lock(&events->lock);
+    bool ready;
+    while (!(ready = event_log_range(events->feed.log, oldest, newest)) &&
+           wait_condition(&events->changed, &events->lock, end))
+        continue;
+    pthread_mutex_unlock(&events->lock);
+    return ready
+               ? 0
+               : error_set(err, EAGAIN, "the store has no leader now, and so there are no events");
 }
 
 // This host may be a little behind the revision that the client has seen on another one.
@@ -262,7 +264,7 @@ int events_open(struct web_stream *stream, const struct web_request *request, st
     if (!r) {
         LIST_INSERT_HEAD(&events->followers, follower, link);
         events->wake_up = true;
-        pthread_cond_signal(&events->changed);
+        pthread_cond_broadcast(&events->changed);
     }
     pthread_mutex_unlock(&events->lock);
     if (r)

@@ -423,7 +423,7 @@ struct ram_sender_totals ram_sender_totals(const struct ram_sender *s)
 
 void ram_sender_cancel(struct ram_sender *s)
 {
-    atomic_store(&s->rate.cancelled, true);
+    send_rate_cancel(&s->rate);
 }
 
 void ram_sender_stop(struct ram_sender *s)
