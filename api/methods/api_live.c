@@ -1,7 +1,6 @@
 // Methods about running machines and hosts: live numbers, logs, and what `ferry pause`, `why` and
 // others do. A machine's host answers, wherever it is.
 #include <errno.h>
-#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -15,6 +14,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/utf8.h"
+#include "base/wait_ready.h"
 #include "vmm/control/agent_client.h"
 #include "vmm/runtime_dir.h"
 
@@ -120,9 +120,7 @@ static char *read_output(struct api_call *call, int fd, uint64_t timeout_ms, siz
     ssize_t n = 1;
     *length = 0;
     while (text && n > 0) {
-        uint64_t now = clock_monotonic_ns();
-        struct pollfd state = {.fd = fd, .events = POLLIN};
-        if (now >= end || poll(&state, 1, clock_poll_ms(end - now)) == 0) {
+        if (clock_monotonic_ns() >= end || wait_ready(fd, POLLIN, end)) {
             free(text);
             error_set(&call->err, ETIMEDOUT, "the machine's host doesn't answer");
             return NULL;

@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include "api/streams/stream_program.h"
@@ -65,8 +64,7 @@ static void *stream_process_run(void *opaque)
     if (!r) {
         process->pidfd = (int)syscall(SYS_pidfd_open, child, 0);
         set_stage(process, RUNNING);
-        while (waitpid(child, NULL, 0) < 0 && errno == EINTR)
-            continue;
+        program_wait(child, NULL);
     }
     set_stage(process, ENDED);
     return NULL;

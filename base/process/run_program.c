@@ -1,10 +1,8 @@
 #include "base/process/run_program.h"
 
 #include <fcntl.h>
-#include <poll.h>
 #include <signal.h>
 #include <spawn.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,9 +12,11 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/bounded_read.h"
+#include "base/wait_ready.h"
 
-enum { OUTPUT_LIMIT = 64 << 20 };
+enum { OUTPUT_LIMIT = 64 << 20, KILL_MS = 1000 };
 
 static int refuse_missing(const char *name, const char *package, struct error *err)
 {
@@ -97,26 +97,33 @@ static int check_status(const char *program, int status, int errors, struct erro
     return error_set(err, EIO, "%s failed: %s", program, *line ? line : "it gave no reason");
 }
 
-// Waits for the end of the program, for at most `limit_ms` (-1: no limit).
+int program_wait(pid_t child, int *status)
+{
+    while (waitpid(child, status, 0) < 0)
+        if (errno != EINTR)
+            return -errno;
+    return 0;
+}
+
+int program_wait_within(pid_t child, int limit_ms, int *status)
+{
+    auto_close int process = limit_ms < 0 ? -1 : (int)syscall(SYS_pidfd_open, child, 0);
+    uint64_t end = clock_monotonic_ns() + (uint64_t)limit_ms * NSEC_PER_MSEC;
+    if (process < 0 || wait_ready(process, POLLIN, end) != -ETIMEDOUT)
+        return program_wait(child, status);
+    kill(child, SIGKILL);
+    if (wait_ready(process, POLLIN, clock_monotonic_ns() + KILL_MS * NSEC_PER_MSEC) == 0)
+        program_wait(child, status);
+    return -ETIMEDOUT;
+}
+
 static int run_program_await_end(pid_t child, const char *program, int limit_ms, int *status,
                                  struct error *err)
 {
-    enum { KILL_MS = 1000 };
-    int process = limit_ms < 0 ? -1 : (int)syscall(SYS_pidfd_open, child, 0);
-    struct pollfd end = {.fd = process, .events = POLLIN};
-    bool late = process >= 0 && poll(&end, 1, limit_ms) == 0;
-    if (late)
-        kill(child, SIGKILL);
-    bool stays = late && poll(&end, 1, KILL_MS) == 0;
-    if (process >= 0)
-        close(process);
-    while (!stays && waitpid(child, status, 0) < 0) {
-        if (errno != EINTR)
-            return error_set_errno(err, errno, "waiting for %s", program);
-    }
-    return late
-               ? error_set(err, ETIMEDOUT, "%s has not ended within %d s", program, limit_ms / 1000)
-               : 0;
+    int r = program_wait_within(child, limit_ms, status);
+    if (r == -ETIMEDOUT)
+        return error_set(err, ETIMEDOUT, "%s has not ended within %d s", program, limit_ms / 1000);
+    return r ? error_set_errno(err, -r, "waiting for %s", program) : 0;
 }
 
 // Its errors and its output go to files in memory, so nothing needs to be read while it runs.

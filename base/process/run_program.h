@@ -26,6 +26,11 @@ int run_program_within(const char *const *arguments, const char *package, int li
 // The caller waits for *child. This copies none of the caller's memory, however much that is, but
 // the calling thread waits until the program is opened. Returns 0 or -errno.
 int program_start(const char *const *arguments, int input, int output, int errors, pid_t *child);
+// Waits for the end of a child process, also if signals interrupt that. `status` is that of
+// waitpid(), and may be NULL. Returns 0 or -errno.
+int program_wait(pid_t child, int *status);
+// The same with a time limit, as in run_program_within().
+int program_wait_within(pid_t child, int limit_ms, int *status);
 // Continues this program in a new process, which has no terminal. Returns like fork().
 pid_t program_fork_detached(void);
 // Reads the line that says why a program failed from the file with its errors, without the newline:

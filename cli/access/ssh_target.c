@@ -142,8 +142,7 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
     int status = 0;
     close(t->input);
     t->input = -1;
-    while (waitpid(t->ssh, &status, 0) < 0 && errno == EINTR)
-        continue;
+    program_wait(t->ssh, &status);
     t->ssh = 0;
     // It shares the file's position with ssh: that is the end of what ssh has printed.
     if (ftruncate(t->errors, lseek(t->errors, 0, SEEK_CUR)) == 0)

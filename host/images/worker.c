@@ -1,12 +1,16 @@
 #include "host/images/worker.h"
 
-#include <poll.h>
 #include <signal.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/process/run_program.h"
+#include "base/wait_ready.h"
 
 enum { REPORT_MS = 200 };
 
@@ -32,7 +36,7 @@ void image_worker_end_with_caller(const struct image_worker *worker)
 int image_worker_run(struct image_worker *worker, int (*work)(struct image_worker *worker),
                      struct image_report *report, struct error *err)
 {
-    int status;
+    int status = 0;
     worker->caller = getpid();
     pid_t child = fork();
     if (child < 0)
@@ -44,13 +48,11 @@ int image_worker_run(struct image_worker *worker, int (*work)(struct image_worke
     int r = worker->meanwhile ? worker->meanwhile(worker->opaque, err) : 0;
     if (r)
         kill(child, SIGKILL);
-    struct pollfd ended = {.fd = (int)syscall(SYS_pidfd_open, child, 0), .events = POLLIN};
-    while (ended.fd >= 0 && poll(&ended, 1, REPORT_MS) <= 0)
+    auto_close int process = (int)syscall(SYS_pidfd_open, child, 0);
+    while (process >= 0 &&
+           wait_ready(process, POLLIN, clock_monotonic_ns() + REPORT_MS * NSEC_PER_MSEC))
         report_progress(worker, report);
-    if (ended.fd >= 0)
-        close(ended.fd);
-    while (waitpid(child, &status, 0) < 0 && errno == EINTR)
-        continue;
+    program_wait(child, &status);
     if (r)
         return r;
     report_progress(worker, report);

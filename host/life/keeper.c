@@ -9,7 +9,6 @@
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
-#include <sys/wait.h>
 #include <syslog.h>
 #include <time.h>
 #include <unistd.h>
@@ -60,9 +59,9 @@ static int keeper_request_start(const char *program, const struct keeper_task *t
     int r = program_start(arguments, input, output, -1, &child);
     if (r)
         return error_set_errno(err, -r, "starting %s", program);
-    while (waitpid(child, &status, 0) < 0)
-        if (errno != EINTR)
-            return error_set_errno(err, errno, "waiting for %s", program);
+    r = program_wait(child, &status);
+    if (r)
+        return error_set_errno(err, -r, "waiting for %s", program);
     if (status == 0)
         return 0;
     lseek(output, 0, SEEK_SET);

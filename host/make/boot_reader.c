@@ -1,14 +1,12 @@
 #include "host/make/boot_reader.h"
 
 #include <fcntl.h>
-#include <poll.h>
-#include <signal.h>
 #include <stdio.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/process/run_program.h"
 #include "host/images/boot_reader.h"
 #include "host/make/machine_options.h"
 #include "host/process/machine_spawn.h"
@@ -51,13 +49,9 @@ static int run_helper(const struct image_boot_reader *reader, const struct image
 static bool await_helper(pid_t child, uint64_t start_ns)
 {
     uint64_t limit_ms = LIMIT_MORE_MS + start_ns / 1000000 * LIMIT_FACTOR;
-    struct pollfd ended = {.fd = (int)syscall(SYS_pidfd_open, child, 0), .events = POLLIN};
-    int status, r = poll(&ended, 1, limit_ms < INT32_MAX ? (int)limit_ms : INT32_MAX);
-    if (r <= 0)
-        kill(child, SIGKILL);
-    while (waitpid(child, &status, 0) < 0 && errno == EINTR)
-        continue;
-    return r == 0 || (r > 0 && WIFEXITED(status) && WEXITSTATUS(status) == STATUS_OK);
+    int status,
+        r = program_wait_within(child, limit_ms < INT32_MAX ? (int)limit_ms : INT32_MAX, &status);
+    return r == -ETIMEDOUT || (r == 0 && WIFEXITED(status) && WEXITSTATUS(status) == STATUS_OK);
 }
 
 // Returns how many bytes of the output are boot files: 0 if it has none.
@@ -92,14 +86,9 @@ void boot_reader_start(const struct image *image, uint64_t start_ns)
     char path[PATH_MAX];
     if (image_boot_files_path(image, path, NULL) != 0 || access(path, F_OK) == 0)
         return;
-    fflush(NULL);
-    if (fork() != 0)
-        return;
     // The command's output and its terminal must be free when it ends.
-    setsid();
-    int null_fd = open("/dev/null", O_RDWR);
-    for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
-        dup2(null_fd, fd);
+    if (program_fork_detached() != 0)
+        return;
     close_range(STDERR_FILENO + 1, ~0U, 0);
     if (nice(NICE) == -1 || chdir("/") != 0)
         _exit(1);

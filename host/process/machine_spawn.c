@@ -13,6 +13,7 @@
 #include "base/files/bounded_read.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "base/process/run_program.h"
 #include "host/process/machine_program.h"
 
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
@@ -228,8 +229,7 @@ static json_t *spawn_ask(const struct spawn_call *call, struct error *err)
         return NULL;
     }
     json_t *answer = json_file_read(input, JSON_DISABLE_EOF_CHECK, NULL);
-    while (waitpid(child, &how, 0) < 0 && errno == EINTR)
-        continue;
+    program_wait(child, &how);
     if (!answer && WIFSIGNALED(how))
         error_set(err, EIO, "the machine's process died of signal %d", WTERMSIG(how));
     else if (!answer)
