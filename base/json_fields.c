@@ -39,6 +39,14 @@ bool json_list_has(const json_t *list, const char *text)
     return false;
 }
 
+bool json_list_has_value(const json_t *list, const json_t *value)
+{
+    for (size_t i = 0; i < json_array_size(list); i++)
+        if (json_equal(json_array_get(list, i), value))
+            return true;
+    return false;
+}
+
 json_t *json_list_find(const json_t *list, const char *name, const char *text)
 {
     for (size_t i = 0; i < json_array_size(list); i++)

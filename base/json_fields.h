@@ -26,6 +26,8 @@ uint64_t json_field_number(const json_t *object, const char *name);
 
 // Whether a list has this string. Other values in it don't count.
 bool json_list_has(const json_t *list, const char *text);
+// The same for a value of any type.
+bool json_list_has_value(const json_t *list, const json_t *value);
 // Returns the first object of a list whose field `name` is this string, or NULL.
 json_t *json_list_find(const json_t *list, const char *name, const char *text);
 

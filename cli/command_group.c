@@ -10,7 +10,7 @@
 
 // ---- typing errors ----
 
-const char *command_group_word(const struct subcommand *command)
+static const char *command_group_word(const struct subcommand *command)
 {
     const char *space = strrchr(command->name, ' ');
     return space ? space + 1 : command->name;
@@ -89,9 +89,13 @@ command_group_find(const char *group, const struct subcommand *const *commands, 
 
 // ---- running a group ----
 
-struct subcommand command_group_member(const struct subcommand *group,
-                                       const struct subcommand *command,
-                                       char name[COMMAND_NAME_SIZE])
+enum { COMMAND_NAME_SIZE = 64 };
+
+// Returns a command as users call it in its group: `pause` of the group "vm" becomes "vm pause",
+// and only finds machines of the cluster. `name` has the new name.
+static struct subcommand command_group_member(const struct subcommand *group,
+                                              const struct subcommand *command,
+                                              char name[COMMAND_NAME_SIZE])
 {
     struct subcommand member = *command;
     snprintf(name, COMMAND_NAME_SIZE, "%s %s", group->name, command_group_word(command));

@@ -7,6 +7,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
+
 struct revision {
     uint64_t number;
     size_t bytes; // of memory
@@ -88,13 +90,7 @@ static int event_log_make_place(struct event_log *log)
         log->first = 0;
         return 0;
     }
-    size_t capacity = log->capacity ? 2 * log->capacity : 256;
-    struct revision **revisions = reallocarray(log->revisions, capacity, sizeof(struct revision *));
-    if (!revisions)
-        return -ENOMEM;
-    log->revisions = revisions;
-    log->capacity = capacity;
-    return 0;
+    return array_reserve(log->revisions, log->first + log->count, log->capacity);
 }
 
 static struct revision *make_revision(uint64_t number, const struct logged_event *events,

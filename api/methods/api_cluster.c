@@ -175,11 +175,10 @@ static json_t *host_json(const struct host_entry *host, const struct host_sums *
                          const json_t *roles)
 {
     const struct host_record *about = &host->host;
-    const char *role = json_string_value(json_object_get(roles, host->name));
     json_t *object = json_from_fields((struct json_field[]){
         {"name", json_string(host->name)},
         {"state", json_string(host_state(host))},
-        {"role", json_string(role ? role : "")},
+        {"role", json_string(json_field_text(roles, host->name))},
         {"incarnation", json_integer(host->status.incarnation)},
         {"cpus", json_integer(about->cpus)},
         {"cpus_used", json_integer(sums->cpus)},

@@ -8,6 +8,7 @@
 
 #include "api/methods.h"
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/shared_view.h"
@@ -24,17 +25,6 @@ static json_t *fixed_devices(const json_t *description, const char *kind)
     return devices;
 }
 
-static bool has_device(const json_t *devices, const json_t *wanted)
-{
-    const json_t *device;
-    size_t i;
-    json_array_foreach (devices, i, device) {
-        if (json_equal(device, wanted))
-            return true;
-    }
-    return false;
-}
-
 // Whether each device that comes is in `next`, and each one that goes isn't.
 static bool devices_follow(const json_t *before, const json_t *now, const json_t *next)
 {
@@ -42,10 +32,11 @@ static bool devices_follow(const json_t *before, const json_t *now, const json_t
     size_t i;
     bool follow = true;
     json_array_foreach (now, i, device) {
-        follow = follow && (has_device(before, device) || has_device(next, device));
+        follow =
+            follow && (json_list_has_value(before, device) || json_list_has_value(next, device));
     }
     json_array_foreach (before, i, device) {
-        follow = follow && (has_device(now, device) || !has_device(next, device));
+        follow = follow && (json_list_has_value(now, device) || !json_list_has_value(next, device));
     }
     return follow;
 }

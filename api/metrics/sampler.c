@@ -15,6 +15,7 @@
 #include "base/background.h"
 #include "base/clock.h"
 #include "base/control/control_client.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/wait_ready.h"
 
@@ -98,9 +99,9 @@ static int sampler_connect_machine(struct sampler *sampler, struct machine *mach
         r = control_client_connect(&machine->client, path, ANSWER_MS, &err);
     if (!r)
         r = sampler_call(machine, "query", &query);
-    const char *name = json_string_value(json_object_get(json_object_get(query, "lease"), "name"));
     pthread_mutex_lock(&sampler->lock);
-    snprintf(machine->name, sizeof(machine->name), "%s", name ? name : "");
+    snprintf(machine->name, sizeof(machine->name), "%s",
+             json_field_text(json_object_get(query, "lease"), "name"));
     pthread_mutex_unlock(&sampler->lock);
     return r;
 }
@@ -125,10 +126,9 @@ static void sample_machine(struct sampler *sampler, struct machine *machine)
         machine->silent = r == -ETIMEDOUT ? SILENT_ROUNDS : 0;
         return;
     }
-    const char *state = json_string_value(json_object_get(stats, "state"));
     measure_machine(stats, &measurement);
     pthread_mutex_lock(&sampler->lock);
-    snprintf(machine->state, sizeof(machine->state), "%s", state ? state : "");
+    snprintf(machine->state, sizeof(machine->state), "%s", json_field_text(stats, "state"));
     series_add(&machine->series, &measurement);
     pthread_mutex_unlock(&sampler->lock);
     sampler_record(sampler, machine->uuid, measure_machine_columns, &machine->recorded,

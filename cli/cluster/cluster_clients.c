@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/files/whole_file.h"
+#include "base/json_fields.h"
 #include "base/text/utc.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
@@ -67,8 +68,8 @@ static int cluster_clients_write_directory(const char *directory, const json_t *
     } files[] = {{"ca.pem", "ca"}, {"cert.pem", "certificate"}, {"key.pem", "key"}};
     int r = write_addresses(directory, json_object_get(result, "addresses"), err);
     for (size_t i = 0; !r && i < sizeof(files) / sizeof(files[0]); i++) {
-        const char *text = json_string_value(json_object_get(result, files[i].member));
-        r = cluster_clients_write_file(directory, files[i].name, text ? text : "", err);
+        r = cluster_clients_write_file(directory, files[i].name,
+                                       json_field_text(result, files[i].member), err);
     }
     return r;
 }

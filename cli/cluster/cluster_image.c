@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_image.h"
@@ -85,24 +86,13 @@ struct order_wait {
     size_t shown; // the number of hosts that were done at the last line, plus one
 };
 
-static bool cluster_image_names(const json_t *list, const json_t *host)
-{
-    const json_t *one;
-    size_t i;
-    json_array_foreach (list, i, one) {
-        if (json_equal(one, host))
-            return true;
-    }
-    return false;
-}
-
 // Counts the hosts of the order in a list of the image.
 static size_t order_wait_count(const struct order_wait *wait, const json_t *image, const char *list)
 {
     const json_t *host;
     size_t i, count = 0;
     json_array_foreach (json_object_get(image, list), i, host)
-        count += cluster_image_names(json_object_get(wait->order, "hosts"), host);
+        count += json_list_has_value(json_object_get(wait->order, "hosts"), host);
     return count;
 }
 
@@ -129,7 +119,7 @@ static int order_wait_check(void *opaque, const json_t *result, struct error *er
     }
     json_array_foreach (json_object_get(image, "faults"), i, one) {
         bool has_failed = strcmp(output_text_of(one, "kind"), "failed") == 0;
-        if (!cluster_image_names(hosts, json_object_get(one, "host")))
+        if (!json_list_has_value(hosts, json_object_get(one, "host")))
             continue;
         cluster_image_print_fault(image, one);
         failed += has_failed;

@@ -1,10 +1,13 @@
 #include "cli/cluster/etcd_options.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/net/host_port.h"
 
 enum { FILE_MAX = 256 << 10 };
@@ -16,21 +19,16 @@ static int etcd_options_read_text(json_t *place, const char *name, const char *p
 {
     if (!path)
         return 0;
-    char *text = calloc(1, FILE_MAX + 2);
-    FILE *file = text ? fopen(path, "re") : NULL;
-    int r = !text   ? error_set(err, ENOMEM, "out of memory")
-            : !file ? error_set_errno(err, errno, "'%s' can't be read", path)
-                    : 0;
-    if (!r && (fread(text, 1, FILE_MAX + 1, file) > FILE_MAX || ferror(file)))
-        r = error_set(err, EFBIG, "'%s' can't be read, or is too large", path);
-    if (file)
-        fclose(file);
-    if (!r && strcmp(name, "password") == 0)
+    auto_free char *text = NULL;
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    int r = fd < 0 ? -errno : bounded_read(fd, FILE_MAX, &text, NULL);
+    if (r)
+        return error_set_errno(err, -r, "'%s' can't be read", path);
+    if (strcmp(name, "password") == 0)
         text[strcspn(text, "\r\n")] = 0;
-    if (!r && json_object_set_new(place, name, json_string(text)))
-        r = error_set(err, EINVAL, "'%s' is no text", path);
-    free(text);
-    return r;
+    if (json_object_set_new(place, name, json_string(text)))
+        return error_set(err, EINVAL, "'%s' is no text", path);
+    return 0;
 }
 
 // Adds the endpoints and the prefix of a URL.

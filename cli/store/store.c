@@ -90,7 +90,8 @@ struct store_op store_span_op(enum store_op_kind kind, const struct store_option
     return op;
 }
 
-void store_json_bytes(json_t *object, const char *name, struct store_bytes bytes)
+// Adds the bytes as a string, or as "NAME_hex" if they aren't text.
+static void store_json_bytes(json_t *object, const char *name, struct store_bytes bytes)
 {
     json_t *text = json_stringn(bytes.length ? (const char *)bytes.data : "", bytes.length);
     if (text) {

@@ -67,8 +67,6 @@ json_t *store_ask_json(const struct subcommand *command, struct store_client *cl
 // STORE_KEY_MAX bytes.
 struct store_op store_span_op(enum store_op_kind kind, const struct store_options *o,
                               const char *key, uint8_t *end);
-// Adds the bytes as a string, or as "NAME_hex" if they aren't text.
-void store_json_bytes(json_t *object, const char *name, struct store_bytes bytes);
 json_t *store_json_key_value(const struct store_key_value *kv);
 // Prints the bytes as they are if they are printable, otherwise escaped.
 void store_print_bytes(struct store_bytes bytes);

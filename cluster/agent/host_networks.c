@@ -70,14 +70,6 @@ uint64_t host_networks_unchanged_ns(void)
 
 // ---- names ----
 
-// Host names have letters, digits and hyphens.
-static void host_networks_write_host_name(const char *machine, char out[NAME_LIMIT + 1])
-{
-    for (; *machine; machine++)
-        *out++ = *machine == '.' || *machine == '_' ? '-' : *machine;
-    *out = 0;
-}
-
 // Writes the lines of a machine's cards in this network. Returns their length.
 static bool is_mac(const char *text)
 {
@@ -94,8 +86,7 @@ static size_t describe_cards(const struct machine_entry *entry, const char *netw
     json_t *description = json_loads(entry->machine.description, 0, NULL), *card;
     char name[NAME_LIMIT + 1];
     size_t i, length = 0;
-    host_networks_write_host_name(name_is_valid(entry->machine.name) ? entry->machine.name : "",
-                                  name);
+    network_write_host_name(name_is_valid(entry->machine.name) ? entry->machine.name : "", name);
     json_array_foreach (json_object_get(description, "nets"), i, card) {
         const char *of = json_string_value(json_object_get(card, "network"));
         const char *id = json_string_value(json_object_get(card, "id"));

@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 
 enum { OUTPUT_LIMIT = 1 << 20 };
@@ -93,8 +94,7 @@ json_t *host_pools_add(const struct host_pools *pools, const json_t *facts)
     json_t *whole = facts ? json_deep_copy(facts) : json_object(), *pool;
     size_t i;
     json_array_foreach (json_object_get(whole, "pools"), i, pool) {
-        const char *name = json_string_value(json_object_get(pool, "name"));
-        json_object_update(pool, json_object_get(pools->space, name ? name : ""));
+        json_object_update(pool, json_object_get(pools->space, json_field_text(pool, "name")));
     }
     return whole;
 }

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/files/json_file.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/process/run_program.h"
 #include "cluster/agent/local_links.h"
@@ -259,8 +260,7 @@ static void take_query(const json_t *query, struct local_report *report)
     if (!state || !epoch)
         return; // it is about to end, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
-    const char *waits_for = json_string_value(json_object_get(query, "waits_for"));
-    snprintf(report->reason, sizeof(report->reason), "%s", waits_for ? waits_for : "");
+    snprintf(report->reason, sizeof(report->reason), "%s", json_field_text(query, "waits_for"));
     report->disk_incomplete = json_is_true(json_object_get(query, "disk_incomplete"));
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
@@ -668,15 +668,13 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
 {
     struct error err;
     json_t *status = NULL;
-    const char *text;
     phase[0] = reason[0] = 0;
     int r = local_call(machines, uuid, "migrate.status", NULL, CALL_TIMEOUT_MS, &status, &err);
     if (r == -EREMOTEIO)
         snprintf(phase, 24, "none");
     if (r == 0) {
-        text = json_string_value(json_object_get(status, "phase"));
-        snprintf(phase, 24, "%s", text ? text : "");
-        text = json_string_value(json_object_get(status, "error"));
+        snprintf(phase, 24, "%s", json_field_text(status, "phase"));
+        const char *text = json_string_value(json_object_get(status, "error"));
         snprintf(reason, RECORD_TEXT_SIZE, "%s", text ? text : "");
         if (!text)
             describe_progress(status, reason);

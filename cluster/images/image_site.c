@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/json_file.h"
+#include "base/json_fields.h"
 #include "host/images/pieces.h"
 #include "host/images/verify/checksum_file.h"
 
@@ -165,9 +166,8 @@ static void image_site_describe_image(const struct image *image, struct cluster_
 {
     auto_close int fd = openat(image->lock, "image.json", O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
     json_auto_t *stored = fd < 0 ? NULL : json_file_read(fd, 0, NULL);
-    const char *checksum = json_string_value(json_object_get(stored, "checksum"));
     *about = (struct cluster_image_record){.size = image->size};
-    snprintf(about->checksum, sizeof(about->checksum), "%s", checksum ? checksum : "");
+    snprintf(about->checksum, sizeof(about->checksum), "%s", json_field_text(stored, "checksum"));
     snprintf(about->distribution, sizeof(about->distribution), "%s", image->distribution);
     snprintf(about->user, sizeof(about->user), "%s", image->user);
     snprintf(about->firmware, sizeof(about->firmware), "%s", firmware_names[image->firmware]);

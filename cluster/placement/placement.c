@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
+
 // ---- words ----
 
 static uint32_t placement_hash(const char *text)
@@ -149,19 +151,6 @@ static unsigned placement_search(void *const *list, unsigned count, const char *
     return low;
 }
 
-static int grow(void ***list, unsigned count, unsigned *capacity)
-{
-    if (count < *capacity)
-        return 0;
-    unsigned more = *capacity ? 2 * *capacity : 64;
-    void **grown = realloc(*list, more * sizeof(*grown));
-    if (!grown)
-        return -ENOMEM;
-    *list = grown;
-    *capacity = more;
-    return 0;
-}
-
 static void insert(void **list, unsigned *count, unsigned at, void *thing)
 {
     memmove(list + at + 1, list + at, (*count - at) * sizeof(*list));
@@ -281,7 +270,7 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
         return rc;
     unsigned at = placement_search((void *const *)p->hosts, p->host_count, h->name, &found);
     if (!found)
-        rc = grow((void ***)&p->hosts, p->host_count, &p->host_capacity);
+        rc = array_reserve(p->hosts, p->host_count, p->host_capacity);
     if (rc < 0) {
         free_host(h);
         return rc;
@@ -389,7 +378,7 @@ int placement_set_machine(struct placement *p, const struct placement_machine *m
         return rc;
     unsigned at = placement_search((void *const *)p->machines, p->machine_count, m->id, &found);
     if (!found)
-        rc = grow((void ***)&p->machines, p->machine_count, &p->machine_capacity);
+        rc = array_reserve(p->machines, p->machine_count, p->machine_capacity);
     if (rc < 0) {
         free_machine(m);
         return rc;

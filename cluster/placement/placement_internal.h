@@ -64,9 +64,11 @@ struct known_machine {
 struct placement {
     struct placement_policy policy;
     struct known_host **hosts; // in the order of their names
-    unsigned host_count, host_capacity;
+    unsigned host_count;
+    size_t host_capacity;
     struct known_machine **machines; // in the order of their ids
-    unsigned machine_count, machine_capacity;
+    unsigned machine_count;
+    size_t machine_capacity;
     // Words: texts by number, and an open hash table of numbers.
     char **texts;
     unsigned word_count, word_capacity;

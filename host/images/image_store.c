@@ -15,6 +15,7 @@
 #include "base/files/data_dir.h"
 #include "base/files/json_file.h"
 #include "base/files/regular_file.h"
+#include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "host/images/catalogue.h"
 #include "host/images/store_internal.h"
@@ -141,8 +142,7 @@ unsigned image_store_count_users(const struct image_store *store, const char *di
 
 static void image_store_copy_text(const json_t *object, const char *key, char *out, size_t size)
 {
-    const char *text = json_string_value(json_object_get(object, key));
-    snprintf(out, size, "%s", text ? text : "");
+    snprintf(out, size, "%s", json_field_text(object, key));
 }
 
 static void image_store_read_record(const json_t *record, struct image *image)

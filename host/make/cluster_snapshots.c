@@ -14,6 +14,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "base/process/run_program.h"
 #include "devices/block/block_image.h"
 #include "host/access/machine_client.h"
 #include "host/images/store_internal.h"
@@ -264,14 +265,10 @@ static int order_run(struct order *order, const char *verb,
     auto_close int job = job_begin(&order->place, verb, order->name, err);
     if (job < 0)
         return job;
-    pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? fork() : -1;
+    pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? program_fork_detached() : -1;
     if (child < 0)
         return error_set_errno(err, errno, "starting a process");
     if (child == 0) {
-        int nothing = open("/dev/null", O_RDWR | O_CLOEXEC);
-        for (int fd = 0; fd <= STDERR_FILENO; fd++)
-            dup2(nothing, fd);
-        setsid();
         signal(SIGPIPE, SIG_IGN);
         if (!job_end(job, work(order, err), err))
             *err = (struct error){0};

@@ -12,8 +12,6 @@ struct iso9660_file {
     size_t length; // below 2 GiB
 };
 
-enum { ISO9660_FILES_LIMIT = 16 };
-
 // Creates an image with the files in its root directory. `label` has at most 32 characters. The
 // caller frees the result. Returns NULL without memory.
 uint8_t *iso9660_create(const char *label, const struct iso9660_file *files, unsigned count,

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/files/json_file.h"
+#include "base/json_fields.h"
 #include "base/options.h"
 #include "host/images/catalogue.h"
 #include "host/make/cluster_disk.h"
@@ -93,9 +94,8 @@ static void worker_add_copies(json_t *images, const json_t *copies)
     const json_t *copy;
     size_t i;
     json_array_foreach (copies, i, copy) {
-        const char *name = json_string_value(json_object_get(copy, "name"));
         struct image image = {0};
-        snprintf(image.name, sizeof(image.name), "%s", name ? name : "");
+        snprintf(image.name, sizeof(image.name), "%s", json_field_text(copy, "name"));
         if (!json_object_get(images, image.name))
             worker_add_stored(&image, images);
     }
@@ -110,10 +110,10 @@ static int worker_list_images(json_t *params, json_t **result, struct error *err
     int r = catalogue_load(&catalogue, err);
     if (!r) {
         json_object_foreach (catalogue.images, name, entry) {
-            const char *title = json_string_value(json_object_get(entry, "title"));
             json_object_set_new(images, name,
                                 json_pack("{s:s, s:s, s:b, s:i}", "name", name, "title",
-                                          title ? title : "", "published", true, "stored", 0));
+                                          json_field_text(entry, "title"), "published", true,
+                                          "stored", 0));
         }
         catalogue_free(&catalogue);
         r = image_store_open(&store, NULL, err);

@@ -287,8 +287,7 @@ static json_t *list_machines(const char *directory)
     return machines;
 }
 
-// Host names have letters, digits and hyphens.
-static void network_write_host_name(const char *machine, char *out)
+void network_write_host_name(const char *machine, char *out)
 {
     for (; *machine; machine++)
         *out++ = *machine == '.' || *machine == '_' ? '-' : *machine;

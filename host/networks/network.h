@@ -60,6 +60,9 @@ int network_connect(const char *name, unsigned queues, int *fds, struct error *e
 // Returns -EADDRINUSE with a message if a machine of this host has the address in the network. A
 // copy of a machine would take over its traffic.
 int network_check_mac(const char *name, const uint8_t mac[6], struct error *err);
+// Writes a machine's name as a host name, which has only letters, digits and hyphens. It is as
+// long.
+void network_write_host_name(const char *machine, char *out);
 // Gives the machine at this tap its name in the network's DNS.
 int network_name_machine(const char *name, const char *tap, const char *machine,
                          const uint8_t mac[6], struct error *err);

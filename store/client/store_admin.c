@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "base/tls/tls.h"
 
@@ -13,8 +14,7 @@ enum { SECRET_BYTES = (STORE_SECRET_SIZE - 1) / 2 };
 
 static void store_admin_copy_text(char *to, size_t size, const json_t *object, const char *name)
 {
-    const char *text = json_string_value(json_object_get(object, name));
-    snprintf(to, size, "%s", text ? text : "");
+    snprintf(to, size, "%s", json_field_text(object, name));
 }
 
 static void store_admin_take_member(struct store_member *to, const json_t *object)

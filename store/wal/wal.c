@@ -309,7 +309,6 @@ void wal_inspect(struct wal *wal, struct wal_status *status)
         .first_segment = wal->log.first_segment,
         .last_segment = wal->log.last_segment,
         .entries = wal->log.count,
-        .cached_bytes = wal->log.cached,
         .frames = wal->log.frames,
         .bytes = wal->log.bytes,
         .cut_bytes = wal->cut_bytes,

@@ -123,11 +123,10 @@ void wal_compact(struct wal *wal, uint64_t index);
 
 struct wal_status {
     uint64_t first_segment, last_segment;
-    uint64_t entries;      // number of entries in the log
-    uint64_t cached_bytes; // size of the entry data in memory
-    uint64_t frames;       // frames written since wal_open()
-    uint64_t bytes;        // size of these frames
-    uint64_t cut_bytes;    // removed by wal_open() as an interrupted write
+    uint64_t entries;   // number of entries in the log
+    uint64_t frames;    // frames written since wal_open()
+    uint64_t bytes;     // size of these frames
+    uint64_t cut_bytes; // removed by wal_open() as an interrupted write
     unsigned spares;
     bool write_through, direct;
 };

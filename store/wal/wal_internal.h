@@ -89,7 +89,6 @@ struct wal_batch {
     struct wal_frame *frames;
     size_t frame_count;
     size_t frames_written;
-    struct wal_block *building; // the frame being built
 };
 
 // The position for the next frame. Only the committing thread uses it.

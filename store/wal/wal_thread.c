@@ -39,8 +39,6 @@ struct wal_thread {
     size_t backlog;
 };
 
-// Uses the monotonic clock. With the wall clock, the wait would take much longer after that clock
-// is set back.
 static void wait_for_a_while(pthread_cond_t *condition, pthread_mutex_t *mutex)
 {
     wait_condition(condition, mutex, clock_monotonic_ns() + RETRY_MILLISECONDS * NSEC_PER_MSEC);
