@@ -7,6 +7,6 @@
 // Makes sure that the array has the capacity for one more item. The array may move. Returns 0, or
 // -ENOMEM and changes nothing.
 #define array_reserve(items, count, capacity)                                                      \
-    array_reserve_sized(&(items), count, &(capacity), sizeof(*(items)))
+    array_reserve_sized(&(items), count, &(capacity), sizeof(__typeof__(*(items))))
 // `items` is the address of the pointer, and `size` that of an item.
 int array_reserve_sized(void *items, size_t count, size_t *capacity, size_t size);

@@ -21,7 +21,9 @@ static int etcd_options_read_text(json_t *place, const char *name, const char *p
         return 0;
     auto_free char *text = NULL;
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
-    int r = fd < 0 ? -errno : bounded_read(fd, FILE_MAX, &text, NULL);
+    if (fd < 0)
+        return error_set_errno(err, errno, "'%s' can't be read", path);
+    int r = bounded_read(fd, FILE_MAX, &text, NULL);
     if (r)
         return error_set_errno(err, -r, "'%s' can't be read", path);
     if (strcmp(name, "password") == 0)
