@@ -8,20 +8,26 @@
 #include "base/log.h"
 #include "cluster/records/own_disks.h"
 
+// A placement keeps each name that it has ever seen, so it is replaced after so many updates.
+enum { PLACEMENT_UPDATES_MAX = 1000 };
+#define REST_NS (2 * NSEC_PER_MSEC) // for each machine: see manager_take_step()
+
 static void forget_placement(struct manager_driver *driver)
 {
     placement_destroy(driver->placement);
     driver->placement = NULL;
-    driver->placement_used = false;
+    driver->placement_updates = 0;
 }
 
 static bool manager_have_placement(struct manager_driver *driver, const struct record_view *view)
 {
-    if (driver->placement && driver->placement_changes != driver->shared->changes)
+    if (driver->placement && !driver->placement_is_current &&
+        (++driver->placement_updates == PLACEMENT_UPDATES_MAX ||
+         !placer_update(driver->placement, view)))
         forget_placement(driver);
     if (!driver->placement)
         driver->placement = placer_create(view);
-    driver->placement_changes = driver->shared->changes;
+    driver->placement_is_current = true;
     return driver->placement != NULL;
 }
 
@@ -43,7 +49,6 @@ static bool manager_place(void *opaque, const struct record_view *view,
         return false;
     }
     snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
-    driver->placement_used = true;
     bool leaves = (owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner)) ||
                   own_disks_must_leave(view, machine);
     placement_set_machine_host(driver->placement, machine->uuid,
@@ -61,7 +66,6 @@ static bool manager_fits(void *opaque, const struct record_view *view,
         placement_explain_host(driver->placement, machine->uuid, host, &verdict) != 0 ||
         verdict.reason != PLACEMENT_FITS)
         return false;
-    driver->placement_used = true;
     placement_set_machine_host(driver->placement, machine->uuid,
                                migration_source_of(&machine->owner), host);
     return true;
@@ -119,7 +123,8 @@ static void keep_texts(struct manager_changes *changes)
 }
 
 // A whole step visits all machines. If it has found nothing to do, the next one can wait for a
-// change of the records, or for the few decisions that depend on the time.
+// change of the records, or for the few decisions that depend on the time. With many machines it
+// waits longer, so that an idle cluster costs the same at any size.
 static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
     pthread_mutex_lock(&driver->lock);
@@ -128,8 +133,8 @@ static void manager_take_step(struct manager_driver *driver, struct record_view 
     } else {
         manager_step(&driver->core, view, now, new_id, driver, driver->changes);
         driver->rest_changes = driver->shared->changes;
-        driver->rest_until =
-            driver->changes->count ? 0 : now + 2 * settings_pace_ns(&view->settings);
+        uint64_t rest = 2 * settings_pace_ns(&view->settings) + view->machine_count * REST_NS;
+        driver->rest_until = driver->changes->count ? 0 : now + rest;
     }
     pthread_mutex_unlock(&driver->lock);
 }
@@ -152,6 +157,8 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
         log_info("manager: this host %s", own ? "is the manager" : "isn't the manager any more");
     atomic_store(&driver->leads, own);
     shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->thread.sleeper : NULL);
+    if (!own)
+        forget_placement(driver);
     if (!own || driver->operations_rereads != driver->shared->rereads)
         open_operations_reset(&driver->operations);
     driver->operations_rereads = driver->shared->rereads;
@@ -159,9 +166,8 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     changes->count = lead_now;
     if (lead_now || !own)
         return;
+    driver->placement_is_current = false;
     manager_take_step(driver, view, now);
-    if (driver->placement_used)
-        forget_placement(driver);
     keep_texts(changes);
     open_operations_check(&driver->operations, view, now);
 }

@@ -2,6 +2,8 @@
 
 #include <string.h>
 
+#include "base/array.h"
+#include "base/crc32c.h"
 #include "cluster/records/records.h"
 #include "store/client/protocol.h"
 #include "store/net/connection.h"
@@ -48,11 +50,18 @@ static size_t part_size(const struct host_part *part)
     return json_object_size(part->hosts) + json_object_size(part->machines);
 }
 
+static uint16_t part_mark_of(const char *name)
+{
+    return crc32c(0, name, strlen(name)) % PART_MARKS;
+}
+
 // Returns true if the name is new.
 static bool part_add_name(struct host_part *part, json_t *names, const char *name)
 {
     if (part->failed || json_object_get(names, name))
         return false;
+    uint16_t mark = part_mark_of(name);
+    part->marks[mark / 8] |= (uint8_t)(1 << mark % 8);
     part->failed = part_size(part) == (part->has_state ? NAMES_MAX : FIRST_NAMES_MAX) ||
                    json_object_set_new_nocheck(names, name, json_true());
     return !part->failed;
@@ -269,4 +278,81 @@ uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
             part_add_hosts_of(&out, key.kind, version);
     }
     return out.count;
+}
+
+// ---- news ----
+
+static bool part_news_add(struct part_news *news, uint64_t revision, uint16_t mark)
+{
+    if (array_reserve(news->items, news->count, news->capacity))
+        return false;
+    news->items[news->count++] = (struct part_news_item){revision, mark};
+    return true;
+}
+
+// Has a case for each reason for which host_part_write_change() writes to a part whose names the
+// record doesn't have.
+static bool event_is_for_all(const struct mvcc *mvcc, const struct mvcc_event *event,
+                             const struct record_key *key)
+{
+    const struct part_writer at_event = {.mvcc = mvcc, .revision = event->revision};
+    if (key->kind == RECORD_OWNER)
+        return stored_owner_is_switching(mvcc_at(event->key, event->revision)) ||
+               stored_owner_is_switching(mvcc_at(event->key, event->revision - 1));
+    if (key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS)
+        return !part_is_client_host(&at_event, key->name);
+    return key->kind == RECORD_SETTINGS || key->kind == RECORD_TENANT;
+}
+
+static bool part_news_take(struct part_news *news, const struct mvcc *mvcc,
+                           const struct mvcc_event *event)
+{
+    struct record_key key;
+    char name[NAME_LIMIT + 1];
+    if (record_key_parse(event->key->key, &key) || key.kind == RECORD_RENEWAL ||
+        key.kind == RECORD_MANAGER)
+        return true;
+    if (event_is_for_all(mvcc, event, &key))
+        return part_news_add(news, event->revision, PART_MARKS);
+    if (key.kind == RECORD_IMAGE_ORDER)
+        *strchr(key.name, '/') = 0; // the host's name stays
+    bool done = part_news_add(news, event->revision, part_mark_of(key.name));
+    if (key.kind != RECORD_OWNER && key.kind != RECORD_TOMBSTONE)
+        return done;
+    const struct mvcc_version *version = mvcc_at(event->key, event->revision);
+    for (size_t at = 0, count = 0; done && stored_record_next_name(version, &at, name); count++) {
+        if (count == RECORD_NAMES_MAX)
+            return part_news_add(news, event->revision, PART_MARKS);
+        done = part_news_add(news, event->revision, part_mark_of(name));
+    }
+    return done;
+}
+
+bool part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after)
+{
+    // With a later revision, the store has been replaced.
+    bool done = after >= mvcc->compacted && after <= mvcc->revision;
+    *news = (struct part_news){0};
+    for (size_t at = mvcc_event_find(mvcc, after + 1); done && at < mvcc->event_count; at++)
+        done = part_news_take(news, mvcc, mvcc_event_at(mvcc, at));
+    return done;
+}
+
+uint64_t host_part_next_news(const struct host_part *part, const struct part_news *news,
+                             uint64_t from)
+{
+    size_t at = 0;
+    for (size_t end = news->count; at < end;) {
+        size_t middle = at + (end - at) / 2;
+        if (news->items[middle].revision < from)
+            at = middle + 1;
+        else
+            end = middle;
+    }
+    for (; at < news->count; at++) {
+        uint16_t mark = news->items[at].mark;
+        if (mark == PART_MARKS || part->marks[mark / 8] >> mark % 8 & 1)
+            return news->items[at].revision;
+    }
+    return UINT64_MAX;
 }

@@ -18,11 +18,13 @@
 
 // Bytes of an owner record or a tombstone. No real one has so many, whatever its texts are.
 enum { PART_RECORD_MAX = 16 << 10 };
+enum { PART_MARKS = 4096 };
 
 struct host_part {
     char host[NAME_LIMIT + 1];
-    json_t *hosts, *machines; // their names are the keys
-    bool has_state;           // host_part_write_state() has ended
+    json_t *hosts, *machines;      // their names are the keys
+    uint8_t marks[PART_MARKS / 8]; // a bit for each name, by its hash: see struct part_news
+    bool has_state;                // host_part_write_state() has ended
     // The events are incomplete: the part is too large, memory was short, or a record can't be
     // decoded. The watch has to end.
     bool failed;
@@ -41,6 +43,23 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
 // Writes the events that follow from a change, and returns their number.
 uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
                                 const struct mvcc_event *event, struct byte_writer *w);
+
+// The hosts and machines that some changes are about. A member finds them once. Then each watch
+// reads only those changes that may concern its part.
+struct part_news {
+    struct part_news_item {
+        uint64_t revision;
+        uint16_t mark; // the hash of a name; PART_MARKS: it concerns all parts
+    } * items;         // the caller frees them
+    size_t count, capacity;
+};
+
+// Reads the changes after a revision. Returns false if they are gone, or without memory.
+bool part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after);
+// Returns the first revision from `from` on for which host_part_write_change() may write something,
+// or UINT64_MAX. Changes of the manager's record don't count.
+uint64_t host_part_next_news(const struct host_part *part, const struct part_news *news,
+                             uint64_t from);
 
 // Writes one event of any watch. `kind` is STORE_PUT, STORE_DELETE, or in enum protocol_event.
 void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,

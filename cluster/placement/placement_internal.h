@@ -33,6 +33,7 @@ struct known_rule {
 
 struct known_host {
     char *name; // text of the word
+    uint64_t version;
     word word;
     bool healthy, draining;
     uint32_t cpus, cpu_level;
@@ -49,6 +50,7 @@ struct known_host {
 
 struct known_machine {
     char *id;
+    uint64_t version;
     word word;
     word host, migrating_to, only_on, disks_on; // hosts, known or not
     struct known_host *at, *to;                 // NULL: nowhere, or not known
@@ -59,6 +61,7 @@ struct known_machine {
     struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
+    struct known_machine *next_influential;
 };
 
 struct placement {
@@ -69,6 +72,9 @@ struct placement {
     struct known_machine **machines; // in the order of their ids
     unsigned machine_count;
     size_t machine_capacity;
+    // The list of placement_influential(), if it is known.
+    struct known_machine *influential;
+    bool knows_influential;
     // Words: texts by number, and an open hash table of numbers.
     char **texts;
     unsigned word_count, word_capacity;
@@ -77,6 +83,9 @@ struct placement {
 };
 
 struct known_machine *placement_find_machine(const struct placement *p, const char *id);
+// Returns the first of the machines that matter to a machine without rules, beyond their share of a
+// host: those with rules, and those that migrate. They are in the order of their ids.
+const struct known_machine *placement_influential(struct placement *p);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none
