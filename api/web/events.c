@@ -11,6 +11,7 @@
 #include "base/background.h"
 #include "base/clock.h"
 #include "base/units.h"
+#include "base/wait_ready.h"
 
 enum {
     HEARTBEAT_SECONDS = 15,   // proxies close connections that are silent for longer
@@ -116,10 +117,8 @@ static void *events_run(void *opaque)
         bool behind = web_events_serve(events);
         uint64_t at =
             behind ? clock_monotonic_ns() + BEHIND_MS * NSEC_PER_MSEC : events->heartbeat_ns;
-        const struct timespec end = {.tv_sec = (time_t)(at / NSEC_PER_SEC),
-                                     .tv_nsec = (long)(at % NSEC_PER_SEC)};
         while (!events->stop && !events->wake_up &&
-               pthread_cond_timedwait(&events->changed, &events->lock, &end) == 0)
+               wait_condition(&events->changed, &events->lock, at))
             ;
     }
     LIST_FOREACH_SAFE (follower, &events->followers, link, next) {
@@ -134,24 +133,20 @@ static void added(void *context)
     struct events *events = context;
     pthread_mutex_lock(&events->lock);
     events->fresh = events->wake_up = true;
-    pthread_cond_signal(&events->changed);
+    pthread_cond_broadcast(&events->changed);
     pthread_mutex_unlock(&events->lock);
 }
 
 int events_start(struct events **out, const struct record_client *records, struct error *err)
 {
     struct events *events = calloc(1, sizeof(*events));
-    pthread_condattr_t attributes;
     if (!events)
         return error_set(err, ENOMEM, "out of memory");
     events->feed.records = *records;
     events->feed.added = added;
     events->feed.context = events;
     pthread_mutex_init(&events->lock, NULL);
-    pthread_condattr_init(&attributes);
-    pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC);
-    pthread_cond_init(&events->changed, &attributes);
-    pthread_condattr_destroy(&attributes);
+    pthread_cond_init(&events->changed, NULL);
     int r = event_feed_start(&events->feed, err);
     if (!r) {
         r = pthread_create(&events->thread, NULL, events_run, events);
@@ -173,7 +168,7 @@ void events_stop(struct events *events)
         return;
     pthread_mutex_lock(&events->lock);
     events->stop = true;
-    pthread_cond_signal(&events->changed);
+    pthread_cond_broadcast(&events->changed);
     pthread_mutex_unlock(&events->lock);
     pthread_join(events->thread, NULL);
     event_feed_stop(&events->feed);
@@ -195,13 +190,15 @@ void events_free(struct events *events)
 static int await_log(struct events *events, uint64_t *oldest, uint64_t *newest, struct error *err)
 {
     uint64_t end = clock_monotonic_ns() + BEGIN_MS * NSEC_PER_MSEC;
-    while (!event_log_range(events->feed.log, oldest, newest)) {
-        if (clock_monotonic_ns() > end)
-            return error_set(err, EAGAIN,
-                             "the store has no leader now, and so there are no events");
-        clock_sleep_ns(BEHIND_MS * NSEC_PER_MSEC);
-    }
-    return 0;
+    pthread_mutex_lock(&events->lock);
+    bool ready;
+    while (!(ready = event_log_range(events->feed.log, oldest, newest)) &&
+           wait_condition(&events->changed, &events->lock, end))
+        continue;
+    pthread_mutex_unlock(&events->lock);
+    return ready
+               ? 0
+               : error_set(err, EAGAIN, "the store has no leader now, and so there are no events");
 }
 
 // This host may be a little behind the revision that the client has seen on another one.
@@ -267,7 +264,7 @@ int events_open(struct web_stream *stream, const struct web_request *request, st
     if (!r) {
         LIST_INSERT_HEAD(&events->followers, follower, link);
         events->wake_up = true;
-        pthread_cond_signal(&events->changed);
+        pthread_cond_broadcast(&events->changed);
     }
     pthread_mutex_unlock(&events->lock);
     if (r)

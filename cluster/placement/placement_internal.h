@@ -67,9 +67,11 @@ struct known_machine {
 struct placement {
     struct placement_policy policy;
     struct known_host **hosts; // in the order of their names
-    unsigned host_count, host_capacity;
+    unsigned host_count;
+    size_t host_capacity;
     struct known_machine **machines; // in the order of their ids
-    unsigned machine_count, machine_capacity;
+    unsigned machine_count;
+    size_t machine_capacity;
     // The list of placement_influential(), if it is known.
     struct known_machine *influential;
     bool knows_influential;
