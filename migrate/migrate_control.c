@@ -79,6 +79,8 @@ static int read_params(const json_t *object, struct migration_params *params, st
         rc = read_number(object, "throttle_limit", 0, 0, 990, &throttle, err);
     if (rc < 0)
         return rc;
+    if (params->downtime_limit_ns < params->downtime_ns)
+        params->downtime_limit_ns = params->downtime_ns;
     params->streams = (unsigned)streams;
     params->throttle_limit = (unsigned)throttle;
     rc = channel_address_parse_numeric(to, &params->target, err);

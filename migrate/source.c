@@ -420,7 +420,6 @@ static void on_watchdog(uv_timer_t *watchdog)
                        !s->params.force_on_timeout && now - s->started_ns > s->params.timeout_ns;
     bool switch_late = s->phase == PHASE_FROZEN && !s->params.force_on_timeout &&
                        now - s->frozen_ns > FROZEN_LIMIT &&
-                       now - s->frozen_ns - FROZEN_LIMIT > s->params.downtime_ns &&
                        now - s->frozen_ns - FROZEN_LIMIT > s->params.downtime_limit_ns;
     if (!s->timed_out && (rounds_late || switch_late)) {
         s->timed_out = true;

@@ -37,7 +37,7 @@ struct migration_params {
     struct channel_address target;
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
     uint64_t downtime_ns;           // the downtime that the user wants at most
-    uint64_t downtime_limit_ns;     // if longer: it is allowed when the rounds don't get smaller
+    uint64_t downtime_limit_ns;     // not shorter; allowed when the rounds don't get smaller
     uint64_t timeout_ns;            // 0 = none
     enum migrate_disks disks;
     bool force_on_timeout;       // at the timeout, switch anyway instead of cancelling

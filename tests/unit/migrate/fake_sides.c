@@ -436,8 +436,11 @@ void start_source(struct source_side *side, const struct channel_address *addres
         side->machine->ram[i * GUEST_PAGE_SIZE + 9] = 1;
     ck_assert(atomic_compare_exchange_strong(&disk_owner, &nobody, side->machine));
     uv_loop_init(&side->loop);
-    side->params = (struct migration_params){
-        .connector = -1, .target = *address, .streams = streams, .downtime_ns = NSEC_PER_SEC};
+    side->params = (struct migration_params){.connector = -1,
+                                             .target = *address,
+                                             .streams = streams,
+                                             .downtime_ns = NSEC_PER_SEC,
+                                             .downtime_limit_ns = NSEC_PER_SEC};
     ck_assert_int_eq(migration_source_start(&side->source, side->machine, &side->loop,
                                             &side->params, &listener, &side->err),
                      0);
