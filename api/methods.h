@@ -141,6 +141,7 @@ int api_image_read_copies(struct api_call *call, json_t **images);
 void api_image_add_holders(struct api_call *call, json_t *description);
 
 // The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
+// After api_departure_begin(), the caller compares and writes the machine's record.
 int api_departure_begin(struct api_call *call, const struct machine_entry *entry, const char *to,
                         struct change *change);
 int api_departure_take_back(struct api_call *call, const struct machine_entry *entry,

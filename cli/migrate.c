@@ -29,6 +29,7 @@
 #include "vmm/helpers/helper.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
+#define NOT_GIVEN UINT64_MAX
 
 struct migrate_options {
     struct vm_options vm;
@@ -44,10 +45,11 @@ enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
 static const char *const on_timeout_names[] = {"cancel", "force", NULL};
 
 static const struct option_spec options[] = {
-    DURATION_OPTION("downtime", "TIME", struct migrate_options, downtime_ns,
-                    "longest pause of the guest at the switch (10ms)", .scope = OPTION_HERE),
+    DURATION_OPTION(
+        "downtime", "TIME", struct migrate_options, downtime_ns,
+        "longest pause of the guest at the switch (10ms; in a cluster up to 1s if necessary)"),
     SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
-                "bytes per second at most (no limit)", .scope = OPTION_HERE),
+                "bytes per second at most (no limit)"),
     NUMBER_OPTION("streams", "N", struct migrate_options, streams, "data connections, 1 to 16 (1)",
                   .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
@@ -59,10 +61,9 @@ static const struct option_spec options[] = {
     CHOICE_OPTION("disks", "auto|shared|copy", migrate_disks_names, struct migrate_options, disks,
                   "copy the disks that the target doesn't reach, none, or all (auto)",
                   .scope = OPTION_HERE),
-    NUMBER_OPTION(
-        "throttle", "PERCENT", struct migrate_options, throttle,
-        "slow the guest down by up to this much if it writes faster than the link carries (0)",
-        .scope = OPTION_HERE),
+    NUMBER_OPTION("throttle", "PERCENT", struct migrate_options, throttle,
+                  "slow the guest down by up to this much if it writes faster than the link "
+                  "carries (0; in a cluster 99)"),
     TEXT_OPTION("token", "TEXT", struct migrate_options, token,
                 "the token that `ferry receive` printed", .scope = OPTION_HERE),
     TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
@@ -205,6 +206,20 @@ struct migrate_way {
     struct tls_files files; // with `tls`
 };
 
+// The parameters that migrate.start and vm.migrate share. Each method has its own defaults, and a
+// ferryd of version 0.1.0 knows none of them.
+static json_t *migrate_limits(const struct migrate_options *o)
+{
+    json_t *params = json_object();
+    if (o->downtime_ns != NOT_GIVEN)
+        json_object_set_new(params, "downtime_ns", json_integer((json_int_t)o->downtime_ns));
+    if (o->bandwidth)
+        json_object_set_new(params, "bandwidth", json_integer((json_int_t)o->bandwidth));
+    if (o->throttle != NOT_GIVEN)
+        json_object_set_new(params, "throttle_limit", json_integer((json_int_t)o->throttle * 10));
+    return params;
+}
+
 static int migrate_start_machine(struct control_client *client, const char *name,
                                  const struct migrate_way *way, const struct migrate_options *o,
                                  struct error *err)
@@ -213,11 +228,10 @@ static int migrate_start_machine(struct control_client *client, const char *name
     json_t *status = NULL;
     unsigned fd_count = 0;
     json_t *params = json_pack(
-        "{s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:b}", "to", way->to, "token",
-        o->token ? o->token : "", "disks", migrate_disks_names[o->disks], "downtime_ns",
-        (json_int_t)o->downtime_ns, "timeout_ns", (json_int_t)o->vm.timeout, "bandwidth",
-        (json_int_t)o->bandwidth, "streams", (json_int_t)o->streams, "throttle_limit",
-        (json_int_t)o->throttle * 10, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
+        "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
+        migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout, "streams",
+        (json_int_t)o->streams, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
+    json_object_update_new(params, migrate_limits(o));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
     int r = way->tls ? migration_tls_add(client, params, &way->files, tls_signer_start_process, fds,
@@ -481,7 +495,7 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     if (o->to)
         o->vm.host = o->to;
     if (!o->status && !o->vm.cancel)
-        return vm_migrate(&o->vm, name, err);
+        return vm_migrate(&o->vm, name, migrate_limits(o), err);
     json_t *params =
         json_pack("{s:s, s:o*}", "name", name, "force", o->vm.force ? json_true() : NULL);
     int r = daemon_call(&o->vm.common, method, params, &status, err);
@@ -495,8 +509,10 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
 
 static int migrate(const struct subcommand *command, int argc, char **argv)
 {
-    struct migrate_options o = {
-        .vm.wait = !command->cluster_only, .downtime_ns = 10 * NSEC_PER_MSEC, .streams = 1};
+    struct migrate_options o = {.vm.wait = !command->cluster_only,
+                                .downtime_ns = NOT_GIVEN,
+                                .throttle = NOT_GIVEN,
+                                .streams = 1};
     char **arguments;
     int status = options_parse_given(command, argc, argv, &o, &arguments, o.vm.common.given);
     if (status != OPTIONS_GO)
@@ -508,7 +524,7 @@ static int migrate(const struct subcommand *command, int argc, char **argv)
         return options_usage_error(command, "--force is for --cancel");
     if (o.vm.offline && (o.to ? !ssh_target_is_meant(o.to) : o.vm.cancel || o.status))
         return options_usage_error(command, "--offline needs a HOST that SSH reaches");
-    if (o.throttle > THROTTLE_MOST)
+    if (o.throttle != NOT_GIVEN && o.throttle > THROTTLE_MOST)
         return options_usage_error(command, "--throttle: a guest can be slowed by up to %d percent",
                                    THROTTLE_MOST);
     struct error err = {0};

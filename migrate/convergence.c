@@ -10,6 +10,7 @@ enum {
     FLAT_ROUNDS = 2, // this many in a row, where single rounds are too short to be significant
     LEAST_DISK_LIMIT = 64 << 10,
     MOST_DISK_STEPS = 16,
+    STALLED_ROUNDS = 10, // however long rounds take, slowing the guest needs several to work
 };
 #define SIGNIFICANT_ROUND (100 * NSEC_PER_MSEC)
 #define PATIENCE          (5 * NSEC_PER_SEC) // without progress, before the downtime grows
@@ -82,12 +83,17 @@ static void slow_disks(struct convergence *c, const struct convergence_sample *s
 }
 
 // Progress is a round that leaves a quarter less than the last such round.
-static void allow_more_downtime(struct convergence *c, const struct convergence_sample *sample)
+static void convergence_note_progress(struct convergence *c,
+                                      const struct convergence_sample *sample)
 {
     if (!c->least_remaining || sample->remaining < c->least_remaining / 4 * 3) {
         c->least_remaining = sample->remaining;
         c->progress_ns = sample->elapsed_ns;
-    } else if (sample->elapsed_ns - c->progress_ns >= PATIENCE) {
+        c->stalled_rounds = 0;
+        return;
+    }
+    c->stalled_rounds++;
+    if (c->downtime_ns < c->downtime_limit_ns && sample->elapsed_ns - c->progress_ns >= PATIENCE) {
         bool fits = c->downtime_ns && c->downtime_ns < c->downtime_limit_ns / 2;
         c->downtime_ns = fits ? 2 * c->downtime_ns : c->downtime_limit_ns;
         c->progress_ns = sample->elapsed_ns;
@@ -97,16 +103,21 @@ static void allow_more_downtime(struct convergence *c, const struct convergence_
 enum convergence_decision convergence_decide(struct convergence *c,
                                              const struct convergence_sample *sample)
 {
-    if (c->downtime_ns < c->downtime_limit_ns)
-        allow_more_downtime(c, sample);
+    convergence_note_progress(c, sample);
     c->expected_downtime_ns = downtime_for(c, sample->remaining, sample->bandwidth);
     if (c->expected_downtime_ns <= c->downtime_ns || sample->remaining == 0)
         return CONVERGENCE_SWITCH;
     if (c->timeout_ns && sample->elapsed_ns >= c->timeout_ns)
         return c->force_on_timeout ? CONVERGENCE_FORCE : CONVERGENCE_TIMEOUT;
+    if (c->stall_timeout_ns && c->downtime_ns >= c->downtime_limit_ns &&
+        c->stalled_rounds >= STALLED_ROUNDS &&
+        sample->elapsed_ns - c->progress_ns >= c->stall_timeout_ns)
+        return CONVERGENCE_STALLED;
     uint64_t share = written_share(sample);
     bool disks = sample->disks > sample->remaining / 2;
-    if ((disks || c->throttle < c->throttle_limit) && is_flat(c, sample, share)) {
+    bool may_slow =
+        c->throttle < c->throttle_limit && c->expected_downtime_ns > c->downtime_limit_ns;
+    if ((disks || may_slow) && is_flat(c, sample, share)) {
         if (disks)
             slow_disks(c, sample);
         else

@@ -14,7 +14,11 @@
 // from its end.
 //
 // If the caller allows a longer downtime than its target, the target doubles whenever the rounds
-// haven't got smaller for five seconds.
+// haven't got smaller for five seconds. Then the vCPUs are slowed only if even the longest downtime
+// isn't enough, because one short pause hurts less than many seconds without CPU time.
+//
+// It gives up if the target can't grow any more, and the rounds haven't got smaller for the stall
+// timeout and for ten rounds. Unlike the timeout, this suits machines of any size.
 //
 // At the timeout it cancels, or switches anyway if the user asked for that.
 #pragma once
@@ -27,6 +31,7 @@ enum convergence_decision {
     CONVERGENCE_SWITCH,  // the expected downtime is within the target
     CONVERGENCE_FORCE,   // it isn't, but the timeout has passed and force was requested
     CONVERGENCE_TIMEOUT, // it isn't, and the timeout has passed: cancel
+    CONVERGENCE_STALLED, // it isn't, and more rounds won't help: cancel
 };
 
 struct convergence {
@@ -34,6 +39,7 @@ struct convergence {
     uint64_t downtime_ns;       // the target
     uint64_t downtime_limit_ns; // the target may grow up to this
     uint64_t timeout_ns;        // 0 = none
+    uint64_t stall_timeout_ns;  // 0 = none
     bool force_on_timeout;
     unsigned throttle_limit; // thousandths, below 1000
     uint64_t fixed_cost_ns;  // of a switch without any page
@@ -45,6 +51,7 @@ struct convergence {
     uint64_t disk_limit;           // bytes a second by which copied disks may change; 0: any
     uint64_t least_remaining;      // after the last round that was progress; 0 before the first
     uint64_t progress_ns;          // when that was, or when the target last grew
+    unsigned stalled_rounds;       // since the last round that was progress
     uint64_t expected_downtime_ns; // of the last call
 };
 

@@ -72,6 +72,8 @@ static int read_params(const json_t *object, struct migration_params *params, st
     if (rc == 0)
         rc = read_number(object, "timeout_ns", 0, 0, any, &params->timeout_ns, err);
     if (rc == 0)
+        rc = read_number(object, "stall_timeout_ns", 0, 0, any, &params->stall_timeout_ns, err);
+    if (rc == 0)
         rc = read_number(object, "bandwidth", 0, 0, any, &params->bandwidth, err);
     if (rc == 0)
         rc = read_number(object, "streams", 1, 1, MIGRATE_STREAMS_LIMIT, &streams, err);

@@ -227,6 +227,11 @@ static int run_rounds(struct migration_source *s, struct error *err)
                        "force)",
                        (clock_monotonic_ns() - s->started_ns) / NSEC_PER_SEC,
                        s->convergence.expected_downtime_ns / NSEC_PER_MSEC);
+    if (rc == 0 && decision == CONVERGENCE_STALLED) // short, so that it fits a cluster's record
+        rc = error_set(err, ETIMEDOUT,
+                       "the guest writes faster than the link carries: a switch would take %" PRIu64
+                       " ms (allow more with --downtime)",
+                       s->convergence.expected_downtime_ns / NSEC_PER_MSEC);
     return rc;
 }
 
@@ -488,6 +493,7 @@ int migration_source_start(struct migration_source **source, struct machine *mac
         .downtime_ns = params->downtime_ns,
         .downtime_limit_ns = params->downtime_limit_ns,
         .timeout_ns = params->timeout_ns,
+        .stall_timeout_ns = params->stall_timeout_ns,
         .force_on_timeout = params->force_on_timeout,
         .throttle_limit = params->throttle_limit,
         .fixed_cost_ns = FIXED_COST,

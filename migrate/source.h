@@ -39,6 +39,7 @@ struct migration_params {
     uint64_t downtime_ns;           // the downtime that the user wants at most
     uint64_t downtime_limit_ns;     // not shorter; allowed when the rounds don't get smaller
     uint64_t timeout_ns;            // 0 = none
+    uint64_t stall_timeout_ns;      // for rounds that don't get smaller; 0 = none
     enum migrate_disks disks;
     bool force_on_timeout;       // at the timeout, switch anyway instead of cancelling
     uint64_t bandwidth;          // bytes a second; 0 = no cap

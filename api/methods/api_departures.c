@@ -42,7 +42,6 @@ int api_departure_begin(struct api_call *call, const struct machine_entry *entry
                          entry->machine.name, obstacle);
     if (uuid_generate_random(&random))
         return error_set(&call->err, EIO, "this host gives no random bytes");
-    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     departure_begin(&call->view, entry, to, uuid_format(&random, id), change);
     snprintf(call->operation.host, sizeof(call->operation.host), "%s", to);
     json_decref(call->result);

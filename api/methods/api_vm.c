@@ -539,6 +539,20 @@ static int fill_stay(const struct machine_entry *entry, struct change *change)
     return 0;
 }
 
+// Every request replaces the options, so that those of an earlier one don't apply to it.
+static struct machine_record *api_vm_edit_migration(const struct api_call *call,
+                                                    const struct machine_entry *entry,
+                                                    struct change *change)
+{
+    struct machine_record *machine = api_vm_edit(entry, change);
+    machine->migrate_with = (struct migration_options){
+        .downtime_ns = api_number(call, "downtime_ns", 0),
+        .bandwidth = api_number(call, "bandwidth", 0),
+        .cpu_kept = 1000 - (uint32_t)api_number(call, "throttle_limit", 1000),
+    };
+    return machine;
+}
+
 // Records the request. The manager begins the migration, and tries it once.
 int api_vm_migrate(struct api_call *call, struct change *change)
 {
@@ -550,8 +564,12 @@ int api_vm_migrate(struct api_call *call, struct change *change)
     if (host_is_cluster(entry->owner.host))
         return error_set(&call->err, EBUSY, "'%s' is between this cluster and '%s'",
                          entry->machine.name, entry->owner.host);
-    if (to && host_is_cluster(to))
-        return api_departure_begin(call, entry, to, change);
+    if (to && host_is_cluster(to)) {
+        int r = api_departure_begin(call, entry, to, change);
+        if (!r)
+            api_vm_edit_migration(call, entry, change);
+        return r;
+    }
     bool offline = json_is_true(json_object_get(call->params, "offline"));
     const char *from = offline ? migration_source_of(&entry->owner) : entry->owner.host;
     if (to && strcmp(from, to) == 0 && !entry->owner.offline)
@@ -566,7 +584,7 @@ int api_vm_migrate(struct api_call *call, struct change *change)
     if (r)
         return r;
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct machine_record *machine = api_vm_edit(entry, change);
+    struct machine_record *machine = api_vm_edit_migration(call, entry, change);
     // A repeated request keeps its position in the queue.
     if (strcmp(machine->migrate_to, chosen) != 0)
         machine->migrate_revision = call->view.revision;

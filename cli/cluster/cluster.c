@@ -317,9 +317,13 @@ static void print_rest(const struct emptying *emptying)
     size_t i;
     json_array_foreach (json_object_get(emptying->last, "machines"), i, machine) {
         const char *why = output_text_of(machine, "waits");
-        if (cluster_is_left(emptying, machine))
-            fprintf(stderr, "%s: %s\n", output_text_of(machine, "name"),
-                    *why ? why : "it hasn't left yet");
+        const char *name = output_text_of(machine, "name");
+        const char *reason = output_text_of(machine, "reason");
+        if (!cluster_is_left(emptying, machine))
+            continue;
+        fprintf(stderr, "%s: %s\n", name, *why ? why : "it hasn't left yet");
+        if (*reason && !strstr(why, reason))
+            fprintf(stderr, "%s: %s\n", name, reason);
     }
 }
 

@@ -339,11 +339,12 @@ static int await_departure(const struct vm_options *o, const char *name, const j
                            : r;
 }
 
-int vm_migrate(struct vm_options *o, const char *name, struct error *err)
+int vm_migrate(struct vm_options *o, const char *name, json_t *params, struct error *err)
 {
-    json_t *machine = NULL, *result = NULL, *params = json_pack("{s:s}", "name", name);
+    json_t *machine = NULL, *result = NULL;
     char to[NAME_LIMIT + 1];
     int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    json_object_set_new(params, "name", json_string(name));
     if (o->host)
         json_object_set_new(params, "to", json_string(o->host));
     if (o->offline)

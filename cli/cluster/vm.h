@@ -41,8 +41,9 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
 int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
                         const char *state, struct error *err);
 
-// Migrates a machine to o->host, or to the best one, and prints its name.
-int vm_migrate(struct vm_options *o, const char *name, struct error *err);
+// Migrates a machine to o->host, or to the best one, and prints its name. It takes over `params`,
+// which has further parameters of vm.migrate.
+int vm_migrate(struct vm_options *o, const char *name, json_t *params, struct error *err);
 
 struct set_options;
 // Changes a machine of the cluster, and prints when that takes effect.

@@ -189,8 +189,12 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
 }
 
 static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot,
-                            const struct owner_record *owner)
+                            const struct machine_entry *entry)
 {
+    const struct owner_record *owner = &entry->owner;
+    bool is_drain = owner->migration.tries;
+    const struct migration_options options =
+        is_drain ? (struct migration_options){0} : entry->machine.migrate_with;
     struct error err = {0};
     log_info("machine %s: migrates to '%s'", slot->uuid, owner->migration.target);
     start_listener(driver, slot);
@@ -198,7 +202,7 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     // step aborts the migration.
     snprintf(slot->migrating_id, sizeof(slot->migrating_id), "%s", owner->migration.id);
     slot->migration_failure[0] = 0;
-    if (local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration,
+    if (local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration, &options,
                       certificate_of(driver, owner->migration.target), &err))
         agent_slot_note_failure(slot, owner, err.message);
 }
@@ -256,7 +260,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         agent_receive(driver, slot, entry, self);
         break;
     case AGENT_MIGRATE:
-        migrate_machine(driver, slot, &entry->owner);
+        migrate_machine(driver, slot, entry);
         break;
     case AGENT_CANCEL_MIGRATION:
         cancel_migration(driver, slot);

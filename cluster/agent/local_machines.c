@@ -609,8 +609,22 @@ int local_departure_path(const struct local_machines *machines, const char *uuid
     return length < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
+// A drain has to end without an operator. So by default the downtime may grow and the guest may be
+// slowed. If that doesn't help, the migration fails. The machine refuses values out of range.
+static json_t *local_migration_limits(const struct migration_options *options)
+{
+    enum { STALL_SECONDS = 20, LEAST_CPU_KEPT = 10 };
+    return json_pack("{s:I, s:I, s:I, s:I}",
+                     options->downtime_ns ? "downtime_ns" : "downtime_limit_ns",
+                     (json_int_t)(options->downtime_ns ? options->downtime_ns : NSEC_PER_SEC),
+                     "bandwidth", (json_int_t)options->bandwidth, "throttle_limit",
+                     1000 - (json_int_t)(options->cpu_kept ? options->cpu_kept : LEAST_CPU_KEPT),
+                     "stall_timeout_ns", (json_int_t)(STALL_SECONDS * NSEC_PER_SEC));
+}
+
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
-                  const struct migration_record *migration, const char *peer, struct error *err)
+                  const struct migration_record *migration, const struct migration_options *options,
+                  const char *peer, struct error *err)
 {
     int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
     unsigned fd_count = 0;
@@ -623,8 +637,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                departs ? "tcp://127.0.0.1:1" : migration->address, "host",
                                departs ? migration->target : NULL, "token", migration->token,
                                "migration_id", migration->id);
-    // Users of a cluster can't choose another downtime, and a drain has to end.
-    json_object_set_new(params, "downtime_limit_ns", json_integer(NSEC_PER_SEC));
+    json_object_update_new(params, local_migration_limits(options));
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
     if (!r && machines->ca && !departs) {

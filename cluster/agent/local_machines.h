@@ -100,7 +100,8 @@ int local_start_helper(struct local_machines *machines, const struct local_start
 void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE]);
 // Tells a machine to migrate. `peer` is as above.
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
-                  const struct migration_record *migration, const char *peer, struct error *err);
+                  const struct migration_record *migration, const struct migration_options *options,
+                  const char *peer, struct error *err);
 // Tells a machine to cancel its migration. It refuses if it can't any more.
 int local_cancel(struct local_machines *machines, const char *uuid, struct error *err);
 // Reads the phase of a machine's last migration, and why it failed or how long it still takes. The

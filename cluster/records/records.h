@@ -161,6 +161,14 @@ struct renewal_record {
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
 enum cluster_restart { CLUSTER_RESTART_ALWAYS, CLUSTER_RESTART_ON_FAILURE, CLUSTER_RESTART_NEVER };
 
+// What an operator has chosen for a migration. 0 is the default of each, also after version 0.1.0
+// has written the record without them.
+struct migration_options {
+    uint64_t downtime_ns;
+    uint64_t bandwidth; // bytes a second
+    uint32_t cpu_kept;  // thousandths of their time that slowed vCPUs keep at least
+};
+
 struct machine_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1];   // each tenant has names of its own
@@ -176,6 +184,7 @@ struct machine_record {
     char host[NAME_LIMIT + 1];             // the only host that may run it, or ""
     char migrate_to[NAME_LIMIT + 1];       // target of a requested migration, or ""
     uint64_t migrate_revision;             // the store's revision at that request: oldest first
+    struct migration_options migrate_with; // of the last request; not for a drain
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement; // constraints on its host (constraints.h); owned, may be NULL

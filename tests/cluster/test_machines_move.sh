@@ -36,6 +36,20 @@ move() { # NAME: to the next host
     machine_is "$1" running && [ "$(machine_field "$1" host)" = "h$to" ]
 }
 
+# A guest that writes faster than the link carries. The first migration goes on during the next checks.
+on 1 vm create writer --kernel "$guest" --append "test=dirty size=2M rate=20 bytes=512 seconds=0" --memory 64M --wait >/dev/null
+there=$(machine_field writer host | tr -d h)
+writes() { on "$there" vm logs writer | grep -q 'dirty ms='; }
+wait_until writes
+move_writer() { on 1 migrate writer "h$(next_host writer)" --timeout 3m "$@" >"$work/writer" 2>&1; }
+for option in "--downtime 500us" "--downtime 2m" "--bandwidth 1"; do
+    # shellcheck disable=SC2086 # two words
+    move_writer $option
+    report "$option is refused" grep -q "must be from" "$work/writer"
+done
+move_writer --bandwidth 3M --downtime 1ms --throttle 0 &
+hopeless=$!
+
 sleep 2
 before=$(beat) epoch=$(machine_field idle epoch)
 report "a machine migrates" move idle
@@ -48,6 +62,20 @@ report "a machine with a disk migrates while it writes" move disk
 report "and on" move disk
 report "a migration to an unknown host is refused" sh -c \
     "! '$ferry' vm migrate idle --to h9 --runtime-dir '$work/run1' 2>/dev/null"
+
+wait "$hopeless"
+report "a migration that can't end fails, and says why" \
+    grep -q "writes faster than the link carries.*--downtime); 'writer' runs on" "$work/writer"
+throttle() { on "$there" migrate writer --status --format json | jq .throttle; }
+report "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
+move_writer --bandwidth 3M --downtime 1ms &
+hopeless=$!
+is_slowed() { [ "$(throttle)" -gt 0 ]; }
+report "without that option, the guest is slowed" wait_until is_slowed
+on 1 migrate writer --cancel >/dev/null
+wait "$hopeless"
+report "it migrates with a longer --downtime" move_writer --bandwidth 3M --downtime 30s --throttle 0
+on 1 vm delete writer --wait >/dev/null
 
 # A migration is cancelled: its target's ferryd is stopped, so that it can't begin.
 target=$(next_host idle)

@@ -188,12 +188,52 @@ END_TEST
 
 START_TEST(test_the_downtime_stays_while_rounds_shrink)
 {
-    struct convergence c = {.downtime_ns = 10 * MS, .downtime_limit_ns = 1000 * MS};
+    struct convergence c = {
+        .downtime_ns = 10 * MS, .downtime_limit_ns = 1000 * MS, .stall_timeout_ns = MS};
     struct convergence_sample sample = {.remaining = 100000 * MB, .bandwidth = 1000 * MB};
     for (; sample.remaining > 10 * MB; sample.remaining /= 2) {
         sample.elapsed_ns += 60 * NSEC_PER_SEC;
         ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
     }
+}
+END_TEST
+
+// Returns when it gives up on a guest whose rounds always take `seconds`, or 0 if not within a day.
+static uint64_t second_of_stall(uint64_t seconds, uint64_t limit_ns, uint64_t stall_timeout_ns)
+{
+    struct convergence c = {.downtime_ns = 10 * MS,
+                            .downtime_limit_ns = limit_ns,
+                            .stall_timeout_ns = stall_timeout_ns};
+    struct convergence_sample sample = {
+        .remaining = seconds * MB, .sent = seconds * MB, .bandwidth = MB - 1};
+    for (uint64_t second = seconds; second < 86400; second += seconds) {
+        sample.elapsed_ns = second * NSEC_PER_SEC;
+        if (convergence_decide(&c, &sample) == CONVERGENCE_STALLED)
+            return second;
+    }
+    return 0;
+}
+
+START_TEST(test_it_gives_up_without_progress)
+{
+    ck_assert_uint_eq(second_of_stall(1, 10 * MS, 0), 0);
+    ck_assert_uint_eq(second_of_stall(1, 10 * MS, 20000 * MS), 21);
+    ck_assert_uint_eq(second_of_stall(1, 1000 * MS, 20000 * MS), 56); // the downtime grows first
+    ck_assert_uint_eq(second_of_stall(600, 1000 * MS, 20000 * MS), 6600); // ten more rounds
+}
+END_TEST
+
+START_TEST(test_a_longer_pause_comes_before_slowing)
+{
+    struct convergence c = {
+        .downtime_ns = 10 * MS, .downtime_limit_ns = 1000 * MS, .throttle_limit = 990};
+    struct convergence_sample sample = {
+        .remaining = 1000 * MB, .sent = 1000 * MB, .bandwidth = 1000 * MB, .round_ns = 1000 * MS};
+    convergence_decide(&c, &sample);
+    ck_assert_uint_eq(c.throttle, 0);
+    sample.remaining += MB;
+    convergence_decide(&c, &sample);
+    ck_assert_uint_gt(c.throttle, 0);
 }
 END_TEST
 
@@ -205,6 +245,8 @@ int main(void)
     tcase_add_test(tc, test_disks_are_slowed);
     tcase_add_test(tc, test_the_downtime_grows_without_progress);
     tcase_add_test(tc, test_the_downtime_stays_while_rounds_shrink);
+    tcase_add_test(tc, test_it_gives_up_without_progress);
+    tcase_add_test(tc, test_a_longer_pause_comes_before_slowing);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

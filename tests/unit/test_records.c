@@ -47,6 +47,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                     .host = "a",
                                     .migrate_to = "b",
                                     .migrate_revision = 77,
+                                    .migrate_with = {300000000, 1 << 20, 200},
                                     .cancel_migration = "c",
                                     .description = "{\"kernel\":\"/k\"}",
                                     .placement = "{\"labels\":[\"web\"]}"}},
