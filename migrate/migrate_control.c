@@ -72,6 +72,8 @@ static int read_params(const json_t *object, struct migration_params *params, st
     if (rc == 0)
         rc = read_number(object, "timeout_ns", 0, 0, any, &params->timeout_ns, err);
     if (rc == 0)
+        rc = read_number(object, "stall_timeout_ns", 0, 0, any, &params->stall_timeout_ns, err);
+    if (rc == 0)
         rc = read_number(object, "bandwidth", 0, 0, any, &params->bandwidth, err);
     if (rc == 0)
         rc = read_number(object, "streams", 1, 1, MIGRATE_STREAMS_LIMIT, &streams, err);
@@ -79,6 +81,8 @@ static int read_params(const json_t *object, struct migration_params *params, st
         rc = read_number(object, "throttle_limit", 0, 0, 990, &throttle, err);
     if (rc < 0)
         return rc;
+    if (params->downtime_limit_ns < params->downtime_ns)
+        params->downtime_limit_ns = params->downtime_ns;
     params->streams = (unsigned)streams;
     params->throttle_limit = (unsigned)throttle;
     rc = channel_address_parse_numeric(to, &params->target, err);
