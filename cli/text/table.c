@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/array.h"
+#include "base/bytes.h"
 #include "base/text/printable.h"
 #include "cli/text/style.h"
 
@@ -13,9 +13,10 @@ struct table {
     const struct table_column *columns;
     unsigned count; // of all columns
     bool wide, colours;
-    char **cells; // row by row
-    size_t used, capacity;
-    unsigned widths[TABLE_COLUMNS_LIMIT]; // 0: not shown
+    struct byte_writer cells; // row by row, each with a terminating zero
+    unsigned column;          // of the next cell
+    // Of the longest cells. After table_measure() those of the columns; 0: not shown.
+    unsigned widths[TABLE_COLUMNS_LIMIT];
 };
 
 struct table *table_create(const struct table_column *columns, bool wide)
@@ -25,31 +26,11 @@ struct table *table_create(const struct table_column *columns, bool wide)
         return NULL;
     table->columns = columns;
     table->wide = wide;
+    byte_writer_init(&table->cells);
     table->colours = style_is_on(stdout);
     while (table->count < TABLE_COLUMNS_LIMIT && columns[table->count].title)
         table->count++;
     return table;
-}
-
-void table_add(struct table *table, const char *format, ...)
-{
-    va_list args;
-    char *text = NULL;
-    if (!table)
-        return;
-    if (array_reserve(table->cells, table->used, table->capacity))
-        return;
-    va_start(args, format);
-    if (strcmp(format, "%s") == 0) { // most cells, and much quicker
-        const char *plain = va_arg(args, const char *);
-        text = strdup(plain ? plain : "");
-    } else if (vasprintf(&text, format, args) < 0) {
-        text = NULL;
-    }
-    va_end(args);
-    if (text)
-        printable_make(text, strlen(text), false);
-    table->cells[table->used++] = text;
 }
 
 // The number of characters of a UTF-8 text.
@@ -61,9 +42,38 @@ static unsigned width_of(const char *text)
     return width;
 }
 
-static const char *cell(const struct table *table, size_t index)
+static void table_add_text(struct table *table, const char *text)
 {
-    return index < table->used && table->cells[index] ? table->cells[index] : "";
+    size_t length = strlen(text);
+    char *cell = (char *)byte_writer_reserve(&table->cells, length + 1);
+    if (!cell)
+        return;
+    memcpy(cell, text, length + 1);
+    printable_make(cell, length, false);
+    unsigned width = width_of(cell);
+    if (width > table->widths[table->column])
+        table->widths[table->column] = width;
+    if (++table->column == table->count)
+        table->column = 0;
+}
+
+void table_add(struct table *table, const char *format, ...)
+{
+    va_list args;
+    char *formatted;
+    if (!table)
+        return;
+    va_start(args, format);
+    if (strcmp(format, "%s") == 0) { // most cells, and much quicker
+        const char *plain = va_arg(args, const char *);
+        table_add_text(table, plain ? plain : "");
+    } else if (vasprintf(&formatted, format, args) >= 0) {
+        table_add_text(table, formatted);
+        free(formatted);
+    } else {
+        table_add_text(table, "");
+    }
+    va_end(args);
 }
 
 // Makes columns narrower until the table fits into `limit` characters, or no column can shrink.
@@ -86,16 +96,10 @@ static void shrink(struct table *table, unsigned limit)
 static void table_measure(struct table *table)
 {
     for (unsigned i = 0; i < table->count; i++) {
-        unsigned width = width_of(table->columns[i].title);
-        bool is_empty = true;
-        for (size_t at = i; at < table->used; at += table->count) {
-            unsigned length = width_of(cell(table, at));
-            width = length > width ? length : width;
-            is_empty = is_empty && !length;
-        }
         const struct table_column *column = &table->columns[i];
-        bool hidden = (column->wide && !table->wide) || (column->optional && is_empty);
-        table->widths[i] = hidden ? 0 : width;
+        unsigned title = width_of(column->title), width = table->widths[i];
+        bool hidden = (column->wide && !table->wide) || (column->optional && !width);
+        table->widths[i] = hidden ? 0 : title > width ? title : width;
     }
     unsigned limit = style_columns(stdout);
     if (limit && !table->wide)
@@ -135,17 +139,27 @@ static void print_cell(const char *text, unsigned width, bool right, bool is_las
         putchar_unlocked(' ');
 }
 
-// `first` is the index of the row's first cell. The head has none.
-static void table_print_row(const struct table *table, bool head, size_t first)
+// Returns the cell at this offset, and advances the offset. The last row may lack cells.
+static const char *table_take_cell(const struct table *table, size_t *offset)
+{
+    if (*offset == table->cells.length)
+        return "";
+    const char *cell = (const char *)table->cells.data + *offset;
+    *offset += strlen(cell) + 1;
+    return cell;
+}
+
+// Prints the row at *offset and advances that, or prints the head if `offset` is NULL.
+static void table_print_row(const struct table *table, size_t *offset)
 {
     unsigned last = table->count;
     while (last > 0 && !table->widths[last - 1])
         last--;
-    for (unsigned i = 0; i < last; i++) {
+    for (unsigned i = 0; i < table->count; i++) {
         const struct table_column *column = &table->columns[i];
-        const char *text = head ? column->title : cell(table, first + i);
+        const char *text = offset ? table_take_cell(table, offset) : column->title;
         enum style style =
-            table->colours && !head && column->is_state ? style_of_state(text) : STYLE_PLAIN;
+            table->colours && offset && column->is_state ? style_of_state(text) : STYLE_PLAIN;
         if (!table->widths[i])
             continue;
         table_put(style_begin(style, stdout));
@@ -161,9 +175,9 @@ void table_print(struct table *table)
         return;
     table_measure(table);
     flockfile(stdout);
-    table_print_row(table, true, 0);
-    for (size_t at = 0; at < table->used; at += table->count)
-        table_print_row(table, false, at);
+    table_print_row(table, NULL);
+    for (size_t offset = 0; offset < table->cells.length;)
+        table_print_row(table, &offset);
     funlockfile(stdout);
     table_free(table);
 }
@@ -172,8 +186,6 @@ void table_free(struct table *table)
 {
     if (!table)
         return;
-    for (size_t i = 0; i < table->used; i++)
-        free(table->cells[i]);
-    free(table->cells);
+    byte_writer_free(&table->cells);
     free(table);
 }
