@@ -87,10 +87,10 @@ const struct api_method_entry api_methods[] = {
             {"after", API_STRING, "only machines with larger UUIDs", OPTIONAL,
              .max = UUID_TEXT_SIZE - 1}),
      RESULT({"machines", API_OBJECTS, "", .fields = machine_fields},
-            {"rows", API_STRINGS,
-             "for each machine, with tabs between them: UUID (empty unless `wide`), tenant, name, "
-             "desired state, state, host, vCPUs, bytes of memory, and what it waits for or else "
-             "its reason",
+            {"rows", API_STRING,
+             "a line for each machine, with one space between its fields: UUID (empty unless "
+             "`wide`), tenant, name, desired state, state, host, vCPUs, bytes of memory, and what "
+             "it waits for or else its reason",
              OPTIONAL},
             {"tenant", API_STRING, "of the caller, or \"\""},
             {"revision", API_INTEGER, "of the store"},

@@ -7,8 +7,10 @@
 #include "api/audit.h"
 #include "api/methods.h"
 #include "api/methods/api_waits.h"
+#include "base/bytes.h"
 #include "base/json_fields.h"
 #include "base/text/text_list.h"
+#include "base/utf8.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
@@ -150,38 +152,47 @@ static json_t *deleted_json(const struct machine_entry *entry)
     });
 }
 
-// What a table shows of a machine, with tabs between the fields. As JSON objects, thousands of
-// machines take several times as long, here and in the client.
-static json_t *machine_row_json(struct waits *waits, const struct machine_entry *entry, bool wide)
+// Appends a field of a row, and `end`. A host could have written a separator, and a text may have
+// been cut within a character. Such bytes become '?'.
+static void row_add_field(struct byte_writer *rows, const char *text, char end)
+{
+    size_t length = strlen(text);
+    char *field = (char *)byte_writer_reserve(rows, length + 1);
+    uint32_t character;
+    if (!field)
+        return;
+    memcpy(field, text, length);
+    field[length] = end;
+    for (size_t at = 0; at < length;) {
+        size_t size = text[at] & 0x80 ? utf8_decode(text + at, length - at, &character) : 1;
+        if (!size || text[at] == end || text[at] == '\n')
+            field[at] = '?';
+        at += size ? size : 1;
+    }
+}
+
+// Appends a line with what a table shows of a machine. As JSON objects, thousands of machines take
+// several times as long, here and in the client. Spaces separate the fields: tabs need escapes.
+static void row_add_machine(struct byte_writer *rows, struct waits *waits,
+                            const struct machine_entry *entry, bool wide)
 {
     const struct machine_record *machine = &entry->machine;
     bool deleted = !machine->mod;
     const char *state = deleted ? "deleted" : machine_state_of(waits->view, entry);
-    char text[2 * RECORD_TEXT_SIZE], row[4 * RECORD_TEXT_SIZE];
+    char text[2 * RECORD_TEXT_SIZE], sizes[48];
     if (deleted)
         deleted_waits_text(&entry->tombstone, text);
     else
         waits_text(waits, entry, text);
-    const char *const fields[] = {wide ? entry->uuid : "",
-                                  deleted ? entry->tombstone.tenant : machine->tenant,
-                                  deleted ? entry->tombstone.name : machine->name,
-                                  deleted ? "deleted" : desired_state_name(machine->desired),
-                                  state,
-                                  deleted || entry->owner.offline ? "" : entry->owner.host};
-    char *end = row;
-    for (size_t i = 0; i < sizeof(fields) / sizeof(fields[0]); i++) {
-        char *field = end;
-        end = stpcpy(field, fields[i]);
-        while ((field = strchr(field, '\t'))) // a host could have written one
-            *field = '?';
-        *end++ = '\t';
-    }
-    end += sprintf(end, "%u\t%" PRIu64 "\t", machine->cpus, machine->memory);
-    snprintf(end, sizeof(row) - (size_t)(end - row), "%s",
-             text[0] ? text : machine_reason(entry, state));
-    json_t *whole = json_string(row);
-    // A text that was cut within a character must not hide its machine.
-    return whole ? whole : json_stringn(row, (size_t)(end - row));
+    row_add_field(rows, wide ? entry->uuid : "", ' ');
+    row_add_field(rows, deleted ? entry->tombstone.tenant : machine->tenant, ' ');
+    row_add_field(rows, deleted ? entry->tombstone.name : machine->name, ' ');
+    row_add_field(rows, deleted ? "deleted" : desired_state_name(machine->desired), ' ');
+    row_add_field(rows, state, ' ');
+    row_add_field(rows, deleted || entry->owner.offline ? "" : entry->owner.host, ' ');
+    int length = sprintf(sizes, "%u %" PRIu64 " ", machine->cpus, machine->memory);
+    byte_writer_bytes(rows, sizes, (size_t)length);
+    row_add_field(rows, text[0] ? text : machine_reason(entry, state), '\n');
 }
 
 // One page of a list of machines.
@@ -228,23 +239,27 @@ static bool is_in_page(const struct api_call *call, const struct page *page,
            (!deleted && strcmp(own_disks_occupied_host(&call->view, entry), page->host) == 0);
 }
 
-// Sets page->last if there are more machines.
-static json_t *list_page(struct api_call *call, struct page *page, struct waits *waits)
+// Returns the objects, or appends to `rows`. Sets page->last if there are more machines.
+static json_t *list_page(struct api_call *call, struct page *page, struct waits *waits,
+                         struct byte_writer *rows)
 {
     bool wide = page->rows && strcmp(page->rows, "wide") == 0;
     json_t *list = json_array();
+    unsigned count = 0;
     for (size_t i = record_view_machines_after(&call->view, page->after);
          i < call->view.machine_count; i++) {
         const struct machine_entry *entry = &call->view.machines[i];
         if (!is_in_page(call, page, entry))
             continue;
-        if (page->limit && json_array_size(list) == page->limit) {
+        if (page->limit && count++ == page->limit) {
             page->more = true;
             break;
         }
-        json_array_append_new(list, page->rows           ? machine_row_json(waits, entry, wide)
-                                    : entry->machine.mod ? machine_json(waits, entry)
-                                                         : deleted_json(entry));
+        if (page->rows)
+            row_add_machine(rows, waits, entry, wide);
+        else
+            json_array_append_new(list, entry->machine.mod ? machine_json(waits, entry)
+                                                           : deleted_json(entry));
         memcpy(page->last, entry->uuid, sizeof(page->last));
     }
     return list;
@@ -254,13 +269,19 @@ int api_vm_list(struct api_call *call)
 {
     struct waits waits = {.view = &call->view, .hidden = call->caller->tenant[0]};
     struct page page = api_vm_take_page(call);
+    struct byte_writer rows;
+    byte_writer_init(&rows);
     int r = api_read(call);
-    json_t *list = r ? NULL : list_page(call, &page, &waits); // sets what follows
+    json_auto_t *list = r ? NULL : list_page(call, &page, &waits, &rows); // sets what follows
+    byte_writer_u8(&rows, 0);
+    if (!r && rows.failed)
+        r = error_set(&call->err, ENOMEM, "out of memory");
     if (!r)
-        call->result = json_pack(
-            "{s:o, s:o*, s:s, s:I, s:b, s:s}", "machines", page.rows ? json_array() : list, "rows",
-            page.rows ? list : NULL, "tenant", call->caller->tenant, "revision",
-            (json_int_t)call->view.revision, "more", page.more, "last", page.more ? page.last : "");
+        call->result = json_pack("{s:O, s:s*, s:s, s:I, s:b, s:s}", "machines", list, "rows",
+                                 page.rows ? (const char *)rows.data : NULL, "tenant",
+                                 call->caller->tenant, "revision", (json_int_t)call->view.revision,
+                                 "more", page.more, "last", page.more ? page.last : "");
+    byte_writer_free(&rows);
     waits_free(&waits);
     return r;
 }

@@ -69,8 +69,10 @@ static int receive_more(struct control_client *client, uint64_t limit)
 static void make_printable(char *line, size_t length)
 {
     for (size_t i = 0; i < length; i++) {
-        unsigned char c = (unsigned char)line[i],
-                      next = i + 1 < length ? (unsigned char)line[i + 1] : 0;
+        unsigned char c = (unsigned char)line[i];
+        if (c < 0x7f && c != '\\')
+            continue;
+        unsigned char next = i + 1 < length ? (unsigned char)line[i + 1] : 0;
         unsigned code;
         if (c == 0x7f || (c == 0xc2 && next >= 0x80 && next < 0xa0)) { // DEL, and U+0080 to U+009F
             line[i] = '?';

@@ -150,19 +150,19 @@ static void vm_add_row(struct table *table, const char *own_tenant, const char *
 static void vm_add_rows(void *table, json_t *answer)
 {
     const char *tenant = output_text_of(answer, "tenant");
-    const json_t *rows = json_object_get(answer, "rows"), *row;
-    size_t at;
-    json_array_foreach (rows, at, row) {
-        auto_free char *text = strdup(json_is_string(row) ? json_string_value(row) : "");
+    const char *text = json_string_value(json_object_get(answer, "rows"));
+    auto_free char *rows = text ? strdup(text) : NULL;
+    for (char *lines = rows; lines && *lines;) {
         const char *fields[ROW_WHY + 1];
-        char *rest = text;
+        char *rest = strsep(&lines, "\n");
         for (int i = 0; i < ROW_WHY; i++)
-            fields[i] = rest ? strsep(&rest, "\t") : "";
+            fields[i] = rest ? strsep(&rest, " ") : "";
         fields[ROW_WHY] = rest ? rest : "";
         vm_add_row(table, tenant, fields);
     }
-    rows = json_object_get(answer, "machines"); // from version 0.1.0
-    json_array_foreach (rows, at, row) {
+    const json_t *machines = json_object_get(answer, "machines"), *row; // from version 0.1.0
+    size_t at;
+    json_array_foreach (machines, at, row) {
         char cpus[24], memory[24];
         const char *waits = output_text_of(row, "waits");
         snprintf(cpus, sizeof(cpus), "%" PRIu64, output_number_of(row, "cpus"));

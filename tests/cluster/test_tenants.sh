@@ -39,6 +39,10 @@ report "the list has their full names" names
 report "a wide one has their UUIDs" test "$(on 2 vm ls --wide | awk '$1 == "acme/web" {print $2, $NF}')" = \
     "stopped $(machine_field acme/web uuid)"
 report "by which they are found" test "$(machine_field acme/web tenant)" = acme
+quiet "$ferry" store put --store "unix:$work/run1/.store.sock" "ferry/states/$(machine_field zeta/web uuid)" \
+    '{"v":1,"state":"stopped","host":"","reason":"zwölf lines\nin one","since_ms":1,"restarts":0}'
+has_row() { on 1 vm ls | grep -q "^zeta/web .* zwölf lines?in one$"; }
+report "a reason makes no row of its own" has_row
 report "a name without a tenant is that of a machine without one" test "$(machine_field web tenant)" = ""
 report "a tenant with machines stays" says "still has machines" on 1 cluster tenant remove acme
 quiet on 1 vm delete acme/web zeta/web --wait
