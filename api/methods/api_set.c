@@ -131,7 +131,7 @@ static bool can_start(struct record_view *view, const struct machine_entry *entr
 }
 
 // Most changes fit the host that has the machine. To see that, the machines there are enough, and
-// those with rules. Returns false also if it can't tell.
+// those that follow others. Returns false also if it can't tell.
 static bool api_set_fits_own_host(struct api_call *call, const struct machine_entry *entry,
                                   const struct machine_record *after)
 {
@@ -140,7 +140,8 @@ static bool api_set_fits_own_host(struct api_call *call, const struct machine_en
     struct machine_record bound = *after;
     char reason[RECORD_TEXT_SIZE];
     struct error err;
-    if (machine_record_has_rules(after) || (after->host[0] && strcmp(after->host, host) != 0) ||
+    if (machine_record_follows_others(after) ||
+        (after->host[0] && strcmp(after->host, host) != 0) ||
         shared_view_begin(call->api->shared, &call->records, &all, &err))
         return false;
     auto_free const struct machine_entry **others = shared_view_neighbours(call->api->shared, host);

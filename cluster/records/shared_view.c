@@ -1,14 +1,17 @@
 #include "cluster/records/shared_view.h"
 
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "cluster/records/own_disks.h"
 
 enum {
     CATCH_UP_MS = 500,
@@ -71,6 +74,14 @@ static void report_operation(struct shared_view *shared, const struct record_key
     record_free(key->kind, &record.value);
 }
 
+enum { SET_NAME_SIZE = RECORD_NAME_SIZE + sizeof("/disks") };
+
+static const char *shared_view_disks_set(const char *host, char name[SET_NAME_SIZE])
+{
+    snprintf(name, SET_NAME_SIZE, "%s/disks", host);
+    return name;
+}
+
 // Adds a machine to `by_host`, or takes it out. Without memory, that is dropped.
 static void shared_view_sort_in(struct shared_view *shared, const struct machine_entry *entry,
                                 bool add)
@@ -79,19 +90,56 @@ static void shared_view_sort_in(struct shared_view *shared, const struct machine
     if (!sets || !entry)
         return;
     const char *host = entry->owner.host, *target = entry->owner.migration.target;
+    const char *holder = own_disks_holder(&entry->owner);
+    char disks[SET_NAME_SIZE];
     if ((!host[0] || json_sets_change(sets, host, entry->uuid, add)) &&
         (!target[0] || json_sets_change(sets, target, entry->uuid, add)) &&
-        (!machine_record_has_rules(&entry->machine) ||
+        (!holder[0] ||
+         json_sets_change(sets, shared_view_disks_set(holder, disks), entry->uuid, add)) &&
+        (!machine_record_follows_others(&entry->machine) ||
          json_sets_change(sets, "", entry->uuid, add)))
         return;
     json_decref(sets);
     shared->by_host = NULL;
 }
 
-// Takes a record's machine out of the numbers and sets before a change, and adds it afterwards.
+// Returns the machines that are in either of two sets of `by_host`, as record_view_select() does.
+static const struct machine_entry **shared_view_select(struct shared_view *shared, const char *one,
+                                                       const char *other)
+{
+    json_auto_t *both = json_object();
+    pthread_mutex_lock(&shared->progress);
+    if (!shared->by_host) {
+        shared->by_host = json_object();
+        for (size_t i = 0; i < shared->view.machine_count; i++)
+            shared_view_sort_in(shared, &shared->view.machines[i], true);
+    }
+    bool complete = both && shared->by_host;
+    json_t *first = json_object_get(shared->by_host, one),
+           *second = json_object_get(shared->by_host, other);
+    pthread_mutex_unlock(&shared->progress);
+    if (!complete || (first && json_object_update(both, first)) ||
+        (second && json_object_update(both, second)))
+        return NULL;
+    return record_view_select(&shared->view, both);
+}
+
+// A host's status decides how its machines count, and those whose disks it has.
+static void shared_view_count_host(struct shared_view *shared, const char *host, int sign)
+{
+    char disks[SET_NAME_SIZE];
+    auto_free const struct machine_entry **machines =
+        shared_view_select(shared, host, shared_view_disks_set(host, disks));
+    shared->has_counts = machines != NULL;
+    for (size_t i = 0; machines && machines[i]; i++)
+        machine_counts_add(&shared->counts, &shared->view, machines[i], sign);
+}
+
+// Takes a record's machines out of the numbers and sets before a change, and adds them afterwards.
 static void shared_view_count(struct shared_view *shared, const struct record_key *key, int sign)
 {
-    shared->has_counts = shared->has_counts && key->kind != RECORD_HOST_STATUS;
+    if (key->kind == RECORD_HOST_STATUS && shared->has_counts)
+        shared_view_count_host(shared, key->name, sign);
     if (key->kind != RECORD_MACHINE && key->kind != RECORD_OWNER && key->kind != RECORD_STATE &&
         key->kind != RECORD_TOMBSTONE)
         return;
@@ -687,21 +735,7 @@ struct machine_counts shared_view_counts(struct shared_view *shared)
 
 const struct machine_entry **shared_view_neighbours(struct shared_view *shared, const char *host)
 {
-    json_auto_t *both = json_object();
-    pthread_mutex_lock(&shared->progress);
-    if (!shared->by_host) {
-        shared->by_host = json_object();
-        for (size_t i = 0; i < shared->view.machine_count; i++)
-            shared_view_sort_in(shared, &shared->view.machines[i], true);
-    }
-    bool complete = both && shared->by_host;
-    json_t *here = json_object_get(shared->by_host, host),
-           *ruled = json_object_get(shared->by_host, "");
-    pthread_mutex_unlock(&shared->progress);
-    if (!complete || (here && json_object_update(both, here)) ||
-        (ruled && json_object_update(both, ruled)))
-        return NULL;
-    return record_view_select(&shared->view, both);
+    return shared_view_select(shared, host, "");
 }
 
 // Waits until the view has what the store has now.

@@ -59,8 +59,8 @@ struct shared_view {
     // They change with the view. A reader of the view needs `progress` for them, too.
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
-    // For each host, the set of machines that it has or receives; for "", those with rules. NULL:
-    // the next reader that needs it visits all machines.
+    // Sets of machines. "HOST": those that it has or receives. "HOST/disks": those whose own disks
+    // it would have. "": those that follow others. NULL: the next use visits all machines.
     json_t *by_host;
 
     pthread_mutex_t progress; // guards these
@@ -122,7 +122,7 @@ bool shared_view_knows(const struct shared_view *shared, const char *uuid);
 // until shared_view_end().
 struct machine_counts shared_view_counts(struct shared_view *shared);
 // Returns the machines that decide whether another one fits this host: those that it has or
-// receives, and all with rules. The array is as from record_view_select(). Call it before
+// receives, and all that follow others. The array is as from record_view_select(). Call it before
 // shared_view_end().
 const struct machine_entry **shared_view_neighbours(struct shared_view *shared, const char *host);
 // Lets the part have these machines soon, though no record may name this host. Takes ownership of

@@ -67,6 +67,8 @@ create bound --host "h$lost" --wait >/dev/null
 says_set() { says "$1" on "$other" vm set bound "$2" "$3"; }
 report "a machine that runs isn't changed into one that no host can start" says_set "1 lacks memory" --memory 500G
 report "nor by its rules" says_set "1 lacks a label" --host-label nowhere
+report "nor by a rule against its own host" says_set "1 is excluded by a rule" --away "host:h$lost"
+report "nor against a machine there" says_set "1 is excluded by a rule" --away machine:unwanted
 began=$(date +%s%N)
 power_off "$lost"
 unwanted_stops() { on "$other" vm stop unwanted >/dev/null 2>&1; }

@@ -26,6 +26,7 @@ static struct {
     atomic_bool part_waits, part_ends;
     atomic_uint parts;       // requests for one
     atomic_ulong part_asked; // as `asked`; its address stands for the watch of a part
+    const struct record_key *_Atomic other; // changes instead of the owner record
     // For the thread of the view.
     uint64_t sent; // the last revision that the watch has sent
     struct byte_writer frame;
@@ -38,15 +39,24 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
     struct record record = {0};
     ck_assert_int_eq(record_key_parse(kv->key, &record.key), 0);
     record.value.mod = kv->mod_revision;
-    sprintf(record.value.owner.host, "at%lu", kv->mod_revision);
-    sprintf(record.value.owner.migration.target, "at%lu", kv->mod_revision + 1);
+    if (record.key.kind == RECORD_OWNER) {
+        record.value.owner.stage = OWNER_STARTED;
+        sprintf(record.value.owner.host, "at%lu", kv->mod_revision);
+        sprintf(record.value.owner.migration.target, "at%lu", kv->mod_revision + 1);
+        strcpy(record.value.owner.holder.host, "holder");
+    } else if (record.key.kind == RECORD_STATE) {
+        strcpy(record.value.state.state, "running");
+        strcpy(record.value.state.host, "at12");
+    } else if (record.key.kind == RECORD_HOST_STATUS) {
+        record.value.host_status.fenced = true;
+    }
     return record_view_add(view, &record);
 }
 
 static struct store_key_value owner_at(uint64_t revision, char key[RECORD_KEY_SIZE])
 {
     struct record_key parts = record_key_of(RECORD_OWNER, MACHINE);
-    record_key_format(&parts, key);
+    record_key_format(store.other ? store.other : &parts, key);
     return (struct store_key_value){
         .key = store_string(key), .value = store_string("{}"), .mod_revision = revision};
 }
@@ -282,6 +292,35 @@ START_TEST(test_the_machines_of_a_host)
 }
 END_TEST
 
+// Puts a record. The watch must have adjusted the numbers, so that no reader counts all machines.
+static void put_and_expect(enum record_kind kind, const char *name, long running, size_t endangered)
+{
+    const struct record_key key = record_key_of(kind, name);
+    struct record_client records = {0};
+    struct error err;
+    store.other = &key;
+    change_until(++store.shown);
+    ck_assert_int_eq(shared_view_begin(&shared, &records, &last, &err), 0);
+    store.other = NULL;
+    ck_assert(shared.has_counts || kind == RECORD_MACHINE);
+    struct machine_counts counts = shared_view_counts(&shared);
+    ck_assert_int_eq(counts.machines, 1);
+    ck_assert_int_eq(counts.running, running);
+    ck_assert_uint_eq(json_object_size(counts.endangered), endangered);
+    json_decref(counts.endangered);
+    shared_view_end(&shared);
+}
+
+START_TEST(test_the_numbers_follow_fences)
+{
+    put_and_expect(RECORD_MACHINE, MACHINE, 0, 0);
+    put_and_expect(RECORD_STATE, MACHINE, 1, 0);
+    put_and_expect(RECORD_HOST_STATUS, "another", 1, 0);
+    put_and_expect(RECORD_HOST_STATUS, "holder", 1, 1);
+    put_and_expect(RECORD_HOST_STATUS, "at12", 0, 1);
+}
+END_TEST
+
 START_TEST(test_changes_wake_their_followers)
 {
     struct sleeper agent, manager;
@@ -418,6 +457,7 @@ int main(void)
     tcase_add_test(tests, test_reading_an_older_state);
     tcase_add_test(tests, test_an_own_change);
     tcase_add_test(tests, test_the_machines_of_a_host);
+    tcase_add_test(tests, test_the_numbers_follow_fences);
     tcase_add_test(tests, test_changes_wake_their_followers);
     tcase_add_test(tests, test_a_view_without_renewals);
     tcase_add_test(tests, test_a_client_host_goes_on_with_its_view);
