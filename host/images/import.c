@@ -71,7 +71,8 @@ static int import_copy_in(void *opaque, struct error *err)
 }
 
 // Copies the file into the work directory, and computes its digest meanwhile. If it must have a
-// checksum, it is copied only afterwards.
+// checksum, it is copied only afterwards. The converters need the copy: the original could change
+// after its check, and the sandbox's user may not be allowed to open it.
 static int take_in(const struct image_work *work, int fd, uint64_t limit,
                    struct image_report *report, struct image_record *record, struct error *err)
 {

@@ -83,7 +83,12 @@ set_next_size() {
     on 1 vm set m78 --memory "$((64 + i))M"
 }
 time_of 10 set_next_size
+on 1 vm set m78 --away label:db >/dev/null
+echo "with a rule:"
+time_of 10 set_next_size
 time_of 10 on 1 vm ls
+bash -c 'TIMEFORMAT="10 times vm ls: CPU time %U s in the command and %S s in the kernel"
+    time for i in {1..10}; do "$@" >/dev/null; done' - "$ferry" vm ls --runtime-dir "$work/run1" 2>&1
 time_of 3 on 1 cluster hosts
 time_of 20 on 1 cluster status
 time_of 3 on 1 usage --month 2026-11
