@@ -10,7 +10,6 @@
 
 // A placement keeps each name that it has ever seen, so it is replaced after so many updates.
 enum { PLACEMENT_UPDATES_MAX = 1000 };
-#define REST_NS (2 * NSEC_PER_MSEC) // for each machine: see manager_take_step()
 
 static void forget_placement(struct manager_driver *driver)
 {
@@ -122,9 +121,20 @@ static void keep_texts(struct manager_changes *changes)
     }
 }
 
+// With many machines the manager rests longer, so that an idle cluster costs the same at any size.
+// It doesn't while a decision waits for its time: the end of a hold, or a drain's next try.
+static uint64_t manager_rest_ns(const struct manager *manager, const struct record_view *view,
+                                uint64_t now)
+{
+    enum { MS_FOR_EACH_MACHINE = 2 };
+    bool waits =
+        view->settings.held || now - manager->drain_tried_at < MANAGER_RETRY_SECONDS * NSEC_PER_SEC;
+    return 2 * settings_pace_ns(&view->settings) +
+           (waits ? 0 : view->machine_count * MS_FOR_EACH_MACHINE * NSEC_PER_MSEC);
+}
+
 // A whole step visits all machines. If it has found nothing to do, the next one can wait for a
-// change of the records, or for the few decisions that depend on the time. With many machines it
-// waits longer, so that an idle cluster costs the same at any size.
+// change of the records, or for the few decisions that depend on the time.
 static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
     pthread_mutex_lock(&driver->lock);
@@ -133,8 +143,8 @@ static void manager_take_step(struct manager_driver *driver, struct record_view 
     } else {
         manager_step(&driver->core, view, now, new_id, driver, driver->changes);
         driver->rest_changes = driver->shared->changes;
-        uint64_t rest = 2 * settings_pace_ns(&view->settings) + view->machine_count * REST_NS;
-        driver->rest_until = driver->changes->count ? 0 : now + rest;
+        driver->rest_until =
+            driver->changes->count ? 0 : now + manager_rest_ns(&driver->core, view, now);
     }
     pthread_mutex_unlock(&driver->lock);
 }

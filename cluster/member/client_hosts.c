@@ -1,6 +1,7 @@
 #include "cluster/member/client_hosts.h"
 
 #include <jansson.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -144,9 +145,10 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
 // Others take a host with a lease for a member, unless its host record marks it as a client host.
 // In the failsafe mode they would wait for its answers. Agents write that record only after their
 // registration. So the member writes the mark, and the host has to repeat its request.
-static enum store_status client_host_require_mark(struct member *member, const char *name)
+static enum store_status client_host_require_mark(struct member *member,
+                                                  const struct tls_subject *who)
 {
-    const struct record_key parsed = record_key_of(RECORD_HOST, name);
+    const struct record_key parsed = record_key_of(RECORD_HOST, who->name);
     union record_value value = {0};
     char key[RECORD_KEY_SIZE];
     record_key_format(&parsed, key);
@@ -156,6 +158,10 @@ static enum store_status client_host_require_mark(struct member *member, const c
     if (old) // of an earlier member with this name, which may be drained
         record_decode(RECORD_HOST, mvcc_value(old), &value, NULL);
     value.host.client = true;
+    // A removal refuses this certificate.
+    snprintf(value.host.certificate, sizeof(value.host.certificate), "%s:%s",
+             member->options.own_tls ? "id" : "sha256",
+             member->options.own_tls ? who->id : who->digest);
     auto_free char *text = record_encode(RECORD_HOST, &value, clock_realtime_ns() / NSEC_PER_MSEC);
     record_free(RECORD_HOST, &value);
     if (!text)
@@ -177,8 +183,9 @@ static enum store_status client_host_check_put(struct member *member, const stru
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key))
         return STORE_OK;
-    if (key.kind == RECORD_HOST_STATUS || key.kind == RECORD_RENEWAL)
-        return client_host_require_mark(member, key.name);
+    // Not for a renewal: a host that was replaced sends one, and would mark its successor.
+    if (key.kind == RECORD_HOST_STATUS)
+        return client_host_require_mark(member, who);
     if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST)
         return STORE_OK;

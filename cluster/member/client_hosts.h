@@ -28,8 +28,8 @@ bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *
 // say that it is a client host, and name its own certificate.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
-// Returns STORE_DENIED unless the two functions above allow all of the transaction. A host gets no
-// lease before its host record marks it as a client host. If that mark is missing, this proposes
+// Returns STORE_DENIED unless the two functions above allow all of the transaction. A host can't
+// register before its host record marks it as a client host. If that mark is missing, this proposes
 // it, and returns STORE_BUSY or the reason why it couldn't.
 enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,
                                         const struct store_txn *txn);

@@ -195,8 +195,13 @@ is_marked_by() { # KEY
 }
 quiet store_as 2 del ferry/hosts/h4
 report "it can't register without a host record that marks it" is_marked_by ferry/lives/h4
+report "the mark names its certificate" test "$(host4 get ferry/hosts/h4 | jq .certificate)" = "$(echo "$own_host" | jq .certificate)"
 quiet store_as 2 put ferry/hosts/h4 "$(echo "$own_host" | jq -c 'del(.client) | .draining = true')"
-report "nor renew a lease under the record of an earlier member" is_marked_by ferry/renewals/h4
+renewal_marks_nothing() {
+    quiet host4 put ferry/renewals/h4 "$(host4 get ferry/renewals/h4)" && ! host4 get ferry/hosts/h4 | jq -e .client >/dev/null
+}
+report "its renewal doesn't mark a member that has its name" renewal_marks_nothing
+report "it can't register under the record of an earlier member" is_marked_by ferry/lives/h4
 report "and stays drained as that one was" test "$(host4 get ferry/hosts/h4 | jq .draining)" = true
 # Members of version 0.1.0 let it write that.
 report "its record names another host's certificate" \
