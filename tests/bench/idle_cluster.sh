@@ -118,7 +118,7 @@ report_use() { # DIVISOR UNIT
     echo "$(cat "$work"/log* | grep -c "is fenced") fences so far, load $(cat /proc/loadavg)"
 }
 sleep 3 # until the last host has joined for some time
-[ "$simulated" = 0 ] || sleep 60 # until the client hosts have opened their spare connections
+[ "$((simulated + hosts))" -le "${MEMBERS:-9}" ] || sleep 60 # until the client hosts have opened their spare connections
 read_roles() {
     on 1 cluster hosts --format json >"$work/roles" 2>/dev/null
 }
