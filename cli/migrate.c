@@ -494,6 +494,12 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     json_t *status = NULL;
     if (o->to)
         o->vm.host = o->to;
+    // The method has the same limits, but its message counts nanoseconds and bytes.
+    if (o->downtime_ns != NOT_GIVEN &&
+        (o->downtime_ns < NSEC_PER_MSEC || o->downtime_ns > 60 * NSEC_PER_SEC))
+        return error_set(err, EINVAL, "in a cluster, --downtime must be from 1ms to 60s");
+    if (o->bandwidth && o->bandwidth < 64 << 10)
+        return error_set(err, EINVAL, "in a cluster, --bandwidth must be from 64K upwards");
     if (!o->status && !o->vm.cancel)
         return vm_migrate(&o->vm, name, migrate_limits(o), err);
     json_t *params =

@@ -109,11 +109,12 @@ enum convergence_decision convergence_decide(struct convergence *c,
         return CONVERGENCE_SWITCH;
     if (c->timeout_ns && sample->elapsed_ns >= c->timeout_ns)
         return c->force_on_timeout ? CONVERGENCE_FORCE : CONVERGENCE_TIMEOUT;
-    if (c->stall_timeout_ns && c->downtime_ns >= c->downtime_limit_ns &&
+    uint64_t share = written_share(sample);
+    // After a burst of writes, rounds may shrink quickly and still be larger than an earlier one.
+    if (c->stall_timeout_ns && share > FLAT && c->downtime_ns >= c->downtime_limit_ns &&
         c->stalled_rounds >= STALLED_ROUNDS &&
         sample->elapsed_ns - c->progress_ns >= c->stall_timeout_ns)
         return CONVERGENCE_STALLED;
-    uint64_t share = written_share(sample);
     bool disks = sample->disks > sample->remaining / 2;
     bool may_slow =
         c->throttle < c->throttle_limit && c->expected_downtime_ns > c->downtime_limit_ns;

@@ -460,9 +460,9 @@ static const struct control_method methods[] = {
     {"migration.decide", migrate_control_decide},
     {NULL, NULL},
 };
-static const char *const features[] = {"migrate",  "migrate-connector", "migrate-signer",
-                                       "snapshot", "snapshot-files",    "snapshot-layers",
-                                       NULL};
+static const char *const features[] = {
+    "migrate",  "migrate-connector", "migrate-signer",  "migrate-stall",
+    "snapshot", "snapshot-files",    "snapshot-layers", NULL};
 
 // ---- life ----
 

@@ -229,8 +229,9 @@ static int run_rounds(struct migration_source *s, struct error *err)
                        s->convergence.expected_downtime_ns / NSEC_PER_MSEC);
     if (rc == 0 && decision == CONVERGENCE_STALLED) // short, so that it fits a cluster's record
         rc = error_set(err, ETIMEDOUT,
-                       "the guest writes faster than the link carries: a switch would take %" PRIu64
+                       "the guest writes faster than %s: a switch would take %" PRIu64
                        " ms (allow more with --downtime)",
+                       s->params.bandwidth ? "--bandwidth allows" : "the link carries",
                        s->convergence.expected_downtime_ns / NSEC_PER_MSEC);
     return rc;
 }

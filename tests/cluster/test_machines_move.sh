@@ -65,7 +65,7 @@ report "a migration to an unknown host is refused" sh -c \
 
 wait "$hopeless"
 report "a migration that can't end fails, and says why" \
-    grep -q "writes faster than the link carries.*--downtime); 'writer' runs on" "$work/writer"
+    grep -q "writes faster than --bandwidth allows.*--downtime); 'writer' runs on" "$work/writer"
 throttle() { on "$there" migrate writer --status --format json | jq .throttle; }
 report "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
 move_writer --bandwidth 3M --downtime 1ms &

@@ -223,6 +223,20 @@ START_TEST(test_it_gives_up_without_progress)
 }
 END_TEST
 
+START_TEST(test_it_goes_on_while_a_burst_is_worked_off)
+{
+    struct convergence c = {.downtime_ns = 10 * MS, .stall_timeout_ns = MS};
+    struct convergence_sample sample = {
+        .remaining = 30 * MB, .sent = 100 * MB, .bandwidth = 1000 * MB};
+    ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    for (sample.remaining = 1000000 * MB; sample.remaining > 10 * MB; sample.remaining /= 2) {
+        sample.elapsed_ns += NSEC_PER_SEC;
+        ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+        sample.sent = sample.remaining;
+    }
+}
+END_TEST
+
 START_TEST(test_a_longer_pause_comes_before_slowing)
 {
     struct convergence c = {
@@ -246,6 +260,7 @@ int main(void)
     tcase_add_test(tc, test_the_downtime_grows_without_progress);
     tcase_add_test(tc, test_the_downtime_stays_while_rounds_shrink);
     tcase_add_test(tc, test_it_gives_up_without_progress);
+    tcase_add_test(tc, test_it_goes_on_while_a_burst_is_worked_off);
     tcase_add_test(tc, test_a_longer_pause_comes_before_slowing);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
