@@ -1,6 +1,6 @@
-// For each assertion that holds, libcheck writes its line to a file, to say after a crash how far the test had come.
-// In tests with long loops, that took most of the time. So after the first thousand, only a sample is written.
-// The linker sends the calls here (tests/module.mk).
+// For each assertion that holds, libcheck writes its line to a file, to say after a crash how far
+// the test had come. In tests with long loops, that took most of the time. So after the first
+// thousand, only a sample is written. The linker sends the calls here (tests/module.mk).
 
 #include <stdatomic.h>
 
