@@ -668,7 +668,11 @@ static bool test_compaction(void)
         while (events.status == STORE_OK && clock_monotonic_ns() < end);
         EXPECT(events.status == STORE_COMPACTED && events.oldest > old && events.count == 0);
         last = put("t/f/last", "1");
-        EXPECT(follow(members[m], "t/f/last", events.oldest, last, 0, &events));
+        // The member may have compacted further meanwhile. Then it names a later revision.
+        for (uint64_t from = 0; events.status == STORE_COMPACTED && events.oldest > from;) {
+            from = events.oldest;
+            EXPECT(follow(members[m], "t/f/last", from, last, 0, &events));
+        }
         EXPECT(events.status == STORE_OK && events.count == m + 1);
     }
     struct seen seen;
