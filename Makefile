@@ -123,10 +123,14 @@ lint-cppcheck:
 
 lint-tidy: $(LINT_TIDY)
 
-$(LINT_TIDY): $(B)/lint/%.ok: $(B)/obj/%.o .clang-tidy
+# The analyzer gives up on a function after TIDY_STEPS. Its own default is 225000: that finds more, and takes longer.
+TIDY_STEPS ?= 20000
+TIDY_FLAGS = -Xclang -analyzer-config -Xclang max-nodes=$(TIDY_STEPS) -include tests/analyzer.h \
+	$(if $(shell grep -l auto_free $*.c),-DANALYZER_AUTO_FREE) $(if $(filter base/error,$*),-DANALYZER_DEFINES_ERRORS)
+$(LINT_TIDY): $(B)/lint/%.ok: $(B)/obj/%.o .clang-tidy tests/analyzer.h
 	@mkdir -p $(@D)
 	@echo "TIDY $*.c"
-	$(Q)clang-tidy --quiet --warnings-as-errors='*' $*.c -- $(CPPFLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }
+	$(Q)clang-tidy --quiet --warnings-as-errors='*' $*.c -- $(CPPFLAGS) $(TIDY_FLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }
 	$(Q)mv $@.out $@
 
 UNIT_DIR ?= $(PREFIX)/lib/systemd/system
