@@ -90,6 +90,8 @@ static inline uint16_t bytes_get_u16(const void *p)
 static inline uint32_t bytes_get_u32(const void *p)
 {
     const uint8_t *b = p;
+    // The analyzer imagines reads that return a positive error and leave `p` unset.
+    // NOLINTNEXTLINE(clang-analyzer-core.UndefinedBinaryOperatorResult)
     return (uint32_t)b[0] | (uint32_t)b[1] << 8 | (uint32_t)b[2] << 16 | (uint32_t)b[3] << 24;
 }
 static inline uint64_t bytes_get_u64(const void *p)

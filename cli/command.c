@@ -38,6 +38,8 @@ static int command_call_method(const struct subcommand *command, struct common_o
 {
     const struct method_command *calls = command->calls;
     json_t *result = NULL;
+    // A command that does nothing else has `calls`.
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference)
     int r = daemon_call(options, calls->method, json_incref(options->params), &result, err);
     if (r)
         return r;

@@ -215,6 +215,7 @@ static unsigned choose_member(struct client_host *host, uint64_t now)
         if (now >= host->avoided[one])
             return one;
     }
+    // NOLINTNEXTLINE(clang-analyzer-core.DivideZero): a list without members is never accepted
     return host->next++ % host->file.count;
 }
 

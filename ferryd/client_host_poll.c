@@ -114,6 +114,7 @@ static bool host_poll_take_answer(struct client_host_poll *poll, struct byte_rea
         return false;
     poll->lists.sum = sum;
     poll->has_lists = true;
+    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): at worst, it is saved again
     if (memcmp(&file, &poll->file, sizeof(file)) != 0 &&
         client_host_file_save(&file, poll->options->directory, &poll->err))
         log_warning("the members' addresses: %s", poll->err.message);

@@ -111,6 +111,7 @@ static struct pending *acceptor_find_place(struct acceptor *g)
         if (one->channel.fd < 0)
             return one;
         unsigned count = count_from(g, &one->from);
+        // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): `count` is at least 1
         if (count > most || (count == most && one->since_ns < worst->since_ns)) {
             most = count;
             worst = one;

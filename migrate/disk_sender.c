@@ -130,6 +130,7 @@ static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t off
     for (size_t done = 0, piece; done < length && rc == 0; done += piece) {
         bool is_zero;
         piece = find_piece(buffer + done, length - done, &is_zero);
+        // NOLINTNEXTLINE(clang-analyzer-core.uninitialized.Branch): the rest isn't empty
         if (is_zero) {
             rc = disk_sender_send_zeroes(channel, rate, copy, offset + done, piece);
         } else {

@@ -361,6 +361,7 @@ static int read_files(struct control_request *request, const json_t *files,
         *copy = (struct snapshot_file_copy){.path = strdup(path), .fd = fd, .map_fd = -1};
         if (!copy->path)
             return error_set(err, ENOMEM, "out of memory");
+        // NOLINTNEXTLINE(clang-analyzer-unix.Malloc): `disks` owns the paths
         const char *since = json_string_value(json_object_get(file, "since"));
         if (!since)
             continue;

@@ -318,7 +318,7 @@ static void api_cluster_warn_of_disks(const struct record_view *view, json_t *en
                                          "%s: put them back and start these machines, or delete "
                                          "them",
                                    view->hosts[i].name, names[i]));
-} // NOLINT(clang-analyzer-unix.Malloc): it doesn't know auto_free
+}
 
 // Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
 // though their machines do.

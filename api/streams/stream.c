@@ -359,6 +359,7 @@ static bool has_place(const struct stream *stream, const char *machine)
 }
 
 // The request has arrived.
+// NOLINTBEGIN(clang-analyzer-core.NonNullParamChecker): a valid question has "machine" and "what"
 static void stream_serve(struct stream *stream)
 {
     json_auto_t *question = json_loads(stream->line, 0, NULL);
@@ -399,6 +400,7 @@ static void stream_serve(struct stream *stream)
             connect_source(stream);
     }
 }
+// NOLINTEND(clang-analyzer-core.NonNullParamChecker)
 
 // ---- the caller's side ----
 

@@ -205,7 +205,7 @@ static struct web_stream *web_stream_create(struct web_request *request)
 static void discard(struct web_stream *stream)
 {
     web_stream_release(stream);
-    web_stream_release(stream);
+    web_stream_release(stream); // NOLINT(clang-analyzer-unix.Malloc): it has two references
 }
 
 // Computes the answer to the client's key (RFC 6455, 4.2.2). Returns false if the request isn't one

@@ -207,6 +207,7 @@ int tls_signer_start_thread(const struct tls_files *files, enum tls_signer_role 
         free(signer);
         return r;
     }
+    // NOLINTNEXTLINE(clang-analyzer-core.uninitialized.Assign): `r` is never positive
     signer->socket = ends[1];
     int code = pthread_create(&thread, NULL, signer_main, signer);
     if (code) {

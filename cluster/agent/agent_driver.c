@@ -418,6 +418,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     slot->report.view.has_own_disks = slot->has_own_disks;
     slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].pid;
     if (departure_follow(&slot->departure, driver, entry)) {
+        // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): true only with an entry
         memcpy(slot->migrating_id, entry->owner.migration.id, sizeof(slot->migrating_id));
         start_listener(driver, slot);
     }

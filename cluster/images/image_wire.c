@@ -104,6 +104,7 @@ json_t *image_wire_ask_status(const struct tls_credentials *credentials, const c
         return NULL;
     if (text && image_wire_send(stream, IMAGE_STATUS, NULL, 0) == 0 &&
         image_wire_receive(stream, text, STATUS_LIMIT, &length) == IMAGE_STATUS)
+        // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): an error is never IMAGE_STATUS
         status = json_loadb(text, length, 0, NULL);
     tls_stream_close(stream);
     if (!status)

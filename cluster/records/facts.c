@@ -106,6 +106,7 @@ int facts_add_pool(json_t *facts, const char *text, struct error *err)
                          "'%s': no pool can have this name, because rbd:POOL/IMAGE is an image of "
                          "Ceph",
                          text);
+    // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): without '=', the name is empty
     size_t length = strlen(equals + 1);
     bool local = length > 6 && strcmp(equals + 1 + length - 6, ",local") == 0;
     if (length >= sizeof(where))

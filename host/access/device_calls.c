@@ -129,6 +129,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     for (unsigned i = 0; i < net->queues; i++)
         json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
     json_object_set_new(object, "files", files);
+    // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): `r` is never positive
     bool has_tap = net_has_tap(net) && net_tap_name(fds[0], tap, err) == 0;
     uint16_t mtu = has_tap ? net_tap_mtu(tap) : 0;
     if (mtu)

@@ -350,7 +350,7 @@ static void begin_element(void *opaque, const char *qualified, const char **attr
 {
     struct description *d = opaque;
     const char *name = local_name(qualified);
-    d->length = d->text[0] = 0;
+    d->length = d->text[0] = 0; // NOLINT(bugprone-signed-char-misuse): it is 0
     if (d->depth == 0)
         d->kind = strcmp(name, "Envelope") == 0 ? OVF
                   : strcmp(name, "domain") == 0 ? LIBVIRT
@@ -372,7 +372,7 @@ static void end_element(void *opaque, const char *qualified)
         end_ovf(d, name);
     else if (d->kind == LIBVIRT)
         end_libvirt(d, name);
-    d->length = d->text[0] = 0;
+    d->length = d->text[0] = 0; // NOLINT(bugprone-signed-char-misuse): it is 0
 }
 
 static void appliance_take_text(void *opaque, const char *text, int length)
@@ -397,7 +397,7 @@ static void appliance_take_text(void *opaque, const char *text, int length)
     X(XML_SetUserData)
 
 struct expat {
-#define EXPAT_MEMBER(name) __typeof__(name) *name;
+#define EXPAT_MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
     EXPAT_FUNCTIONS(EXPAT_MEMBER)
 #undef EXPAT_MEMBER
 };

@@ -161,6 +161,7 @@ static int cluster_machine_choose_directory(const struct cluster_machine *machin
     if (r)
         return r;
     where = *pool ? pool : where;
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): without `where`, a pool was found
     int n = snprintf(out, PATH_MAX, "%s%s%s-%08x", where, *where == '/' ? "/" : ":",
                      machine->config.name, (unsigned)number);
     return n < PATH_MAX - 32 ? 0 : error_set(err, ENAMETOOLONG, "--pool: the path is too long");

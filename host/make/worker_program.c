@@ -152,6 +152,7 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
                          json_t *params, struct error *err)
 {
     json_t *result = NULL;
+    // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): each task has `run` or `ask`
     int r = ask(params, &result, err);
     json_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
                        : json_pack("{s:o}", "result", result);

@@ -29,7 +29,7 @@
     X(sanlock_write_resource)
 
 static struct {
-#define MEMBER(name) __typeof__(name) *name;
+#define MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
     SANLOCK_FUNCTIONS(MEMBER)
 #undef MEMBER
     bool loaded;

@@ -25,6 +25,7 @@ static void snapshot_marks_free(const struct snapshot_marks *all, struct disk_ma
 {
     int index = marks->changes.words ? snapshot_marks_disk_of(all, marks) : -1;
     if (index >= 0)
+        // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): `all` is never NULL
         machine_disk_track(all->machine, (unsigned)index, NULL, 0);
     block_changes_free(&marks->changes);
 }
@@ -52,6 +53,7 @@ struct disk_marks *snapshot_marks_get(struct snapshot_marks *all, unsigned index
     if (r == 0)
         r = block_changes_init(&marks->changes, size);
     if (r == 0)
+        // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): `all` is never NULL
         machine_disk_track(all->machine, index, &marks->changes, 0);
     errno = -r;
     return r == 0 ? marks : NULL;

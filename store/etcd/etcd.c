@@ -68,9 +68,6 @@ uint64_t etcd_number(const json_t *object, const char *name)
 
 // ---- calls ----
 
-// Ended calls leave their list, which clang's analyzer doesn't see.
-// NOLINTBEGIN(clang-analyzer-unix.Malloc)
-
 // Takes the request back from libcurl, so that it can be sent again.
 static void take_back(struct etcd_call *call)
 {
@@ -356,8 +353,6 @@ struct etcd_call *etcd_stream(struct etcd *etcd, const char *method, json_t *req
     etcd_begin(call);
     return call;
 }
-
-// NOLINTEND(clang-analyzer-unix.Malloc)
 
 // ---- results ----
 

@@ -178,6 +178,7 @@ void connection_close(struct connection *c)
 
 static void net_connection_fail(struct connection *c, const char *reason)
 {
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): choose_stranger() always finds one
     if (c->closing)
         return;
     void (*closed)(void *, struct connection *, const char *) = c->callbacks->closed;

@@ -61,6 +61,7 @@ void raft_configuration_refresh(struct raft *raft)
     const struct raft_configuration_record *record = raft_log_configuration(&raft->log);
 
     raft->configuration_index = record->index;
+    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): the rest can be repeated
     if (memcmp(&raft->configuration, &record->configuration, sizeof(raft->configuration)) == 0)
         return;
     raft->configuration = record->configuration;

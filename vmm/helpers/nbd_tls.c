@@ -192,6 +192,7 @@ static int nbd_tls_confirm(struct nbd_tls *t, uint64_t deadline)
         r = tls_stream_read_all(&t->server, reply, REPLY, deadline);
     if (r < 0)
         return r;
+    // NOLINTNEXTLINE(clang-analyzer-core.UndefinedBinaryOperatorResult): `r` is never positive
     uint32_t length = (uint32_t)reply[18] << 8 | reply[19]; // of the error's text
     while (r == 0 && length-- > 0)
         r = tls_stream_read_all(&t->server, &text, 1, deadline);

@@ -44,6 +44,7 @@ static int screen_stream_row(int fd, struct screen_copy *copy, uint32_t y, struc
         return r;
     copy->left = 0;
     copy->right = copy->size.width;
+    // NOLINTNEXTLINE(clang-analyzer-core.UndefinedBinaryOperatorResult): the whole row was read
     while (copy->left < copy->right && row[copy->left] == old[copy->left])
         copy->left++;
     while (copy->left < copy->right && row[copy->right - 1] == old[copy->right - 1])

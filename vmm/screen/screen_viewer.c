@@ -285,6 +285,7 @@ static void viewer_on_socket(uv_poll_t *poll, int status, int events)
         return;
     }
     // Otherwise the guest would think that they are held down for ever.
+    // NOLINTNEXTLINE(bugprone-too-small-loop-variable): the limit is a small constant
     for (uint16_t key = 0; key < KEYS_LIMIT; key++)
         if (v->pressed[key])
             viewer_send_key(v, key, false);

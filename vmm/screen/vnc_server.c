@@ -44,7 +44,7 @@ enum {
     F(rfbWriteExact)
 
 struct vnc_server {
-#define MEMBER(name) __typeof__(name) *name;
+#define MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
     VNC_FUNCTIONS(MEMBER)
 #undef MEMBER
     rfbScreenInfoPtr screen;
