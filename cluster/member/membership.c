@@ -212,7 +212,7 @@ static void fill_to_odd(struct member *member, struct plan *plan)
     unsigned target = plan->voters + free;
     if (target > MEMBER_VOTERS_AUTO)
         target = MEMBER_VOTERS_AUTO;
-    if (target % 2 == 0)
+    if (target > 0 && target % 2 == 0) // it is 0 if the only voter leaves and no other is ready
         target--;
     // Either all of them become voters or none, because some of them alone could make the number
     // even.
