@@ -61,7 +61,7 @@ static int add_header(const struct web_request *request, struct query *query, co
 static json_t *take_params(struct web_request *request, const struct api_method_entry *method,
                            json_t *in_path, struct error *err)
 {
-    json_error_t fault;
+    json_error_t fault = {.text = "out of memory"};
     json_t *params =
         request->length ? json_loadb(request->body, request->length, JSON_REJECT_DUPLICATES, &fault)
                         : json_object();
