@@ -219,6 +219,8 @@ static void fill_to_odd(struct member *member, struct plan *plan)
     unsigned more = target > plan->voters ? target - plan->voters : 0;
     bool ready = true;
     for (unsigned i = 0; i < more; i++)
+        // `more` is at most `free`.
+        // NOLINTNEXTLINE(clang-analyzer-core.uninitialized.ArraySubscript)
         ready = can_become_voter(member, plan->records[able[i]].id) && ready;
     for (unsigned i = 0; ready && i < more; i++, plan->voters++)
         plan->desired[able[i]].roles = RAFT_VOTER;
