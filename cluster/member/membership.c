@@ -212,13 +212,15 @@ static void fill_to_odd(struct member *member, struct plan *plan)
     unsigned target = plan->voters + free;
     if (target > MEMBER_VOTERS_AUTO)
         target = MEMBER_VOTERS_AUTO;
-    if (target % 2 == 0)
+    if (target > 0 && target % 2 == 0) // it is 0 if the only voter leaves and no other is ready
         target--;
     // Either all of them become voters or none, because some of them alone could make the number
     // even.
     unsigned more = target > plan->voters ? target - plan->voters : 0;
     bool ready = true;
     for (unsigned i = 0; i < more; i++)
+        // `more` is at most `free`.
+        // NOLINTNEXTLINE(clang-analyzer-core.uninitialized.ArraySubscript)
         ready = can_become_voter(member, plan->records[able[i]].id) && ready;
     for (unsigned i = 0; ready && i < more; i++, plan->voters++)
         plan->desired[able[i]].roles = RAFT_VOTER;
