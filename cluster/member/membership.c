@@ -332,22 +332,72 @@ void membership_tick(struct member *member)
         member_end(member, 0, "this member was removed from the cluster");
 }
 
-// Whether the remaining voters can decide. Removed members stop at once, so the remaining ones
-// would wait for those that are down.
-static bool majority_is_left(struct member *member, const uint64_t *removed, unsigned count)
+static bool is_among(uint64_t id, const uint64_t *ids, unsigned count)
+{
+    for (unsigned i = 0; i < count; i++)
+        if (ids[i] == id)
+            return true;
+    return false;
+}
+
+// Whether a member that stays can become a voter now.
+static bool has_successor(struct member *member, const uint64_t *removed, unsigned count)
+{
+    struct member_record records[RAFT_MEMBERS_MAX];
+    unsigned known = member_list_records(member, records, RAFT_MEMBERS_MAX);
+    for (unsigned i = 0; i < known; i++)
+        if (records[i].desired_role != DESIRED_ROLE_LEARNER &&
+            !is_among(records[i].id, removed, count) && has_caught_up(member, records[i].id))
+            return true;
+    return false;
+}
+
+// Proposes that these members become learners.
+static void take_votes(struct member *member, const uint64_t *ids, unsigned count)
+{
+    for (unsigned i = 0; i < count; i++) {
+        struct member_record record;
+        struct byte_writer value = {0};
+        uint8_t key[MEMBER_KEY_SIZE];
+        if (!member_find_record(member, ids[i], &record) ||
+            record.desired_role == DESIRED_ROLE_LEARNER)
+            continue;
+        record.desired_role = DESIRED_ROLE_LEARNER;
+        member_key(key, ids[i]);
+        member_record_encode(&value, &record);
+        const struct store_op put = {
+            .kind = STORE_PUT, .key = {key, MEMBER_KEY_SIZE}, .value = {value.data, value.length}};
+        if (!value.failed)
+            member_propose_txn(member, &(struct store_txn){.then = &put, .then_count = 1}, NULL);
+        byte_writer_free(&value);
+    }
+}
+
+// Removed members stop at once. So the others must be a majority of the voters that remain, and
+// also of the present ones, who have to agree to the new configuration. If only the latter is
+// missing, the members first give up their votes, and the client has to repeat its request.
+static bool membership_prepare_removal(struct member *member, const uint64_t *removed,
+                                       unsigned count)
 {
     struct raft_status status;
-    unsigned voters = 0, alive = 0;
-    member->backend->inspect(member, &status);
+    unsigned present = 0, voters = 0, alive = 0;
+    if (member->backend->place)
+        return true; // etcd's own members vote
+    raft_inspect(member->raft, &status);
+    if (raft_configuration_is_joint(status.configuration))
+        return false;
     for (unsigned i = 0; i < status.configuration->count; i++) {
         const struct raft_member *one = &status.configuration->members[i];
-        bool stays = one->roles & RAFT_VOTER;
-        for (unsigned k = 0; k < count; k++)
-            stays = stays && removed[k] != one->id;
+        bool stays = (one->roles & RAFT_VOTER) && !is_among(one->id, removed, count);
+        present += (one->roles & RAFT_VOTER) != 0;
         voters += stays;
         alive += stays && (one->id == member->id || member_peer_is_heard(member, one->id));
     }
-    return voters == 0 || alive > voters / 2;
+    if (alive > present / 2)
+        return true;
+    if (voters ? alive > voters / 2 : has_successor(member, removed, count))
+        take_votes(member, removed, count);
+    return false;
 }
 
 enum store_status member_request_remove(struct member *member, const struct request *request,
@@ -382,7 +432,7 @@ enum store_status member_request_remove(struct member *member, const struct requ
     }
     if (members && members >= member_list_records(member, records, RAFT_MEMBERS_MAX))
         return STORE_INVALID; // at least one member must remain
-    if (!majority_is_left(member, ids, count))
+    if (members && !membership_prepare_removal(member, ids, count))
         return STORE_BUSY;
     struct store_txn txn = {.then = ops, .then_count = 2 * count};
     return member_propose_txn(member, &txn, request);
