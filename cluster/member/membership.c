@@ -367,8 +367,15 @@ static void take_votes(struct member *member, const uint64_t *ids, unsigned coun
         member_record_encode(&value, &record);
         const struct store_op put = {
             .kind = STORE_PUT, .key = {key, MEMBER_KEY_SIZE}, .value = {value.data, value.length}};
+        const struct store_compare unchanged = {.target = STORE_MOD,
+                                                .relation = STORE_EQUAL,
+                                                .key = put.key,
+                                                .number =
+                                                    member_stored(member, key, sizeof(key))->mod};
+        const struct store_txn txn = {
+            .compares = &unchanged, .compare_count = 1, .then = &put, .then_count = 1};
         if (!value.failed)
-            member_propose_txn(member, &(struct store_txn){.then = &put, .then_count = 1}, NULL);
+            member_propose_txn(member, &txn, NULL);
         byte_writer_free(&value);
     }
 }
@@ -384,11 +391,13 @@ static bool membership_prepare_removal(struct member *member, const uint64_t *re
     if (member->backend->place)
         return true; // etcd's own members vote
     raft_inspect(member->raft, &status);
-    if (raft_configuration_is_joint(status.configuration))
+    if (raft_configuration_is_joint(status.configuration) ||
+        status.configuration_index > status.commit)
         return false;
     for (unsigned i = 0; i < status.configuration->count; i++) {
         const struct raft_member *one = &status.configuration->members[i];
-        bool stays = (one->roles & RAFT_VOTER) && !is_among(one->id, removed, count);
+        bool stays = (one->roles & RAFT_VOTER) && !is_among(one->id, removed, count) &&
+                     !member_was_removed(member, one->id);
         present += (one->roles & RAFT_VOTER) != 0;
         voters += stays;
         alive += stays && (one->id == member->id || member_peer_is_heard(member, one->id));
