@@ -71,21 +71,18 @@ const char *member_client_address(struct member *member, const struct member_rec
 
 // ---- Correcting addresses ----
 
-// Proposes a record with the new addresses. Returns whether it was proposed.
-static bool record_addresses(struct member *member, const struct member_record *old,
-                             const char *peer, const char *client)
+// Proposes to replace a member's record, unless that changes meanwhile. Returns whether it was
+// proposed.
+static bool membership_replace_record(struct member *member, const struct member_record *record)
 {
     uint8_t key[MEMBER_KEY_SIZE];
-    struct member_record record = *old;
     struct byte_writer value;
-    member_key(key, old->id);
+    member_key(key, record->id);
     const struct mvcc_version *version = member_stored(member, key, sizeof(key));
-    if (!version || (strcmp(old->peer, peer) == 0 && strcmp(old->client, client) == 0))
+    if (!version)
         return false;
-    snprintf(record.peer, sizeof(record.peer), "%s", peer);
-    snprintf(record.client, sizeof(record.client), "%s", client);
     byte_writer_init(&value);
-    member_record_encode(&value, &record);
+    member_record_encode(&value, record);
     struct store_compare same = {.target = STORE_MOD,
                                  .relation = STORE_EQUAL,
                                  .key = {key, sizeof(key)},
@@ -94,9 +91,22 @@ static bool record_addresses(struct member *member, const struct member_record *
         .kind = STORE_PUT, .key = {key, sizeof(key)}, .value = {value.data, value.length}};
     struct store_txn txn = {.compares = &same, .compare_count = 1, .then = &put, .then_count = 1};
     bool proposed = !value.failed && member_propose_txn(member, &txn, NULL) == STORE_OK;
+    byte_writer_free(&value);
+    return proposed;
+}
+
+// Proposes a record with the new addresses. Returns whether it was proposed.
+static bool record_addresses(struct member *member, const struct member_record *old,
+                             const char *peer, const char *client)
+{
+    struct member_record record = *old;
+    if (strcmp(old->peer, peer) == 0 && strcmp(old->client, client) == 0)
+        return false;
+    snprintf(record.peer, sizeof(record.peer), "%s", peer);
+    snprintf(record.client, sizeof(record.client), "%s", client);
+    bool proposed = membership_replace_record(member, &record);
     if (proposed)
         log_info("member '%s' has new addresses: %s, for clients %s", record.name, peer, client);
-    byte_writer_free(&value);
     return proposed;
 }
 
@@ -357,26 +367,11 @@ static void take_votes(struct member *member, const uint64_t *ids, unsigned coun
 {
     for (unsigned i = 0; i < count; i++) {
         struct member_record record;
-        struct byte_writer value = {0};
-        uint8_t key[MEMBER_KEY_SIZE];
         if (!member_find_record(member, ids[i], &record) ||
             record.desired_role == DESIRED_ROLE_LEARNER)
             continue;
         record.desired_role = DESIRED_ROLE_LEARNER;
-        member_key(key, ids[i]);
-        member_record_encode(&value, &record);
-        const struct store_op put = {
-            .kind = STORE_PUT, .key = {key, MEMBER_KEY_SIZE}, .value = {value.data, value.length}};
-        const struct store_compare unchanged = {.target = STORE_MOD,
-                                                .relation = STORE_EQUAL,
-                                                .key = put.key,
-                                                .number =
-                                                    member_stored(member, key, sizeof(key))->mod};
-        const struct store_txn txn = {
-            .compares = &unchanged, .compare_count = 1, .then = &put, .then_count = 1};
-        if (!value.failed)
-            member_propose_txn(member, &txn, NULL);
-        byte_writer_free(&value);
+        membership_replace_record(member, &record);
     }
 }
 
