@@ -41,3 +41,8 @@ void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof(probes));
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged, sizeof(unacknowledged));
 }
+
+void tcp_delay_probes(int fd, int seconds)
+{
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &seconds, sizeof(seconds));
+}

@@ -17,3 +17,6 @@ int tcp_connect(const struct sockaddr *address, socklen_t length, uint64_t deadl
 // `may_pause`, the other side may leave data unread for any time, as a pager does. Then only idle
 // connections are probed, because the kernel counts a full window as silence.
 void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause);
+// After that, lets an idle connection wait this long for its first probe. Sent data keeps its
+// limit.
+void tcp_delay_probes(int fd, int seconds);

@@ -29,6 +29,9 @@ enum {
     WAITING_BYTES_MAX = 64 << 20, // watches and waiting reads
     READING_BYTES = 4 << 20,      // waiting reads of one client
     JOIN_SECONDS = 60,            // time for a joining host to finish
+    // A client host probes its idle connections itself. A member's probes only free the places of
+    // dead hosts.
+    HOST_PROBE_SECONDS = 180,
     ANSWER_ID = 8,
 };
 
@@ -315,10 +318,12 @@ static void client_ready(void *owner, struct connection *connection)
         return; // a host that is joining
     if (!fault && client->subject.client && member->options.hosts_only)
         fault = "it is a client's, which is good for `ferry vm` and `ferry cluster` alone";
-    if (!fault && subject_is_client_host(&client->subject) &&
-        !client_host_count_connection(client)) {
-        client_end(client, "its host has too many connections");
-        return;
+    if (!fault && subject_is_client_host(&client->subject)) {
+        connection_delay_probes(connection, HOST_PROBE_SECONDS);
+        if (!client_host_count_connection(client)) {
+            client_end(client, "its host has too many connections");
+            return;
+        }
     }
     client->denied = fault != NULL;
     if (!fault)

@@ -58,7 +58,7 @@ void store_client_share_route(const struct store_client *client, struct store_ro
                               uint64_t ns);
 // While the route is valid, the client connects only to its member, or to a leader which that
 // names. If that member is lost, it waits up to 5 s for the next route. Without a route, it waits
-// up to 8 s for a handshake, before it begins one with another member. This is for work that can
+// up to 30 s for a handshake, before it begins one with another member. This is for work that can
 // wait. The route must outlive the client.
 void store_client_follow_route(struct store_client *client, struct store_route *route);
 // Closes the connection. The next request uses another member.

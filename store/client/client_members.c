@@ -5,10 +5,16 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/net/host_port.h"
+#include "base/net/tcp.h"
 #include "store/client/client_internal.h"
 
-enum { PATIENCE_MAX = 3 };
-#define QUEUE_NS (8 * NSEC_PER_SEC)  // see store_client_follow_route()
+enum {
+    PATIENCE_MAX = 3,
+    // Between probes of a spare link. After 60 s, a member's kernel may forget a client's hardware
+    // address. Then each probe would cause a broadcast to all hosts.
+    SPARE_PROBE_SECONDS = 45,
+};
+#define QUEUE_NS (30 * NSEC_PER_SEC) // see store_client_follow_route()
 #define CALM_NS  (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends
 
 // ---- kept links ----
@@ -53,10 +59,13 @@ void store_client_settle_kept(struct store_client *client)
 {
     for (unsigned i = client->kept_count; i--;) {
         struct store_link *link = &client->kept[i];
+        bool was_spare = link->is_spare;
         link->is_spare = !link->owed_until && !link->is_no_member &&
                          client_may_keep_spare(client, link->address);
         if (!link->is_spare)
             client_close_kept(client, i);
+        else if (!was_spare)
+            tcp_delay_probes(link->stream.fd, SPARE_PROBE_SECONDS);
     }
 }
 

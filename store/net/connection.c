@@ -610,6 +610,13 @@ void connection_limit_silence(struct connection *c, uint64_t limit_ns, bool may_
     apply_silence(c);
 }
 
+void connection_delay_probes(struct connection *c, int seconds)
+{
+    uv_os_fd_t fd;
+    if (uv_fileno(&c->uv.handle, &fd) == 0)
+        tcp_delay_probes(fd, seconds);
+}
+
 bool connection_is_connected(const struct connection *c)
 {
     return c->connected;

@@ -96,6 +96,8 @@ struct connection *connection_dial(struct connection_set *set, const char *addre
 // Closes the connection when the other side is silent for this long (base/net/tcp.h). It can be
 // called at any time after connection_dial() or connection_accept().
 void connection_limit_silence(struct connection *connection, uint64_t limit_ns, bool may_pause);
+// Does tcp_delay_probes() for a connection that is established.
+void connection_delay_probes(struct connection *connection, int seconds);
 // Returns whether the socket is connected. TLS may not be ready yet.
 bool connection_is_connected(const struct connection *connection);
 // Sets the maximum payload of a frame. A longer one closes the connection. An accepted connection
