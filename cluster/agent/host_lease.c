@@ -400,7 +400,8 @@ static void *host_lease_main(void *opaque)
     const uint64_t pace = settings_pace_ns(&lease->settings);
     char logged[RECORD_TEXT_SIZE] = "";
     while (!atomic_load(&lease->thread.stop)) {
-        uint64_t began = clock_boottime_ns();
+        uint64_t time_of_day = clock_realtime_ns(), began = clock_boottime_ns();
+        uint64_t next = renewal_next_at(began, time_of_day, lease->settings.renew_ns);
         struct error err = {0};
         learn_addresses(lease);
         if (atomic_load(&lease->leaves) != HOST_STAYS) {
@@ -419,8 +420,7 @@ static void *host_lease_main(void *opaque)
         }
         if (lease->renewal.incarnation && !lease->renewal.over)
             host_lease_renew(lease);
-        pause_until(lease,
-                    began + (host_lease_is_renewed(lease) ? lease->settings.renew_ns : pace));
+        pause_until(lease, host_lease_is_renewed(lease) ? next : began + pace);
     }
     host_lease_renew_last(lease);
     return NULL;

@@ -53,6 +53,12 @@ void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint6
         renewal->deadline = renewal->began + renewal->deadline_ns;
 }
 
+uint64_t renewal_next_at(uint64_t began, uint64_t time_of_day_ns, uint64_t renew_ns)
+{
+    uint64_t step = renew_ns / 10;
+    return began + renew_ns - (step ? (time_of_day_ns + renew_ns) % step : 0);
+}
+
 uint64_t renewal_overdue_at(const struct renewal *renewal, uint64_t renew_ns)
 {
     return renewal->renewed + 2 * renew_ns;

@@ -37,6 +37,12 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
 // `revision` is that of a committed renewal.
 void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision);
 
+// Returns when to renew next, after an attempt that began at `began`. That is after `renew_ns`, or
+// up to a tenth of it earlier, so that the time of day is a multiple of that tenth. Then the
+// renewals of many hosts reach the leader together, and it wakes less often. `time_of_day_ns`
+// belongs to `began`.
+uint64_t renewal_next_at(uint64_t began, uint64_t time_of_day_ns, uint64_t renew_ns);
+
 // After this time without another renewal, renewals count as failing.
 uint64_t renewal_overdue_at(const struct renewal *renewal, uint64_t renew_ns);
 // Whether to ask the other hosts: renewals fail, and the deadline hasn't passed. A passed deadline

@@ -159,7 +159,9 @@ event_return() {
         sleep 1
     done
     sample >"$work/before"
+    made=$(connections_made)
     simulated_start second
+    echo "return: $(($(connections_made) - made)) new connections"
     sample >"$work/after"
     report_use 1 "until they were back"
 }

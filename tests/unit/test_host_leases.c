@@ -116,6 +116,18 @@ static int register_at(struct host_records *r, uint64_t now)
                             &r->err);
 }
 
+START_TEST(test_renewals_of_hosts_come_together)
+{
+    const uint64_t ms = NSEC_PER_MSEC, renew = 2000 * ms, day = 1800000000 * NSEC_PER_SEC;
+    // The first renewal after a start comes earlier, and never later.
+    ck_assert_uint_eq(renewal_next_at(500 * ms, day + 30 * ms, renew), 2470 * ms);
+    ck_assert_uint_eq(renewal_next_at(500 * ms, day + 399 * ms, renew), 2301 * ms);
+    ck_assert_uint_eq(renewal_next_at(500 * ms, day, renew), 2500 * ms);
+    // A late wake-up doesn't move the next ones.
+    ck_assert_uint_eq(renewal_next_at(2473 * ms, day + 2003 * ms, renew), 4470 * ms);
+}
+END_TEST
+
 START_TEST(test_register)
 {
     struct host_records r = records_of_host();
@@ -768,6 +780,7 @@ int main(void)
     TCase *tc = tcase_create("host leases");
     tcase_add_test(tc, test_settings);
     tcase_add_test(tc, test_renewal);
+    tcase_add_test(tc, test_renewals_of_hosts_come_together);
     tcase_add_test(tc, test_register);
     tcase_add_test(tc, test_register_after_a_boot);
     tcase_add_test(tc, test_register_a_copy);
