@@ -10,9 +10,10 @@
 
 enum {
     PATIENCE_MAX = 3,
-    // Between probes of a spare link. After 60 s, a member's kernel may forget a client's hardware
-    // address. Then each probe would cause a broadcast to all hosts.
-    SPARE_PROBE_SECONDS = 45,
+    // Between probes of a spare link. Linux forgets a neighbour's hardware address after 60 s
+    // without use, and asking for it again is a broadcast to all hosts. A use doesn't count for up
+    // to 50 s after the last one that did.
+    SPARE_PROBE_SECONDS = 55,
 };
 #define QUEUE_NS (30 * NSEC_PER_SEC) // see store_client_follow_route()
 #define CALM_NS  (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends

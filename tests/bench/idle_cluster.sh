@@ -31,6 +31,11 @@ while [ "$members" -lt "$hosts" ]; do
     wait_until hosts_alive "$members" || exit 1
 done
 
+# Without a router, each kernel asks for one again and again, and all hosts would receive that.
+for i in $(seq "$hosts"); do
+    ip netns exec "$net-$i" sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1
+done
+
 # Powers the simulated hosts on, 1,000 in a process, and waits until all are at work. Real hosts would have
 # CPUs of their own, so their thousands of threads get a low priority, or that in NICE.
 simulators=

@@ -44,7 +44,7 @@ refuse_connections() {
 check "it opens a connection to each member" has_spares
 probes_rarely() { # HOST PEER: TCP's next probe of a connection is more than 30 s away
     ip netns exec "$net-$1" ss -Htno state established dst "10.77.0.$2" |
-        grep -Eq 'keepalive,([34][0-9]sec|[0-9]min)'
+        grep -Eq 'keepalive,([345][0-9]sec|[0-9]min)'
 }
 check "it rarely probes them" probes_rarely 4 $((lead % 3 + 1))
 check "nor do the members" probes_rarely $((lead % 3 + 1)) 4
