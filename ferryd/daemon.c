@@ -254,10 +254,8 @@ static void describe_certificate(const struct host_daemon_options *o, char *text
         return;
     if (tls_file_subject(tls_source(o->certificate), &own, &err))
         log_warning("this host's certificate: %s", err.message);
-    else if (!o->own_tls)
-        snprintf(text, size, "sha256:%s", own.digest);
-    else if (own.id[0])
-        snprintf(text, size, "id:%s", own.id);
+    else
+        tls_subject_describe(&own, o->own_tls, text, size);
 }
 
 static void daemon_describe_host(const struct host_daemon *daemon, struct host_record *about)

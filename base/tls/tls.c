@@ -510,6 +510,12 @@ bool tls_subject_is(const struct tls_subject *subject, const char *text)
                           : strcmp(subject->digest, text + 7) == 0;
 }
 
+void tls_subject_describe(const struct tls_subject *subject, bool by_id, char *text, size_t size)
+{
+    const char *value = by_id ? subject->id : subject->digest;
+    snprintf(text, size, "%s%s", !value[0] ? "" : by_id ? "id:" : "sha256:", value);
+}
+
 int tls_file_subject(struct tls_source certificate, struct tls_subject *subject, struct error *err)
 {
     gnutls_datum_t pem = {0};

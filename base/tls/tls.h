@@ -96,6 +96,8 @@ bool tls_session_subject(gnutls_session_t session, struct tls_subject *subject);
 // Identifies one certificate by "sha256:" and its digest, or all certificates of a host by "id:"
 // and its ID.
 bool tls_subject_is(const struct tls_subject *subject, const char *text);
+// Writes such a text, or "" if the certificate has no ID.
+void tls_subject_describe(const struct tls_subject *subject, bool by_id, char *text, size_t size);
 bool tls_subject_text_is_valid(const char *text);
 // Reads the first certificate of a file. Returns 0 or -errno with a message.
 int tls_file_subject(struct tls_source certificate, struct tls_subject *subject, struct error *err);

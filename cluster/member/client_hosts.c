@@ -159,9 +159,8 @@ static enum store_status client_host_require_mark(struct member *member,
         record_decode(RECORD_HOST, mvcc_value(old), &value, NULL);
     value.host.client = true;
     // A removal refuses this certificate.
-    snprintf(value.host.certificate, sizeof(value.host.certificate), "%s:%s",
-             member->options.own_tls ? "id" : "sha256",
-             member->options.own_tls ? who->id : who->digest);
+    tls_subject_describe(who, member->options.own_tls, value.host.certificate,
+                         sizeof(value.host.certificate));
     auto_free char *text = record_encode(RECORD_HOST, &value, clock_realtime_ns() / NSEC_PER_MSEC);
     record_free(RECORD_HOST, &value);
     if (!text)
