@@ -332,6 +332,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->agent.local.host = daemon->identity;
     daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
         record_client_of(daemon);
+    daemon->lease.client_host = daemon->api.client_host;
     daemon->lease.route = daemon->agent.records.route = daemon->route;
     daemon->cleaner.manages = &daemon->manager.leads;
     daemon->cleaner.months = (int)daemon->options.usage_months;

@@ -268,7 +268,7 @@ static int do_register(struct host_lease *lease, struct error *err)
         registration->start_is_old = registration->start == last.value.renewal.start;
     }
     if (r > 0) {
-        if (!lease->route && host_lease_remove_client_mark(lease, &change, err))
+        if (!lease->client_host && host_lease_remove_client_mark(lease, &change, err))
             return -err->code;
         if (record_client_commit(&lease->records, &change, &revision, err) != CHANGE_COMMITTED)
             return error_set(err, EAGAIN, "registering this host: the store hasn't confirmed it");

@@ -32,6 +32,7 @@ struct host_lease {
     bool alone;                    // see struct registration
     char place[RECORD_PLACE_SIZE]; // whose processes this host sees
     uint64_t member;               // ID of this host's member of the store; 0: it has none
+    bool client_host;              // it has no member, and fences no other host
     struct store_route *route;     // gets the leader's address on a client host; else NULL
     struct record_client records;
     struct settings_record settings;

@@ -271,6 +271,7 @@ static int simulated_start(struct simulated_host *host, const char *boot_id,
                                       .boot_id = boot_id,
                                       .data = host->data,
                                       .address = host->options.listen_client[0],
+                                      .client_host = true,
                                       .route = &host->route,
                                       .records = host->records,
                                       .settings = *settings};
