@@ -271,7 +271,7 @@ const struct api_method_entry api_methods[] = {
              "the longest pause of the guest (10 ms, and up to 1 s if that is necessary)", OPTIONAL,
              .min = 1000000, .max = INT64_C(60000000000)},
             {"bandwidth", API_INTEGER, "bytes a second at most (no limit)", OPTIONAL,
-             .min = 64 << 10, .max = INT64_C(1) << 40},
+             .min = 64 << 10, .max = INT64_C(1) << 40, .is_size = true},
             {"throttle_limit", API_INTEGER,
              "thousandths of the vCPUs' time that may be taken if the guest writes too fast (990)",
              OPTIONAL, .max = 990}),

@@ -26,9 +26,13 @@ struct api_field {
     bool optional;                  // may be left out
     bool nullable;                  // may be null
     int64_t min, max;               // of a number, or a string's length; max 0: no upper limit
+    bool is_size;                   // the number counts bytes
     const char *values;             // the only values of a string: "always|never"
     const struct api_field *fields; // of an object, or of the objects in a list; NULL: not listed
 };
+
+// Whether it counts nanoseconds. Then its name ends with "_ns".
+bool api_field_is_time(const struct api_field *field);
 
 // What a client host may do with a method. Its certificate allows less than a member's.
 enum api_client_rule {

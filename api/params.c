@@ -6,6 +6,7 @@
 
 #include "api/methods.h"
 #include "base/text/text_list.h"
+#include "base/units.h"
 
 const struct api_method_entry *api_find_method(const char *name)
 {
@@ -83,14 +84,32 @@ static bool has_value(const char *values, const char *text)
     return false;
 }
 
+bool api_field_is_time(const struct api_field *field)
+{
+    const char *last = strrchr(field->name, '_');
+    return last && strcmp(last, "_ns") == 0;
+}
+
+static const char *params_format_limit(const struct api_field *field, int64_t limit, char out[32])
+{
+    if (limit && api_field_is_time(field))
+        return units_format_duration((uint64_t)limit, out, 32);
+    if (field->is_size)
+        return units_format_size((uint64_t)limit, out, 32);
+    snprintf(out, 32, "%" PRId64, limit);
+    return out;
+}
+
 static int params_check_number(const struct api_field *field, int64_t number, struct error *err)
 {
+    char min[32], max[32];
     if (number >= field->min && (!field->max || number <= field->max))
         return 0;
+    params_format_limit(field, field->min, min);
     if (!field->max)
-        return error_set(err, EINVAL, "\"%s\" must be at least %" PRId64, field->name, field->min);
-    return error_set(err, EINVAL, "\"%s\" must be from %" PRId64 " to %" PRId64, field->name,
-                     field->min, field->max);
+        return error_set(err, EINVAL, "\"%s\" must be at least %s", field->name, min);
+    return error_set(err, EINVAL, "\"%s\" must be from %s to %s", field->name, min,
+                     params_format_limit(field, field->max, max));
 }
 
 static int check_string(const struct api_field *field, const json_t *value, struct error *err)

@@ -70,28 +70,30 @@ int units_parse_memory(const char *text, uint64_t *bytes)
     return 0;
 }
 
+static const struct {
+    const char *suffix;
+    uint64_t factor;
+} time_units[] = {
+    {"ns", 1},
+    {"us", 1000},
+    {"ms", 1000000},
+    {"s", 1000000000},
+    {"m", UINT64_C(60000000000)},
+    {"h", UINT64_C(3600000000000)},
+    {"d", UINT64_C(24) * 3600 * 1000000000},
+};
+
 int units_parse_duration(const char *text, uint64_t *ns)
 {
-    static const struct {
-        const char *suffix;
-        uint64_t factor;
-    } units[] = {
-        {"ns", 1},
-        {"us", 1000},
-        {"ms", 1000000},
-        {"s", 1000000000},
-        {"m", UINT64_C(60000000000)},
-        {"h", UINT64_C(3600000000000)},
-        {"d", UINT64_C(24) * 3600 * 1000000000},
-    };
     uint64_t value;
     const char *rest = read_digits(text, &value);
     if (!rest)
         return -errno;
-    for (size_t i = 0; i < sizeof(units) / sizeof(units[0]); i++) {
-        if (strcmp(rest, units[i].suffix) == 0)
-            return __builtin_mul_overflow(value, units[i].factor, ns) || *ns > INT64_MAX ? -ERANGE
-                                                                                         : 0;
+    for (size_t i = 0; i < sizeof(time_units) / sizeof(time_units[0]); i++) {
+        if (strcmp(rest, time_units[i].suffix) == 0)
+            return __builtin_mul_overflow(value, time_units[i].factor, ns) || *ns > INT64_MAX
+                       ? -ERANGE
+                       : 0;
     }
     return -EINVAL;
 }
@@ -137,5 +139,14 @@ char *units_format_size(uint64_t bytes, char *out, size_t size)
         snprintf(out, size, "%" PRIu64 ".%" PRIu64 " %s", scaled, rest * 10 / 1024, names[unit]);
     else
         snprintf(out, size, "%" PRIu64 " %s", scaled, names[unit]);
+    return out;
+}
+
+char *units_format_duration(uint64_t ns, char *out, size_t size)
+{
+    size_t unit = sizeof(time_units) / sizeof(time_units[0]) - 1;
+    while (ns % time_units[unit].factor)
+        unit--;
+    snprintf(out, size, "%" PRIu64 "%s", ns / time_units[unit].factor, time_units[unit].suffix);
     return out;
 }

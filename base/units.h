@@ -21,3 +21,5 @@ int units_parse_share(const char *text, uint32_t *thousandths);
 int units_parse_number(const char *text, uint64_t max, uint64_t *value);
 // Formats a size: "512 MiB", "1.5 GiB", "17 B". Returns `out`.
 char *units_format_size(uint64_t bytes, char *out, size_t size);
+// Formats a duration in the largest unit that is exact: "90s", "2m". Returns `out`.
+char *units_format_duration(uint64_t ns, char *out, size_t size);

@@ -309,10 +309,8 @@ static int read_setting(const char *word, json_t *params, json_t *limits, struct
 {
     if (strncmp(word, "link=", 5) != 0)
         return machine_limits_add_option(limits, word, err);
-    if (strcmp(word + 5, "up") != 0 && strcmp(word + 5, "down") != 0)
-        return error_set(err, EINVAL, "link: '%s' is neither up nor down", word + 5);
-    json_object_set_new(params, "link", json_string(word + 5));
-    return 0;
+    json_t *link = json_string(word + 5);
+    return json_object_set_new(params, "link", link) ? error_set(err, EINVAL, "it isn't UTF-8") : 0;
 }
 
 static void device_print_settings(const char *id, const json_t *result)

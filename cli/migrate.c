@@ -8,7 +8,6 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "base/clock.h"
 #include "base/ids.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
@@ -63,7 +62,8 @@ static const struct option_spec options[] = {
                   .scope = OPTION_HERE),
     NUMBER_OPTION("throttle", "PERCENT", struct migrate_options, throttle,
                   "slow the guest down by up to this much if it writes faster than the link "
-                  "carries (0; in a cluster 99)"),
+                  "carries (0; in a cluster 99)",
+                  .max = THROTTLE_MOST),
     TEXT_OPTION("token", "TEXT", struct migrate_options, token,
                 "the token that `ferry receive` printed", .scope = OPTION_HERE),
     TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
@@ -494,12 +494,6 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     json_t *status = NULL;
     if (o->to)
         o->vm.host = o->to;
-    // The method has the same limits, but its message counts nanoseconds and bytes.
-    if (o->downtime_ns != NOT_GIVEN &&
-        (o->downtime_ns < NSEC_PER_MSEC || o->downtime_ns > 60 * NSEC_PER_SEC))
-        return error_set(err, EINVAL, "in a cluster, --downtime must be from 1ms to 60s");
-    if (o->bandwidth && o->bandwidth < 64 << 10)
-        return error_set(err, EINVAL, "in a cluster, --bandwidth must be from 64K upwards");
     if (!o->status && !o->vm.cancel)
         return vm_migrate(&o->vm, name, migrate_limits(o), err);
     json_t *params =
@@ -530,9 +524,6 @@ static int migrate(const struct subcommand *command, int argc, char **argv)
         return options_usage_error(command, "--force is for --cancel");
     if (o.vm.offline && (o.to ? !ssh_target_is_meant(o.to) : o.vm.cancel || o.status))
         return options_usage_error(command, "--offline needs a HOST that SSH reaches");
-    if (o.throttle != NOT_GIVEN && o.throttle > THROTTLE_MOST)
-        return options_usage_error(command, "--throttle: a guest can be slowed by up to %d percent",
-                                   THROTTLE_MOST);
     struct error err = {0};
     if (!o.to && !o.vm.cancel && !o.status) { // only a cluster chooses a host by itself
         if (machine_access_find(command, &o.vm.common, arguments[0], &err))

@@ -6,7 +6,6 @@
 #include "cli/cluster/cluster.h"
 #include "cli/command.h"
 #include "cli/text/output.h"
-#include "vmm/net_reach.h"
 
 // ---- ls, show ----
 
@@ -145,11 +144,10 @@ static int set_label(void *values, const char *text, struct error *err)
 
 static int set_networks(void *values, const char *text, struct error *err)
 {
-    struct net_reach reach;
-    json_t *limits = tenant_limits(values);
-    bool none = strcmp(text, "default") == 0;
-    json_object_set_new(limits, "networks", none ? json_null() : json_string(text));
-    return none ? 0 : net_reach_parse(&reach, text, err);
+    return json_object_set_new(tenant_limits(values), "networks",
+                               strcmp(text, "default") == 0 ? json_null() : json_string(text))
+               ? error_set(err, EINVAL, "it isn't UTF-8")
+               : 0;
 }
 
 static int set_agreement(void *values, const char *key, const char *text)

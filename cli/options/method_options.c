@@ -28,7 +28,7 @@ static bool param_option_describe(struct param_option *option, struct option_spe
 {
     const struct api_field *param = option->param;
     size_t length = strnlen(param->name, sizeof(option->name) - 1);
-    bool is_time = length > 3 && strcmp(param->name + length - 3, "_ns") == 0;
+    bool is_time = api_field_is_time(param);
     for (size_t i = 0; i < length - (is_time ? 3 : 0); i++) {
         option->name[i] = (char)(param->name[i] == '_' ? '-' : param->name[i]);
         option->argument[i] = (char)toupper((unsigned char)option->name[i]);

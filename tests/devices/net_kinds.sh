@@ -62,7 +62,7 @@ net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket
 ferry wait near >/dev/null 2>&1
 check "and answers again" says_console near "test=net .*result=pass"
 says "disks have no cable" 1 "*no network 'rng0'*" ferry device set far rng0 link=up
-says "a cable is in or out" 1 "*'loose' is neither up nor down*" ferry device set far net0 link=loose
+says "a cable is in or out" 1 "*must be up or down*" ferry device set far net0 link=loose
 ferry kill far >/dev/null
 
 says "no such port" 2 "*99999*" net none "mode=echo" user,tcp=99999

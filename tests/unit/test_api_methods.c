@@ -28,6 +28,10 @@ START_TEST(test_parameters)
         {"cluster.token_create", "{\"role\": \"viewer|operator|admin\"}", "must be one of"},
         {"cluster.voter", "{\"add\": [\"a\", 1]}", "\"add\" must be a list of strings"},
         {"cluster.voter", "{\"add\": [\"a\"], \"remove\": []}", NULL},
+        {"vm.migrate", "{\"name\": \"a\", \"downtime_ns\": 1}",
+         "\"downtime_ns\" must be from 1ms to 1m"},
+        {"vm.migrate", "{\"name\": \"a\", \"bandwidth\": 1}",
+         "\"bandwidth\" must be from 64 KiB to 1 TiB"},
         {"vm.events", "{\"since\": -1}", "\"since\" must be at least 0"},
         {"vm.events", "{\"since\": 0}", NULL},
     };
