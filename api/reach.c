@@ -1,8 +1,8 @@
 #include "api/reach.h"
 
 #include <errno.h>
-#include <sys/socket.h>
-#include <unistd.h>
+
+#include "api/streams/daemon_client.h"
 
 enum { CALL_MS = 15000 };
 
@@ -11,29 +11,13 @@ static int open_stream(struct api_call *call, const char *host, json_t *question
 {
     struct control_client *client = NULL;
     const struct host_entry *entry = record_view_host(&call->view, host);
-    int ends[2];
-    json_object_set_new(question, "host", json_string(host));
-    json_object_set_new(question, "address", json_string(entry ? entry->host.address : ""));
-    json_object_set_new(question, "stream", json_pack("{s:i}", "fd", 0));
-    int r = control_client_connect(&client, call->api->socket, CALL_MS, &call->err);
-    if (r) {
-        json_decref(question);
-        return r;
-    }
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) {
-        json_decref(question);
-        r = error_set_errno(&call->err, errno, "a socket");
-    } else {
-        r = control_client_call(client, "vm.stream", question, &ends[1], 1, CALL_MS, NULL,
-                                &call->err);
-        close(ends[1]);
-        if (r)
-            close(ends[0]);
-    }
-    control_client_close(client);
-    if (r)
+    int fd = -1, r = control_client_connect(&client, call->api->socket, CALL_MS, &call->err);
+    if (!r && (r = daemon_client_open_stream(client, host, entry ? entry->host.address : "",
+                                             question, &fd, &call->err)))
         error_prefix(&call->err, "host '%s'", host);
-    return r ? r : ends[0];
+    control_client_close(client);
+    json_decref(question);
+    return r ? r : fd;
 }
 
 int reach_machine(struct api_call *call, const struct machine_entry *entry, json_t *question)

@@ -1,6 +1,8 @@
 #include "api/streams/daemon_client.h"
 
 #include <stdio.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
 int daemon_client_connect(const struct runtime_dir *dir, int timeout_ms,
                           struct control_client **client, struct error *err)
@@ -26,4 +28,22 @@ int daemon_client_call(const struct runtime_dir *dir, const char *method, json_t
     r = control_client_call(client, method, params, NULL, 0, DAEMON_CALL_MS, result, err);
     control_client_close(client);
     return r && r != -EREMOTEIO ? error_prefix(err, "ferryd") : r;
+}
+
+int daemon_client_open_stream(struct control_client *client, const char *host, const char *address,
+                              json_t *question, int *fd, struct error *err)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
+        return error_set_errno(err, errno, "a socket");
+    json_object_update_new(question, json_pack("{s:s, s:s, s:{s:i}}", "host", host, "address",
+                                               address, "stream", "fd", 0));
+    int r = control_client_call(client, "vm.stream", json_incref(question), &ends[1], 1,
+                                DAEMON_CALL_MS, NULL, err);
+    close(ends[1]);
+    if (r)
+        close(ends[0]);
+    else
+        *fd = ends[0];
+    return r;
 }

@@ -204,15 +204,14 @@ const char *daemon_name_of(const json_t *answer, const json_t *machine, char out
     return out;
 }
 
-int daemon_call_with(const struct common_options *common, const char *method, json_t *params,
-                     int fd, struct error *err)
+int daemon_open_stream(const struct common_options *common, const json_t *machine, json_t *question,
+                       int *fd, struct error *err)
 {
     struct control_client *client = NULL;
     int r = daemon_access_connect_here(common->runtime_dir, DAEMON_CALL_MS, &client, err);
-    if (r)
-        json_decref(params);
-    else
-        r = control_client_call(client, method, params, &fd, 1, DAEMON_CALL_MS, NULL, err);
+    if (!r)
+        r = daemon_client_open_stream(client, output_text_of(machine, "host"),
+                                      output_text_of(machine, "address"), question, fd, err);
     control_client_close(client);
     return r;
 }

@@ -47,7 +47,6 @@ const char *daemon_name_of(const json_t *answer, const json_t *machine, char out
 // doesn't answer. -ENOENT: this host has no ferryd. `is_hint`: waits only for a short time.
 int daemon_has_machine(const struct common_options *common, const char *name, bool is_hint,
                        struct error *err);
-// Like daemon_call() to the ferryd of this host, but also sends a descriptor, which the parameters
-// name as {"fd": 0}. The caller keeps its descriptor. There is no result.
-int daemon_call_with(const struct common_options *common, const char *method, json_t *params,
-                     int fd, struct error *err);
+// Lets the ferryd of this host connect *fd to the host of a machine, as "vm.show" describes it.
+int daemon_open_stream(const struct common_options *common, const json_t *machine, json_t *question,
+                       int *fd, struct error *err);

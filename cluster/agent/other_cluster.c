@@ -5,9 +5,10 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/control/stream_request.h"
 #include "store/client/protocol.h"
 
-enum { TIMEOUT_MS = 5000, ANSWER_LIMIT = 400 };
+enum { TIMEOUT_MS = 5000 };
 
 static void other_cluster_disconnect(struct other_cluster *other)
 {
@@ -90,30 +91,6 @@ enum handover_decision other_cluster_ask(struct other_cluster *other,
     return HANDOVER_UNKNOWN;
 }
 
-// Sends the first line of a stream (api/stream.h), and reads the answer.
-static int other_cluster_begin_stream(struct tls_stream *stream, const char *uuid,
-                                      const char *ticket, struct error *err)
-{
-    char line[ANSWER_LIMIT + 1];
-    uint64_t end = clock_monotonic_ns() + TIMEOUT_MS * NSEC_PER_MSEC;
-    json_auto_t *question =
-        json_pack("{s:s, s:s, s:s}", "machine", uuid, "what", "migration", "ticket", ticket);
-    size_t length = json_dumpb(question, line, ANSWER_LIMIT, JSON_COMPACT);
-    if (length >= ANSWER_LIMIT)
-        return error_set(err, EINVAL, "the ticket is too long");
-    line[length] = '\n';
-    int r = tls_stream_write(stream, line, length + 1, end);
-    for (length = 0; !r && length < ANSWER_LIMIT; length++)
-        if ((r = tls_stream_read_all(stream, &line[length], 1, end)) || line[length] == '\n')
-            break;
-    if (r)
-        return error_set_errno(err, -r, "asking for the receiver");
-    line[length] = 0;
-    json_auto_t *answer = json_loads(line, 0, NULL);
-    other_cluster_clean(line);
-    return json_is_true(json_object_get(answer, "ok")) ? 0 : error_set(err, EPERM, "%s", line);
-}
-
 int other_cluster_relay(struct other_cluster *other, const char *uuid,
                         const struct migration_record *migration, int fd, int stop,
                         struct error *err)
@@ -121,8 +98,11 @@ int other_cluster_relay(struct other_cluster *other, const char *uuid,
     struct tls_stream *stream = NULL;
     int r = cluster_access_dial(&other->access, migration->address, PROTOCOL_STREAM, TIMEOUT_MS,
                                 &stream, err);
-    if (!r)
-        r = other_cluster_begin_stream(stream, uuid, migration->ticket, err);
+    json_auto_t *question = json_pack("{s:s, s:s, s:s}", "machine", uuid, "what", "migration",
+                                      "ticket", migration->ticket);
+    if (!r && (r = stream_request(stream, question,
+                                  clock_monotonic_ns() + TIMEOUT_MS * NSEC_PER_MSEC, err)))
+        other_cluster_clean(err->message);
     if (!r)
         tls_stream_relay(stream, fd, stop);
     tls_stream_close(stream);

@@ -1,44 +1,21 @@
 #include "cluster/images/image_wire.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/control/stream_request.h"
 #include "base/net/host_port.h"
 #include "store/client/protocol.h"
 
-enum { HEADER_SIZE = 5, LINE_SIZE = 512, STATUS_LIMIT = 64 << 10 };
+enum { HEADER_SIZE = 5, STATUS_LIMIT = 64 << 10 };
 #define DIAL_NS (5 * NSEC_PER_SEC)
 
 // A peer that is slower than this is given up: 15 s, and a second for each 64 KiB.
 static uint64_t image_wire_deadline(size_t length)
 {
     return clock_monotonic_ns() + (15 + (length >> 16)) * NSEC_PER_SEC;
-}
-
-static int image_wire_greet(struct tls_stream *stream, const char *digest, uint64_t deadline,
-                            struct error *err)
-{
-    char line[LINE_SIZE];
-    size_t length = (size_t)snprintf(line, sizeof(line),
-                                     "{\"what\":\"image\",\"version\":%d,\"digest\":\"%.64s\"}\n",
-                                     IMAGE_WIRE_VERSION, digest);
-    int r = tls_stream_write(stream, line, length, deadline);
-    for (length = 0; !r && length < sizeof(line) && (!length || line[length - 1] != '\n'); length++)
-        r = tls_stream_read_all(stream, line + length, 1, deadline);
-    if (r)
-        return error_set_errno(err, -r, "it doesn't answer");
-    json_auto_t *answer = json_loadb(line, length, 0, NULL);
-    if (json_is_true(json_object_get(answer, "ok")))
-        return 0;
-    const json_t *refusal =
-        json_object_get(answer, json_object_get(answer, "error") ? "error" : "refused");
-    const char *message = json_string_value(json_object_get(refusal, "message"));
-    const char *code = json_string_value(json_object_get(refusal, "code"));
-    return error_refuse(err, code && strcmp(code, "busy") == 0 ? "busy" : "failed", ECONNREFUSED,
-                        "it refuses: %s", message ? message : "without a reason");
 }
 
 int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *credentials,
@@ -57,8 +34,10 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
     if (!tls_session_subject((*stream)->session, &subject) || subject.client ||
         strcmp(subject.name, host) != 0)
         r = error_set(err, EPERM, "another computer answers at %s", address);
-    if (!r)
-        r = image_wire_greet(*stream, digest, deadline, err);
+    json_auto_t *question = json_pack("{s:s, s:i, s:s}", "what", "image", "version",
+                                      IMAGE_WIRE_VERSION, "digest", digest);
+    if (!r && (r = stream_request(*stream, question, deadline, err)) == -ECONNREFUSED)
+        error_prefix(err, "it refuses");
     if (r) {
         tls_stream_close(*stream);
         *stream = NULL;
