@@ -1,40 +1,25 @@
 #include "store/client/store_backup.h"
 
 #include <errno.h>
-#include <time.h>
 
 #include "base/clock.h"
 #include "store/client/store_admin.h"
 #include "store/state/backup.h"
 
-enum { POLL_NS = 100 * 1000 * 1000 };
-
-static int store_backup_revision(struct store_client *client, uint64_t *revision, struct error *err)
-{
-    struct byte_reader answer;
-    enum store_status status = store_client_request(client, REQUEST_STATUS, NULL, 0, &answer, err);
-    if (status != STORE_OK)
-        return err->code ? -err->code
-                         : error_set(err, EAGAIN, "store: %s", store_status_text(status));
-    json_auto_t *object = store_admin_json(&answer, err);
-    if (!object)
-        return -err->code;
-    *revision = (uint64_t)json_integer_value(json_object_get(object, "revision"));
-    *err = (struct error){0};
-    return 0;
-}
-
+// A watch from `wanted` on reports nothing until the member has that revision. No key is needed.
 static int store_backup_await(struct store_client *client, uint64_t wanted, struct error *err)
 {
-    uint64_t limit = clock_monotonic_ns() + 30 * NSEC_PER_SEC, revision = 0;
-    for (;;) {
-        int r = store_backup_revision(client, &revision, err);
-        if (r || revision >= wanted)
-            return r;
-        if (clock_monotonic_ns() > limit)
-            return error_set(err, ETIMEDOUT, "this host's member is behind: try on another host");
-        clock_sleep_ns(POLL_NS);
-    }
+    const struct store_watch watch = {
+        .prefix = "no key", .from = wanted ? wanted : 1, .progress = true};
+    struct byte_reader payload;
+    uint16_t type;
+    int r = store_client_watch(client, &watch, err);
+    if (!r)
+        r = store_client_next(client, 30 * NSEC_PER_SEC, &type, &payload, err);
+    if (r == -ETIMEDOUT || (!r && watch_frame_open(payload).through < wanted))
+        r = error_set(err, ETIMEDOUT, "this host's member is behind: try on another host");
+    store_client_leave(client); // ends the watch
+    return r;
 }
 
 static int store_backup_copy(struct store_client *client, FILE *file, const char *name,
