@@ -89,13 +89,11 @@ uint64_t api_number(const struct api_call *call, const char *name, uint64_t fall
 
 static json_t *ask_json(struct store_client *client, enum protocol_request kind, struct error *err)
 {
-    struct byte_reader answer;
-    enum store_status status = store_client_request(client, kind, NULL, 0, &answer, err);
-    if (status != STORE_OK) {
+    json_t *object = NULL;
+    enum store_status status = store_admin_ask(client, kind, &object, err);
+    if (status != STORE_OK)
         error_set(err, EAGAIN, "store: %s", store_status_text(status));
-        return NULL;
-    }
-    return store_admin_json(&answer, err);
+    return object;
 }
 
 json_t *api_store_json(struct api_call *call, enum protocol_request kind)

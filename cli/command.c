@@ -23,16 +23,6 @@ int command_run_on_machines(const struct subcommand *command, struct common_opti
 
 // ---- methods ----
 
-void command_print_table(const struct method_command *calls, const json_t *list, bool wide)
-{
-    struct table *table = table_create(calls->columns, wide);
-    const json_t *row;
-    size_t i;
-    json_array_foreach (list, i, row)
-        calls->add_row(table, row);
-    table_print(table);
-}
-
 static int command_call_method(const struct subcommand *command, struct common_options *options,
                                struct error *err)
 {
@@ -48,10 +38,10 @@ static int command_call_method(const struct subcommand *command, struct common_o
         output_name(options->arguments[0], calls->done, options->format);
     else if (!list)
         output_answer(json_incref(result), options->format, calls->print);
-    else if (options->format != OUTPUT_JSON)
-        command_print_table(calls, list, options->wide);
+    else if (options->format == OUTPUT_JSON && options->arguments[0])
+        output_json(json_array_get(list, 0));
     else
-        output_json(options->arguments[0] ? json_array_get(list, 0) : list);
+        output_list(list, options, calls->columns, calls->add_row);
     json_decref(result);
     return 0;
 }

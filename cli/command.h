@@ -40,5 +40,3 @@ struct method_command {
 int command_execute(const struct subcommand *command, int argc, char **argv);
 // Acts on machines as `command` says. Without `names`, on all that the arguments name.
 int command_run_on_machines(const struct subcommand *command, struct common_options *options);
-// Prints the rows of a list as a table.
-void command_print_table(const struct method_command *calls, const json_t *list, bool wide);

@@ -236,12 +236,8 @@ static int device_list_on_link(struct machine_link *link, void *opaque, struct e
     json_auto_t *result = NULL;
     int r = control_client_call(link->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                                 &result, err);
-    const json_t *devices = json_object_get(result, "devices");
-    if (r == 0 && o->common.format == OUTPUT_JSON)
-        output_json(devices);
-    else if (r == 0)
-        command_print_table(&(struct method_command){.columns = columns, .add_row = device_add_row},
-                            devices, false);
+    if (r == 0)
+        output_list(json_object_get(result, "devices"), &o->common, columns, device_add_row);
     return r;
 }
 

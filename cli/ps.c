@@ -179,8 +179,6 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, "%s", output_text_of(machine, "uuid"));
 }
 
-static const struct method_command ps_table = {.columns = columns, .add_row = ps_add_row};
-
 // People may look for a machine that is on another host. Scripts list those with `ferry vm ls`.
 static void mention_cluster(const struct common_options *common, const json_t *list)
 {
@@ -224,12 +222,10 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         r = saved_machine_list(o->common.runtime_dir, visit_saved, o, err);
     if (!r)
         agent_access_add_addresses(&dir, o->list);
-    if (!r && o->common.format == OUTPUT_JSON)
-        output_json(o->list);
-    else if (!r && o->quiet)
+    if (!r && o->quiet && o->common.format != OUTPUT_JSON)
         ps_print_names(o->list);
     else if (!r)
-        command_print_table(&ps_table, o->list, o->common.wide);
+        output_list(o->list, &o->common, columns, ps_add_row);
     if (!r && o->common.format != OUTPUT_JSON && !o->quiet)
         mention_cluster(&o->common, o->list);
     json_decref(o->list);

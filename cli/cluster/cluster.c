@@ -223,17 +223,14 @@ static const struct table_column host_columns[] = {
 // What a host has is unknown to tenants, and until it has started. A witness runs no machines.
 static void add_capacity(struct table *table, const json_t *host)
 {
-    char memory[32], used[32];
     if (!output_number_of(host, "memory")) {
         for (int i = 0; i < 4; i++)
             table_add(table, "%s", "");
         return;
     }
     table_add(table, "%" PRIu64, output_number_of(host, "cpus"));
-    table_add(table, "%s",
-              units_format_size(output_number_of(host, "memory"), memory, sizeof(memory)));
-    table_add(table, "%s",
-              units_format_size(output_number_of(host, "memory_used"), used, sizeof(used)));
+    table_add_size(table, output_number_of(host, "memory"));
+    table_add_size(table, output_number_of(host, "memory_used"));
     table_add(table, "%" PRIu64, output_number_of(host, "machines"));
 }
 

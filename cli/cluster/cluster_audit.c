@@ -4,7 +4,6 @@
 #include "base/text/utc.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
-#include "cli/command.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 
@@ -46,8 +45,6 @@ static const struct table_column columns[] = {{.title = "TIME (UTC)"},
                                               {.title = "WHY", .optional = true, .least = 12},
                                               {.title = "HOST", .wide = true},
                                               {0}};
-static const struct method_command audit_table = {.columns = columns,
-                                                  .add_row = cluster_audit_add_entry};
 
 static int audit(const struct subcommand *command, void *values, struct error *err)
 {
@@ -58,10 +55,7 @@ static int audit(const struct subcommand *command, void *values, struct error *e
         json_pack("{s:I}", "since_ms", (json_int_t)(since / NSEC_PER_MSEC)), "entries", err);
     if (!result)
         return -err->code;
-    if (o->common.format == OUTPUT_JSON)
-        output_json_list(result, "entries");
-    else
-        command_print_table(&audit_table, json_object_get(result, "entries"), o->common.wide);
+    output_list(json_object_get(result, "entries"), &o->common, columns, cluster_audit_add_entry);
     return 0;
 }
 

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_image.h"
@@ -16,13 +17,10 @@ enum { DIGEST_SHOWN = 12, NAMES_SIZE = 2000 };
 static const char *cluster_image_join(const json_t *names, char out[NAMES_SIZE])
 {
     const json_t *name;
-    size_t i, used = 0;
+    size_t i;
     out[0] = 0;
-    json_array_foreach (names, i, name) {
-        if (used < NAMES_SIZE)
-            used += (size_t)snprintf(out + used, NAMES_SIZE - used, "%s%s", i ? "," : "",
-                                     output_text(name));
-    }
+    json_array_foreach (names, i, name)
+        text_list_add(out, NAMES_SIZE, ",", "%s", output_text(name));
     return out;
 }
 
@@ -39,7 +37,17 @@ static void cluster_image_print_fault(const json_t *image, const json_t *fault)
 
 // ---- ls ----
 
-static void cluster_image_print_list(const json_t *images)
+static void cluster_image_add_row(struct table *table, const json_t *image)
+{
+    char text[NAMES_SIZE];
+    table_add(table, "%s", *output_text_of(image, "name") ? output_text_of(image, "name") : "-");
+    table_add(table, "%.*s", DIGEST_SHOWN, output_text_of(image, "digest"));
+    table_add_size(table, output_number_of(image, "size"));
+    table_add(table, "%s", cluster_image_join(json_object_get(image, "holders"), text));
+    table_add(table, "%s", cluster_image_join(json_object_get(image, "pending"), text));
+}
+
+int cluster_image_list(const struct common_options *common, struct error *err)
 {
     static const struct table_column columns[] = {
         {.title = "NAME"},
@@ -48,34 +56,19 @@ static void cluster_image_print_list(const json_t *images)
         {.title = "HOSTS", .least = 12},
         {.title = "PENDING", .optional = true, .least = 12},
         {0}};
-    struct table *table = table_create(columns, false);
-    const json_t *image, *fault;
-    char text[NAMES_SIZE];
+    json_auto_t *result = NULL;
+    int r = daemon_call(common, "image.copies", NULL, &result, err);
+    if (r)
+        return r;
+    const json_t *images = json_object_get(result, "images"), *image, *fault;
     size_t i, k;
-    json_array_foreach (images, i, image) {
-        table_add(table, "%s",
-                  *output_text_of(image, "name") ? output_text_of(image, "name") : "-");
-        table_add(table, "%.*s", DIGEST_SHOWN, output_text_of(image, "digest"));
-        table_add(table, "%s", units_format_size(output_number_of(image, "size"), text, 32));
-        table_add(table, "%s", cluster_image_join(json_object_get(image, "holders"), text));
-        table_add(table, "%s", cluster_image_join(json_object_get(image, "pending"), text));
-    }
-    table_print(table);
+    output_list(images, common, columns, cluster_image_add_row);
     fflush(stdout);
-    json_array_foreach (images, i, image) {
+    json_array_foreach (common->format == OUTPUT_JSON ? NULL : images, i, image) {
         json_array_foreach (json_object_get(image, "faults"), k, fault)
             cluster_image_print_fault(image, fault);
     }
-}
-
-int cluster_image_list(const struct common_options *common, struct error *err)
-{
-    json_auto_t *result = NULL;
-    int r = daemon_call(common, "image.copies", NULL, &result, err);
-    if (!r)
-        output_answer(json_incref(json_object_get(result, "images")), common->format,
-                      cluster_image_print_list);
-    return r;
+    return 0;
 }
 
 // ---- waiting for orders ----
@@ -221,16 +214,14 @@ static const char *peers_describe_sources(const json_t *peer, char out[NAMES_SIZ
 {
     const json_t *source;
     char size[32];
-    size_t i, used = (size_t)snprintf(out, NAMES_SIZE, "%s", output_text_of(peer, "error"));
+    size_t i;
+    snprintf(out, NAMES_SIZE, "%s", output_text_of(peer, "error"));
     json_array_foreach (json_object_get(peer, "sources"), i, source) {
         const char *state = output_text_of(source, "state");
         bool idle = strcmp(state, "idle") == 0;
-        if (used < NAMES_SIZE)
-            used += (size_t)snprintf(
-                out + used, NAMES_SIZE - used, "%s%s %s%s%s%s", i ? ", " : "",
-                output_text_of(source, "host"),
-                units_format_size(output_number_of(source, "bytes"), size, sizeof(size)),
-                idle ? "" : " (", idle ? "" : state, idle ? "" : ")");
+        text_list_add(out, NAMES_SIZE, ", ", "%s %s%s%s%s", output_text_of(source, "host"),
+                      units_format_size(output_number_of(source, "bytes"), size, sizeof(size)),
+                      idle ? "" : " (", idle ? "" : state, idle ? "" : ")");
     }
     return out;
 }
@@ -262,7 +253,7 @@ static void peers_print(const json_t *result)
                       units_format_size(peers_sum(peer, NULL) * 1000 / ms, text, 32));
         else
             table_add(table, "-");
-        table_add(table, "%s", units_format_size(sent, text, 32));
+        table_add_size(table, sent);
         table_add(table, "%s", peers_describe_sources(peer, text));
     }
     table_print(table);

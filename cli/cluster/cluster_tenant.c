@@ -16,12 +16,10 @@ static bool is_size(const char *limit)
 
 static void add_amount(struct table *table, const char *limit, const json_t *value)
 {
-    char text[32];
     if (!value)
         table_add(table, "no limit");
     else if (is_size(limit))
-        table_add(table, "%s",
-                  units_format_size((uint64_t)json_integer_value(value), text, sizeof(text)));
+        table_add_size(table, (uint64_t)json_integer_value(value));
     else
         table_add(table, "%" JSON_INTEGER_FORMAT, json_integer_value(value));
 }

@@ -7,7 +7,6 @@
 
 #include "base/cleanup.h"
 #include "base/ids.h"
-#include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
@@ -134,15 +133,13 @@ enum {
 
 static void vm_add_row(struct table *table, const char *own_tenant, const char *const *fields)
 {
-    char memory[32];
     if (strcmp(fields[ROW_TENANT], own_tenant) == 0)
         table_add(table, "%s", fields[ROW_NAME]);
     else
         table_add(table, "%s/%s", fields[ROW_TENANT], fields[ROW_NAME]);
     for (int i = ROW_DESIRED; i <= ROW_CPUS; i++)
         table_add(table, "%s", fields[i]);
-    table_add(table, "%s",
-              units_format_size(strtoull(fields[ROW_MEMORY], NULL, 10), memory, sizeof(memory)));
+    table_add_size(table, strtoull(fields[ROW_MEMORY], NULL, 10));
     table_add(table, "%s", fields[ROW_WHY]);
     table_add(table, "%s", fields[ROW_UUID]);
 }
@@ -210,7 +207,7 @@ static int vm_list(const struct subcommand *command, void *values, struct error 
         daemon_read_pages(&o->common, "vm.list", json_incref(params), "machines", err);
     if (!result)
         return -err->code;
-    output_json_list(result, "machines");
+    output_json(json_object_get(result, "machines"));
     return 0;
 }
 

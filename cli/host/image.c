@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
@@ -95,31 +94,31 @@ static int image_collect(const struct image *image, void *opaque)
     return 0;
 }
 
-static int image_print_row(const struct image *image, void *opaque)
+static const struct table_column columns[] = {{.title = "NAME"},
+                                              {.title = "DIGEST"},
+                                              {.title = "SIZE", .right = true},
+                                              {.title = "STORED", .right = true},
+                                              {.title = "ADDED"},
+                                              {.title = "MACHINES", .right = true},
+                                              {0}};
+
+static void image_add_row(struct table *table, const json_t *image)
 {
-    char size[32], stored[32], date[20];
-    time_t added = (time_t)image->added;
-    struct tm local;
-    localtime_r(&added, &local);
-    strftime(date, sizeof(date), "%Y-%m-%d", &local);
-    printf("%-20s %-*.*s %10s %10s %-10s %8u\n", *image->name ? image->name : "-", DIGEST_SHOWN + 1,
-           DIGEST_SHOWN, image->digest, units_format_size(image->size, size, sizeof(size)),
-           units_format_size(image->stored, stored, sizeof(stored)), date, image->users);
-    return 0;
+    table_add(table, "%s", *output_text_of(image, "name") ? output_text_of(image, "name") : "-");
+    table_add(table, "%.*s", DIGEST_SHOWN, output_text_of(image, "digest"));
+    table_add_size(table, output_number_of(image, "size"));
+    table_add_size(table, output_number_of(image, "stored"));
+    table_add_local_time(table, "%Y-%m-%d", output_number_of(image, "added"));
+    table_add(table, "%u", (unsigned)output_number_of(image, "machines"));
 }
 
 static int image_list_all(const struct image_options *o, struct image_store *store,
                           const char *name, struct error *err)
 {
-    if (o->common.format != OUTPUT_JSON) {
-        printf("%-20s %-13s %10s %10s %-10s %8s\n", "NAME", "DIGEST", "SIZE", "STORED", "ADDED",
-               "MACHINES");
-        return image_store_list(store, image_print_row, NULL, err);
-    }
     json_auto_t *images = json_array();
     int r = image_store_list(store, image_collect, images, err);
     if (!r)
-        output_json(images);
+        output_list(images, &o->common, columns, image_add_row);
     return r;
 }
 

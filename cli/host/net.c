@@ -142,18 +142,13 @@ static void net_add_row(struct table *table, const json_t *network)
     table_add(table, "%zu", json_array_size(json_object_get(network, "machines")));
 }
 
-static const struct method_command net_table = {.columns = columns, .add_row = net_add_row};
-
 static int ls(const struct subcommand *command, void *values, struct error *err)
 {
-    const struct common_options *common = values;
     json_auto_t *list = json_array();
-    int status = network_list(add_to_list, list, err) ? net_fail(command, err) : STATUS_OK;
-    if (status == STATUS_OK && common->format == OUTPUT_JSON)
-        output_json(list);
-    else if (status == STATUS_OK)
-        command_print_table(&net_table, list, false);
-    return status;
+    if (network_list(add_to_list, list, err))
+        return net_fail(command, err);
+    output_list(list, values, columns, net_add_row);
+    return STATUS_OK;
 }
 
 static const struct subcommand net_ls = {

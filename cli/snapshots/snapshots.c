@@ -4,12 +4,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/process/run_program.h"
-#include "base/units.h"
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
@@ -229,30 +227,19 @@ int snapshots_clone(const struct subcommand *command, const struct common_option
 
 // ---- ferry snapshot ls, rm ----
 
-static void print_snapshots(const json_t *list)
+static const struct table_column columns[] = {
+    {.title = "SNAPSHOT"}, {.title = "CREATED"}, {.title = "SIZE", .right = true},
+    {.title = "MEMORY"},   {.title = "AFTER"},   {0},
+};
+
+static void snapshots_add_row(struct table *table, const json_t *snapshot)
 {
-    static const struct table_column columns[] = {
-        {.title = "SNAPSHOT"}, {.title = "CREATED"}, {.title = "SIZE", .right = true},
-        {.title = "MEMORY"},   {.title = "AFTER"},   {0},
-    };
-    struct table *table = table_create(columns, false);
-    const json_t *snapshot;
-    size_t i;
-    json_array_foreach (list, i, snapshot) {
-        char date[24], size[32];
-        time_t created = (time_t)output_number_of(snapshot, "created");
-        struct tm local;
-        localtime_r(&created, &local);
-        strftime(date, sizeof(date), "%Y-%m-%d %H:%M", &local);
-        table_add(table, "%s%s", output_text_of(snapshot, "name"),
-                  json_is_true(json_object_get(snapshot, "present")) ? " *" : "");
-        table_add(table, "%s", date);
-        table_add(table, "%s",
-                  units_format_size(output_number_of(snapshot, "bytes"), size, sizeof(size)));
-        table_add(table, "%s", json_is_true(json_object_get(snapshot, "memory")) ? "yes" : "no");
-        table_add(table, "%s", output_text_of(snapshot, "parent"));
-    }
-    table_print(table);
+    table_add(table, "%s%s", output_text_of(snapshot, "name"),
+              json_is_true(json_object_get(snapshot, "present")) ? " *" : "");
+    table_add_local_time(table, "%Y-%m-%d %H:%M", output_number_of(snapshot, "created"));
+    table_add_size(table, output_number_of(snapshot, "bytes"));
+    table_add(table, "%s", json_is_true(json_object_get(snapshot, "memory")) ? "yes" : "no");
+    table_add(table, "%s", output_text_of(snapshot, "parent"));
 }
 
 static int list_snapshots(const struct subcommand *command, void *values, struct error *err)
@@ -266,10 +253,7 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
                             : snapshot_list(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
     if (!list)
         return -err->code;
-    if (common->format == OUTPUT_JSON)
-        output_json(list);
-    else
-        print_snapshots(list);
+    output_list(list, common, columns, snapshots_add_row);
     if (common->format != OUTPUT_JSON && !common->in_cluster &&
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,

@@ -6,7 +6,6 @@
 #include <stdlib.h>
 
 #include "cli/commands.h"
-#include "store/client/store_admin.h"
 
 static const struct subcommand *const subcommands[] = {
     &store_get,      &store_put,
@@ -20,16 +19,12 @@ static const struct subcommand *const subcommands[] = {
 
 const struct option_spec store_plain_options[] = {STORE_OPTIONS};
 
-int store_fail_status(const struct subcommand *command, enum store_status status, uint64_t oldest,
-                      const struct error *err)
+int store_fail_status(enum store_status status, uint64_t oldest, struct error *err)
 {
-    if (err && err->code && (status == STORE_UNKNOWN || status == STORE_NO_LEADER))
-        return command_fail(command, err);
-    fprintf(stderr, "ferry: %s: %s", command->name, store_status_text(status));
     if (status == STORE_COMPACTED && oldest)
-        fprintf(stderr, "; the oldest revision is %lu", oldest);
-    fputc('\n', stderr);
-    return STATUS_FAILED;
+        return error_set(err, ENODATA, "%s; the oldest revision is %lu", store_status_text(status),
+                         oldest);
+    return store_admin_error(status, err);
 }
 
 static int store_connect(const struct store_options *o, struct store_client **client,
@@ -55,25 +50,9 @@ int store_use(const struct subcommand *command, void *values, struct error *err)
                                    "which store? Give --store HOST:PORT or set FERRY_STORE");
     int r = store_connect(o, &client, err);
     if (!r)
-        r = o->use(command, o, client);
+        r = o->use(command, o, client, err);
     store_client_destroy(client);
     return r;
-}
-
-json_t *store_ask_json(const struct subcommand *command, struct store_client *client,
-                       enum protocol_request kind)
-{
-    struct error err = {0};
-    struct byte_reader answer;
-    enum store_status status = store_client_request(client, kind, NULL, 0, &answer, &err);
-    if (status != STORE_OK) {
-        store_fail_status(command, status, 0, &err);
-        return NULL;
-    }
-    json_t *object = store_admin_json(&answer, &err);
-    if (!object)
-        command_fail(command, &err);
-    return object;
 }
 
 struct store_op store_span_op(enum store_op_kind kind, const struct store_options *o,

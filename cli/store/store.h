@@ -5,7 +5,7 @@
 
 #include "base/clock.h"
 #include "cli/options.h"
-#include "store/client/client.h"
+#include "store/client/store_admin.h"
 
 struct store_options {
     struct common_options common;
@@ -16,9 +16,9 @@ struct store_options {
     const char *end;
     // for `restore` and `check`
     const char *data, *name, *peer, *client;
-    // What the command does with the connection. Returns the exit status.
+    // What the command does with the connection. Returns the exit status, or -errno with a message.
     int (*use)(const struct subcommand *command, struct store_options *o,
-               struct store_client *client);
+               struct store_client *client, struct error *err);
 };
 #define STORE_COMMAND(function, ...)                                                               \
     OPTION_VALUES(struct store_options, .use = (function), __VA_ARGS__), .act = store_use
@@ -56,12 +56,8 @@ static inline uint64_t store_seconds(uint64_t ns)
 {
     return ns / NSEC_PER_SEC + (ns % NSEC_PER_SEC > 0);
 }
-// Prints what a status other than STORE_OK means, and returns the exit status.
-int store_fail_status(const struct subcommand *command, enum store_status status, uint64_t oldest,
-                      const struct error *err);
-// Sends a request whose answer is a JSON text. Returns NULL after printing an error.
-json_t *store_ask_json(const struct subcommand *command, struct store_client *client,
-                       enum protocol_request kind);
+// Like store_admin_error(), for a request that names a revision.
+int store_fail_status(enum store_status status, uint64_t oldest, struct error *err);
 
 // Makes an operation on the range that KEY and the options describe. `end` is a buffer of
 // STORE_KEY_MAX bytes.

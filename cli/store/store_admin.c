@@ -11,23 +11,18 @@
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 #include "cluster/member/member.h"
-#include "store/client/store_admin.h"
 #include "store/state/backup.h"
 #include "store/wal/wal.h"
 
-static int store_admin_print_json(const struct store_options *o, json_t *object)
-{
-    if (!object)
-        return STATUS_FAILED;
-    output_answer(object, o->common.format, NULL);
-    return STATUS_OK;
-}
-
 static int status_main(const struct subcommand *command, struct store_options *o,
-                       struct store_client *client)
+                       struct store_client *client, struct error *err)
 {
+    json_t *status = NULL;
     store_client_set_sticky(client, true);
-    return store_admin_print_json(o, store_ask_json(command, client, REQUEST_STATUS));
+    int r = store_admin_error(store_admin_ask(client, REQUEST_STATUS, &status, err), err);
+    if (!r)
+        output_answer(status, o->common.format, NULL);
+    return r;
 }
 
 const struct subcommand store_status = {
@@ -50,42 +45,31 @@ static const struct table_column member_columns[] = {
     {0},
 };
 
-static int list_members(const struct store_options *o, struct store_client *client)
+static void store_admin_add_member(struct table *table, const json_t *member)
 {
-    struct error err = {0};
-    struct store_members list;
-    if (o->common.format == OUTPUT_JSON) {
-        json_t *answer = store_ask_json(&store_members, client, REQUEST_MEMBERS);
-        if (!answer)
-            return STATUS_FAILED;
-        output_json_list(answer, "members");
-        json_decref(answer);
-        return STATUS_OK;
-    }
-    enum store_status status = store_admin_members(client, &list, &err);
-    if (status != STORE_OK)
-        return store_fail_status(&store_members, status, 0, &err);
-    struct table *table = table_create(member_columns, true);
-    for (unsigned i = 0; i < list.count; i++) {
-        const struct store_member *m = &list.members[i];
-        table_add(table, "%016" PRIx64, m->id);
-        table_add(table, "%s", m->name);
-        table_add(table, "%s", m->role);
-        table_add(table, "%s", m->peer);
-        table_add(table, "%s", m->client);
-        table_add(table, "%" PRIu64, m->stored);
-    }
-    table_print(table);
-    return STATUS_OK;
+    static const char *const texts[] = {"id", "name", "role", "peer", "client"};
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
+        table_add(table, "%s", output_text_of(member, texts[i]));
+    table_add(table, "%" PRIu64, output_number_of(member, "match"));
 }
 
-static int make_token(const struct store_options *o, struct store_client *client)
+static int list_members(const struct store_options *o, struct store_client *client,
+                        struct error *err)
 {
-    struct error err = {0};
+    json_auto_t *answer = NULL;
+    int r = store_admin_error(store_admin_ask(client, REQUEST_MEMBERS, &answer, err), err);
+    if (!r)
+        output_list(json_object_get(answer, "members"), &o->common, member_columns,
+                    store_admin_add_member);
+    return r;
+}
+
+static int make_token(const struct store_options *o, struct store_client *client, struct error *err)
+{
     char token[STORE_TOKEN_SIZE];
-    enum store_status status = store_admin_token(client, store_seconds(o->ttl), o->ca, token, &err);
+    enum store_status status = store_admin_token(client, store_seconds(o->ttl), o->ca, token, err);
     if (status != STORE_OK)
-        return store_fail_status(&store_members, status, 0, &err);
+        return store_admin_error(status, err);
     printf("%s\n", token);
     return STATUS_OK;
 }
@@ -109,49 +93,43 @@ static uint64_t find_member(const struct store_members *list, const char *what)
     return found;
 }
 
-static int find_members(const struct subcommand *command, struct store_client *client, char **names,
-                        unsigned count, uint64_t *ids)
+static int find_members(struct store_client *client, char **names, unsigned count, uint64_t *ids,
+                        struct error *err)
 {
-    struct error err = {0};
     struct store_members list;
-    enum store_status status = store_admin_members(client, &list, &err);
+    enum store_status status = store_admin_members(client, &list, err);
     if (status != STORE_OK)
-        return store_fail_status(command, status, 0, &err);
+        return store_admin_error(status, err);
     for (unsigned i = 0; i < count; i++) {
         ids[i] = find_member(&list, names[i]);
-        if (!ids[i]) {
-            error_set(&err, ENOENT, "'%s': no such member, or several of that name (give its id)",
-                      names[i]);
-            return command_fail(command, &err);
-        }
+        if (!ids[i])
+            return error_set(err, ENOENT,
+                             "'%s': no such member, or several of that name (give its id)",
+                             names[i]);
     }
     return STATUS_OK;
 }
 
-static int remove_members(struct store_client *client, char **names)
+static int remove_members(struct store_client *client, char **names, struct error *err)
 {
-    struct error err = {0};
     uint64_t ids[STORE_MEMBERS_MAX];
     unsigned count = 0;
     while (count < STORE_MEMBERS_MAX && names[count])
         count++;
-    int status = find_members(&store_members, client, names, count, ids);
-    if (status != STATUS_OK)
-        return status;
-    enum store_status done = store_admin_remove(client, ids, count, &err);
-    return done == STORE_OK ? STATUS_OK : store_fail_status(&store_members, done, 0, &err);
+    int r = find_members(client, names, count, ids, err);
+    return r ? r : store_admin_error(store_admin_remove(client, ids, count, err), err);
 }
 
 static int members_main(const struct subcommand *command, struct store_options *o,
-                        struct store_client *client)
+                        struct store_client *client, struct error *err)
 {
     char **arguments = o->common.arguments;
     if (!arguments[0] || strcmp(arguments[0], "list") == 0)
-        return list_members(o, client);
+        return list_members(o, client, err);
     if (strcmp(arguments[0], "token") == 0)
-        return make_token(o, client);
+        return make_token(o, client, err);
     if (strcmp(arguments[0], "remove") == 0 && arguments[1])
-        return remove_members(client, arguments + 1);
+        return remove_members(client, arguments + 1, err);
     options_print_help(command);
     return STATUS_USAGE;
 }
@@ -174,15 +152,11 @@ const struct subcommand store_members = {
 };
 
 static int move_leader(const struct subcommand *command, struct store_options *o,
-                       struct store_client *client)
+                       struct store_client *client, struct error *err)
 {
-    struct error err = {0};
     uint64_t id = 0;
-    int status = find_members(command, client, o->common.arguments, 1, &id);
-    if (status != STATUS_OK)
-        return status;
-    enum store_status done = store_admin_move_leader(client, id, &err);
-    return done == STORE_OK ? STATUS_OK : store_fail_status(command, done, 0, &err);
+    int r = find_members(client, o->common.arguments, 1, &id, err);
+    return r ? r : store_admin_error(store_admin_move_leader(client, id, err), err);
 }
 
 const struct subcommand store_move_leader = {
@@ -201,19 +175,18 @@ static int store_admin_write_piece(void *context, const void *bytes, size_t leng
 }
 
 static int snapshot_main(const struct subcommand *command, struct store_options *o,
-                         struct store_client *client)
+                         struct store_client *client, struct error *err)
 {
-    struct error err = {0};
     struct whole_file file;
     store_client_set_sticky(client, true);
-    int r = whole_file_open(&file, o->common.arguments[0], &err);
+    int r = whole_file_open(&file, o->common.arguments[0], err);
     if (!r) {
-        r = store_admin_snapshot(client, store_admin_write_piece, file.stream, &err);
-        if (r && !err.code)
-            error_set_errno(&err, -r, "'%s' can't be written", file.partial);
-        r = whole_file_end(&file, r, &err);
+        r = store_admin_snapshot(client, store_admin_write_piece, file.stream, err);
+        if (r && !err->code)
+            error_set_errno(err, -r, "'%s' can't be written", file.partial);
+        r = whole_file_end(&file, r, err);
     }
-    return r ? command_fail(command, &err) : STATUS_OK;
+    return r;
 }
 
 const struct subcommand store_snapshot = {
@@ -323,7 +296,9 @@ static int check_main(const struct subcommand *command, void *values, struct err
                                r == -EWOULDBLOCK ? " (a member uses it)" : "");
     r = check_log(&files, err, &report);
     files_posix_close(&files);
-    return r ? r : store_admin_print_json(o, report);
+    if (!r)
+        output_answer(report, o->common.format, NULL);
+    return r;
 }
 
 static const struct option_spec check_options[] = {OPTIONS_FORMAT, {0}};

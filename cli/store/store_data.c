@@ -49,26 +49,22 @@ static void print_keys(const struct store_options *o, const struct store_op_resu
                         "from the last key on\n");
 }
 
-// Returns the exit status, and a result that the caller frees if that is STATUS_OK.
-static int store_data_run(const struct subcommand *command, struct store_client *client,
-                          const struct store_options *o, const struct store_txn *txn,
-                          struct store_result *result)
+// Returns 0 and a result that the caller frees, or -errno with a message.
+static int store_data_run(struct store_client *client, const struct store_options *o,
+                          const struct store_txn *txn, struct store_result *result,
+                          struct error *err)
 {
-    struct error err = {0};
-    if (store_client_txn(client, txn, o->stale, result, &err))
-        return command_fail(command, &err);
-    return result->status == STORE_OK
-               ? STATUS_OK
-               : store_fail_status(command, result->status, result->oldest, &err);
+    int r = store_client_txn(client, txn, o->stale, result, err);
+    return r ? r : store_fail_status(result->status, result->oldest, err);
 }
 
-// Runs one operation as a transaction and prints the result. Returns the exit status.
-static int run_one(const struct subcommand *command, struct store_client *client,
-                   const struct store_options *o, const struct store_op *op)
+// Runs one operation as a transaction and prints the result.
+static int run_one(struct store_client *client, const struct store_options *o,
+                   const struct store_op *op, struct error *err)
 {
     struct store_result result;
-    int status = store_data_run(command, client, o,
-                                &(struct store_txn){.then = op, .then_count = 1}, &result);
+    int status =
+        store_data_run(client, o, &(struct store_txn){.then = op, .then_count = 1}, &result, err);
     if (status != STATUS_OK)
         return status;
     if (o->common.format == OUTPUT_JSON)
@@ -86,7 +82,7 @@ static int run_one(const struct subcommand *command, struct store_client *client
 }
 
 static int get(const struct subcommand *command, struct store_options *o,
-               struct store_client *client)
+               struct store_client *client, struct error *err)
 {
     uint8_t end[STORE_KEY_MAX];
     struct store_op op = store_span_op(STORE_RANGE, o, o->common.arguments[0], end);
@@ -94,7 +90,7 @@ static int get(const struct subcommand *command, struct store_options *o,
     op.revision = o->revision;
     op.flags =
         (uint8_t)((o->keys_only ? STORE_KEYS_ONLY : 0) | (o->count_only ? STORE_COUNT_ONLY : 0));
-    return run_one(command, client, o, &op);
+    return run_one(client, o, &op, err);
 }
 
 static const struct option_spec get_options[] = {
@@ -129,7 +125,7 @@ static uint8_t *store_data_read_all(FILE *in, size_t *length)
 }
 
 static int store_data_put(const struct subcommand *command, struct store_options *o,
-                          struct store_client *client)
+                          struct store_client *client, struct error *err)
 {
     char **arguments = o->common.arguments;
     struct store_op op = {.kind = STORE_PUT, .key = store_string(arguments[0]), .lease = o->lease};
@@ -138,7 +134,7 @@ static int store_data_put(const struct subcommand *command, struct store_options
         op.value = store_string(arguments[1]);
     else
         op.value.data = from_input = store_data_read_all(stdin, &op.value.length);
-    int status = run_one(command, client, o, &op);
+    int status = run_one(client, o, &op, err);
     free(from_input);
     return status;
 }
@@ -159,11 +155,11 @@ const struct subcommand store_put = {
 };
 
 static int del(const struct subcommand *command, struct store_options *o,
-               struct store_client *client)
+               struct store_client *client, struct error *err)
 {
     uint8_t end[STORE_KEY_MAX];
     struct store_op op = store_span_op(STORE_DELETE, o, o->common.arguments[0], end);
-    return run_one(command, client, o, &op);
+    return run_one(client, o, &op, err);
 }
 
 static const struct option_spec del_options[] = {
@@ -310,19 +306,14 @@ static bool parse_txn(const json_t *object, struct store_txn_decoded *into)
 }
 
 static int txn_main(const struct subcommand *command, struct store_options *o,
-                    struct store_client *client)
+                    struct store_client *client, struct error *err)
 {
-    struct error err = {0};
     struct store_result result;
     struct store_txn_decoded *parsed = calloc(1, sizeof(*parsed));
     json_auto_t *object = json_loadf(stdin, JSON_ALLOW_NUL, NULL);
-    int status = STATUS_FAILED;
-    if (!parsed || !object || !parse_txn(object, parsed)) {
-        error_set(&err, EINVAL, "the standard input is no transaction (see --help)");
-        command_fail(command, &err);
-    } else {
-        status = store_data_run(command, client, o, &parsed->txn, &result);
-    }
+    int status = parsed && object && parse_txn(object, parsed)
+                     ? store_data_run(client, o, &parsed->txn, &result, err)
+                     : error_set(err, EINVAL, "the standard input is no transaction (see --help)");
     if (status == STATUS_OK) {
         output_answer(json_result(&result), OUTPUT_JSON, NULL);
         store_result_free(&result);
@@ -346,19 +337,17 @@ const struct subcommand store_txn_command = {
 };
 
 static int compact(const struct subcommand *command, struct store_options *o,
-                   struct store_client *client)
+                   struct store_client *client, struct error *err)
 {
     const char *text = o->common.arguments[0];
     struct byte_reader answer;
-    struct error err = {0};
     uint8_t body[8];
     uint64_t revision;
     if (units_parse_number(text, UINT64_MAX, &revision) != 0)
         return options_usage_error(command, "'%s' is not a revision", text);
     bytes_put_u64(body, revision);
-    enum store_status done =
-        store_client_request(client, REQUEST_COMPACT, body, sizeof(body), &answer, &err);
-    return done == STORE_OK ? STATUS_OK : store_fail_status(command, done, 0, &err);
+    return store_admin_error(
+        store_client_request(client, REQUEST_COMPACT, body, sizeof(body), &answer, err), err);
 }
 
 const struct subcommand store_compact = {

@@ -7,7 +7,6 @@
 
 #include "base/json_fields.h"
 #include "base/text/printable.h"
-#include "cli/options.h"
 
 const char *const output_format_names[] = {"text", "json", NULL};
 
@@ -24,11 +23,21 @@ void output_json(const json_t *value)
     fflush(stdout);
 }
 
-void output_json_list(const json_t *answer, const char *key)
+void output_list(const json_t *list, const struct common_options *common,
+                 const struct table_column *columns,
+                 void (*add_row)(struct table *table, const json_t *row))
 {
-    json_t *none = json_array(), *list = json_object_get(answer, key);
-    output_json(list ? list : none);
-    json_decref(none);
+    const json_t *row;
+    size_t i;
+    if (common->format == OUTPUT_JSON) {
+        json_auto_t *none = json_array();
+        output_json(list ? list : none);
+        return;
+    }
+    struct table *table = table_create(columns, common->wide);
+    json_array_foreach (list, i, row)
+        add_row(table, row);
+    table_print(table);
 }
 
 void output_json_line(const json_t *value)

@@ -4,11 +4,16 @@
 #include <jansson.h>
 #include <stdint.h>
 
+#include "cli/options.h"
+#include "cli/text/table.h"
+
 // Prints an object over several lines, or on one line.
 void output_json(const json_t *value);
 void output_json_line(const json_t *value);
-// For commands that list something: prints the array `key` of the answer, as all lists are printed.
-void output_json_list(const json_t *answer, const char *key);
+// Prints a list as the options say: as JSON, or as a table. add_row() adds the cells of an element.
+void output_list(const json_t *list, const struct common_options *common,
+                 const struct table_column *columns,
+                 void (*add_row)(struct table *table, const json_t *row));
 // Prints one value per line, such as "vcpus[0].exits.io  17".
 void output_flat(const json_t *value);
 // Prints an answer with --format json as it is, or with print() (NULL: output_flat()). Frees it.

@@ -4,9 +4,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #include "base/bytes.h"
 #include "base/text/printable.h"
+#include "base/units.h"
 #include "cli/text/style.h"
 
 struct table {
@@ -74,6 +76,21 @@ void table_add(struct table *table, const char *format, ...)
         table_add_text(table, "");
     }
     va_end(args);
+}
+
+void table_add_size(struct table *table, uint64_t bytes)
+{
+    char text[32];
+    table_add(table, "%s", units_format_size(bytes, text, sizeof(text)));
+}
+
+void table_add_local_time(struct table *table, const char *format, uint64_t seconds)
+{
+    char text[40];
+    const time_t when = (time_t)seconds;
+    struct tm local;
+    bool fits = localtime_r(&when, &local) && strftime(text, sizeof(text), format, &local);
+    table_add(table, "%s", fits ? text : "");
 }
 
 // Makes columns narrower until the table fits into `limit` characters, or no column can shrink.

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <stdbool.h>
+#include <stdint.h>
 
 struct table_column {
     const char *title;
@@ -22,6 +23,9 @@ struct table;
 struct table *table_create(const struct table_column *columns, bool wide);
 // Adds the next cell. Rows begin by themselves. Copies the text, and replaces control characters.
 void table_add(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void table_add_size(struct table *table, uint64_t bytes);
+// Adds a time since 1970 in this host's zone. `format` is that of strftime().
+void table_add_local_time(struct table *table, const char *format, uint64_t seconds);
 // Prints the table to standard output, and frees it.
 void table_print(struct table *table);
 // Frees a table that isn't to be printed.

@@ -30,30 +30,41 @@ static void store_admin_take_member(struct store_member *to, const json_t *objec
     store_admin_copy_text(to->client, sizeof(to->client), object, "client");
 }
 
-json_t *store_admin_json(struct byte_reader *answer, struct error *err)
+int store_admin_error(enum store_status status, struct error *err)
 {
+    if (status == STORE_OK)
+        return 0;
+    if (err->code && (status == STORE_UNKNOWN || status == STORE_NO_LEADER))
+        return -err->code;
+    return error_set(err, EAGAIN, "%s", store_status_text(status));
+}
+
+enum store_status store_admin_ask(struct store_client *client, enum protocol_request kind,
+                                  json_t **object, struct error *err)
+{
+    struct byte_reader answer;
     size_t length;
-    byte_reader_u8(answer);
-    byte_reader_u64(answer);
-    const uint8_t *text = byte_reader_blob(answer, byte_reader_left(answer), &length);
-    json_t *object = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
-    if (!object)
-        error_set(err, EBADMSG, "store: the answer can't be understood");
-    return object;
+    enum store_status status = store_client_request(client, kind, NULL, 0, &answer, err);
+    if (status != STORE_OK)
+        return status;
+    byte_reader_u8(&answer);
+    byte_reader_u64(&answer);
+    const uint8_t *text = byte_reader_blob(&answer, byte_reader_left(&answer), &length);
+    *object = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
+    if (*object)
+        return STORE_OK;
+    error_set(err, EBADMSG, "store: the answer can't be understood");
+    return STORE_UNKNOWN;
 }
 
 enum store_status store_admin_members(struct store_client *client, struct store_members *members,
                                       struct error *err)
 {
-    struct byte_reader answer;
     size_t i;
     json_t *object, *member;
-    enum store_status status = store_client_request(client, REQUEST_MEMBERS, NULL, 0, &answer, err);
+    enum store_status status = store_admin_ask(client, REQUEST_MEMBERS, &object, err);
     if (status != STORE_OK)
         return status;
-    object = store_admin_json(&answer, err);
-    if (!object)
-        return STORE_UNKNOWN;
     members->count = 0;
     json_array_foreach (json_object_get(object, "members"), i, member) {
         if (members->count < STORE_MEMBERS_MAX)
@@ -165,9 +176,7 @@ int store_admin_snapshot(struct store_client *client,
     bool done = false;
     enum store_status status = store_client_request(client, REQUEST_SNAPSHOT, NULL, 0, &r, err);
     if (status != STORE_OK)
-        return err->code && status == STORE_UNKNOWN
-                   ? -err->code
-                   : error_set(err, EAGAIN, "%s", store_status_text(status));
+        return store_admin_error(status, err);
     while (!done) {
         int error = store_client_next(client, 30 * NSEC_PER_SEC, &type, &r, err);
         if (error || type != PROTOCOL_CHUNK)

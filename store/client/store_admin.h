@@ -21,12 +21,14 @@ struct store_members {
     struct store_member members[STORE_MEMBERS_MAX];
 };
 
-// Parses the JSON in an answer, after its head. The caller owns the result. Returns NULL and sets
-// the error if the answer is invalid.
-json_t *store_admin_json(struct byte_reader *answer, struct error *err);
+// Turns the status of a request into 0, or -errno with a message. `err` is that of the request.
+int store_admin_error(enum store_status status, struct error *err);
 
 // Each function returns the status of the request. With STORE_UNKNOWN, `err` has the reason why
 // there is no answer.
+// This one is for requests without a body whose answer is JSON. The caller owns *object.
+enum store_status store_admin_ask(struct store_client *client, enum protocol_request kind,
+                                  json_t **object, struct error *err);
 enum store_status store_admin_members(struct store_client *client, struct store_members *members,
                                       struct error *err);
 // Removes all of these members in one step. At least one member must remain.
