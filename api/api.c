@@ -7,10 +7,12 @@
 #include <string.h>
 
 #include "api/audit.h"
+#include "api/events/change_waiters.h"
 #include "api/methods.h"
 #include "api/tokens.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
+#include "base/json_fields.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/usage.h"
@@ -35,9 +37,10 @@ TAILQ_HEAD(job_list, job);
 // The requests of the socket. Only the loop's thread uses the lists.
 struct api_jobs {
     struct job_list waiting, limited; // (is_limited()) those that wait, and those that have begun
-    pthread_mutex_t lock;             // guards `running`
-    pthread_cond_t ended;             // one has ended
-    unsigned running;                 // all that have begun, and whose method hasn't returned
+    struct change_waiters waiters;
+    pthread_mutex_t lock; // guards `running`
+    pthread_cond_t ended; // one has ended
+    unsigned running;     // all that have begun, and whose method hasn't returned
 };
 
 static void api_jobs_count(struct api_jobs *jobs, int change)
@@ -380,6 +383,11 @@ static bool api_dispatch(void *opaque, const char *name, struct control_request 
 {
     const struct api_caller *caller = opaque;
     const struct api_method_entry *method = api_find_method(name);
+    if (strcmp(name, "event.wait") == 0) { // every caller may do this
+        change_waiters_add(&caller->api->jobs->waiters, request,
+                           json_field_number(params, "changed"));
+        return true;
+    }
     if (!method || !api_method_is_here(method))
         return false;
     struct job *job = malloc(sizeof(*job));
@@ -430,6 +438,10 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     pthread_cond_init(&api->jobs->ended, NULL);
     token_cache_init(api->tokens, &api->records);
     audit_init(api->audit);
+    // A client host follows only a part of the records, and a witness none.
+    if (!api->client_host && api->shared->thread.running &&
+        change_waiters_start(&api->jobs->waiters, loop, api->shared, err))
+        return -err->code;
     int fd = local_socket_listen(path, err);
     return fd < 0 ? fd : control_server_create(&api->server, loop, fd, &api->service, err);
 }
@@ -439,6 +451,8 @@ void api_stop(struct api *api)
     struct job *job;
     control_server_destroy(api->server);
     api->server = NULL;
+    if (api->jobs)
+        change_waiters_stop(&api->jobs->waiters);
     while (api->jobs && (job = TAILQ_FIRST(&api->jobs->waiting))) {
         TAILQ_REMOVE(&api->jobs->waiting, job, link);
         control_request_fail(job->request, "busy", "this ferryd stops: ask another host");

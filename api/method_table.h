@@ -322,6 +322,11 @@ const struct api_method_entry api_methods[] = {
      RESULT({"events", API_OBJECTS, "", .fields = event_fields},
             {"revision", API_INTEGER, "to continue from"},
             {"more", API_BOOLEAN, "there are further events now"})},
+    {"event.wait", METHOD(NULL), API_VIEWER, .for_tenants = true,
+     .summary = "Answers when a record has changed, or after two seconds at most. `busy` on a "
+                "client host, on a witness, and if eight callers wait already.",
+     PARAMS({"changed", API_INTEGER, "from the last answer (answer at once)", OPTIONAL}),
+     RESULT({"changed", API_INTEGER, "the revision of the last change"})},
     {"arrival.offer", METHOD(api_arrival_offer), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
      .by_agreement = true,
      .summary =

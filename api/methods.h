@@ -49,8 +49,8 @@ typedef int api_fill(struct api_call *call, struct change *change);
 
 struct api_method_entry {
     const char *name; // NULL ends the table
-    // NULL: ferryd's socket has it elsewhere (struct api, `more`), because it passes descriptors,
-    // or only `machine` has it.
+    // NULL: ferryd's socket has it elsewhere (struct api, `more`), because it passes descriptors
+    // or waits without a thread. Or only `machine` has it.
     api_method *call;
     api_fill *change;                 // instead, for a method that is one transaction
     api_method *read;                 // what that needs to know; NULL: api_read()
@@ -175,7 +175,8 @@ api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;
 api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migration;
 api_method api_host_history, api_vm_history;
-enum { API_DEVICE_SECONDS = 60 }; // how long a method waits until a device has come or gone
+enum { API_EVENT_WAIT_MS = 2000 }; // event.wait answers after this time at the latest
+enum { API_DEVICE_SECONDS = 60 };  // how long a method waits until a device has come or gone
 api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set;
 api_method api_vm_cpu, api_vm_addresses;
 api_method api_vm_snapshot_list, api_vm_snapshot_create, api_vm_snapshot_remove;

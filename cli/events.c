@@ -5,6 +5,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "api/streams/daemon_client.h"
 #include "base/clock.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
@@ -14,14 +15,13 @@
 #include "cli/text/event_text.h"
 #include "cli/text/output.h"
 
-enum { POLL_INTERVAL_MS = 200 };
-
 struct events_options {
     struct common_options common;
     uint64_t since;    // a revision; UINT64_MAX: none
     uint64_t since_ms; // a time; 0: none
     bool once;
     struct event_text text;
+    struct daemon_repeat repeat;
 };
 
 // A revision, or how long ago.
@@ -108,8 +108,8 @@ static void events_print_all(const json_t *events, struct event_text *text)
 
 // Prints the events after `since`, and advances it. UINT64_MAX only reads the present revision. If
 // there are `more` now, the next call prints them.
-static int poll_events(struct events_options *o, const char *name, uint64_t *since, bool *more,
-                       struct error *err)
+static int events_print_next(struct events_options *o, const char *name, uint64_t *since,
+                             bool *more, struct error *err)
 {
     json_t *params = json_object(), *result = NULL, *event;
     size_t i;
@@ -119,7 +119,8 @@ static int poll_events(struct events_options *o, const char *name, uint64_t *sin
         json_object_set_new(params, "since", json_integer((json_int_t)*since));
     if (o->since_ms)
         json_object_set_new(params, "since_ms", json_integer((json_int_t)o->since_ms));
-    int r = daemon_call(&o->common, "vm.events", params, &result, err);
+    int r = daemon_call_again(&o->common, &o->repeat, DAEMON_CALL_MS, "vm.events", params, &result,
+                              err);
     if (r)
         return r;
     const json_t *events = json_object_get(result, "events");
@@ -142,17 +143,18 @@ static int events_follow_in_cluster(const char *name, void *opaque, struct error
     uint64_t since = o->since;
     bool more = false;
     event_text_init(&o->text);
-    int r = poll_events(o, name, &since, &more, err);
+    int r = events_print_next(o, name, &since, &more, err);
     // After the first answer, wait while the store has no majority, and in a cluster elsewhere also
     // while no host answers. Stop if this host's own ferryd is gone.
     bool elsewhere = cluster_access_is_elsewhere(&o->common);
     while ((!o->once || (more && !r)) && !ferror(stdout) &&
            (!r || ((elsewhere || r == -EREMOTEIO) && since != UINT64_MAX &&
                    !error_is(err, "compacted")))) {
-        if (!more || r)
-            clock_sleep_ns(POLL_INTERVAL_MS * NSEC_PER_MSEC);
+        o->repeat.awaits_change = !more && !r;
+        if (more && !r)
+            o->repeat.next_ns = 0;
         *err = (struct error){0};
-        r = poll_events(o, name, &since, &more, err);
+        r = events_print_next(o, name, &since, &more, err);
     }
     event_text_free(&o->text);
     return r;

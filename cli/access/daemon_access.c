@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "api/methods.h"
 #include "api/streams/daemon_client.h"
 #include "base/clock.h"
 #include "cli/cluster/cluster_access.h"
@@ -39,23 +39,42 @@ static int daemon_access_connect_here(const char *runtime_dir, int timeout_ms,
     return r;
 }
 
-// In a cluster that is reached from outside, `first` is the index of the host to try first.
-static int daemon_access_call(const struct common_options *common, unsigned first, int timeout_ms,
-                              const char *method, json_t *params, json_t **result,
-                              struct error *err)
+// A refusal is no error: then the caller polls.
+static int daemon_access_await_change(struct control_client *client, struct daemon_repeat *repeat,
+                                      int timeout_ms, struct error *err)
 {
+    json_auto_t *result = NULL;
+    int r = control_client_call(client, "event.wait",
+                                json_pack("{s:I}", "changed", (json_int_t)repeat->changed), NULL, 0,
+                                timeout_ms, &result, err);
+    repeat->changed = output_number_of(result, "changed");
+    if (r && r != -EREMOTEIO)
+        return r;
+    *err = (struct error){0};
+    return 0;
+}
+
+int daemon_call_again(const struct common_options *common, struct daemon_repeat *repeat,
+                      int timeout_ms, const char *method, json_t *params, json_t **result,
+                      struct error *err)
+{
+    const uint64_t now = clock_monotonic_ns();
     struct control_client *client = NULL;
     struct cluster_access access = {0};
     bool elsewhere = cluster_access_is_elsewhere(common);
     int r = 0;
+    if (now < repeat->next_ns)
+        clock_sleep_ns(repeat->next_ns - now);
     if (elsewhere) {
         r = cluster_access_open(&access, common, err);
-        access.first = first;
+        access.first = repeat->first;
         if (!r)
             r = cluster_access_control(&access, &client, timeout_ms, err);
     } else {
         r = daemon_access_connect_here(common->runtime_dir, timeout_ms, &client, err);
     }
+    if (!r && repeat->awaits_change)
+        r = daemon_access_await_change(client, repeat, timeout_ms, err);
     if (r)
         json_decref(params);
     else
@@ -64,19 +83,22 @@ static int daemon_access_call(const struct common_options *common, unsigned firs
         error_prefix(err, "ferryd");
     control_client_close(client);
     cluster_access_close(&access);
+    repeat->first += r && r != -EREMOTEIO;
+    repeat->next_ns = clock_monotonic_ns() + POLL_MS * NSEC_PER_MSEC;
     return r;
 }
 
 int daemon_call(const struct common_options *common, const char *method, json_t *params,
                 json_t **result, struct error *err)
 {
-    return daemon_access_call(common, 0, DAEMON_CALL_MS, method, params, result, err);
+    return daemon_call_for(common, DAEMON_CALL_MS, method, params, result, err);
 }
 
 int daemon_call_for(const struct common_options *common, int timeout_ms, const char *method,
                     json_t *params, json_t **result, struct error *err)
 {
-    return daemon_access_call(common, 0, timeout_ms, method, params, result, err);
+    return daemon_call_again(common, &(struct daemon_repeat){0}, timeout_ms, method, params, result,
+                             err);
 }
 
 int daemon_visit_pages(const struct common_options *common, const char *method, json_t *params,
@@ -126,7 +148,7 @@ json_t *daemon_call_briefly(const struct common_options *common, const char *met
 {
     struct error ignored = {0};
     json_t *result = NULL;
-    daemon_access_call(common, 0, HINT_TIMEOUT_MS, method, NULL, &result, &ignored);
+    daemon_call_for(common, HINT_TIMEOUT_MS, method, NULL, &result, &ignored);
     return result;
 }
 
@@ -157,30 +179,26 @@ int daemon_await(const struct common_options *common, uint64_t timeout_ns, const
     uint64_t now = clock_monotonic_ns(), wait = timeout_ns ? timeout_ns : 60 * NSEC_PER_SEC;
     uint64_t limit = wait > UINT64_MAX - now ? UINT64_MAX : now + wait;
     struct error seen = {0};
-    unsigned first = 0;
-    for (;;) {
-        json_t *result = NULL;
+    struct daemon_repeat repeat = {0};
+    int r;
+    do {
+        json_auto_t *result = NULL;
         *err = (struct error){0};
-        int r = daemon_access_call(common, first, timeout_of(limit - now), method,
-                                   json_incref(params), &result, err);
+        r = daemon_call_again(common, &repeat, timeout_of(limit - now), method, json_incref(params),
+                              &result, err);
         if (r && r != -EREMOTEIO) {
-            first++;
-            r = 1;
+            r = DAEMON_POLL;
         } else {
             r = check(opaque, r ? NULL : result, err);
             seen = *err;
         }
-        json_decref(result);
         now = clock_monotonic_ns();
-        if (r == 1 && now + POLL_MS * NSEC_PER_MSEC < limit) {
-            clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
-            now = clock_monotonic_ns();
-            if (now < limit)
-                continue;
-        }
-        json_decref(params);
-        return r == 1 ? report_timeout(&seen, err) : r;
-    }
+        // Near the limit, ferryd could wait for too long.
+        repeat.awaits_change =
+            r == 1 && result && now + 2 * API_EVENT_WAIT_MS * NSEC_PER_MSEC < limit;
+    } while (r > 0 && now + POLL_MS * NSEC_PER_MSEC < limit);
+    json_decref(params);
+    return r > 0 ? report_timeout(&seen, err) : r;
 }
 
 int daemon_has_machine(const struct common_options *common, const char *name, bool is_hint,
@@ -188,8 +206,8 @@ int daemon_has_machine(const struct common_options *common, const char *name, bo
 {
     // Answers of a cluster that doesn't have it, or isn't set up yet.
     static const char *const negative[] = {"not-found", "invalid-params", "wrong-state"};
-    int r = daemon_access_call(common, 0, is_hint ? HINT_TIMEOUT_MS : DAEMON_CALL_MS, "vm.show",
-                               json_pack("{s:s}", "name", name), NULL, err);
+    int r = daemon_call_for(common, is_hint ? HINT_TIMEOUT_MS : DAEMON_CALL_MS, "vm.show",
+                            json_pack("{s:s}", "name", name), NULL, err);
     for (size_t i = 0; i < sizeof(negative) / sizeof(negative[0]); i++)
         if (r && error_is(err, negative[i]))
             return 0;

@@ -28,12 +28,27 @@ json_t *daemon_read_pages(const struct common_options *common, const char *metho
 // soon.
 json_t *daemon_call_briefly(const struct common_options *common, const char *method);
 
-// Calls `method` repeatedly until check() accepts the result. check() returns 0 to accept it, 1 to
-// go on waiting (with the reason in *err), or an error that ends the wait. When ferryd answers with
-// an error, check() gets NULL, and *err has the message. A call without an answer in time is
+// The state of a call that is repeated. It begins with zeros.
+struct daemon_repeat {
+    bool awaits_change; // set by the caller: only a change of the records can bring another answer
+    unsigned first;     // in a cluster that is reached from outside: the host to try first
+    uint64_t changed;   // from "event.wait"
+    uint64_t next_ns;   // the next call comes no earlier
+};
+// The same as daemon_call_for(), but ten times a second at most. With `awaits_change`, ferryd first
+// waits for a change, if it can. A client host and version 0.1.0 can't.
+int daemon_call_again(const struct common_options *common, struct daemon_repeat *repeat,
+                      int timeout_ms, const char *method, json_t *params, json_t **result,
+                      struct error *err);
+
+// Calls `method` repeatedly until check() accepts the result. check() returns 0 to accept it, or an
+// error that ends the wait. To go on, it sets the reason in *err, and returns 1 to wait for a
+// change of the records, or DAEMON_POLL for something that no record shows. When ferryd answers
+// with an error, check() gets NULL, and *err has the message. A call without an answer in time is
 // repeated; in a cluster that is reached from outside, the next host gets it. Takes ownership of
 // `params`. Returns -ETIMEDOUT with the last reason after `timeout_ns` (0: one minute;
 // DAEMON_WAIT_FOR_EVER: never).
+enum { DAEMON_POLL = 2 };
 #define DAEMON_WAIT_FOR_EVER UINT64_MAX
 int daemon_await(const struct common_options *common, uint64_t timeout_ns, const char *method,
                  json_t *params,

@@ -305,7 +305,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     error_set(err, EBUSY, "%u machine%s on '%s' %s", emptying->left,
               emptying->left == 1 ? " is still" : "s are still", emptying->host,
               emptying->still < STUCK_POLLS ? "after that time" : "and can't leave");
-    return emptying->still < STUCK_POLLS ? 1 : -EBUSY;
+    return !emptying->still ? 1 : emptying->still < STUCK_POLLS ? DAEMON_POLL : -EBUSY;
 }
 
 static void print_rest(const struct emptying *emptying)

@@ -45,7 +45,7 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
                   "'%s' isn't what was asked for yet: a host that is added must be up, to copy "
                   "everything; it goes on (`ferry cluster status`)",
                   name);
-        return 1;
+        return DAEMON_POLL; // the roles are in Raft's configuration
     }
     return 0;
 }

@@ -271,7 +271,7 @@ static int report_abort(struct awaited_migration *awaited, const json_t *machine
     error_set(err, ECANCELED,
               "the migration was aborted, and '%s' %s on '%s' (see the log of ferryd there)",
               awaited->name, is, host);
-    return ++awaited->aborted < REASON_POLLS ? 1 : -ECANCELED;
+    return ++awaited->aborted < REASON_POLLS ? DAEMON_POLL : -ECANCELED;
 }
 
 static int vm_check_migration(void *opaque, const json_t *machine, struct error *err)

@@ -21,7 +21,7 @@ static int vm_snapshots_is_done(void *opaque, const json_t *result, struct error
     if (!result)
         return error_prefix(err, "the machine's host may still work on the snapshot");
     if (output_text_of(result, "busy")[0])
-        return 1;
+        return DAEMON_POLL; // only the machine's host knows that
     const char *failure = output_text_of(result, "failure");
     return failure[0] ? error_set(err, EIO, "%s", failure) : 0;
 }

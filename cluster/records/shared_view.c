@@ -166,6 +166,8 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     // Without memory the machine only counts as unknown.
     if (gone && shared->is_part && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
+    if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER)
+        shared->changed_at = kv->mod_revision;
     shared->changes += concerns_machines(key.kind);
     if (!gone && is_order_for_host(shared, &key))
         shared->orders++;
@@ -254,6 +256,7 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared->migrations = fresh->migrations;
         shared->absent = fresh->absent;
         shared->is_part = fresh->absent != NULL;
+        shared->changed_at = shared->view.revision;
         shared->changes++;
         shared->changes_here++;
         shared->orders += !shared->is_part || fresh->has_orders;
@@ -601,7 +604,7 @@ static void shared_view_update(struct shared_view *shared)
 {
     struct error err = {0};
     uint64_t before = shared->changes, before_here = shared->changes_here;
-    uint64_t orders = shared->orders;
+    uint64_t orders = shared->orders, changed_at = shared->changed_at;
     int r = 0;
     if (shared->successor)
         successor_continue(shared);
@@ -615,7 +618,8 @@ static void shared_view_update(struct shared_view *shared)
     pthread_rwlock_unlock(&shared->lock);
     const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
                             [FOLLOWS_ALL] = shared->changes != before,
-                            [FOLLOWS_ORDERS] = shared->orders != orders};
+                            [FOLLOWS_ORDERS] = shared->orders != orders,
+                            [FOLLOWS_RECORDS] = shared->changed_at != changed_at};
     shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
     if (r)
         shared_view_end_watch(shared);

@@ -24,9 +24,10 @@
 
 // Who sleeps until the records change. Renewals never count.
 enum shared_view_follower {
-    FOLLOWS_HOST,   // changes that this host's agent has to know
-    FOLLOWS_ALL,    // changes of all hosts and machines
-    FOLLOWS_ORDERS, // orders for this host to get or remove images
+    FOLLOWS_HOST,    // changes that this host's agent has to know
+    FOLLOWS_ALL,     // changes of all hosts and machines
+    FOLLOWS_ORDERS,  // orders for this host to get or remove images
+    FOLLOWS_RECORDS, // changes of all records, except that of the manager
     SHARED_VIEW_FOLLOWERS,
 };
 
@@ -41,7 +42,8 @@ struct shared_view {
     // A machine migrates from or to this host, so changes of client hosts concern its agent, too.
     // The agent sets this while it reads the view.
     atomic_bool migrates;
-    atomic_ulong all_until; // all records are needed until this time (CLOCK_BOOTTIME)
+    atomic_ulong changed_at; // the revision of the last change for FOLLOWS_RECORDS
+    atomic_ulong all_until;  // all records are needed until this time (CLOCK_BOOTTIME)
 
     pthread_rwlock_t lock; // guards these; readers hold it while they use the view
     struct record_view view;

@@ -90,11 +90,17 @@ report "\`ferry vm\` means that of the cluster" test "$(on 2 vm inspect web --fo
 report "and --cluster none that of the host" says "'web' is not running" on 2 pause web --cluster none
 rm -r "$work/run2/web"
 on 2 vm create brief --kernel "$guest" --append test=idle --memory 64M --wait >/dev/null
-on 1 wait brief >"$work/brief" 2>&1 &
+strace -qq -s 200 -e trace=sendmsg,sendto,write -o "$work/waits" \
+    "$ferry" wait brief --runtime-dir "$work/run1" >"$work/brief" 2>&1 &
 waiter=$!
+report "a command waits for a change of the records" wait_until grep -qs 'event.wait.*changed..:[1-9]' "$work/waits"
+last_change() { on 1 api event.wait changed="$1" --format json | jq .changed; }
+changed=$(last_change 0)
+report "ferryd also answers without one" test "$(last_change "$changed")" -ge "$changed"
 report "a machine is killed" answers "^brief: killed" on 3 kill brief
 wait "$waiter"
 report "who waits for its end sees it" grep -q "^brief: stopped" "$work/brief"
+report "that was a change" test "$(last_change "$changed")" -gt "$changed"
 report "it starts again" answers "^brief$" on 3 start brief
 report "and runs when the command returns" test "$(machine_field brief state)" = running
 report "the same for its end" answers "^brief$" on 1 stop brief
