@@ -7,6 +7,7 @@
 #include <sys/statvfs.h>
 
 #include "base/background.h"
+#include "base/clock.h"
 #include "cluster/images/image_fetch.h"
 #include "cluster/images/image_wire.h"
 #include "host/images/pieces.h"
@@ -27,6 +28,7 @@ static void image_task_begin(void)
 }
 
 // The report of this host's images opens each of them for a moment, which prevents a removal.
+// This polls, because flock() can't wait with a timeout, and nothing else reports a free lock.
 static int image_task_remove(struct image_site *site, const char *digest, struct error *err)
 {
     for (unsigned tries = 1;; tries++) {
@@ -97,9 +99,10 @@ struct obtaining {
     const struct image_version *version;
     const struct image_pull_options *options;
     char id[IMAGE_DIGEST_SIZE];
-    struct record found; // the image's record; `mod` 0: there is none
-    uint64_t claim;      // the revision of this host's record that it downloads; 0: none
-    bool waits;          // another host prepares the image
+    struct record found;        // the image's record; `mod` 0: there is none
+    uint64_t claim;             // the revision of this host's record that it downloads; 0: none
+    bool waits;                 // another host prepares the image
+    struct record_client watch; // of the images' records, once this host has waited
 };
 
 static void obtaining_report_waiting(void *opaque)
@@ -176,12 +179,30 @@ static int obtaining_fetch(struct obtaining *obtaining, struct image *image, str
     return r;
 }
 
+// Waits until the record of an image changes. The first call only begins the watch, so that the
+// caller reads what came before it. No event reports that the other host has died, so this returns
+// after a second at most.
+static void obtaining_await_record(struct obtaining *obtaining)
+{
+    const struct store_watch images = {.prefix = record_kind_prefix(RECORD_IMAGE)};
+    struct record_client *watch = &obtaining->watch;
+    struct error err = {0};
+    int r = watch->client ? store_client_next(watch->client, NSEC_PER_SEC, &(uint16_t){0},
+                                              &(struct byte_reader){0}, &err)
+                          : record_client_revision(watch, &(uint64_t){0}, &err) ||
+                                store_client_watch(watch->client, &images, &err);
+    if (r && r != -ETIMEDOUT) {
+        record_client_close(watch);
+        sleep(1);
+    }
+}
+
 // Returns 0 with the image, 1 if this host has to find it alone, or an error.
 static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image, struct error *err)
 {
     const bool has_address = obtaining->version->url[0];
     bool has_failed = false; // since the last wait
-    for (unsigned seconds = 0; seconds < WAIT_SECONDS;) {
+    for (uint64_t waited = 0; waited < WAIT_SECONDS * NSEC_PER_SEC;) {
         if (obtaining_read(obtaining, err)) {
             err->code = EAGAIN;
             return has_address ? 1 : -EAGAIN;
@@ -192,12 +213,13 @@ static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image,
             if (r != -EHOSTUNREACH || !has_address)
                 return r;
             has_failed = true;
-        } else if (obtaining->waits || (!has_address && seconds < IMPORT_SECONDS)) {
+        } else if (obtaining->waits || (!has_address && waited < IMPORT_SECONDS * NSEC_PER_SEC)) {
             if (obtaining->waits)
                 obtaining_report_waiting(obtaining);
             has_failed = false;
-            seconds++;
-            sleep(1);
+            const uint64_t began = clock_monotonic_ns();
+            obtaining_await_record(obtaining);
+            waited += clock_monotonic_ns() - began;
         } else if (!has_address || obtaining->claim || obtaining_claim(obtaining, err)) {
             break;
         }
@@ -232,7 +254,9 @@ static int image_task_get(struct image_site *site, const struct image_version *v
                           const struct image_pull_options *options, struct image *image,
                           struct error *err)
 {
-    struct obtaining obtaining = {.site = site, .version = version, .options = options};
+    struct obtaining obtaining = {
+        .site = site, .version = version, .options = options, .watch = site->records};
+    obtaining.watch.client = NULL;
     char key[IMAGE_WORK_KEY_SIZE];
     struct image_work work;
     if (!image_name_is_valid(version->name) || !image_checksum_id(version->checksum, obtaining.id))
@@ -242,6 +266,7 @@ static int image_task_get(struct image_site *site, const struct image_version *v
     if (r)
         return r;
     r = obtaining_run(&obtaining, image, err);
+    record_client_close(&obtaining.watch);
     image_work_close(site->store, &work, true);
     if (!r)
         *err = (struct error){0};
