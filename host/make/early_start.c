@@ -1,13 +1,17 @@
 #include "host/make/early_start.h"
 
+#include <poll.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/inotify.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "host/make/disk_filler.h"
 
@@ -29,7 +33,9 @@ struct early_child {
 struct early_run {
     const struct early_start *start;
     struct early_child *child;
-    pid_t pid; // 0: it has ended
+    pid_t pid;               // 0: it has ended
+    int process;             // its pidfd
+    int changes, last_watch; // inotify, and its newest watch
     struct disk_filler filler;
     bool waits; // for the whole image, because no incomplete disk could be made
     uint64_t opened_ns, copied_ns, printed_ns;
@@ -164,6 +170,34 @@ static int early_run_step(struct early_run *run, struct error *err)
     return r;
 }
 
+// Returns false if the file isn't watched, or if a write to it may have come before the watch.
+static bool early_run_watch(struct early_run *run, int fd)
+{
+    char path[32];
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
+    const int watch = inotify_add_watch(run->changes, path, IN_MODIFY);
+    if (watch <= run->last_watch)
+        return watch >= 0;
+    run->last_watch = watch;
+    return false;
+}
+
+// Waits until a piece arrives, the guest asks for a chunk, or the child ends. No event reports that
+// the image has other files. So this polls until the disk and the image are open, and rarely
+// afterwards.
+static void early_run_await(struct early_run *run)
+{
+    char events[4096];
+    struct pollfd ready[] = {{.fd = run->changes, .events = POLLIN},
+                             {.fd = run->pid ? run->process : -1, .events = POLLIN}};
+    int ms = clock_monotonic_ns() - run->copied_ns < STALL_NS ? 2 : 50;
+    if (early_run_watch(run, run->filler.chunks) && early_run_watch(run, run->filler.source.have))
+        ms = REOPEN_NS / NSEC_PER_MSEC;
+    if (poll(ready, 2, ms) > 0 && ready[0].revents)
+        while (read(run->changes, events, sizeof(events)) > 0)
+            continue;
+}
+
 static int early_run_loop(struct early_run *run, struct image *image, struct error *err)
 {
     struct disk_filler *filler = &run->filler;
@@ -174,8 +208,7 @@ static int early_run_loop(struct early_run *run, struct image *image, struct err
             return image_store_find(filler->store, run->child->digest, image, err) ? -err->code : 1;
         r = r ? r : early_run_step(run, err);
         if (!r)
-            clock_sleep_ns((clock_monotonic_ns() - run->copied_ns < STALL_NS ? 2 : 50) *
-                           NSEC_PER_MSEC);
+            early_run_await(run);
     }
     r = r < 0 ? r : disk_filler_finish(filler, err);
     if (!r) // the child still stores the image, but the machine doesn't need that
@@ -195,6 +228,8 @@ int early_start_run(const struct early_start *start, struct image *image, struct
     run.pid = fork(); // before the disk is locked, or the child would keep the lock
     if (run.pid == 0)
         early_child_run(&run, parent);
+    run.process = (int)syscall(SYS_pidfd_open, run.pid, 0);
+    run.changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
     disk_filler_init(&run.filler, start->path, start->store);
     int r = run.pid < 0 ? error_set_errno(err, errno, "starting a process")
                         : early_run_loop(&run, image, err);
@@ -202,6 +237,8 @@ int early_start_run(const struct early_start *start, struct image *image, struct
         kill(run.pid, SIGKILL);
         waitpid(run.pid, NULL, 0);
     }
+    cleanup_close(&run.process);
+    cleanup_close(&run.changes);
     disk_filler_close(&run.filler);
     munmap(run.child, sizeof(*run.child));
     return r;
