@@ -139,7 +139,8 @@ int options_set(void *values, const struct option_spec *option, const char *text
     case OPTION_CALL:
         break;
     }
-    return option->call(value, text, err);
+    return option->key ? option->call_with_key(value, option->key, text, err)
+                       : option->call(value, text, err);
 }
 
 // ---- parsing ----

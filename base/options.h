@@ -45,6 +45,9 @@ struct option_spec {
     uint64_t min, max;          // of a number, a size or a duration; max 0: no limit
     // `value` is at `offset`: the whole struct if that isn't set.
     int (*call)(void *value, const char *text, struct error *err);
+    // Instead of `call`, for options that share a function. `key` says which one it is.
+    int (*call_with_key)(void *value, const char *key, const char *text, struct error *err);
+    const char *key;
     const char *environment; // for OPTION_TEXT: the environment variable that is used if the option
                              // isn't given
     const char *heading;     // printed above this option in the help, where a group begins
@@ -92,6 +95,9 @@ struct option_spec {
     OPTION_ROW(option, value, OPTION_CALL, .call = (function), .help = __VA_ARGS__)
 #define MEMBER_CALL_OPTION(option, value, function, type, member, ...)                             \
     CALL_OPTION(option, value, function, __VA_ARGS__, .offset = offsetof(type, member))
+#define KEY_OPTION(option, value, function, which, type, member, ...)                              \
+    OPTION_ROW(option, value, OPTION_CALL, .call_with_key = (function), .key = (which),            \
+               .offset = offsetof(type, member), .help = __VA_ARGS__)
 // NOLINTEND(bugprone-macro-parentheses)
 
 enum { OPTIONS_LIMIT = 48 }; // rows of a table

@@ -108,24 +108,9 @@ static int take_limit(json_t *limits, const char *key, bool size, const char *te
     return 0;
 }
 
-static int set_machines(void *values, const char *text, struct error *err)
+static int tenant_set_amount(void *values, const char *key, const char *text, struct error *err)
 {
-    return take_limit(tenant_limits(values), "machines", false, text, err);
-}
-
-static int cluster_tenant_set_cpus(void *values, const char *text, struct error *err)
-{
-    return take_limit(tenant_limits(values), "cpus", false, text, err);
-}
-
-static int set_memory(void *values, const char *text, struct error *err)
-{
-    return take_limit(tenant_limits(values), "memory", true, text, err);
-}
-
-static int cluster_tenant_set_disk(void *values, const char *text, struct error *err)
-{
-    return take_limit(tenant_limits(values), "disk", true, text, err);
+    return take_limit(tenant_limits(values), key, is_size(key), text, err);
 }
 
 // The label can contain '=' itself, so the last one counts.
@@ -140,57 +125,42 @@ static int set_label(void *values, const char *text, struct error *err)
                       err);
 }
 
-static int set_networks(void *values, const char *text, struct error *err)
+static int tenant_set_rule(void *values, const char *key, const char *text, struct error *err)
 {
-    return json_object_set_new(tenant_limits(values), "networks",
-                               strcmp(text, "default") == 0 ? json_null() : json_string(text))
+    bool removes = strcmp(text, strcmp(key, "networks") == 0 ? "default" : "none") == 0;
+    return json_object_set_new(tenant_limits(values), key,
+                               removes ? json_null() : json_string(text))
                ? error_set(err, EINVAL, "it isn't UTF-8")
                : 0;
 }
 
-static int set_agreement(void *values, const char *key, const char *text)
-{
-    json_object_set_new(tenant_limits(values), key,
-                        strcmp(text, "none") == 0 ? json_null() : json_string(text));
-    return 0;
-}
-
-static int set_accept_from(void *values, const char *text, struct error *err)
-{
-    return set_agreement(values, "accept_from", text);
-}
-
-static int set_accept_pool(void *values, const char *text, struct error *err)
-{
-    return set_agreement(values, "accept_pool", text);
-}
-
-static int set_accept_kernels(void *values, const char *text, struct error *err)
-{
-    return set_agreement(values, "accept_kernels", text);
-}
+#define LIMIT_OPTION(option, value, function, which, text)                                         \
+    OPTION_ROW(option, value, OPTION_CALL, .call_with_key = (function), .key = (which),            \
+               .help = (text))
 
 static const struct option_spec set_options[] = {
-    CALL_OPTION("machines", "NUMBER", set_machines, "how many machines it may have"),
-    CALL_OPTION("cpus", "NUMBER", cluster_tenant_set_cpus,
-                "how many vCPUs its running machines may have together"),
-    CALL_OPTION("memory", "SIZE", set_memory, "how much memory they may have"),
-    CALL_OPTION("disk", "SIZE", cluster_tenant_set_disk,
-                "how large the disks of all its machines may be together"),
+    LIMIT_OPTION("machines", "NUMBER", tenant_set_amount, "machines",
+                 "how many machines it may have"),
+    LIMIT_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus",
+                 "how many vCPUs its running machines may have together"),
+    LIMIT_OPTION("memory", "SIZE", tenant_set_amount, "memory", "how much memory they may have"),
+    LIMIT_OPTION("disk", "SIZE", tenant_set_amount, "disk",
+                 "how large the disks of all its machines may be together"),
     CALL_OPTION(
         "label", "LABEL=NUMBER", set_label,
         "how many machines with this label may run, such as license:sql=4; can be repeated"),
-    CALL_OPTION("networks", "NET[,NET]...", set_networks,
-                "what its machines reach, as `--net user,allow=...` names it, from their next "
-                "start on; default removes the rule (internet,private)"),
-    CALL_OPTION("accept-from", "CLIENT", set_accept_from,
-                "another cluster may migrate machines to this tenant, with the certificate of this "
-                "client of it; none ends that"),
-    CALL_OPTION("accept-pool", "POOL", set_accept_pool,
-                "the pool, a directory, that gets the disks of those machines"),
-    CALL_OPTION("accept-kernels", "DIR", set_accept_kernels,
-                "where hosts find the kernels of those that boot without firmware, by their file "
-                "names (none)"),
+    LIMIT_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks",
+                 "what its machines reach, as `--net user,allow=...` names it, from their next "
+                 "start on; default removes the rule (internet,private)"),
+    LIMIT_OPTION(
+        "accept-from", "CLIENT", tenant_set_rule, "accept_from",
+        "another cluster may migrate machines to this tenant, with the certificate of this "
+        "client of it; none ends that"),
+    LIMIT_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool",
+                 "the pool, a directory, that gets the disks of those machines"),
+    LIMIT_OPTION("accept-kernels", "DIR", tenant_set_rule, "accept_kernels",
+                 "where hosts find the kernels of those that boot without firmware, by their file "
+                 "names (none)"),
     OPTIONS_COMMON,
     {0},
 };

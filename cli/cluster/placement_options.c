@@ -19,29 +19,13 @@ static int placement_add_constraint(void *values, const char *key, json_t *value
                : 0;
 }
 
-int placement_add_label(void *values, const char *text, struct error *err)
+int placement_add_word(void *values, const char *list, const char *text, struct error *err)
 {
-    return placement_add_constraint(values, "labels", json_string(text), err);
-}
-
-int placement_add_host_label(void *values, const char *text, struct error *err)
-{
-    return placement_add_constraint(values, "host_labels", json_string(text), err);
-}
-
-int placement_add_pool(void *values, const char *text, struct error *err)
-{
-    return placement_add_constraint(values, "pools", json_string(text), err);
-}
-
-int placement_add_net(void *values, const char *text, struct error *err)
-{
-    return placement_add_constraint(values, "nets", json_string(text), err);
+    return placement_add_constraint(values, list, json_string(text), err);
 }
 
 // The syntax is WHOM[,soft[=WEIGHT]]. ferryd checks WHOM.
-static int placement_add_rule(void *values, const char *direction, const char *text,
-                              struct error *err)
+int placement_add_rule(void *values, const char *direction, const char *text, struct error *err)
 {
     const char *comma = strchr(text, ',');
     uint64_t weight = 1;
@@ -53,14 +37,4 @@ static int placement_add_rule(void *values, const char *direction, const char *t
     if (comma)
         json_object_set_new(rule, "weight", json_integer((json_int_t)weight));
     return placement_add_constraint(values, "rules", rule, err);
-}
-
-int placement_add_with(void *values, const char *text, struct error *err)
-{
-    return placement_add_rule(values, "with", text, err);
-}
-
-int placement_add_away(void *values, const char *text, struct error *err)
-{
-    return placement_add_rule(values, "away", text, err);
 }

@@ -11,30 +11,25 @@ struct placement_options {
 };
 
 // The callbacks of the table below. `values` is a struct placement_options.
-int placement_add_label(void *values, const char *text, struct error *err);
-int placement_add_host_label(void *values, const char *text, struct error *err);
-int placement_add_pool(void *values, const char *text, struct error *err);
-int placement_add_net(void *values, const char *text, struct error *err);
-int placement_add_with(void *values, const char *text, struct error *err);
-int placement_add_away(void *values, const char *text, struct error *err);
+int placement_add_word(void *values, const char *list, const char *text, struct error *err);
+int placement_add_rule(void *values, const char *direction, const char *text, struct error *err);
 
 #define OPTIONS_PLACEMENT(type, member)                                                            \
-    MEMBER_CALL_OPTION("label", "LABEL", placement_add_label, type, member,                        \
-                       "a label of the machine, for --with and --away; can be repeated",           \
-                       .scope = OPTION_IN_CLUSTER),                                                \
-        MEMBER_CALL_OPTION("host-label", "LABEL", placement_add_host_label, type, member,          \
-                           "only on hosts with this label", .scope = OPTION_IN_CLUSTER),           \
-        MEMBER_CALL_OPTION("need-pool", "POOL", placement_add_pool, type, member,                  \
-                           "only on hosts with this pool (those of its files are known)",          \
-                           .scope = OPTION_IN_CLUSTER),                                            \
-        MEMBER_CALL_OPTION("need-net", "NET", placement_add_net, type, member,                     \
-                           "only on hosts with this net", .scope = OPTION_IN_CLUSTER),             \
-        MEMBER_CALL_OPTION(                                                                        \
-            "with", "WHOM[,soft[=WEIGHT]]", placement_add_with, type, member,                      \
-            "on the host of machine:NAME, label:LABEL, host:NAME or host-label:LABEL",             \
-            .scope = OPTION_IN_CLUSTER),                                                           \
-        MEMBER_CALL_OPTION("away", "WHOM[,soft[=WEIGHT]]", placement_add_away, type, member,       \
-                           "never on the host of these; with soft: rather not",                    \
-                           .scope = OPTION_IN_CLUSTER),                                            \
+    KEY_OPTION("label", "LABEL", placement_add_word, "labels", type, member,                       \
+               "a label of the machine, for --with and --away; can be repeated",                   \
+               .scope = OPTION_IN_CLUSTER),                                                        \
+        KEY_OPTION("host-label", "LABEL", placement_add_word, "host_labels", type, member,         \
+                   "only on hosts with this label", .scope = OPTION_IN_CLUSTER),                   \
+        KEY_OPTION("need-pool", "POOL", placement_add_word, "pools", type, member,                 \
+                   "only on hosts with this pool (those of its files are known)",                  \
+                   .scope = OPTION_IN_CLUSTER),                                                    \
+        KEY_OPTION("need-net", "NET", placement_add_word, "nets", type, member,                    \
+                   "only on hosts with this net", .scope = OPTION_IN_CLUSTER),                     \
+        KEY_OPTION("with", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "with", type, member,       \
+                   "on the host of machine:NAME, label:LABEL, host:NAME or host-label:LABEL",      \
+                   .scope = OPTION_IN_CLUSTER),                                                    \
+        KEY_OPTION("away", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "away", type, member,       \
+                   "never on the host of these; with soft: rather not",                            \
+                   .scope = OPTION_IN_CLUSTER),                                                    \
         TEXT_OPTION("host", "HOST", type, member.host, "the only host it may run on",              \
                     .scope = OPTION_IN_CLUSTER)

@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <string.h>
 
-// Checks "N=VALUE" or "VALUE", and adds it to *changes.
-static int cpu_option_add(json_t **changes, const char *key, const char *text, struct error *err)
+int cpu_option_add(void *member, const char *key, const char *text, struct error *err)
 {
+    json_t **changes = member;
     struct cpu_settings scratch = {0};
     int r = cpu_settings_parse(&scratch, key, text, err);
     if (r)
@@ -30,43 +30,12 @@ static int cpu_option_add(json_t **changes, const char *key, const char *text, s
                : error_set(err, ENOMEM, "out of memory");
 }
 
-// The same for settings of the whole machine.
-static int cpu_option_add_whole(json_t **changes, const char *key, const char *text,
-                                struct error *err)
+int cpu_option_add_whole(void *member, const char *key, const char *text, struct error *err)
 {
+    json_t **changes = member;
     struct cpu_settings scratch = {0};
     if (!*changes)
         *changes = json_object();
     json_object_set_new(*changes, key, json_string(text));
     return cpu_settings_from_json(&scratch, *changes, err);
-}
-
-int cpu_option_weight(void *changes, const char *text, struct error *err)
-{
-    return cpu_option_add(changes, "weight", text, err);
-}
-
-int cpu_option_cap(void *changes, const char *text, struct error *err)
-{
-    return cpu_option_add(changes, "cap", text, err);
-}
-
-int cpu_option_slice(void *changes, const char *text, struct error *err)
-{
-    return cpu_option_add(changes, "slice", text, err);
-}
-
-int cpu_option_affinity(void *changes, const char *text, struct error *err)
-{
-    return cpu_option_add(changes, "affinity", text, err);
-}
-
-int cpu_option_backend(void *changes, const char *text, struct error *err)
-{
-    return cpu_option_add_whole(changes, "backend", text, err);
-}
-
-int cpu_option_group(void *changes, const char *text, struct error *err)
-{
-    return cpu_option_add_whole(changes, "group", text, err);
 }
