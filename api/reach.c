@@ -44,9 +44,11 @@ int reach_logs(struct api_call *call, const struct machine_entry *entry, json_t 
     return open_stream(call, host, question);
 }
 
-int reach_control(struct api_call *call, const struct machine_entry *entry,
-                  struct control_client **client)
+int reach_control(struct api_call *call, struct control_client **client)
 {
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
     int fd = reach_machine(call, entry, json_pack("{s:s, s:b}", "what", "control", "audited", 1));
     return fd < 0 ? fd : control_client_adopt(client, fd, CALL_MS, &call->err);
 }

@@ -13,8 +13,8 @@
 int reach_machine(struct api_call *call, const struct machine_entry *entry, json_t *question);
 // The same for its logs, which the last host of a machine has after its end.
 int reach_logs(struct api_call *call, const struct machine_entry *entry, json_t *question);
-// Connects to the control socket of a machine, wherever it is. The caller closes the client.
-int reach_control(struct api_call *call, const struct machine_entry *entry,
-                  struct control_client **client);
+// Connects to the control socket of the machine in the parameter `name`, wherever it is. The caller
+// closes the client.
+int reach_control(struct api_call *call, struct control_client **client);
 // Calls a method on another host. Takes ownership of `params`. Sets call->result.
 int reach_host(struct api_call *call, const char *host, const char *method, json_t *params);

@@ -43,11 +43,7 @@ static int why_finish(const struct why_options *o, json_t *answer, const struct 
 {
     if (!answer)
         return -err->code;
-    if (o->common.format == OUTPUT_JSON)
-        output_json(answer);
-    else
-        print_answer(answer);
-    json_decref(answer);
+    output_answer(answer, o->common.format, print_answer);
     return 0;
 }
 

@@ -181,17 +181,11 @@ static int device_follow(struct api_call *call, struct device_change *change)
 
 // ---- the running machine ----
 
-static int device_connect(struct api_call *call, struct control_client **client)
-{
-    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
-    return entry ? reach_control(call, entry, client) : -call->err.code;
-}
-
 // The machine's host finds the device in the record, and opens its files.
 static int device_plug(struct api_call *call, const char *id)
 {
     struct control_client *client = NULL;
-    int r = device_connect(call, &client);
+    int r = reach_control(call, &client);
     if (!r)
         r = control_client_call(client, "device.add", json_pack("{s:s}", "id", id), NULL, 0,
                                 API_DEVICE_SECONDS * 1000, NULL, &call->err);
@@ -202,7 +196,7 @@ static int device_plug(struct api_call *call, const char *id)
 static int device_unplug(struct api_call *call, const char *id)
 {
     struct control_client *client = NULL;
-    int r = device_connect(call, &client);
+    int r = reach_control(call, &client);
     if (!r)
         r = device_call_remove(client, id, json_is_true(json_object_get(call->params, "force")),
                                api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &call->err);

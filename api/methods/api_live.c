@@ -37,9 +37,8 @@ static const struct machine_entry *find_running(struct api_call *call)
 // `params`, which may be NULL.
 static int call_machine(struct api_call *call, const char *method, json_t *params)
 {
-    const struct machine_entry *entry = find_running(call);
     struct control_client *client = NULL;
-    int r = entry ? reach_control(call, entry, &client) : -call->err.code;
+    int r = reach_control(call, &client);
     if (r) {
         json_decref(params);
         return r;
@@ -74,10 +73,9 @@ int api_vm_cpu(struct api_call *call)
 
 int api_vm_addresses(struct api_call *call)
 {
-    const struct machine_entry *entry = find_running(call);
     struct control_client *client = NULL;
     struct agent_client *agent = NULL;
-    int r = entry ? reach_control(call, entry, &client) : -call->err.code;
+    int r = reach_control(call, &client);
     if (!r)
         r = control_client_call(client, "agent.connect", NULL, NULL, 0, AGENT_MS, NULL, &call->err);
     if (r) {
@@ -92,7 +90,7 @@ int api_vm_addresses(struct api_call *call)
     agent_client_close(agent);
     if (!addresses) // what the guest has answered isn't for messages
         return error_set(&call->err, EBUSY, "the guest agent of '%s' doesn't report addresses",
-                         entry->machine.name);
+                         api_find_machine(call)->machine.name);
     call->result = json_pack("{s:o}", "addresses", addresses);
     return 0;
 }

@@ -191,8 +191,7 @@ static int console_start_thread(struct console *console, struct error *err)
 static int console_connect_machine(struct api_call *call, bool is_screen)
 {
     struct control_client *client = NULL;
-    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
-    int r = entry ? reach_control(call, entry, &client) : -call->err.code;
+    int r = reach_control(call, &client);
     if (r)
         return r;
     r = control_client_call(client, is_screen ? "screen.connect" : "console.connect",

@@ -93,20 +93,19 @@ static const struct option_spec init_options[] = {
     {0},
 };
 
-// Adds where the new cluster keeps its data. Takes ownership of `given`.
-static int init_params(const struct join_options *o, json_t *given, json_t **params,
-                       struct error *err)
+// Calls cluster.init or cluster.restore, and adds where the new cluster keeps its data. Takes
+// ownership of `params`.
+static int cluster_join_create(const struct join_options *o, const char *method, json_t *params,
+                               json_t **result, struct error *err)
 {
     json_t *etcd;
     int r = etcd_place_read(&o->etcd, &etcd, err);
-    if (r) {
-        json_decref(given);
-        return r;
-    }
     if (etcd)
-        json_object_set_new(given, "etcd", etcd);
-    *params = given;
-    return 0;
+        json_object_set_new(params, "etcd", etcd);
+    if (!r)
+        r = daemon_call(&o->common, method, json_incref(params), result, err);
+    json_decref(params);
+    return r;
 }
 
 // The cluster exists, so it is no failure if there is no token yet.
@@ -127,10 +126,8 @@ static void print_next_steps(const struct join_options *o, const char *cluster)
 static int init(const struct subcommand *command, void *values, struct error *err)
 {
     const struct join_options *o = values;
-    json_t *params, *result = NULL, *there = NULL;
-    int r = init_params(o, json_copy(o->common.params), &params, err);
-    if (!r)
-        r = daemon_call(&o->common, "cluster.init", params, &result, err);
+    json_auto_t *result = NULL, *there = NULL;
+    int r = cluster_join_create(o, "cluster.init", json_copy(o->common.params), &result, err);
     if (!r && json_object_get(result, "prepared")) {
         // The store exists now. Write the cluster's settings into it.
         json_decref(result);
@@ -139,12 +136,10 @@ static int init(const struct subcommand *command, void *values, struct error *er
     }
     if (!r)
         r = await_here(o, &there, err);
-    json_decref(there);
     if (!r && o->common.format == OUTPUT_JSON)
         output_json(result);
     else if (!r)
         print_next_steps(o, output_text_of(result, "cluster"));
-    json_decref(result);
     return r;
 }
 
@@ -222,11 +217,10 @@ static int cluster_join_restore(const struct subcommand *command, void *values, 
     const struct join_options *o = values;
     const char *file = o->common.arguments[0];
     char path[PATH_MAX];
-    json_t *params = NULL, *status = NULL;
-    int r = realpath(file, path) ? init_params(o, json_pack("{s:s}", "file", path), &params, err)
-                                 : error_set_errno(err, errno, "backup '%s' can't be opened", file);
-    if (!r)
-        r = daemon_call(&o->common, "cluster.restore", params, NULL, err);
+    json_t *status = NULL;
+    if (!realpath(file, path))
+        return error_set_errno(err, errno, "backup '%s' can't be opened", file);
+    int r = cluster_join_create(o, "cluster.restore", json_pack("{s:s}", "file", path), NULL, err);
     if (!r)
         r = call_until(o, "cluster.status", json_object(), &status, err);
     if (!r)

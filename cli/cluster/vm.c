@@ -302,17 +302,6 @@ static int vm_check_migration(void *opaque, const json_t *machine, struct error 
     return 1;
 }
 
-static int await_migration(const struct vm_options *o, const char *name, const char *before,
-                           struct error *err)
-{
-    struct awaited_migration awaited = {
-        .name = name, .to = o->host, .offline = o->offline, .before = before};
-    int r = daemon_await(&o->common, o->timeout, "vm.show", json_pack("{s:s}", "name", name),
-                         vm_check_migration, &awaited, err);
-    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, o->host)
-                           : r;
-}
-
 static int vm_check_departure(void *opaque, const json_t *operation, struct error *err)
 {
     const char *state = output_text_of(operation, "state");
@@ -325,21 +314,29 @@ static int vm_check_departure(void *opaque, const json_t *operation, struct erro
     return runs ? 1 : -ECANCELED;
 }
 
-// The machine leaves this cluster, so only the operation tells what has become of it.
-static int await_departure(const struct vm_options *o, const char *name, const json_t *result,
-                           struct error *err)
+// `machine` is from before the request, and `result` is the answer to that.
+static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *machine,
+                              const json_t *result, struct error *err)
 {
-    int r = daemon_await(&o->common, o->timeout, "operation.show",
-                         json_pack("{s:s}", "id", output_text_of(result, "operation")),
-                         vm_check_departure, NULL, err);
-    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, o->host)
+    struct awaited_migration awaited = {
+        .name = name,
+        .to = o->host ? o->host : output_text_of(result, "to"),
+        .offline = o->offline,
+        .before = output_text_of(json_object_get(machine, "migration"), "id")};
+    // If the machine leaves this cluster, only the operation tells what has become of it.
+    int r = host_is_cluster(awaited.to)
+                ? daemon_await(&o->common, o->timeout, "operation.show",
+                               json_pack("{s:s}", "id", output_text_of(result, "operation")),
+                               vm_check_departure, NULL, err)
+                : daemon_await(&o->common, o->timeout, "vm.show", json_pack("{s:s}", "name", name),
+                               vm_check_migration, &awaited, err);
+    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, awaited.to)
                            : r;
 }
 
-int vm_migrate(struct vm_options *o, const char *name, json_t *params, struct error *err)
+int vm_migrate(const struct vm_options *o, const char *name, json_t *params, struct error *err)
 {
-    json_t *machine = NULL, *result = NULL;
-    char to[NAME_LIMIT + 1];
+    json_auto_t *machine = NULL, *result = NULL;
     int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     json_object_set_new(params, "name", json_string(name));
     if (o->host)
@@ -350,22 +347,14 @@ int vm_migrate(struct vm_options *o, const char *name, json_t *params, struct er
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else
         json_decref(params);
-    snprintf(to, sizeof(to), "%s", o->host ? o->host : output_text_of(result, "to"));
-    o->host = to;
-    if (!r && o->wait && host_is_cluster(to))
-        r = await_departure(o, name, result, err);
-    else if (!r && o->wait)
-        r = await_migration(o, name, output_text_of(json_object_get(machine, "migration"), "id"),
-                            err);
-    o->host = NULL;
+    if (!r && o->wait)
+        r = vm_await_migration(o, name, machine, result, err);
     if (!r)
         output_name(name,
                     !o->wait     ? "migrating"
                     : o->offline ? "stopped"
                                  : "running",
                     o->common.format);
-    json_decref(machine);
-    json_decref(result);
     return r;
 }
 

@@ -43,7 +43,7 @@ int vm_change_and_print(const struct vm_options *o, const char *name, const char
 
 // Migrates a machine to o->host, or to the best one, and prints its name. It takes over `params`,
 // which has further parameters of vm.migrate.
-int vm_migrate(struct vm_options *o, const char *name, json_t *params, struct error *err);
+int vm_migrate(const struct vm_options *o, const char *name, json_t *params, struct error *err);
 
 struct set_options;
 // Changes a machine of the cluster, and prints when that takes effect.
