@@ -383,7 +383,8 @@ static bool api_dispatch(void *opaque, const char *name, struct control_request 
 {
     const struct api_caller *caller = opaque;
     const struct api_method_entry *method = api_find_method(name);
-    if (strcmp(name, "event.wait") == 0) { // every caller may do this
+    // A tenant would learn when others change something, so it doesn't get this method.
+    if (strcmp(name, "event.wait") == 0 && api_may_call(caller, method)) {
         change_waiters_add(&caller->api->jobs->waiters, request,
                            json_field_number(params, "changed"));
         return true;
