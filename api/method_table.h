@@ -271,7 +271,7 @@ const struct api_method_entry api_methods[] = {
              "the longest pause of the guest (10 ms, and up to 1 s if that is necessary)", OPTIONAL,
              .min = 1000000, .max = INT64_C(60000000000)},
             {"bandwidth", API_INTEGER, "bytes a second at most (no limit)", OPTIONAL,
-             .min = 64 << 10, .max = INT64_C(1) << 40},
+             .min = 64 << 10, .max = INT64_C(1) << 40, .is_size = true},
             {"throttle_limit", API_INTEGER,
              "thousandths of the vCPUs' time that may be taken if the guest writes too fast (990)",
              OPTIONAL, .max = 990}),
@@ -322,6 +322,11 @@ const struct api_method_entry api_methods[] = {
      RESULT({"events", API_OBJECTS, "", .fields = event_fields},
             {"revision", API_INTEGER, "to continue from"},
             {"more", API_BOOLEAN, "there are further events now"})},
+    {"event.wait", METHOD(NULL), API_VIEWER,
+     .summary = "Answers when a record has changed, or after two seconds at most. `busy` on a "
+                "client host, on a witness, and if eight callers wait already.",
+     PARAMS({"changed", API_INTEGER, "from the last answer (answer at once)", OPTIONAL}),
+     RESULT({"changed", API_INTEGER, "the revision of the last change"})},
     {"arrival.offer", METHOD(api_arrival_offer), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
      .by_agreement = true,
      .summary =

@@ -236,12 +236,8 @@ static int device_list_on_link(struct machine_link *link, void *opaque, struct e
     json_auto_t *result = NULL;
     int r = control_client_call(link->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                                 &result, err);
-    const json_t *devices = json_object_get(result, "devices");
-    if (r == 0 && o->common.format == OUTPUT_JSON)
-        output_json(devices);
-    else if (r == 0)
-        command_print_table(&(struct method_command){.columns = columns, .add_row = device_add_row},
-                            devices, false);
+    if (r == 0)
+        output_list(json_object_get(result, "devices"), &o->common, columns, device_add_row);
     return r;
 }
 
@@ -309,10 +305,8 @@ static int read_setting(const char *word, json_t *params, json_t *limits, struct
 {
     if (strncmp(word, "link=", 5) != 0)
         return machine_limits_add_option(limits, word, err);
-    if (strcmp(word + 5, "up") != 0 && strcmp(word + 5, "down") != 0)
-        return error_set(err, EINVAL, "link: '%s' is neither up nor down", word + 5);
-    json_object_set_new(params, "link", json_string(word + 5));
-    return 0;
+    json_t *link = json_string(word + 5);
+    return json_object_set_new(params, "link", link) ? error_set(err, EINVAL, "it isn't UTF-8") : 0;
 }
 
 static void device_print_settings(const char *id, const json_t *result)

@@ -254,10 +254,8 @@ static void describe_certificate(const struct host_daemon_options *o, char *text
         return;
     if (tls_file_subject(tls_source(o->certificate), &own, &err))
         log_warning("this host's certificate: %s", err.message);
-    else if (!o->own_tls)
-        snprintf(text, size, "sha256:%s", own.digest);
-    else if (own.id[0])
-        snprintf(text, size, "id:%s", own.id);
+    else
+        tls_subject_describe(&own, o->own_tls, text, size);
 }
 
 static void daemon_describe_host(const struct host_daemon *daemon, struct host_record *about)
@@ -334,6 +332,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->agent.local.host = daemon->identity;
     daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
         record_client_of(daemon);
+    daemon->lease.client_host = daemon->api.client_host;
     daemon->lease.route = daemon->agent.records.route = daemon->route;
     daemon->cleaner.manages = &daemon->manager.leads;
     daemon->cleaner.months = (int)daemon->options.usage_months;
