@@ -17,7 +17,7 @@
 #include "host/images/work_files.h"
 
 #define QEMU_IMG "/usr/bin/qemu-img"
-enum { INFO_LIMIT = 64 * 1024, CPU_SECONDS = 2 * 3600, SECTOR = 512 };
+enum { INFO_LIMIT = 64 * 1024, CPU_SECONDS = 2 * 3600, SECTOR = 512, WRITE_BACK_LIMIT = 128 << 20 };
 static const uint64_t memory_limit = UINT64_C(4) << 30;
 
 // A small file can unpack to a huge disk of useless data, which would fill the host's disk. Images
@@ -27,7 +27,9 @@ static const uint64_t growth_start = UINT64_C(256) << 20;
 
 struct conversion {
     struct image_report *report;
+    const struct convert_cancel *cancel;
     int source, disk;
+    off_t flushed;    // the write-back of the disk has begun up to here
     uint64_t allowed; // bytes that the disk may take in the store
     struct sparse_writer writer;
     char text[INFO_LIMIT];
@@ -68,6 +70,11 @@ static int convert_explain(const struct confined_program *program, const char *p
     return r;
 }
 
+static int convert_check_needed(const struct conversion *c)
+{
+    return c->cancel && c->cancel->is_needless(c->cancel->opaque) ? -ECANCELED : 0;
+}
+
 // ---- compressed files ----
 
 struct unpacker {
@@ -96,7 +103,7 @@ static int report_unpacked(void *opaque)
     off_t position = lseek(c->source, 0, SEEK_CUR);
     image_report_update(c->report, position > 0 ? (uint64_t)position : 0,
                         c->report->progress.total);
-    return 0;
+    return convert_check_needed(c);
 }
 
 static int unpack(const struct image_work *work, const struct unpacker *unpacker, uint64_t limit,
@@ -211,6 +218,23 @@ static int convert_examine(int box, const char *format, uint64_t limit, struct c
     return r;
 }
 
+// Begins to write what qemu-img has made so far, so that little is left for the sync. Errors show
+// there. This waits if the host's disk is slow, so it takes only a part: the check of the disk's
+// growth must not pause for long.
+static void convert_start_write_back(struct conversion *c)
+{
+    for (off_t left = WRITE_BACK_LIMIT; left > 0;) {
+        off_t data = lseek(c->disk, c->flushed, SEEK_DATA);
+        off_t hole = data < 0 ? -1 : lseek(c->disk, data, SEEK_HOLE);
+        if (hole <= data)
+            return;
+        off_t length = hole - data < left ? hole - data : left;
+        sync_file_range(c->disk, data, length, SYNC_FILE_RANGE_WRITE);
+        c->flushed = data + length;
+        left -= length;
+    }
+}
+
 static int report_converted(void *opaque)
 {
     struct conversion *c = opaque;
@@ -218,7 +242,10 @@ static int report_converted(void *opaque)
     if (fstat(c->disk, &st) != 0)
         return -errno;
     uint64_t stored = (uint64_t)st.st_blocks * 512;
-    return stored > c->allowed ? -EOVERFLOW : 0;
+    int r = stored > c->allowed ? -EOVERFLOW : convert_check_needed(c);
+    if (!r)
+        convert_start_write_back(c);
+    return r;
 }
 
 // qemu-img prints its progress as "    (12.34/100%)\r".
@@ -368,7 +395,7 @@ static int unpack_source(const struct image_work *work, enum image_format *forma
 }
 
 int convert_source(const struct image_work *work, uint64_t limit, struct image_report *report,
-                   uint64_t *size, struct error *err)
+                   const struct convert_cancel *cancel, uint64_t *size, struct error *err)
 {
     enum image_format format = IMAGE_FORMAT_RAW;
     struct stat st;
@@ -376,6 +403,7 @@ int convert_source(const struct image_work *work, uint64_t limit, struct image_r
     if (!c)
         return error_set(err, ENOMEM, "out of memory");
     c->report = report;
+    c->cancel = cancel;
     c->source = c->disk = -1;
     int r = convert_open_source(work, c, &format, err);
     if (!r && fstat(c->source, &st) == 0)

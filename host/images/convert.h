@@ -11,8 +11,15 @@
 int convert_check_programs(const char *file, struct error *err);
 // Finds the format of a file, and refuses what is no disk. Returns 0 or -errno with a message.
 int convert_find_format(int fd, enum image_format *format, struct error *err);
+
+// Asked several times a second while a program unpacks or converts.
+struct convert_cancel {
+    bool (*is_needless)(void *opaque);
+    void *opaque;
+};
+
 // Converts the work directory's file "source" to "disk", and removes "source". `limit` is the
 // largest disk. `size` returns the size that the guest sees. Unpackers and converters are confined.
-// Returns 0 or -errno with a message.
+// `cancel` may be NULL. Returns 0 or -errno with a message.
 int convert_source(const struct image_work *work, uint64_t limit, struct image_report *report,
-                   uint64_t *size, struct error *err);
+                   const struct convert_cancel *cancel, uint64_t *size, struct error *err);

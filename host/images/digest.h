@@ -20,12 +20,20 @@ struct digest_request {
     int fd;
     bool of_data;                    // leaves out zeros
     const struct checksum *checksum; // that the file must have; or NULL
-    // What the caller does meanwhile, or NULL. If it returns an error, the file isn't read further.
-    int (*meanwhile)(void *opaque, struct error *err);
-    void *opaque;
 };
 
-// Reads the whole file. `digest` returns the SHA-256 and has IMAGE_DIGEST_SIZE bytes. Returns 0,
-// -EBADMSG if the file has another checksum, or another -errno; with a message.
+struct digest_job;
+
+// Begins to read the whole file. Returns 0, or -errno with a message. After 0, the caller must end
+// the job by digest_wait() or digest_cancel().
+int digest_start(const struct digest_request *request, struct digest_job **job, struct error *err);
+// Whether the whole file was read, so that digest_wait() is quick.
+bool digest_is_ready(const struct digest_job *job);
+// `digest` returns the SHA-256 and has IMAGE_DIGEST_SIZE bytes. Returns 0, -EBADMSG if the file has
+// another checksum, or another -errno; with a message.
+int digest_wait(struct digest_job *job, char *digest, struct image_report *report,
+                struct error *err);
+void digest_cancel(struct digest_job *job);
+// Starts and waits.
 int digest_file(const struct digest_request *request, char *digest, struct image_report *report,
                 struct error *err);

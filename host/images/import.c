@@ -12,6 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/log.h"
 #include "base/sandbox/confined_program.h"
@@ -49,58 +50,107 @@ static int import_describe(char name[IMAGE_NAME_SIZE], struct image_record *reco
     return 0;
 }
 
-struct import_copy {
-    const struct image_work *work;
-    int from;
+// The digest is that of the original, and the converters get a copy. So a converter that the file
+// has taken over can't change what is hashed, and the sandbox's user needs no right to the
+// original. Both have the same bytes, unless the original changes before both are complete.
+struct file_import {
+    const struct image_store *store;
+    struct image_work work;
+    int fd;
+    struct stat before;
+    const char *name;
     uint64_t limit;
-    bool is_raw; // the copy becomes the image
+    struct image_report *report;
+    struct image_record *record;
+    struct image *image;
+    struct error *err;
+    struct digest_job *digest; // NULL: it has ended
+    int known;                 // the result of import_look_up()
 };
 
-static int import_copy_in(void *opaque, struct error *err)
+// Returns 0 if the store has the file's image already, 1 if not, or an error.
+static int import_look_up(struct file_import *import, struct image_report *report)
 {
-    const struct import_copy *copy = opaque;
-    int fd = openat(copy->work->fd, "source", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    struct sparse_writer writer = {.fd = fd, .limit = copy->limit, .will_sync = copy->is_raw};
-    int r = fd < 0 ? -errno : sparse_copy(copy->from, &writer);
-    if (fd >= 0)
-        close(fd);
-    if (r == -EFBIG)
-        return error_set(err, EFBIG, "it is larger than the limit of %llu MiB",
-                         (unsigned long long)copy->limit >> 20);
-    return r ? error_set_errno(err, -r, "copying it") : 0;
-}
-
-// Copies the file into the work directory, and computes its digest meanwhile. If it must have a
-// checksum, it is copied only afterwards. The converters need the copy: the original could change
-// after its check, and the sandbox's user may not be allowed to open it.
-static int take_in(const struct image_work *work, int fd, uint64_t limit,
-                   struct image_report *report, struct image_record *record, struct error *err)
-{
-    struct import_copy copy = {.work = work, .from = fd, .limit = limit};
-    struct digest_request digest = {.fd = fd, .opaque = &copy};
-    struct checksum checksum;
-    enum image_format format;
-    struct stat before, after;
-    int r = convert_find_format(fd, &format, err);
-    if (!r && fstat(fd, &before) != 0)
-        r = error_set_errno(err, errno, "reading it");
+    const struct stat *before = &import->before;
+    struct digest_job *digest = import->digest;
+    struct stat after;
+    import->digest = NULL;
+    int r = digest ? digest_wait(digest, import->record->image.digest, report, import->err) : 0;
     if (r)
         return r;
-    copy.is_raw = format == IMAGE_FORMAT_RAW;
-    if (record->checksum && checksum_parse(record->checksum, &checksum) == 0) {
-        digest.checksum = &checksum;
-    } else {
-        digest.meanwhile = import_copy_in;
-        digest.of_data = copy.is_raw && (uint64_t)before.st_size >= DIGEST_OF_DATA_SIZE;
-    }
-    image_report_begin(report, IMAGE_STEP_VERIFY, record->source);
-    r = digest_file(&digest, record->image.digest, report, err);
-    if (!r && !digest.meanwhile)
-        r = import_copy_in(&copy, err);
-    if (!r && (fstat(fd, &after) != 0 || after.st_size != before.st_size ||
-               memcmp(&after.st_mtim, &before.st_mtim, sizeof(after.st_mtim)) != 0))
-        r = error_set(err, EAGAIN, "it has changed meanwhile: import it when nothing writes to it");
+    if (fstat(import->fd, &after) != 0 || after.st_size != before->st_size ||
+        memcmp(&after.st_mtim, &before->st_mtim, sizeof(after.st_mtim)) != 0)
+        return error_set(import->err, EAGAIN,
+                         "it has changed meanwhile: import it when nothing writes to it");
+    r = image_store_adopt(import->store, import->record, import->name, import->image, import->err);
+    return r == -ENOENT ? 1 : r;
+}
+
+static bool import_needs_no_disk(void *opaque)
+{
+    struct file_import *import = opaque;
+    if (import->digest && digest_is_ready(import->digest))
+        import->known = import_look_up(import, &(struct image_report){0});
+    return import->known <= 0;
+}
+
+static int import_copy_in(const struct file_import *import, bool is_raw)
+{
+    auto_close int fd =
+        openat(import->work.fd, "source", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    struct sparse_writer writer = {.fd = fd, .limit = import->limit, .will_sync = is_raw};
+    int r = fd < 0 ? -errno : sparse_copy(import->fd, &writer);
+    if (r == -EFBIG)
+        return error_set(import->err, EFBIG, "it is larger than the limit of %llu MiB",
+                         (unsigned long long)import->limit >> 20);
+    return r ? error_set_errno(import->err, -r, "copying it") : 0;
+}
+
+// Copies the file into the work directory, and starts its digest. If it must have a checksum, that
+// is checked first, so no converter gets a wrong file.
+static int import_take_in(struct file_import *import, bool is_raw)
+{
+    struct image_record *record = import->record;
+    struct digest_request request = {.fd = import->fd};
+    struct checksum checksum;
+    if (fstat(import->fd, &import->before) != 0)
+        return error_set_errno(import->err, errno, "reading it");
+    if (record->checksum && checksum_parse(record->checksum, &checksum) == 0)
+        request.checksum = &checksum;
+    else
+        request.of_data = is_raw && (uint64_t)import->before.st_size >= DIGEST_OF_DATA_SIZE;
+    image_report_begin(import->report, IMAGE_STEP_VERIFY, record->source);
+    int r = request.checksum
+                ? digest_file(&request, record->image.digest, import->report, import->err)
+                : digest_start(&request, &import->digest, import->err);
+    if (!r)
+        r = import_copy_in(import, is_raw);
+    if (r && import->digest)
+        digest_cancel(import->digest);
     return r;
+}
+
+// Converts the copy beside the digest. The conversion ends early, and its errors don't count, if
+// the digest shows that the store has the image. A raw disk has no conversion that is worth it.
+static int import_store(struct file_import *import, bool is_raw)
+{
+    const struct convert_cancel cancel = {import_needs_no_disk, import};
+    struct image_record *record = import->record;
+    struct error failure = {0};
+    import->known = import->digest && !is_raw ? 1 : import_look_up(import, import->report);
+    if (import->known <= 0)
+        return import->known;
+    int r = convert_source(&import->work, import->limit, import->report, &cancel,
+                           &record->image.size, &failure);
+    if (import->digest) {
+        image_report_begin(import->report, IMAGE_STEP_VERIFY, record->source);
+        import->known = import_look_up(import, import->report);
+    }
+    if (import->known <= 0)
+        return import->known;
+    return r ? error_set(import->err, -r, "%s", failure.message)
+             : image_store_add(import->store, &import->work, record, import->name, import->image,
+                               import->err);
 }
 
 static int import_open_file(const char *file, struct error *err)
@@ -119,24 +169,29 @@ int image_store_import_file(const struct image_store *store, int fd, const char 
                             uint64_t limit, struct image_report *report,
                             struct image_record *record, struct image *image, struct error *err)
 {
-    struct image_work work = {.fd = -1};
+    struct file_import import = {.store = store,
+                                 .fd = fd,
+                                 .name = name,
+                                 .limit = limit,
+                                 .report = report,
+                                 .record = record,
+                                 .image = image,
+                                 .err = err};
+    enum image_format format;
     struct uuid id;
     char key[IMAGE_WORK_KEY_SIZE] = "import-";
     int r = uuid_generate_random(&id);
     uuid_format(&id, key + strlen(key));
     r = r ? error_set_errno(err, -r, "no random numbers")
-          : image_work_open(store, key, &work, NULL, NULL, err);
+          : image_work_open(store, key, &import.work, NULL, NULL, err);
     if (r)
         return r;
-    r = take_in(&work, fd, limit, report, record, err);
-    int known = r ? r : image_store_adopt(store, record, name, image, err);
-    if (known == -ENOENT)
-        r = convert_source(&work, limit, report, &record->image.size, err);
-    if (known == -ENOENT && !r)
-        r = image_store_add(store, &work, record, name, image, err);
-    else if (known != -ENOENT)
-        r = known;
-    image_work_close(store, &work, true);
+    r = convert_find_format(fd, &format, err);
+    if (!r)
+        r = import_take_in(&import, format == IMAGE_FORMAT_RAW);
+    if (!r)
+        r = import_store(&import, format == IMAGE_FORMAT_RAW);
+    image_work_close(store, &import.work, true);
     return r;
 }
 

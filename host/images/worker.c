@@ -33,32 +33,38 @@ void image_worker_end_with_caller(const struct image_worker *worker)
         _exit(1);
 }
 
-int image_worker_run(struct image_worker *worker, int (*work)(struct image_worker *worker),
-                     struct image_report *report, struct error *err)
+pid_t image_worker_start(struct image_worker *worker, int (*work)(struct image_worker *worker),
+                         struct error *err)
 {
-    int status = 0;
     worker->caller = getpid();
     pid_t child = fork();
-    if (child < 0)
-        return error_set_errno(err, errno, "starting a process");
     if (child == 0) {
         image_worker_end_with_caller(worker);
         _exit(work(worker) != 0);
     }
-    int r = worker->meanwhile ? worker->meanwhile(worker->opaque, err) : 0;
-    if (r)
-        kill(child, SIGKILL);
+    return child < 0 ? error_set_errno(err, errno, "starting a process") : child;
+}
+
+int image_worker_wait(struct image_worker *worker, pid_t child, struct image_report *report,
+                      struct error *err)
+{
+    int status = 0;
     auto_close int process = (int)syscall(SYS_pidfd_open, child, 0);
     while (process >= 0 &&
            wait_ready(process, POLLIN, clock_monotonic_ns() + REPORT_MS * NSEC_PER_MSEC))
         report_progress(worker, report);
     program_wait(child, &status);
-    if (r)
-        return r;
     report_progress(worker, report);
     if (WIFEXITED(status) && WEXITSTATUS(status) == 0)
         return 0;
     if (!WIFEXITED(status) || !worker->error.code)
         return error_set(err, ECANCELED, "the process for it was killed");
     return error_set(err, worker->error.code, "%s", worker->error.message);
+}
+
+int image_worker_run(struct image_worker *worker, int (*work)(struct image_worker *worker),
+                     struct image_report *report, struct error *err)
+{
+    pid_t child = image_worker_start(worker, work, err);
+    return child < 0 ? child : image_worker_wait(worker, child, report, err);
 }

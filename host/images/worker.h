@@ -17,17 +17,20 @@ struct image_worker {
     atomic_uint_fast64_t done, total, resumed; // progress, set by the function
     struct error error;
     pid_t caller;
-    // What the caller does meanwhile, or NULL. An error of it ends the process.
-    int (*meanwhile)(void *opaque, struct error *err);
-    void *opaque;
 };
 
 // Returns zeroed memory that is shared with later child processes, or NULL. munmap() frees it.
 void *image_worker_allocate(size_t size);
-// Ends this process together with the caller's. image_worker_run() does so before work(), which
+// Ends this process together with the caller's. image_worker_start() does so before work(), which
 // must do it again when it has become another user.
 void image_worker_end_with_caller(const struct image_worker *worker);
-// Runs work(), and reports its progress until it returns. Returns the result of work() with its
-// message, that of meanwhile(), or -ECANCELED if its process was killed.
+// Begins work(). Returns the ID of its process, or -errno with a message.
+pid_t image_worker_start(struct image_worker *worker, int (*work)(struct image_worker *worker),
+                         struct error *err);
+// Reports the progress of work() until it returns. Returns its result with its message, or
+// -ECANCELED if its process was killed.
+int image_worker_wait(struct image_worker *worker, pid_t child, struct image_report *report,
+                      struct error *err);
+// Does both.
 int image_worker_run(struct image_worker *worker, int (*work)(struct image_worker *worker),
                      struct image_report *report, struct error *err);

@@ -1,5 +1,5 @@
 #!/bin/bash
-# The time and CPU time of importing a disk with holes, beside `qemu-img convert`:
+# The time and CPU time of importing a disk with holes, beside `qemu-img convert` and `openssl sha256`:
 #   tests/bench/import_disk.sh SIZE-GIB DATA-MIB [FORMAT]
 # The format is raw by default. The data is random. The files are in BENCH_DISK_DIR, or in /var/tmp.
 set -e
@@ -26,5 +26,9 @@ for round in 1 2 3; do
     printf 'ferry:    '
     time "$ferry" image import "$work/disk" --quiet --image-dir "$work/images" >/dev/null
     rm -rf "$work/images"
+    if [ "$format" != raw ]; then # the digest is that of the whole file
+        printf 'openssl:  '
+        time openssl sha256 "$work/disk" >/dev/null
+    fi
 done 2>&1
 echo "load $(cat /proc/loadavg)"
