@@ -131,13 +131,15 @@ static int import_take_in(struct file_import *import, bool is_raw)
 }
 
 // Converts the copy beside the digest. The conversion ends early, and its errors don't count, if
-// the digest shows that the store has the image. A raw disk has no conversion that is worth it.
+// the digest shows that the store has the image.
 static int import_store(struct file_import *import, bool is_raw)
 {
     const struct convert_cancel cancel = {import_needs_no_disk, import};
     struct image_record *record = import->record;
     struct error failure = {0};
-    import->known = import->digest && !is_raw ? 1 : import_look_up(import, import->report);
+    // `ferry run FILE` imports the same file again and again, which should write no second disk.
+    bool waits = !import->digest || is_raw || image_store_has_source(import->store, record->source);
+    import->known = waits ? import_look_up(import, import->report) : 1;
     if (import->known <= 0)
         return import->known;
     int r = convert_source(&import->work, import->limit, import->report, &cancel,

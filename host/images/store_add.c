@@ -148,6 +148,28 @@ static int check_image(const char *entry, void *opaque)
     return found;
 }
 
+static int store_add_check_source(const char *entry, void *opaque)
+{
+    struct record_search *search = opaque;
+    json_t *json;
+    if (!image_digest_is_valid(entry) ||
+        image_store_open_image(search->store, entry, search->image, &json, NULL) != 0)
+        return 0;
+    const char *source = json_string_value(json_object_get(json, "source"));
+    bool found = source && strcmp(source, search->record->source) == 0;
+    json_decref(json);
+    image_release(search->image);
+    return found;
+}
+
+bool image_store_has_source(const struct image_store *store, const char *source)
+{
+    struct image image;
+    struct record_search search = {store, &(struct image_record){.source = source}, &image};
+    auto_close int lock = source ? image_store_lock(store, NULL) : -1;
+    return lock >= 0 && image_store_each(store->fd, "images", store_add_check_source, &search) == 1;
+}
+
 // Completes the description of an image that was imported as an unknown file, or alone.
 static int store_add_describe(const struct image_record *record, struct image *image)
 {

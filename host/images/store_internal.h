@@ -84,6 +84,9 @@ int image_store_add(const struct image_store *store, struct image_work *work,
 // gives it the name, unless that is empty. Returns -ENOENT without a message if there is none.
 int image_store_adopt(const struct image_store *store, const struct image_record *record,
                       const char *name, struct image *image, struct error *err);
+// Whether an image was made from a file or address with this name. That may have other contents
+// now.
+bool image_store_has_source(const struct image_store *store, const char *source);
 // Makes an image of a disk in any supported format. If the record has a checksum, the file must
 // have it.
 int image_store_import_file(const struct image_store *store, int fd, const char *name,

@@ -38,8 +38,10 @@ check "raw: the same disk" is_image raw "$work/disk.qcow2"
 check "it takes no space for zeros" [ $(stat -c %b "$(path_of raw)") -lt $(stat -c %b "$work/full.raw") ]
 check "the same file again" imports "$work/disk.raw" --name again
 check "takes no further space" [ "$(images)" = 9 ]
-# Its conversion begins before its digest is known.
-check "a known file needs no conversion, which would fail" imports "$work/disk.vmdk" --max-size 10M
+check "a known file isn't converted" sh -c '! ferry image import "$1" 2>&1 | grep converting' - "$work/disk.vmdk"
+# Under another name, its conversion begins before its digest is known.
+cp "$work/disk.vmdk" "$work/renamed"
+check "nor does it matter if that fails" imports "$work/renamed" --max-size 10M
 says "the catalogue's user, for a name of the catalogue" 0 "debian" sh -c \
     'ferry image import -q "$1" --name debian:12 >/dev/null; ferry image ls --format json | jq -r ".[].user | select(. != \"\")"' - "$work/disk.qcow2"
 says "found by another name" 0 "debian:bookworm" ferry image rm debian:bookworm
