@@ -1,5 +1,6 @@
 #include "api/api.h"
 
+#include <assert.h>
 #include <bsd/sys/queue.h>
 #include <errno.h>
 #include <pthread.h>
@@ -8,9 +9,12 @@
 
 #include "api/audit.h"
 #include "api/methods.h"
+#include "api/placement_cache.h"
 #include "api/tokens.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
+#include "cluster/manager/placer.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/usage.h"
@@ -57,9 +61,14 @@ void api_call_open(struct api_call *call, const struct api *api, uint64_t timeou
     record_view_init(&call->view);
 }
 
-// Gives back what api_read() has shared.
+// Gives back what api_read() has shared, and the placement of the view.
 static void release_view(struct api_call *call)
 {
+    placement_destroy(call->placement);
+    call->placement = NULL;
+    if (call->holds_cache)
+        pthread_mutex_unlock(&call->api->placement->lock);
+    call->holds_cache = false;
     if (!call->shares)
         return;
     call->shares = false;
@@ -131,20 +140,36 @@ static int check_read(struct api_call *call, int r)
                      "this cluster isn't set up yet: `ferry cluster init` does that");
 }
 
-// Copies hosts and machines, so that the shared view can change while the call uses them.
-static int api_copy_view(struct api_call *call, const struct record_view *all, const char *tenant)
+// Which machines a call copies, so that the shared view can change while it uses them.
+struct api_selection {
+    const char *tenant; // NULL: all
+    const char *uuid;   // instead only this one; "": none
+};
+
+static int api_copy_view(struct api_call *call, const struct record_view *all,
+                         const struct api_selection *which)
 {
     record_view_clear(&call->view);
     int r = record_view_copy_hosts(&call->view, all, NULL);
-    for (size_t i = 0; i < all->machine_count && !r; i++)
-        if (!tenant || strcmp(all->machines[i].machine.tenant, tenant) == 0)
+    if (which->uuid) {
+        const struct machine_entry *entry = record_view_machine(all, which->uuid);
+        r = r || !entry ? r : record_view_copy_machine(&call->view, entry);
+    } else if (which->tenant) {
+        auto_free const struct machine_entry **machines =
+            shared_view_machines_of(call->api->shared, which->tenant);
+        r = machines ? r : -ENOMEM;
+        for (size_t i = 0; !r && machines[i]; i++)
+            r = record_view_copy_machine(&call->view, machines[i]);
+    } else {
+        for (size_t i = 0; !r && i < all->machine_count; i++)
             r = record_view_copy_machine(&call->view, &all->machines[i]);
+    }
     return r ? error_set(&call->err, ENOMEM, "out of memory") : 0;
 }
 
-int api_read_machines_of(struct api_call *call, const char *tenant)
+// Without a selection, the call shares the view.
+static int api_read_view(struct api_call *call, const struct api_selection *which)
 {
-    const struct api_method_entry *method = call->method;
     struct record_view all;
     record_view_init(&all);
     release_view(call);
@@ -155,15 +180,27 @@ int api_read_machines_of(struct api_call *call, const char *tenant)
         return check_read(call, record_client_read(&call->records, &call->view, &call->err));
     if (r)
         return r;
-    if (method && !api_method_changes(method) && !method->slow) {
+    if (which) {
+        r = api_copy_view(call, &all, which);
+        shared_view_end(call->api->shared);
+    } else {
         record_view_free(&call->view);
         call->view = all;
         call->shares = true;
-    } else {
-        r = api_copy_view(call, &all, tenant);
-        shared_view_end(call->api->shared);
     }
     return check_read(call, r);
+}
+
+static int api_read_selection(struct api_call *call, struct api_selection which)
+{
+    const struct api_method_entry *method = call->method;
+    bool shares = method && !api_method_changes(method) && !method->slow;
+    return api_read_view(call, shares ? NULL : &which);
+}
+
+int api_read_machines_of(struct api_call *call, const char *tenant)
+{
+    return api_read_selection(call, (struct api_selection){.tenant = tenant});
 }
 
 int api_read(struct api_call *call)
@@ -173,7 +210,43 @@ int api_read(struct api_call *call)
 
 int api_read_hosts(struct api_call *call)
 {
-    return api_read_machines_of(call, "/"); // no tenant has this name
+    return api_read_selection(call, (struct api_selection){.uuid = ""});
+}
+
+int api_read_machine_and_hosts(struct api_call *call)
+{
+    int r = api_read_machine(call);
+    return r ? r : api_read_selection(call, (struct api_selection){.uuid = call->found});
+}
+
+int api_all_begin(struct api_call *call, struct record_view *own)
+{
+    assert(!call->shares);
+    *own = call->view;
+    record_view_init(&call->view);
+    return api_read_view(call, NULL);
+}
+
+void api_all_end(struct api_call *call, const struct record_view *own)
+{
+    release_view(call);
+    record_view_free(&call->view);
+    call->view = *own;
+}
+
+struct placement *api_placement(struct api_call *call, const struct machine_entry *tried)
+{
+    if (!call->shares) {
+        placement_destroy(call->placement);
+        call->placement = placer_create(&call->view);
+        if (call->placement && tried && !placer_set_machine(call->placement, &call->view, tried))
+            return NULL;
+        return call->placement;
+    }
+    if (!call->holds_cache)
+        pthread_mutex_lock(&call->api->placement->lock);
+    call->holds_cache = true;
+    return placement_cache_get(call->api->placement, call->api->shared, tried);
 }
 
 int api_read_record(struct api_call *call, enum record_kind kind, const char *name)
@@ -198,6 +271,7 @@ int api_read_machine(struct api_call *call)
         record_client_read_machine(&call->records, is_uuid ? name : full, &call->view, &call->err);
     if (!r && is_uuid && !call->view.machine_count) // of an older version, which allowed such names
         r = record_client_read_machine(&call->records, full, &call->view, &call->err);
+    strcpy(call->found, !r && call->view.machine_count ? call->view.machines[0].uuid : "");
     return check_read(call, r);
 }
 
@@ -424,7 +498,10 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     api->tokens = calloc(1, sizeof(*api->tokens));
     api->audit = calloc(1, sizeof(*api->audit));
     api->jobs = calloc(1, sizeof(*api->jobs));
-    if (!api->tokens || !api->audit || !api->jobs)
+    api->placement = malloc(sizeof(*api->placement));
+    if (api->placement)
+        placement_cache_init(api->placement);
+    if (!api->tokens || !api->audit || !api->jobs || !api->placement)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&api->jobs->waiting);
     TAILQ_INIT(&api->jobs->limited);
@@ -463,10 +540,14 @@ void api_free(struct api *api)
 {
     if (api->tokens)
         token_cache_free(api->tokens);
+    if (api->placement)
+        placement_cache_free(api->placement);
+    free(api->placement);
     free(api->tokens);
     free(api->audit);
     free(api->jobs);
     api->jobs = NULL;
     api->tokens = NULL;
     api->audit = NULL;
+    api->placement = NULL;
 }

@@ -76,8 +76,9 @@ struct api {
     struct control_service service;
     struct control_server *server;
     struct api_jobs *jobs;
-    struct token_cache *tokens; // (tokens.h)
-    struct audit *audit;        // (audit.h)
+    struct token_cache *tokens;        // (tokens.h)
+    struct audit *audit;               // (audit.h)
+    struct placement_cache *placement; // (placement_cache.h)
 };
 
 // Returns what the owner of a valid certificate may do, without its origin.
@@ -106,7 +107,10 @@ struct api_call {
     const json_t *params;
     struct record_client records;
     struct record_view view;
-    bool shares; // the view is that of api->shared, and must not be changed
+    bool shares;                 // the view is that of api->shared, and must not be changed
+    char found[UUID_TEXT_SIZE];  // the machine that api_read_machine() has found, or ""
+    bool holds_cache;            // it has the lock of api->placement
+    struct placement *placement; // its own, of a view that it doesn't share; or NULL
     // How api_change() reads the view. NULL: api_read().
     int (*read)(struct api_call *call);
     const char *removed;            // the host that api_remove_host() removes
@@ -201,6 +205,16 @@ int api_read_hosts(struct api_call *call);
 int api_read_machine(struct api_call *call);
 // The same, and all machines of its tenant, because api_reserve() needs them.
 int api_read_tenant(struct api_call *call);
+// The same as api_read_machine(), and all hosts.
+int api_read_machine_and_hosts(struct api_call *call);
+// Puts call->view aside into `own`, and reads all records, without a copy if possible. The caller
+// must not change them or wait for anything. It calls api_all_end(), also after an error.
+int api_all_begin(struct api_call *call, struct record_view *own);
+void api_all_end(struct api_call *call, const struct record_view *own);
+// Returns the placement of call->view, which must have all records; or NULL without memory. If
+// `tried` isn't NULL, it replaces the machine with its UUID. The placement is valid until the next
+// call of this function, or the next read.
+struct placement *api_placement(struct api_call *call, const struct machine_entry *tried);
 // Adds one more record to the view of api_read_machine(), or to an empty one. Returns 1, 0 if the
 // store doesn't have it, or an error.
 int api_read_record(struct api_call *call, enum record_kind kind, const char *name);

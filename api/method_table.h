@@ -258,7 +258,7 @@ const struct api_method_entry api_methods[] = {
             {"placement", API_OBJECT,
              "members of what it requires of its host, as for `vm.create`; null removes one",
              OPTIONAL})},
-    {"vm.migrate", CHANGE(api_vm_migrate, NULL), API_OPERATOR, .verb = "POST",
+    {"vm.migrate", CHANGE(api_vm_migrate, api_read_machine_and_hosts), API_OPERATOR, .verb = "POST",
      .path = "/v1/machines/{name}/migrate", .operation = true,
      .summary = "Migrates a machine. `wrong-state` if it doesn't run, migrates already, or can't "
                 "go there. Its own host as target withdraws a request.",

@@ -22,6 +22,7 @@ static int fill_machine(struct api_call *call, struct change *change)
 
 int api_vm_declare_dead(struct api_call *call)
 {
+    call->read = api_read_machine_and_hosts;
     int r = api_change(call, fill_machine);
     if (!r)
         log_warning("an operator has declared machine '%s' dead", api_text(call, "name"));

@@ -291,7 +291,7 @@ int api_image_spread(struct api_call *call)
     if (!r)
         r = api_image_find_version(call, api_text(call, "name"), &version);
     if (!r)
-        r = api_read(call);
+        r = api_read_hosts(call);
     if (!r)
         r = api_image_choose_hosts(call, hosts);
     const char *checksum = json_string_value(json_object_get(version, "checksum"));
@@ -373,7 +373,7 @@ int api_image_import(struct api_call *call)
     if (!r)
         r = api_image_check_name(call, version.name, id);
     if (!r)
-        r = api_read(call);
+        r = api_read_hosts(call);
     if (!r)
         r = api_image_choose_hosts(call, hosts);
     while (!json_array_size(json_object_get(call->params, "hosts")) && json_array_size(hosts) > 1)
@@ -488,7 +488,7 @@ int api_image_peers(struct api_call *call)
     json_auto_t *image = api_image_check_tls(call) ? NULL : api_image_find(call);
     const json_t *host;
     size_t i;
-    if (!image || api_read(call) ||
+    if (!image || api_read_hosts(call) ||
         tls_credentials_load(&tls, tls_source(files->certificate), tls_source(files->key),
                              tls_source(files->ca), &call->err))
         return -call->err.code;

@@ -7,11 +7,9 @@
 #include <string.h>
 
 #include "api/methods.h"
-#include "base/cleanup.h"
 #include "base/json_fields.h"
-#include "cluster/manager/placer.h"
+#include "cluster/placement/placement.h"
 #include "cluster/records/constraints.h"
-#include "cluster/records/shared_view.h"
 
 static const char *const device_kinds[] = {"disks", "nets"};
 
@@ -97,54 +95,20 @@ static json_t *change_members(const char *text, const json_t *changes)
 }
 
 // Whether some host could start the machine as `record` describes it, if it ended now. Its own host
-// counts as free of it.
-static bool can_start(struct record_view *view, const struct machine_entry *entry,
+// counts as free of it. call->view has all records.
+static bool can_start(struct api_call *call, const struct machine_entry *entry,
                       const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
 {
-    struct machine_entry *mine =
-        (struct machine_entry *)(uintptr_t)record_view_machine(view, entry->uuid);
-    if (!mine)
-        return true; // it was deleted meanwhile, so the change will be refused
-    const struct machine_entry before = *mine;
+    struct machine_entry ended = *entry;
     struct placement_decision decision = {0};
-    *mine = *entry;
-    mine->machine = *record;
-    mine->owner.stage = OWNER_NONE;
-    snprintf(mine->owner.home, sizeof(mine->owner.home), "%s", owner_last_host(&entry->owner));
-    struct placement *placement = placer_create(view);
-    int r = placement ? placement_decide(placement, entry->uuid, &decision) : -ENOMEM;
-    bool can = r || decision.host;
-    if (!can)
-        placement_summary(&decision, reason, RECORD_TEXT_SIZE);
-    placement_destroy(placement);
-    *mine = before;
-    return can;
-}
-
-// Most changes fit the host that has the machine. To see that, the machines there are enough, and
-// those that follow others. Returns false also if it can't tell.
-static bool api_set_fits_own_host(struct api_call *call, const struct machine_entry *entry,
-                                  const struct machine_record *after)
-{
-    const char *host = entry->owner.host;
-    struct record_view all = {0}, few = {0};
-    struct machine_record bound = *after;
-    char reason[RECORD_TEXT_SIZE];
-    struct error err;
-    if (machine_record_follows_others(after) ||
-        (after->host[0] && strcmp(after->host, host) != 0) ||
-        shared_view_begin(call->api->shared, &call->records, &all, &err))
-        return false;
-    auto_free const struct machine_entry **others = shared_view_neighbours(call->api->shared, host);
-    int r = others ? record_view_copy_hosts(&few, &all, host) : -ENOMEM;
-    for (size_t i = 0; !r && others[i]; i++)
-        r = record_view_copy_machine(&few, others[i]);
-    shared_view_end(call->api->shared);
-    memcpy(bound.host, host, sizeof(bound.host));
-    bool fits =
-        !r && record_view_machine(&few, entry->uuid) && can_start(&few, entry, &bound, reason);
-    record_view_free(&few);
-    return fits;
+    ended.machine = *record;
+    ended.owner.stage = OWNER_NONE;
+    snprintf(ended.owner.home, sizeof(ended.owner.home), "%s", owner_last_host(&entry->owner));
+    struct placement *placement = api_placement(call, &ended);
+    if (!placement || placement_decide(placement, entry->uuid, &decision) || decision.host)
+        return true;
+    placement_summary(&decision, reason, RECORD_TEXT_SIZE);
+    return false;
 }
 
 // A machine that runs must not become one that no host can start. It is left alone if that is so
@@ -153,20 +117,17 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
                                const struct machine_record *after)
 {
     char reason[RECORD_TEXT_SIZE], unused[RECORD_TEXT_SIZE];
-    struct api_call all;
-    if (entry->owner.stage == OWNER_NONE || api_set_fits_own_host(call, entry, after))
+    struct record_view own;
+    if (entry->owner.stage == OWNER_NONE)
         return 0;
-    api_call_open(&all, call->api, call->records.timeout_ns);
-    int r = api_read(&all);
-    if (r)
-        call->err = all.err;
-    else if (!can_start(&all.view, entry, after, reason) &&
-             can_start(&all.view, entry, &entry->machine, unused))
+    int r = api_all_begin(call, &own);
+    if (!r && !can_start(call, entry, after, reason) &&
+        can_start(call, entry, &entry->machine, unused))
         r = error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again with this change: %s",
                       after->name,
                       call->caller->tenant[0] ? "no host fits"
                                               : reason); // it tells what hosts have
-    api_call_close(&all);
+    api_all_end(call, &own);
     return r;
 }
 

@@ -11,7 +11,6 @@
 #include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "base/utf8.h"
-#include "cluster/manager/placer.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
@@ -34,22 +33,30 @@ void api_full_name(const struct api_call *call, const char *name, char out[RECOR
     record_name_of(strchr(name, '/') ? "" : call->caller->tenant, name, out);
 }
 
+static bool api_vm_has_name(const struct api_call *call, const struct machine_entry *entry,
+                            const char *full)
+{
+    char name[RECORD_NAME_SIZE];
+    if (!entry || !entry->machine.mod || !api_sees(call, entry->machine.tenant))
+        return false;
+    record_name_of(entry->machine.tenant, entry->machine.name, name);
+    return strcmp(name, full) == 0;
+}
+
 const struct machine_entry *api_search_machine(const struct api_call *call, const char *name)
 {
-    char full[RECORD_NAME_SIZE], other[RECORD_NAME_SIZE];
+    char full[RECORD_NAME_SIZE];
     // A machine of an older version may be named like another one's UUID.
     const struct machine_entry *exact = record_view_machine(&call->view, name);
     if (exact && exact->machine.mod && api_sees(call, exact->machine.tenant))
         return exact;
     api_full_name(call, name, full);
-    for (size_t i = 0; i < call->view.machine_count; i++) {
-        const struct machine_entry *entry = &call->view.machines[i];
-        if (!entry->machine.mod || !api_sees(call, entry->machine.tenant))
-            continue;
-        record_name_of(entry->machine.tenant, entry->machine.name, other);
-        if (strcmp(other, full) == 0)
-            return entry;
-    }
+    const struct machine_entry *found = record_view_machine(&call->view, call->found);
+    if (api_vm_has_name(call, found, full))
+        return found;
+    for (size_t i = 0; i < call->view.machine_count; i++)
+        if (api_vm_has_name(call, &call->view.machines[i], full))
+            return &call->view.machines[i];
     return NULL;
 }
 
@@ -267,7 +274,7 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
 
 int api_vm_list(struct api_call *call)
 {
-    struct waits waits = {.view = &call->view, .hidden = call->caller->tenant[0]};
+    struct waits waits = {.call = call, .view = &call->view, .hidden = call->caller->tenant[0]};
     struct page page = api_vm_take_page(call);
     struct byte_writer rows;
     byte_writer_init(&rows);
@@ -316,7 +323,7 @@ int api_vm_show(struct api_call *call)
     entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    struct waits waits = {.view = &call->view, .hidden = call->caller->tenant[0]};
+    struct waits waits = {.call = call, .view = &call->view, .hidden = call->caller->tenant[0]};
     call->result = machine_json(&waits, entry);
     waits_free(&waits);
     if (!call->result)
@@ -514,24 +521,14 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     return 0;
 }
 
-// Placement knows the copies of a stopped machine only if that waits for its migration.
-static struct placement *api_vm_place_request(struct api_call *call,
-                                              const struct machine_entry *entry)
+// call->view has all records.
+static int api_vm_ask_placement(struct api_call *call, const struct machine_entry *entry,
+                                const char *to, char chosen[NAME_LIMIT + 1])
 {
-    // The view is the call's own.
-    struct machine_record *mine = (struct machine_record *)(uintptr_t)&entry->machine;
-    const struct machine_record before = *mine;
-    snprintf(mine->migrate_to, sizeof(mine->migrate_to), "?");
-    struct placement *placement = placer_create(&call->view);
-    *mine = before;
-    return placement;
-}
-
-// Sets `chosen` to the target: `to`, if placement allows it, or the best host if `to` is NULL.
-static int choose_target(struct api_call *call, const struct machine_entry *entry, const char *to,
-                         char chosen[NAME_LIMIT + 1])
-{
-    struct placement *placement = api_vm_place_request(call, entry);
+    // Placement knows the copies of a stopped machine only if that waits for its migration.
+    struct machine_entry requested = *entry;
+    strcpy(requested.machine.migrate_to, "?");
+    struct placement *placement = api_placement(call, &requested);
     struct placement_decision decision = {0};
     struct placement_verdict verdict = {0};
     char summary[RECORD_TEXT_SIZE];
@@ -549,7 +546,18 @@ static int choose_target(struct api_call *call, const struct machine_entry *entr
         r = error_set(&call->err, EBUSY, "'%s' can't migrate: %s", entry->machine.name,
                       placement_summary(&decision, summary, sizeof(summary)));
     }
-    placement_destroy(placement);
+    return r;
+}
+
+// Sets `chosen` to the target: `to`, if placement allows it, or the best host if `to` is NULL.
+static int choose_target(struct api_call *call, const struct machine_entry *entry, const char *to,
+                         char chosen[NAME_LIMIT + 1])
+{
+    struct record_view own;
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = api_vm_ask_placement(call, entry, to, chosen);
+    api_all_end(call, &own);
     return r;
 }
 
@@ -660,11 +668,13 @@ int api_vm_explain(struct api_call *call)
 {
     struct placement_decision decision;
     char summary[RECORD_TEXT_SIZE] = "";
-    int r = api_read(call);
+    int r = api_read_machine(call); // finds it without a visit of all machines
+    if (!r && call->found[0])
+        r = api_read(call);
     const struct machine_entry *entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    struct placement *placement = placer_create(&call->view);
+    struct placement *placement = api_placement(call, NULL);
     json_t *hosts = json_array();
     struct verdicts verdicts = {.view = &call->view, .list = hosts};
     r = !placement ? -ENOMEM
@@ -675,12 +685,11 @@ int api_vm_explain(struct api_call *call)
         r = placement_decide(placement, entry->uuid, &decision);
     if (r) {
         json_decref(hosts);
-        placement_destroy(placement);
         return error_set_errno(&call->err, -r, "placement");
     }
     if (!decision.host)
         placement_summary(&decision, summary, sizeof(summary));
-    struct waits waits = {.view = &call->view};
+    struct waits waits = {.call = call, .view = &call->view, .placement = placement};
     char text[RECORD_TEXT_SIZE] = "";
     bool hidden = call->caller->tenant[0]; // what hosts have, and who else uses them
     if (!hidden)
@@ -694,6 +703,5 @@ int api_vm_explain(struct api_call *call)
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
                   "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",
                   "why_not", summary, "hosts", hosts);
-    placement_destroy(placement);
     return 0;
 }

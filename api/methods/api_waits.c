@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cluster/manager/placer.h"
 #include "cluster/records/own_disks.h"
 
 // It takes a visit of all machines, and most lists have none that waits.
@@ -17,14 +16,12 @@ static bool api_waits_have_queue(struct waits *waits)
 void waits_free(struct waits *waits)
 {
     migration_queue_free(&waits->queue);
-    placement_destroy(waits->placement);
-    waits->placement = NULL;
 }
 
 static bool api_waits_have_placement(struct waits *waits)
 {
     if (!waits->placement)
-        waits->placement = placer_create(waits->view);
+        waits->placement = api_placement(waits->call, NULL);
     return waits->placement != NULL;
 }
 

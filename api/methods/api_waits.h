@@ -2,15 +2,17 @@
 // (cluster/manager/migration_queue.h, placement), but from its own view.
 #pragma once
 
+#include "api/api.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/placement/placement.h"
 
-// The caller sets `view` and `hidden`. The rest is created when it is first needed.
+// The caller sets `call`, its `view` and `hidden`. The rest is created when it is first needed.
 struct waits {
+    struct api_call *call;
     const struct record_view *view;
     struct migration_queue queue;
     bool has_queue;
-    struct placement *placement;
+    struct placement *placement; // belongs to the call
     bool hidden; // for tenants, because the reasons tell about hosts and about other machines
 };
 

@@ -324,6 +324,12 @@ bool placer_update(struct placement *placement, const struct record_view *view)
     return placer_update_hosts(placement, view) && placer_update_machines(placement, view);
 }
 
+bool placer_set_machine(struct placement *placement, const struct record_view *view,
+                        const struct machine_entry *entry)
+{
+    return placer_add_machine(placement, view, entry, 0) == 0;
+}
+
 struct placement *placer_create(const struct record_view *view)
 {
     static const struct placement_policy policy = {.cpu_ratio = PLACER_CPU_RATIO};

@@ -539,14 +539,6 @@ int record_copy_texts(enum record_kind kind, void *value);
 // Makes a copy that owns its strings. Returns 0 or -ENOMEM.
 int record_copy(enum record_kind kind, const union record_value *from, union record_value *to);
 
-// Whether it has a rule to run with other machines. Only such a rule makes a host unfit because of
-// a machine elsewhere.
-static inline bool machine_record_follows_others(const struct machine_record *machine)
-{
-    return machine->placement && (strstr(machine->placement, "\"with\":\"machine:") ||
-                                  strstr(machine->placement, "\"with\":\"label:"));
-}
-
 // Makes the machine what it will be from its next start on. Only for copies that borrow their
 // strings, such as those in a change.
 void machine_record_advance(struct machine_record *machine);

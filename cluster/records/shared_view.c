@@ -83,41 +83,47 @@ static const char *shared_view_disks_set(const char *host, char name[SET_NAME_SI
     return name;
 }
 
-// Adds a machine to `by_host`, or takes it out. Without memory, that is dropped.
+static const char *shared_view_tenant_set(const char *tenant, char name[SET_NAME_SIZE])
+{
+    snprintf(name, SET_NAME_SIZE, "/%s", tenant);
+    return name;
+}
+
+// Adds a machine to `sets`, or takes it out. Without memory, that is dropped.
 static void shared_view_sort_in(struct shared_view *shared, const struct machine_entry *entry,
                                 bool add)
 {
-    json_t *sets = shared->by_host;
+    json_t *sets = shared->sets;
     if (!sets || !entry)
         return;
     const char *host = entry->owner.host, *target = entry->owner.migration.target;
-    const char *holder = own_disks_holder(&entry->owner);
-    char disks[SET_NAME_SIZE];
+    const char *holder = own_disks_holder(&entry->owner), *tenant = entry->machine.tenant;
+    char name[SET_NAME_SIZE];
     if ((!host[0] || json_sets_change(sets, host, entry->uuid, add)) &&
         (!target[0] || json_sets_change(sets, target, entry->uuid, add)) &&
         (!holder[0] ||
-         json_sets_change(sets, shared_view_disks_set(holder, disks), entry->uuid, add)) &&
-        (!machine_record_follows_others(&entry->machine) ||
-         json_sets_change(sets, "", entry->uuid, add)))
+         json_sets_change(sets, shared_view_disks_set(holder, name), entry->uuid, add)) &&
+        (!tenant[0] ||
+         json_sets_change(sets, shared_view_tenant_set(tenant, name), entry->uuid, add)))
         return;
     json_decref(sets);
-    shared->by_host = NULL;
+    shared->sets = NULL;
 }
 
-// Returns the machines that are in either of two sets of `by_host`, as record_view_select() does.
+// Returns the machines that are in either of two sets, as record_view_select() does.
 static const struct machine_entry **shared_view_select(struct shared_view *shared, const char *one,
                                                        const char *other)
 {
     json_auto_t *both = json_object();
     pthread_mutex_lock(&shared->progress);
-    if (!shared->by_host) {
-        shared->by_host = json_object();
+    if (!shared->sets) {
+        shared->sets = json_object();
         for (size_t i = 0; i < shared->view.machine_count; i++)
             shared_view_sort_in(shared, &shared->view.machines[i], true);
     }
-    bool complete = both && shared->by_host;
-    json_t *first = json_object_get(shared->by_host, one),
-           *second = json_object_get(shared->by_host, other);
+    bool complete = both && shared->sets;
+    json_t *first = json_object_get(shared->sets, one),
+           *second = json_object_get(shared->sets, other);
     pthread_mutex_unlock(&shared->progress);
     if (!complete || (first && json_object_update(both, first)) ||
         (second && json_object_update(both, second)))
@@ -150,6 +156,13 @@ static void shared_view_count(struct shared_view *shared, const struct record_ke
     shared_view_sort_in(shared, entry, sign > 0);
 }
 
+// Counts a change. `entry` is the machine if one of its records is replaced, else NULL.
+static void shared_view_note_change(struct shared_view *shared, const struct machine_entry *entry)
+{
+    strcpy(shared->recent[shared->changes++ % SHARED_VIEW_RECENT],
+           entry && entry->machine.mod ? entry->uuid : "");
+}
+
 static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
                                   const struct store_key_value *kv, struct error *err)
 {
@@ -166,7 +179,11 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     // Without memory the machine only counts as unknown.
     if (gone && shared->is_part && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
-    shared->changes += concerns_machines(key.kind);
+    bool replaces = !gone && (key.kind == RECORD_MACHINE || key.kind == RECORD_OWNER ||
+                              key.kind == RECORD_TOMBSTONE);
+    if (concerns_machines(key.kind))
+        shared_view_note_change(shared,
+                                replaces ? record_view_machine(&shared->view, key.name) : NULL);
     if (!gone && is_order_for_host(shared, &key))
         shared->orders++;
     if (key.kind == RECORD_OPERATION) {
@@ -254,13 +271,13 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared->migrations = fresh->migrations;
         shared->absent = fresh->absent;
         shared->is_part = fresh->absent != NULL;
-        shared->changes++;
+        shared_view_note_change(shared, NULL);
         shared->changes_here++;
         shared->orders += !shared->is_part || fresh->has_orders;
         shared->rereads++;
         shared->has_counts = false;
-        json_decref(shared->by_host);
-        shared->by_host = NULL;
+        json_decref(shared->sets);
+        shared->sets = NULL;
         pthread_rwlock_unlock(&shared->lock);
         *fresh = old;
         record_client_learn(&shared->records, &shared->view, err);
@@ -490,7 +507,7 @@ static void shared_view_free(struct shared_view *shared)
     json_decref(shared->absent);
     json_decref(shared->machines);
     json_decref(shared->counts.endangered);
-    json_decref(shared->by_host);
+    json_decref(shared->sets);
     pthread_cond_destroy(&shared->progressed);
     pthread_mutex_destroy(&shared->progress);
     pthread_rwlock_destroy(&shared->lock);
@@ -730,9 +747,16 @@ struct machine_counts shared_view_counts(struct shared_view *shared)
     return counts;
 }
 
-const struct machine_entry **shared_view_neighbours(struct shared_view *shared, const char *host)
+const struct machine_entry **shared_view_machines_of(struct shared_view *shared, const char *tenant)
 {
-    return shared_view_select(shared, host, "");
+    char name[SET_NAME_SIZE];
+    return shared_view_select(shared, shared_view_tenant_set(tenant, name), "");
+}
+
+const char *shared_view_changed_machine(const struct shared_view *shared, uint64_t number)
+{
+    const char *uuid = shared->recent[number % SHARED_VIEW_RECENT];
+    return shared->changes - number <= SHARED_VIEW_RECENT && uuid[0] ? uuid : NULL;
 }
 
 // Waits until the view has what the store has now.

@@ -30,6 +30,8 @@ enum shared_view_follower {
     SHARED_VIEW_FOLLOWERS,
 };
 
+enum { SHARED_VIEW_RECENT = 256 }; // changes that shared_view_changed_machine() knows
+
 struct shared_view {
     // Set before the start.
     struct record_client records;
@@ -50,7 +52,8 @@ struct shared_view {
     struct record_view
         migrations;   // beside a part: owner records of machines that send their memory
     uint64_t changes; // of hosts, machines and settings, since the start
-    uint64_t rereads; // how often everything was read
+    char recent[SHARED_VIEW_RECENT][UUID_TEXT_SIZE]; // a ring: see shared_view_changed_machine()
+    uint64_t rereads;                                // how often everything was read
     // Gets each operation that is written, because views don't hold these. After everything was
     // read again, some may have been missed.
     void (*operation)(void *context, const struct record *record);
@@ -60,8 +63,8 @@ struct shared_view {
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
     // Sets of machines. "HOST": those that it has or receives. "HOST/disks": those whose own disks
-    // it would have. "": those that follow others. NULL: the next use visits all machines.
-    json_t *by_host;
+    // it would have. "/TENANT": those of a tenant. NULL: the next use visits all machines.
+    json_t *sets;
 
     pthread_mutex_t progress; // guards these
     pthread_cond_t progressed;
@@ -121,10 +124,13 @@ bool shared_view_knows(const struct shared_view *shared, const char *uuid);
 // Returns the numbers of the view's machines. The caller releases `endangered`, and may read it
 // until shared_view_end().
 struct machine_counts shared_view_counts(struct shared_view *shared);
-// Returns the machines that decide whether another one fits this host: those that it has or
-// receives, and all that follow others. The array is as from record_view_select(). Call it before
+// Returns the machines of a tenant, as record_view_select() does. Call it before shared_view_end().
+const struct machine_entry **shared_view_machines_of(struct shared_view *shared,
+                                                     const char *tenant);
+// Returns the UUID of the machine whose record was replaced when `changes` had this number. NULL:
+// a machine came or went, something else has changed, or it was too long ago. Call it before
 // shared_view_end().
-const struct machine_entry **shared_view_neighbours(struct shared_view *shared, const char *host);
+const char *shared_view_changed_machine(const struct shared_view *shared, uint64_t number);
 // Lets the part have these machines soon, though no record may name this host. Takes ownership of
 // the array of UUIDs, which replaces the last one.
 void shared_view_follow_machines(struct shared_view *shared, json_t *uuids);

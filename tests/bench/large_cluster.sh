@@ -76,9 +76,17 @@ time_of 20 on 1 vm show m77
 time_of 20 on 1 vm start m77
 time_of 20 on 1 vm stop m77
 time_of 10 on 1 vm set m77 --restart always
+record() { # get KEY, or put KEY VALUE
+    "$ferry" store "$@" --store "unix:$work/run1/.store.sock"
+}
 # It counts as running on the host. No incarnation has this number, so the agent leaves it alone.
-"$ferry" store put --store "unix:$work/run1/.store.sock" "ferry/owners/$(machine_field m78 uuid)" \
-    "{\"v\":1,\"stage\":\"started\",\"host\":\"h1\",\"incarnation\":1000,\"epoch\":1}" >/dev/null
+pretend_started() {
+    record put "ferry/owners/$(machine_field "$1" uuid)" '{"v":1,"stage":"started","host":"h1","incarnation":1000,"epoch":1}' >/dev/null
+}
+pretend_started m78
+echo "the first question to placement:"
+time_of 1 on 1 vm explain m78
+time_of 10 on 1 vm explain m78
 set_next_size() {
     on 1 vm set m78 --memory "$((64 + i))M"
 }
@@ -92,4 +100,17 @@ bash -c 'TIMEFORMAT="10 times vm ls: CPU time %U s in the command and %S s in th
 time_of 3 on 1 cluster hosts
 time_of 20 on 1 cluster status
 time_of 3 on 1 usage --month 2026-11
+for n in 0 1 2 3 4 5 6 7 8 9; do
+    pretend_started "m8$n"
+    on 1 vm start "m8$n" >/dev/null
+done
+# A target without a ferryd. The manager fences it only after its lease.
+record put ferry/hosts/h2 "$(record get ferry/hosts/h1 | jq -c '.cpus = 64 | .memory = 1e11')" >/dev/null
+record put ferry/lives/h2 "$(record get ferry/lives/h1)" >/dev/null
+migrate_next() {
+    on 1 vm migrate "m8$i"
+}
+time_of 10 migrate_next
+echo "a machine that waits for its migration:"
+time_of 10 on 1 vm show m89
 echo "load $(cat /proc/loadavg)"

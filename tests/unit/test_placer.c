@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "api/placement_cache.h"
 #include "cluster/manager/placer.h"
 #include "tests/unit/run_suite.h"
 
@@ -390,6 +391,43 @@ START_TEST(test_an_update_reads_only_what_has_changed)
 }
 END_TEST
 
+// Asks the cache about the machine "one" and the host "a". `changed` is as from
+// shared_view_changed_machine(), but "" is any change, and NULL none.
+static enum placement_reason ask_cache(struct placement_cache *cache, const char *changed,
+                                       const struct machine_entry *tried)
+{
+    static struct shared_view shared;
+    struct placement_verdict verdict;
+    shared.view = view;
+    if (changed)
+        strcpy(shared.recent[shared.changes++ % SHARED_VIEW_RECENT], changed);
+    struct placement *kept = placement_cache_get(cache, &shared, tried);
+    ck_assert_int_eq(placement_explain_host(kept, "one", "a", &verdict), 0);
+    return verdict.reason;
+}
+
+START_TEST(test_the_cache_visits_only_what_has_changed)
+{
+    const struct owner_record on_a = {.stage = OWNER_STARTED, .host = "a", .incarnation = 2};
+    struct placement_cache cache;
+    placement_cache_init(&cache);
+    set_machine("one", &(struct machine_record){0}, &(struct owner_record){0});
+    set_machine("two", &(struct machine_record){0}, &(struct owner_record){0});
+    ck_assert_int_eq(ask_cache(&cache, NULL, NULL), PLACEMENT_FITS);
+    struct machine_entry tried = *record_view_machine(&view, "two");
+    tried.owner = on_a;
+    tried.owner.mod = 1;
+    ck_assert_int_eq(ask_cache(&cache, NULL, &tried), PLACEMENT_MEMORY);
+    ck_assert_int_eq(ask_cache(&cache, NULL, NULL), PLACEMENT_FITS);
+    set_machine("two", &(struct machine_record){0}, &on_a);
+    ck_assert_int_eq(ask_cache(&cache, "one", NULL), PLACEMENT_FITS); // it hasn't visited "two"
+    ck_assert_int_eq(ask_cache(&cache, "two", NULL), PLACEMENT_MEMORY);
+    set_host("a", NULL, false, true);
+    ck_assert_int_eq(ask_cache(&cache, "", NULL), PLACEMENT_DRAINING);
+    placement_cache_free(&cache);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("placer");
@@ -405,6 +443,7 @@ int main(void)
     tcase_add_test(tc, test_rules_name_machines_of_the_same_tenant);
     tcase_add_test(tc, test_an_updated_placement_decides_as_a_new_one);
     tcase_add_test(tc, test_an_update_reads_only_what_has_changed);
+    tcase_add_test(tc, test_the_cache_visits_only_what_has_changed);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -44,6 +44,8 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
         sprintf(record.value.owner.host, "at%lu", kv->mod_revision);
         sprintf(record.value.owner.migration.target, "at%lu", kv->mod_revision + 1);
         strcpy(record.value.owner.holder.host, "holder");
+    } else if (record.key.kind == RECORD_MACHINE) {
+        sprintf(record.value.machine.tenant, "at%lu", kv->mod_revision);
     } else if (record.key.kind == RECORD_STATE) {
         strcpy(record.value.state.state, "running");
         strcpy(record.value.state.host, "at12");
@@ -263,37 +265,8 @@ START_TEST(test_an_own_change)
 }
 END_TEST
 
-static bool host_has_machine(const char *host)
-{
-    struct record_client records = {0};
-    struct error err;
-    ck_assert_int_eq(shared_view_begin(&shared, &records, &last, &err), 0);
-    const struct machine_entry **machines = shared_view_neighbours(&shared, host);
-    bool has = machines[0];
-    ck_assert(!has || !machines[1]);
-    free(machines);
-    shared_view_end(&shared);
-    return has;
-}
-
-START_TEST(test_the_machines_of_a_host)
-{
-    ck_assert(host_has_machine("at12") && host_has_machine("at13") && !host_has_machine("at14"));
-    store.shown = 13;
-    change_until(13);
-    ck_assert(!host_has_machine("at12") && host_has_machine("at13") && host_has_machine("at14"));
-    // The same after everything was read again.
-    store.watch_ends = true;
-    store.shown = 20;
-    change_until(20);
-    while (read_machine() != 20)
-        ;
-    ck_assert(!host_has_machine("at13") && host_has_machine("at20"));
-}
-END_TEST
-
-// Puts a record. The watch must have adjusted the numbers, so that no reader counts all machines.
-static void put_and_expect(enum record_kind kind, const char *name, long running, size_t endangered)
+// Puts a record, and begins to read the view.
+static void put_and_begin(enum record_kind kind, const char *name)
 {
     const struct record_key key = record_key_of(kind, name);
     struct record_client records = {0};
@@ -302,6 +275,51 @@ static void put_and_expect(enum record_kind kind, const char *name, long running
     change_until(++store.shown);
     ck_assert_int_eq(shared_view_begin(&shared, &records, &last, &err), 0);
     store.other = NULL;
+}
+
+static bool tenant_has_machine(const char *tenant)
+{
+    const struct machine_entry **machines = shared_view_machines_of(&shared, tenant);
+    bool has = machines[0];
+    ck_assert(!has || !machines[1]);
+    free(machines);
+    return has;
+}
+
+START_TEST(test_the_machines_of_a_tenant)
+{
+    put_and_begin(RECORD_MACHINE, MACHINE);
+    ck_assert(tenant_has_machine("at13") && !tenant_has_machine("at12")); // that is its host
+    shared_view_end(&shared);
+    put_and_begin(RECORD_MACHINE, MACHINE);
+    ck_assert(tenant_has_machine("at14") && !tenant_has_machine("at13"));
+    shared_view_end(&shared);
+}
+END_TEST
+
+START_TEST(test_which_machine_has_changed)
+{
+    static const enum record_kind kinds[] = {RECORD_MACHINE, RECORD_MACHINE, RECORD_OWNER,
+                                             RECORD_HOST_STATUS};
+    for (int i = 0; i < 4; i++) {
+        put_and_begin(kinds[i], MACHINE);
+        ck_assert_pstr_eq(shared_view_changed_machine(&shared, shared.changes - 1),
+                          i == 1 || i == 2 ? MACHINE : NULL); // at first it is new
+        shared_view_end(&shared);
+    }
+    for (int i = 0; i <= SHARED_VIEW_RECENT; i++) {
+        put_and_begin(RECORD_OWNER, MACHINE);
+        shared_view_end(&shared);
+    }
+    ck_assert(shared_view_changed_machine(&shared, shared.changes - SHARED_VIEW_RECENT));
+    ck_assert(!shared_view_changed_machine(&shared, shared.changes - SHARED_VIEW_RECENT - 1));
+}
+END_TEST
+
+// Puts a record. The watch must have adjusted the numbers, so that no reader counts all machines.
+static void put_and_expect(enum record_kind kind, const char *name, long running, size_t endangered)
+{
+    put_and_begin(kind, name);
     ck_assert(shared.has_counts || kind == RECORD_MACHINE);
     struct machine_counts counts = shared_view_counts(&shared);
     ck_assert_int_eq(counts.machines, 1);
@@ -456,7 +474,8 @@ int main(void)
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, test_reading_an_older_state);
     tcase_add_test(tests, test_an_own_change);
-    tcase_add_test(tests, test_the_machines_of_a_host);
+    tcase_add_test(tests, test_the_machines_of_a_tenant);
+    tcase_add_test(tests, test_which_machine_has_changed);
     tcase_add_test(tests, test_the_numbers_follow_fences);
     tcase_add_test(tests, test_changes_wake_their_followers);
     tcase_add_test(tests, test_a_view_without_renewals);
