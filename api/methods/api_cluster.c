@@ -706,9 +706,11 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
     enum store_status status = store_admin_remove(call->records.client, ids, count, &call->err);
     if (status == STORE_OK || status == STORE_MEMBER_NOT_FOUND)
         return 0;
-    return error_set(&call->err, EAGAIN,
-                     "the host is removed, but its member of the store isn't yet (%s): try again",
-                     store_status_text(status));
+    const struct error why = call->err;
+    return error_set(
+        &call->err, EAGAIN,
+        "the host is removed, but its member of the store isn't until you repeat this command: %s",
+        why.message);
 }
 
 int api_cluster_remove(struct api_call *call)

@@ -3,6 +3,7 @@
 
 #include "api/methods.h"
 #include "cluster/agent/host_lease.h"
+#include "store/client/store_admin.h"
 
 // Fences this host, so that it gets no more machines. It has none, so nothing has to stop.
 static int fill_end(struct api_call *call, struct change *change)
@@ -30,6 +31,22 @@ static int fill_end(struct api_call *call, struct change *change)
     return 0;
 }
 
+// The store may refuse to let this host's member go. That must show before anything is changed.
+static int api_leave_prepare(struct api_call *call)
+{
+    struct change unused;
+    change_clear(&unused);
+    int r = api_read(call);
+    if (!r)
+        r = fill_end(call, &unused);
+    if (r < 0)
+        return r;
+    if (store_admin_retire(call->records.client, call->api->lease->member, &call->err) == STORE_OK)
+        return 0;
+    error_prefix(&call->err, "host '%s' can't leave", call->api->host);
+    return -call->err.code;
+}
+
 int api_cluster_leave(struct api_call *call)
 {
     struct host_lease *lease = call->api->lease;
@@ -44,6 +61,8 @@ int api_cluster_leave(struct api_call *call)
                             "'%s'",
                             lease->data);
     json_decref(answer);
+    if (!r)
+        r = api_leave_prepare(call);
     if (r)
         return r;
     host_lease_leave(lease, HOST_LEAVES);

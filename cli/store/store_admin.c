@@ -138,8 +138,10 @@ static int remove_members(struct store_client *client, char **names)
     int status = find_members(&store_members, client, names, count, ids);
     if (status != STATUS_OK)
         return status;
-    enum store_status done = store_admin_remove(client, ids, count, &err);
-    return done == STORE_OK ? STATUS_OK : store_fail_status(&store_members, done, 0, &err);
+    if (store_admin_remove(client, ids, count, &err) == STORE_OK)
+        return STATUS_OK;
+    error_prefix(&err, "removing '%s'%s", names[0], count > 1 ? " and the others" : "");
+    return command_fail(&store_members, &err);
 }
 
 static int members_main(const struct subcommand *command, struct store_options *o,

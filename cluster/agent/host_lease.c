@@ -370,10 +370,14 @@ static void agent_host_lease_leave(struct host_lease *lease)
         return;
     }
     enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
-    if (status != STORE_OK && status != STORE_MEMBER_NOT_FOUND)
-        log_warning("removing this host's member of the store: %s", store_status_text(status));
-    else if (host_file_write(lease->data, HOST_LEFT_FILE, "", &err))
+    if (status == STORE_LAST_VOTER) { // the others have left meanwhile
+        log_error("this host stays in its cluster after all: %s", err.message);
+        atomic_store(&lease->leaves, HOST_STAYS);
+    } else if (status != STORE_OK && status != STORE_MEMBER_NOT_FOUND) {
+        log_warning("removing this host's member of the store: %s", err.message);
+    } else if (host_file_write(lease->data, HOST_LEFT_FILE, "", &err)) {
         log_error("%s", err.message);
+    }
 }
 
 // Whether the last attempt to renew the lease was committed.

@@ -366,6 +366,7 @@ static const struct {
     [REQUEST_ENROL] = {member_request_join, true},
     [REQUEST_MEMBER_REMOVE] = {member_request_remove, true},
     [REQUEST_MEMBER_ROLES] = {member_request_roles, true},
+    [REQUEST_MEMBER_RETIRE] = {member_request_retire, true},
 };
 
 static enum store_status handle_request(struct member *member, const struct request *request,

@@ -10,10 +10,20 @@
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
 
+// How long a member stays without a vote after the last request for its removal.
+enum { LEAVING_SECONDS = 5 };
+
 struct membership {
     uint64_t removed_ticks;   // since this member was removed
     uint64_t addresses_again; // don't correct records before this tick
     uint64_t tokens_again;    // the same for the search of used tokens
+    // What this member has begun as the leader of `term`. It isn't stored, so a removal that is
+    // given up leaves nothing behind.
+    uint64_t term;
+    uint64_t removal_index; // of the last removal that it has proposed
+    struct leaving {
+        uint64_t id, until; // this member gets no vote before that tick
+    } leaving[RAFT_MEMBERS_MAX];
 };
 
 bool membership_create(struct member *member)
@@ -159,6 +169,43 @@ static void membership_end_used_tokens(struct member *member)
 // members become learners at once. All changes of voters are made in one joint change, when the
 // future voters have caught up.
 
+// Whether this member leads, and both the records and the configuration that it sees are final.
+// Each decision about members waits for that, so it never overlooks an earlier one.
+static bool membership_is_settled(struct member *member, struct raft_status *status)
+{
+    struct membership *membership = member->membership;
+    raft_inspect(member->raft, status);
+    if (membership->term != status->hard_state.term) {
+        membership->term = status->hard_state.term;
+        membership->removal_index = 0;
+        memset(membership->leaving, 0, sizeof(membership->leaving));
+    }
+    return status->role == RAFT_LEADER && status->transfer_target == RAFT_NONE &&
+           raft_log_term(member->raft, status->applied) == membership->term &&
+           status->applied >= membership->removal_index &&
+           status->configuration_index <= status->commit &&
+           !raft_configuration_is_joint(status->configuration);
+}
+
+static bool membership_is_leaving(const struct member *member, uint64_t id)
+{
+    const struct leaving *leaving = member->membership->leaving;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+        if (leaving[i].id == id)
+            return member->ticks < leaving[i].until;
+    return false;
+}
+
+// Uses the member's entry, or else the oldest one.
+static void membership_set_leaving(struct member *member, uint64_t id, uint64_t until)
+{
+    struct leaving *leaving = member->membership->leaving, *entry = leaving;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && entry->id != id; i++)
+        if (leaving[i].id == id || leaving[i].until < entry->until)
+            entry = &leaving[i];
+    *entry = (struct leaving){id, until};
+}
+
 // The decisions about the members of one configuration.
 struct plan {
     unsigned count, voters;
@@ -199,7 +246,8 @@ static void apply_desired_roles(struct member *member, struct plan *plan)
         uint64_t id = plan->records[i].id;
         enum desired_role desired = plan->records[i].desired_role;
         bool voter = plan->now[i] & RAFT_VOTER;
-        if (voter && desired == DESIRED_ROLE_LEARNER && !hold)
+        if (voter && desired == DESIRED_ROLE_LEARNER &&
+            (!hold || membership_is_leaving(member, id)))
             voter = false;
         else if (!voter && desired == DESIRED_ROLE_VOTER && plan->now[i])
             voter = can_become_voter(member, id);
@@ -248,27 +296,35 @@ static bool majority_is_alive(struct member *member, const struct plan *plan)
     return alive > plan->voters / 2;
 }
 
+static void plan_make(struct member *member, const struct raft_status *status, struct plan *plan)
+{
+    *plan = (struct plan){.voters = 0};
+    plan->count = member_list_records(member, plan->records, RAFT_MEMBERS_MAX);
+    for (unsigned i = 0; i < plan->count; i++) {
+        plan->now[i] = raft_configuration_roles(status->configuration, plan->records[i].id);
+        if (membership_is_leaving(member, plan->records[i].id))
+            plan->records[i].desired_role = DESIRED_ROLE_LEARNER;
+    }
+    apply_desired_roles(member, plan);
+    fill_to_odd(member, plan);
+}
+
 void membership_reconcile(struct member *member)
 {
-    struct plan plan = {.voters = 0};
+    struct plan plan;
     struct raft_status status;
-    raft_inspect(member->raft, &status);
+    bool settled = membership_is_settled(member, &status);
     if (status.role != RAFT_LEADER)
         return;
     correct_addresses(member);
     membership_end_used_tokens(member);
-    if (raft_configuration_is_joint(status.configuration) ||
-        status.configuration_index > status.commit || status.transfer_target != RAFT_NONE)
+    if (!settled)
         return;
-    plan.count = member_list_records(member, plan.records, RAFT_MEMBERS_MAX);
-    for (unsigned i = 0; i < plan.count; i++)
-        plan.now[i] = raft_configuration_roles(status.configuration, plan.records[i].id);
-    apply_desired_roles(member, &plan);
-    fill_to_odd(member, &plan);
+    plan_make(member, &status, &plan);
     bool same = plan.count == status.configuration->count;
     for (unsigned i = 0; i < plan.count; i++)
         same = same && plan.now[i] == plan.desired[i].roles;
-    if (same || plan.voters == 0 || !majority_is_alive(member, &plan))
+    if (same || !majority_is_alive(member, &plan))
         return;
     // If the change is refused (busy, not ready), the next tick tries again.
     struct raft_position position;
@@ -303,6 +359,9 @@ enum store_status member_request_roles(struct member *member, const struct reque
     unsigned made = 0, count = byte_reader_u16(body);
     if (count == 0 || count > RAFT_MEMBERS_MAX)
         return STORE_INVALID;
+    // The new record must not bring back a member that is being removed.
+    if (!member->backend->place && !membership_is_settled(member, &(struct raft_status){0}))
+        return STORE_BUSY;
     for (; made < count && status == STORE_OK; made++) {
         byte_writer_init(&values[made]);
         status = change_role(member, body, &values[made], keys[made]);
@@ -319,6 +378,10 @@ enum store_status member_request_roles(struct member *member, const struct reque
 }
 
 // ---- Removing ----
+//
+// A removed member is refused at once, and ends. So it must not be needed for any majority: only
+// members without a vote are removed. A voter first becomes a learner, by an ordinary change of
+// roles. Until that is committed, the answer is STORE_BUSY, and the client repeats its request.
 
 // Whether this member was removed and has nothing left to do: its removal is committed, and no
 // configuration names it any more. The configuration alone proves nothing. A new member that
@@ -342,66 +405,50 @@ void membership_tick(struct member *member)
         member_end(member, 0, "this member was removed from the cluster");
 }
 
-static bool is_among(uint64_t id, const uint64_t *ids, unsigned count)
+// Whether a member that stays has a vote, or may get one.
+static bool plan_has_candidate(const struct plan *plan)
 {
-    for (unsigned i = 0; i < count; i++)
-        if (ids[i] == id)
+    for (unsigned i = 0; i < plan->count; i++)
+        if (plan->records[i].desired_role != DESIRED_ROLE_LEARNER)
             return true;
-    return false;
+    return plan->voters > 0;
 }
 
-// Whether a member that stays can become a voter now.
-static bool has_successor(struct member *member, const uint64_t *removed, unsigned count)
-{
-    struct member_record records[RAFT_MEMBERS_MAX];
-    unsigned known = member_list_records(member, records, RAFT_MEMBERS_MAX);
-    for (unsigned i = 0; i < known; i++)
-        if (records[i].desired_role != DESIRED_ROLE_LEARNER &&
-            !is_among(records[i].id, removed, count) && has_caught_up(member, records[i].id))
-            return true;
-    return false;
-}
-
-// Proposes that these members become learners.
-static void take_votes(struct member *member, const uint64_t *ids, unsigned count)
-{
-    for (unsigned i = 0; i < count; i++) {
-        struct member_record record;
-        if (!member_find_record(member, ids[i], &record) ||
-            record.desired_role == DESIRED_ROLE_LEARNER)
-            continue;
-        record.desired_role = DESIRED_ROLE_LEARNER;
-        membership_replace_record(member, &record);
-    }
-}
-
-// Removed members stop at once. So the others must be a majority of the voters that remain, and
-// also of the present ones, who have to agree to the new configuration. If only the latter is
-// missing, the members first give up their votes, and the client has to repeat its request.
-static bool membership_prepare_removal(struct member *member, const uint64_t *removed,
-                                       unsigned count)
+// Takes the votes of these members, if the store can go on without them. Returns STORE_OK when
+// they have none.
+static enum store_status membership_take_votes(struct member *member, const uint64_t *ids,
+                                               unsigned count)
 {
     struct raft_status status;
-    unsigned present = 0, voters = 0, alive = 0;
+    struct plan plan;
+    bool votes = false;
     if (member->backend->place)
-        return true; // etcd's own members vote
-    raft_inspect(member->raft, &status);
-    if (raft_configuration_is_joint(status.configuration) ||
-        status.configuration_index > status.commit)
-        return false;
-    for (unsigned i = 0; i < status.configuration->count; i++) {
-        const struct raft_member *one = &status.configuration->members[i];
-        bool stays = (one->roles & RAFT_VOTER) && !is_among(one->id, removed, count) &&
-                     !member_was_removed(member, one->id);
-        present += (one->roles & RAFT_VOTER) != 0;
-        voters += stays;
-        alive += stays && (one->id == member->id || member_peer_is_heard(member, one->id));
+        return STORE_OK; // etcd's own members vote
+    if (!membership_is_settled(member, &status))
+        return STORE_BUSY;
+    for (unsigned i = 0; i < count; i++) {
+        membership_set_leaving(member, ids[i],
+                               member->ticks + member_ticks_of(member, LEAVING_SECONDS));
+        votes = votes || (raft_configuration_roles(status.configuration, ids[i]) & RAFT_VOTER);
     }
-    if (alive > present / 2)
-        return true;
-    if (voters ? alive > voters / 2 : has_successor(member, removed, count))
-        take_votes(member, removed, count);
-    return false;
+    if (!votes)
+        return STORE_OK;
+    plan_make(member, &status, &plan);
+    if (majority_is_alive(member, &plan))
+        return STORE_BUSY; // membership_reconcile() follows this plan
+    for (unsigned i = 0; i < count; i++)
+        membership_set_leaving(member, ids[i], 0);
+    return plan_has_candidate(&plan) ? STORE_TOO_FEW_VOTERS : STORE_LAST_VOTER;
+}
+
+enum store_status member_request_retire(struct member *member, const struct request *request,
+                                        struct byte_reader *body)
+{
+    uint64_t id = byte_reader_u64(body);
+    enum store_status status = body->failed ? STORE_INVALID : membership_take_votes(member, &id, 1);
+    if (status == STORE_OK)
+        member_answer_status(request, STORE_OK);
+    return status;
 }
 
 enum store_status member_request_remove(struct member *member, const struct request *request,
@@ -434,10 +481,17 @@ enum store_status member_request_remove(struct member *member, const struct requ
         ops[2 * i + 1] =
             (struct store_op){.kind = STORE_PUT, .key = {gone[i], MEMBER_GONE_KEY_SIZE}};
     }
+    enum store_status status = members ? membership_take_votes(member, ids, count) : STORE_OK;
+    if (status != STORE_OK)
+        return status;
     if (members && members >= member_list_records(member, records, RAFT_MEMBERS_MAX))
-        return STORE_INVALID; // at least one member must remain
-    if (members && !membership_prepare_removal(member, ids, count))
-        return STORE_BUSY;
+        return STORE_INVALID; // with etcd, too, one member must remain
     struct store_txn txn = {.then = ops, .then_count = 2 * count};
-    return member_propose_txn(member, &txn, request);
+    status = member_propose_txn(member, &txn, request);
+    if (status == STORE_OK && members && !member->backend->place) {
+        struct raft_status raft;
+        raft_inspect(member->raft, &raft);
+        member->membership->removal_index = raft.last.index;
+    }
+    return status;
 }

@@ -25,7 +25,7 @@ const char *member_client_address(struct member *member, const struct member_rec
 // Writes the address at which clients reach the leader to `out` and returns it. Returns NULL if
 // there is no leader, or if this member leads.
 const char *member_leader_address(struct member *member, char out[MEMBER_ADDRESS_SIZE]);
-request_handler member_request_remove, member_request_roles;
+request_handler member_request_remove, member_request_retire, member_request_roles;
 
 // ---- member_join.c: join tokens and admission, the cluster's side ----
 

@@ -60,6 +60,7 @@ enum protocol_request {
     REQUEST_PROGRESS = 24,
     REQUEST_ACCESS_WAIT = 25,
     REQUEST_TXN_PATCH = 26,
+    REQUEST_MEMBER_RETIRE = 27,
     REQUEST_KINDS, // the number after the last one
 };
 

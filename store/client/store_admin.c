@@ -63,6 +63,29 @@ enum store_status store_admin_members(struct store_client *client, struct store_
     return STORE_OK;
 }
 
+// Says in `err` why members weren't removed. Returns `status`.
+static enum store_status store_admin_explain_removal(enum store_status status, struct error *err)
+{
+    if (status == STORE_BUSY)
+        error_set(err, EAGAIN,
+                  "the store hasn't finished changing its voters: check that they are up (`ferry "
+                  "store members`), and try again");
+    else if (status != STORE_OK && (!err->code || status == STORE_TOO_FEW_VOTERS))
+        error_set(err, EBUSY, "%s", store_status_text(status));
+    return status;
+}
+
+enum store_status store_admin_retire(struct store_client *client, uint64_t id, struct error *err)
+{
+    struct byte_reader answer;
+    uint8_t body[8];
+    bytes_put_u64(body, id);
+    enum store_status status =
+        store_client_request(client, REQUEST_MEMBER_RETIRE, body, sizeof(body), &answer, err);
+    // An older leader doesn't know the request.
+    return status == STORE_INVALID ? STORE_OK : store_admin_explain_removal(status, err);
+}
+
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,
                                      unsigned count, struct error *err)
 {
@@ -72,7 +95,9 @@ enum store_status store_admin_remove(struct store_client *client, const uint64_t
     byte_writer_u16(&body, (uint16_t)count);
     for (unsigned i = 0; i < count; i++)
         byte_writer_u64(&body, ids[i]);
-    return store_client_send(client, REQUEST_MEMBER_REMOVE, &body, &answer, err);
+    enum store_status status =
+        store_client_send(client, REQUEST_MEMBER_REMOVE, &body, &answer, err);
+    return store_admin_explain_removal(status, err);
 }
 
 enum store_status store_admin_move_leader(struct store_client *client, uint64_t id,

@@ -29,7 +29,10 @@ json_t *store_admin_json(struct byte_reader *answer, struct error *err);
 // there is no answer.
 enum store_status store_admin_members(struct store_client *client, struct store_members *members,
                                       struct error *err);
-// Removes all of these members in one step. At least one member must remain.
+// Takes a member's vote for some seconds, so that its removal in that time won't be refused. `err`
+// explains each failure.
+enum store_status store_admin_retire(struct store_client *client, uint64_t id, struct error *err);
+// Removes all of these members in one step. A voter must remain. `err` explains each failure.
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,
                                      unsigned count, struct error *err);
 enum store_status store_admin_move_leader(struct store_client *client, uint64_t id,

@@ -43,6 +43,12 @@ const char *store_status_text(enum store_status status)
                              "another --name",
         [STORE_NO_VOTERS] = "the cluster keeps its data in etcd, whose own members vote: a witness "
                             "has nothing to do here",
+        [STORE_LAST_VOTER] = "no voter would be left, because the other hosts are learners or "
+                             "client hosts, or are leaving too: join another member first, or give "
+                             "a learner the vote (`ferry cluster voter replace`)",
+        [STORE_TOO_FEW_VOTERS] =
+            "too few of the remaining voters are up and have caught up, so the store would stop: "
+            "start those that are down, or remove them first (`ferry store members`)",
     };
     if ((size_t)status < sizeof(texts) / sizeof(texts[0]) && texts[status])
         return texts[status];

@@ -129,8 +129,10 @@ enum store_status {
     STORE_NO_CA = 18,     // the cluster does not create its own certificates
     STORE_MEMBERS_ENOUGH = 19,
     STORE_NAME_TAKEN = 20,
-    STORE_NO_VOTERS = 21, // the cluster keeps its data in etcd, whose own members vote
-    STORE_STATUS_LAST = STORE_NO_VOTERS
+    STORE_NO_VOTERS = 21,      // the cluster keeps its data in etcd, whose own members vote
+    STORE_LAST_VOTER = 22,     // no member that stays may vote
+    STORE_TOO_FEW_VOTERS = 23, // the voters that stay have no majority now
+    STORE_STATUS_LAST = STORE_TOO_FEW_VOTERS
 };
 
 // Returns a one-line description.

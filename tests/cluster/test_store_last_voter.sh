@@ -1,5 +1,5 @@
 #!/bin/sh
-# Voters without which the others are no majority give up their votes before they are removed.
+# Voters give up their votes before they are removed, so no removal stops the store.
 . "$(dirname "$0")/lib.sh"
 . "$(dirname "$0")/hosts.sh"
 
@@ -12,8 +12,10 @@ join() { # HOST ROLE ASKED
     check "host $1 joins as $2" is_alive "$1" "$3"
 }
 join 2 learner 1
-is_refused() { ! hub "$ferry" store members remove h1 --store "$(member_address 1)" --timeout 2s >/dev/null 2>&1; }
-report "the voter stays, because a learner never votes" is_refused
+report "the voter stays, because a learner never votes" \
+    says "removing 'h1': no voter would be left" store members remove h1
+report "nor can its host leave" says "'h1' can't leave: no voter would be left" on 1 cluster leave
+report "which changes nothing" test "$(grep -c "this host is 'h1'" "$work/log1")" = 1
 check "the store goes on" store put after refusal
 join 3 member 1
 check "it leaves when a member can take over" on 1 cluster leave
@@ -23,7 +25,40 @@ report "and has all changes" test "$(store get after)" = refusal
 join 4 member 3
 join 5 member 3
 check "three hosts vote" voters_are 3
-check "two of them are removed at once" store members remove h4 h5
+# Neither removal can be committed before the leader has both requests.
+remove_separately() {
+    ferryd_stop 4
+    ferryd_stop 5
+    store members remove h4 &
+    first=$!
+    store members remove h5 &
+    second=$!
+    sleep 0.15
+    ferryd_continue 4
+    ferryd_continue 5
+    wait "$first" && wait "$second"
+}
+report "two of them are removed at the same moment" remove_separately
 check "the other one goes on" store put after removal
+
+join 6 member 3
+join 7 learner 3
+power_off 7
+on 3 cluster voter add h6 h7 >/dev/null 2>&1 & # it waits for host 7
+adding=$!
+check "a second voter is added, and a third one is dead" voters_are 2
+pkill -P "$adding"
+on 3 cluster leave >"$work/leave3" 2>&1 &
+first=$!
+on 6 cluster leave >"$work/leave6" 2>&1
+wait "$first"
+report "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "has left")" = 1
+report "and the other one is refused" grep -q "can't leave: too few of the remaining voters" "$work"/leave?
+grep -q "has left" "$work/leave3" && gone=3 stays=6 || gone=6 stays=3
+has_ended() { ! ferryd_runs "$gone"; }
+check "the dead one doesn't delay that" has_ended
+check "the last voter stays in the cluster" is_alive "$stays" "$stays"
+desires_vote() { store members --format json | jq -e ".[] | select(.name == \"h$stays\") | .desired_role != \"learner\"" >/dev/null; }
+report "and keeps its role" desires_vote
 [ "$failed" = 0 ] || show_logs
 exit 0
