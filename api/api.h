@@ -110,6 +110,7 @@ struct api_call {
     // How api_change() reads the view. NULL: api_read().
     int (*read)(struct api_call *call);
     const char *removed;            // the host that api_remove_host() removes
+    bool leaves;                    // that is this host, at its own request
     struct machine_record *changed; // the texts of vm.set's change
     struct usage_report disk_usage; // of a stopped machine whose disks it changes
     char disks[DISK_SIZES_SIZE];

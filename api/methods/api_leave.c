@@ -65,6 +65,7 @@ int api_cluster_leave(struct api_call *call)
         r = api_leave_prepare(call);
     if (r)
         return r;
+    call->leaves = true;
     host_lease_leave(lease, HOST_LEAVES);
     r = api_change(call, fill_end);
     if (!r)

@@ -138,7 +138,7 @@ static int remove_members(struct store_client *client, char **names)
     int status = find_members(&store_members, client, names, count, ids);
     if (status != STATUS_OK)
         return status;
-    if (store_admin_remove(client, ids, count, &err) == STORE_OK)
+    if (store_admin_remove(client, ids, count, NULL, &err) == STORE_OK)
         return STATUS_OK;
     error_prefix(&err, "removing '%s'%s", names[0], count > 1 ? " and the others" : "");
     return command_fail(&store_members, &err);

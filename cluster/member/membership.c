@@ -9,6 +9,7 @@
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
+#include "cluster/records/records.h"
 
 // How long a member stays without a vote after the last request for its removal.
 enum { LEAVING_SECONDS = 5 };
@@ -451,13 +452,42 @@ enum store_status member_request_retire(struct member *member, const struct requ
     return status;
 }
 
+// Proposes a removal. `ops` has capacity for one more operation, which refuses the certificate
+// whose digest may follow in `body`. A host that leaves can't do that itself: it needs the
+// certificate.
+static enum store_status membership_propose_removal(struct member *member,
+                                                    const struct request *request,
+                                                    struct byte_reader *body, const char *host,
+                                                    struct store_op *ops, unsigned count)
+{
+    struct record_key key = {.kind = RECORD_REFUSED};
+    union record_value value = {.refused = {0}};
+    char key_text[RECORD_KEY_SIZE], *text = NULL;
+    if (byte_reader_left(body)) {
+        byte_reader_string(body, key.name, sizeof(key.name));
+        record_key_format(&key, key_text);
+        if (body->failed || record_key_parse(store_string(key_text), &key))
+            return STORE_INVALID;
+        snprintf(value.refused.host, sizeof(value.refused.host), "%s", host);
+        text = record_encode(RECORD_REFUSED, &value, 0);
+        if (!text)
+            return STORE_BUSY;
+        ops[count++] = (struct store_op){
+            .kind = STORE_PUT, .key = store_string(key_text), .value = store_string(text)};
+    }
+    enum store_status status =
+        member_propose_txn(member, &(struct store_txn){.then = ops, .then_count = count}, request);
+    free(text);
+    return status;
+}
+
 enum store_status member_request_remove(struct member *member, const struct request *request,
                                         struct byte_reader *body)
 {
     uint8_t keys[RAFT_MEMBERS_MAX][MEMBER_KEY_SIZE];
     uint8_t gone[RAFT_MEMBERS_MAX][MEMBER_GONE_KEY_SIZE];
-    struct member_record records[RAFT_MEMBERS_MAX];
-    struct store_op ops[2 * RAFT_MEMBERS_MAX];
+    struct member_record record, records[RAFT_MEMBERS_MAX];
+    struct store_op ops[2 * RAFT_MEMBERS_MAX + 1];
     uint64_t ids[RAFT_MEMBERS_MAX];
     unsigned count = byte_reader_u16(body), members = 0;
     if (count == 0 || count > RAFT_MEMBERS_MAX)
@@ -467,10 +497,10 @@ enum store_status member_request_remove(struct member *member, const struct requ
         size_t length = MEMBER_KEY_SIZE;
         if (body->failed)
             return STORE_INVALID;
-        if (member_find_record(member, id, &records[0])) {
+        if (member_find_record(member, id, &record)) {
             member_key(keys[i], id);
             members++;
-        } else if (member_find_client_host(member, id, &records[0])) {
+        } else if (member_find_client_host(member, id, &record)) {
             client_host_key(keys[i], id);
             length = CLIENT_HOST_KEY_SIZE;
         } else {
@@ -486,8 +516,7 @@ enum store_status member_request_remove(struct member *member, const struct requ
         return status;
     if (members && members >= member_list_records(member, records, RAFT_MEMBERS_MAX))
         return STORE_INVALID; // with etcd, too, one member must remain
-    struct store_txn txn = {.then = ops, .then_count = 2 * count};
-    status = member_propose_txn(member, &txn, request);
+    status = membership_propose_removal(member, request, body, record.name, ops, 2 * count);
     if (status == STORE_OK && members && !member->backend->place) {
         struct raft_status raft;
         raft_inspect(member->raft, &raft);

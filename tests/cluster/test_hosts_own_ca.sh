@@ -126,5 +126,12 @@ check "a host may have the same certificate as another" hosts_alive 4
 power_off 3
 check "that host is removed" removed
 report "the other one's is good nevertheless" quiet as c2 1 get ferry/settings
+
+# A host that leaves needs its certificate until its member is removed.
+check "a host leaves" on 1 cluster leave
+has_left() { ! ferryd_runs 1 && [ -e "$work/data1/left" ]; }
+check "its member is removed, and its ferryd ends" has_left
+check "then its certificate is refused" says "not allowed: the certificate" as c1 2 get ferry/settings
+check "and the other voter goes on" quiet as c2 2 put after leave
 [ "$failed" = 0 ] || show_logs
 exit 0
