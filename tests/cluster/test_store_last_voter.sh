@@ -25,13 +25,14 @@ report "and has all changes" test "$(store get after)" = refusal
 join 4 member 3
 join 5 member 3
 check "three hosts vote" voters_are 3
+remove_at_leader() { hub "$ferry" store members remove "$1" --store "$(member_address 3)" --timeout 20s; }
 # Neither removal can be committed before the leader has both requests.
 remove_separately() {
     ferryd_stop 4
     ferryd_stop 5
-    store members remove h4 &
+    remove_at_leader h4 &
     first=$!
-    store members remove h5 &
+    remove_at_leader h5 &
     second=$!
     sleep 0.15
     ferryd_continue 4
