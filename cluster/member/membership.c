@@ -216,10 +216,12 @@ struct plan {
 };
 
 // Whether a learner has caught up. A member without contact would delay the whole change.
+// Raft counts a member as active for a while after its connection has ended.
 static bool has_caught_up(struct member *member, uint64_t id)
 {
     struct raft_peer_status peer;
-    return raft_inspect_peer(member->raft, id, &peer) == 0 && peer.caught_up && peer.active;
+    return raft_inspect_peer(member->raft, id, &peer) == 0 && peer.caught_up && peer.active &&
+           member_peer_is_heard(member, id);
 }
 
 // Whether a member can become a voter. Voters need the CA's key, so this also sends the key and

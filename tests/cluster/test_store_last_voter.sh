@@ -19,6 +19,8 @@ report "which changes nothing" test "$(grep -c "this host is 'h1'" "$work/log1")
 check "the store goes on" store put after refusal
 join 3 member 1
 check "it leaves when a member can take over" on 1 cluster leave
+has_ended() { ! ferryd_runs "$1"; }
+check "its ferryd ends" has_ended 1
 leads() { [ "$(store members --format json 2>/dev/null | jq -r '.[] | select(.role == "leader") | .name')" = "$1" ]; }
 check "that member leads" leads h3
 report "and has all changes" test "$(store get after)" = refusal
@@ -28,18 +30,21 @@ check "three hosts vote" voters_are 3
 remove_at_leader() { hub "$ferry" store members remove "$1" --store "$(member_address 3)" --timeout 20s; }
 # Neither removal can be committed before the leader has both requests.
 remove_separately() {
-    ferryd_stop 4
-    ferryd_stop 5
+    stopped="$(ferryd_pid 4) $(ferryd_pid 5)"
+    kill -STOP $stopped
     remove_at_leader h4 &
     first=$!
     remove_at_leader h5 &
     second=$!
     sleep 0.15
+    kill -CONT $stopped
     ferryd_continue 4
     ferryd_continue 5
     wait "$first" && wait "$second"
 }
 report "two of them are removed at the same moment" remove_separately
+check "one ends" has_ended 4
+check "and the second" has_ended 5
 check "the other one goes on" store put after removal
 
 join 6 member 3
@@ -56,8 +61,7 @@ wait "$first"
 report "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "has left")" = 1
 report "and the other one is refused" grep -q "can't leave: too few of the remaining voters" "$work"/leave?
 grep -q "has left" "$work/leave3" && gone=3 stays=6 || gone=6 stays=3
-has_ended() { ! ferryd_runs "$gone"; }
-check "the dead one doesn't delay that" has_ended
+check "the dead one doesn't delay that" has_ended "$gone"
 check "the last voter stays in the cluster" is_alive "$stays" "$stays"
 desires_vote() { store members --format json | jq -e ".[] | select(.name == \"h$stays\") | .desired_role != \"learner\"" >/dev/null; }
 report "and keeps its role" desires_vote
