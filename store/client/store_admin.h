@@ -31,9 +31,13 @@ enum store_status store_admin_ask(struct store_client *client, enum protocol_req
                                   json_t **object, struct error *err);
 enum store_status store_admin_members(struct store_client *client, struct store_members *members,
                                       struct error *err);
-// Removes all of these members in one step. At least one member must remain.
+// Takes a member's vote for some seconds, so that its removal in that time won't be refused. `err`
+// explains each failure.
+enum store_status store_admin_retire(struct store_client *client, uint64_t id, struct error *err);
+// Removes all of these members in one step. A voter must remain. `err` explains each failure.
+// The certificate with `digest` is refused in the same step, unless that is NULL or "".
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,
-                                     unsigned count, struct error *err);
+                                     unsigned count, const char *digest, struct error *err);
 enum store_status store_admin_move_leader(struct store_client *client, uint64_t id,
                                           struct error *err);
 
