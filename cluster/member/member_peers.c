@@ -43,7 +43,7 @@ struct peer {
     uint32_t wait_ticks; // until the next attempt
     uint32_t tries;
     uint32_t newest_command;              // the newest command version that it understands
-    uint8_t abilities;                    // PEER_TAKES_CA, PEER_HOLDS_CA
+    uint8_t abilities;                    // PEER_TAKES_CA and others
     uint64_t ca_again, certificate_again; // don't send it one before this tick
     struct refusals copy;                 // of another process with the same id
     struct promises promises;
@@ -160,7 +160,8 @@ static void send_hello(struct member *member, struct connection *connection, uin
     byte_writer_u64(w, to);
     byte_writer_u32(w, member->options.newest_command);
     byte_writer_string(w, member->self.peer);
-    byte_writer_u8(w, (uint8_t)(PEER_TAKES_CA | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
+    byte_writer_u8(w, (uint8_t)(PEER_TAKES_CA | PEER_TAKES_VOTES |
+                                (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
     byte_writer_u64(w, member->run);
     byte_writer_string(w, member->self.client);
     if (!w->failed)

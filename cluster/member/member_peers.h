@@ -39,9 +39,13 @@ bool member_peer_addresses(struct member *member, uint64_t id, const char **peer
 // Returns the index of the entry that last changed an address in a member's record.
 uint64_t member_peers_addresses_index(const struct member *member);
 
-// ---- for the exchange of certificates and of the CA's key ----
+// ---- abilities, and the exchange of certificates and of the CA's key ----
 
-enum { PEER_TAKES_CA = 1, PEER_HOLDS_CA = 2 };
+enum {
+    PEER_TAKES_CA = 1,
+    PEER_HOLDS_CA = 2,
+    PEER_TAKES_VOTES = 4, // as the leader, it removes only members without a vote
+};
 // Returns which of these flags the peer has reported.
 uint8_t member_peer_abilities(const struct peer *peer);
 void member_peer_set_holds_ca(struct peer *peer, bool holds);
