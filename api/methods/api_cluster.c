@@ -566,14 +566,11 @@ static void refuse_certificate(struct api_call *call, const struct host_entry *h
         if (&call->view.hosts[i] != host && call->view.hosts[i].host.mod &&
             strcmp(call->view.hosts[i].host.certificate, certificate) == 0)
             return;
-    if (call->leaves) { // it needs the certificate to remove its member
-        snprintf(call->api->lease->refused, sizeof(call->api->lease->refused), "%s",
-                 certificate + sizeof(digest) - 1);
-        return;
-    }
     struct refused_record *refused =
         &change_put(change, RECORD_REFUSED, certificate + sizeof(digest) - 1)->refused;
     snprintf(refused->host, sizeof(refused->host), "%s", host->name);
+    if (call->leaves)
+        snprintf(refused->member, sizeof(refused->member), "%016lx", call->api->lease->member);
 }
 
 static int refuse_removal_with(struct api_call *call, const struct machine_entry *entry)
@@ -708,8 +705,7 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
         return api_refuse_host(call, name);
     if (!count)
         return 0;
-    enum store_status status =
-        store_admin_remove(call->records.client, ids, count, NULL, &call->err);
+    enum store_status status = store_admin_remove(call->records.client, ids, count, &call->err);
     if (status == STORE_OK || status == STORE_MEMBER_NOT_FOUND)
         return 0;
     const struct error why = call->err;

@@ -117,7 +117,7 @@ static int remove_members(struct store_client *client, char **names, struct erro
     while (count < STORE_MEMBERS_MAX && names[count])
         count++;
     int r = find_members(client, names, count, ids, err);
-    if (r || store_admin_remove(client, ids, count, NULL, err) == STORE_OK)
+    if (r || store_admin_remove(client, ids, count, err) == STORE_OK)
         return r;
     return error_prefix(err, "removing '%s'%s", names[0], count > 1 ? " and the others" : "");
 }

@@ -216,7 +216,7 @@ static void remove_replaced_members(struct host_lease *lease)
             members.members[i].id != lease->member)
             ids[count++] = members.members[i].id;
     if (count)
-        status = store_admin_remove(lease->records.client, ids, count, NULL, &err);
+        status = store_admin_remove(lease->records.client, ids, count, &err);
     if (status != STORE_OK)
         log_warning("this host has replaced another one, whose member of the store is still there "
                     "(%s): `ferry store members remove`",
@@ -369,8 +369,7 @@ static void agent_host_lease_leave(struct host_lease *lease)
         log_warning("removing this host's member of the store: %s", err.message);
         return;
     }
-    enum store_status status =
-        store_admin_remove(lease->records.client, &lease->member, 1, lease->refused, &err);
+    enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
     if (status == STORE_LAST_VOTER) { // the others have left meanwhile
         log_error("this host stays in its cluster after all: %s", err.message);
         atomic_store(&lease->leaves, HOST_STAYS);

@@ -39,8 +39,6 @@ struct host_lease {
 
     struct sleeping_thread thread;
     atomic_int leaves; // enum host_leaves
-    // Set before HOST_HAS_LEFT: the digest of a certificate to refuse with the member, or "".
-    char refused[RECORD_NAME_SIZE];
     // A machine's socket is missing. The agent clears this, and looks for another way to it.
     atomic_bool misses_socket;
     pthread_mutex_t lock;

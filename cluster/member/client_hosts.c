@@ -292,7 +292,7 @@ static void put_refused(struct member *member, struct byte_writer *w)
     byte_writer_u32(w, 0);
     while ((key = mvcc_next(&member->state_machine->mvcc, prefix, key))) {
         struct record_key name;
-        if (record_key_parse(key->key, &name))
+        if (record_key_parse(key->key, &name) || !member_refuses_digest(member, name.name))
             continue;
         byte_writer_string(w, name.name);
         count++;

@@ -61,14 +61,23 @@ static const char *client_fault(struct member *member, const struct tls_subject 
     return find_client(member, id, &record) && record.revoked ? "it was taken back" : NULL;
 }
 
-// A certificate from another CA is identified by its digest (RECORD_REFUSED).
+bool member_refuses_digest(struct member *member, const char *digest)
+{
+    const struct record_key key = record_key_of(RECORD_REFUSED, digest);
+    char text[RECORD_KEY_SIZE];
+    union record_value value;
+    uint64_t id;
+    record_key_format(&key, text);
+    const struct mvcc_version *version = member_stored(member, text, strlen(text));
+    return version && (record_decode(RECORD_REFUSED, mvcc_value(version), &value, NULL) ||
+                       !certificate_id_parse(value.refused.member, &id) ||
+                       !member_find_record(member, id, &(struct member_record){0}));
+}
+
 static const char *member_access_foreign_fault(struct member *member,
                                                const struct tls_subject *subject)
 {
-    const struct record_key key = record_key_of(RECORD_REFUSED, subject->digest);
-    char text[RECORD_KEY_SIZE];
-    record_key_format(&key, text);
-    return member_stored(member, text, strlen(text))
+    return member_refuses_digest(member, subject->digest)
                ? "its host was removed from the cluster"
                : NULL; // the CA that made it decides how long it is valid
 }

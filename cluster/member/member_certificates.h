@@ -38,6 +38,8 @@ bool member_renew_take_frame(struct member *member, uint64_t from, struct peer *
 
 // ---- member_access.c: rights by certificate, and the certificates of clients ----
 
+// Whether a certificate of another CA is refused (RECORD_REFUSED).
+bool member_refuses_digest(struct member *member, const char *digest);
 // Whether the connection's certificate belongs to `id`. Always true if the cluster doesn't make its
 // own certificates.
 bool member_is_who(struct member *member, const struct connection *connection, uint64_t id);

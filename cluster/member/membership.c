@@ -9,7 +9,6 @@
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
-#include "cluster/records/records.h"
 
 // How long a member stays without a vote after the last request for its removal.
 enum { LEAVING_SECONDS = 5 };
@@ -458,6 +457,7 @@ static enum store_status membership_take_votes(struct member *member, const uint
         return STORE_OK; // etcd's own members vote
     if (!membership_is_settled(member, &status))
         return STORE_BUSY;
+    const struct membership before = *member->membership;
     for (unsigned i = 0; i < count; i++) {
         membership_set_leaving(member, ids[i],
                                member->ticks + member_ticks_of(member, LEAVING_SECONDS));
@@ -467,9 +467,8 @@ static enum store_status membership_take_votes(struct member *member, const uint
         return STORE_OK;
     plan_make(member, &status, &plan);
     if (majority_is_alive(member, &plan))
-        return STORE_BUSY; // membership_reconcile() follows this plan
-    for (unsigned i = 0; i < count; i++)
-        membership_set_leaving(member, ids[i], 0);
+        return STORE_BUSY;        // membership_reconcile() follows this plan
+    *member->membership = before; // removals by other requests go on
     return plan_has_candidate(&plan) ? STORE_TOO_FEW_VOTERS : STORE_LAST_VOTER;
 }
 
@@ -477,38 +476,11 @@ enum store_status member_request_retire(struct member *member, const struct requ
                                         struct byte_reader *body)
 {
     uint64_t id = byte_reader_u64(body);
-    enum store_status status = body->failed ? STORE_INVALID : membership_take_votes(member, &id, 1);
+    if (body->failed || !member_find_record(member, id, &(struct member_record){0}))
+        return body->failed ? STORE_INVALID : STORE_MEMBER_NOT_FOUND;
+    enum store_status status = membership_take_votes(member, &id, 1);
     if (status == STORE_OK)
         member_answer_status(request, STORE_OK);
-    return status;
-}
-
-// Proposes a removal. `ops` has capacity for one more operation, which refuses the certificate
-// whose digest may follow in `body`. A host that leaves can't do that itself: it needs the
-// certificate.
-static enum store_status membership_propose_removal(struct member *member,
-                                                    const struct request *request,
-                                                    struct byte_reader *body, const char *host,
-                                                    struct store_op *ops, unsigned count)
-{
-    struct record_key key = {.kind = RECORD_REFUSED};
-    union record_value value = {.refused = {0}};
-    char key_text[RECORD_KEY_SIZE], *text = NULL;
-    if (byte_reader_left(body)) {
-        byte_reader_string(body, key.name, sizeof(key.name));
-        record_key_format(&key, key_text);
-        if (body->failed || record_key_parse(store_string(key_text), &key))
-            return STORE_INVALID;
-        snprintf(value.refused.host, sizeof(value.refused.host), "%s", host);
-        text = record_encode(RECORD_REFUSED, &value, 0);
-        if (!text)
-            return STORE_BUSY;
-        ops[count++] = (struct store_op){
-            .kind = STORE_PUT, .key = store_string(key_text), .value = store_string(text)};
-    }
-    enum store_status status =
-        member_propose_txn(member, &(struct store_txn){.then = ops, .then_count = count}, request);
-    free(text);
     return status;
 }
 
@@ -518,19 +490,19 @@ enum store_status member_request_remove(struct member *member, const struct requ
     uint8_t keys[RAFT_MEMBERS_MAX][MEMBER_KEY_SIZE];
     uint8_t gone[RAFT_MEMBERS_MAX][MEMBER_GONE_KEY_SIZE];
     struct member_record record, records[RAFT_MEMBERS_MAX];
-    struct store_op ops[2 * RAFT_MEMBERS_MAX + 1];
+    struct store_op ops[2 * RAFT_MEMBERS_MAX];
     uint64_t ids[RAFT_MEMBERS_MAX];
     unsigned count = byte_reader_u16(body), members = 0;
     if (count == 0 || count > RAFT_MEMBERS_MAX)
         return STORE_INVALID;
     for (unsigned i = 0; i < count; i++) {
-        uint64_t id = ids[i] = byte_reader_u64(body);
+        uint64_t id = byte_reader_u64(body);
         size_t length = MEMBER_KEY_SIZE;
         if (body->failed)
             return STORE_INVALID;
         if (member_find_record(member, id, &record)) {
             member_key(keys[i], id);
-            members++;
+            ids[members++] = id;
         } else if (member_find_client_host(member, id, &record)) {
             client_host_key(keys[i], id);
             length = CLIENT_HOST_KEY_SIZE;
@@ -542,12 +514,13 @@ enum store_status member_request_remove(struct member *member, const struct requ
         ops[2 * i + 1] =
             (struct store_op){.kind = STORE_PUT, .key = {gone[i], MEMBER_GONE_KEY_SIZE}};
     }
-    enum store_status status = members ? membership_take_votes(member, ids, count) : STORE_OK;
+    enum store_status status = members ? membership_take_votes(member, ids, members) : STORE_OK;
     if (status != STORE_OK)
         return status;
     if (members && members >= member_list_records(member, records, RAFT_MEMBERS_MAX))
-        return STORE_INVALID; // with etcd, too, one member must remain
-    status = membership_propose_removal(member, request, body, record.name, ops, 2 * count);
+        return STORE_LAST_VOTER; // with etcd, too, one member must remain
+    const struct store_txn txn = {.then = ops, .then_count = 2 * count};
+    status = member_propose_txn(member, &txn, request);
     if (status == STORE_OK && members && !member->backend->place) {
         struct raft_status raft;
         raft_inspect(member->raft, &raft);

@@ -274,6 +274,7 @@ static const struct field tombstone_fields[] = {
 
 static const struct field refused_fields[] = {
     FIELD("host", refused_record, host, FIELD_TEXT, false),
+    FIELD("member", refused_record, member, FIELD_TEXT, true),
     {0},
 };
 

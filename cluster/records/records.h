@@ -363,6 +363,8 @@ struct audit_record { // RECORD_AUDIT, RECORD_REFUSAL
 struct refused_record {
     uint64_t mod;
     char host[RECORD_NAME_SIZE];
+    // The ID of its member, or "". A host that leaves needs the certificate until that is removed.
+    char member[17];
 };
 
 // A computer that was started with a copy of a host's disk, and was refused.

@@ -98,7 +98,7 @@ enum store_status store_admin_retire(struct store_client *client, uint64_t id, s
 }
 
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,
-                                     unsigned count, const char *digest, struct error *err)
+                                     unsigned count, struct error *err)
 {
     struct byte_writer body;
     struct byte_reader answer;
@@ -106,8 +106,6 @@ enum store_status store_admin_remove(struct store_client *client, const uint64_t
     byte_writer_u16(&body, (uint16_t)count);
     for (unsigned i = 0; i < count; i++)
         byte_writer_u64(&body, ids[i]);
-    if (digest && digest[0])
-        byte_writer_string(&body, digest);
     enum store_status status =
         store_client_send(client, REQUEST_MEMBER_REMOVE, &body, &answer, err);
     return store_admin_explain_removal(status, err);

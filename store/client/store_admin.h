@@ -35,9 +35,8 @@ enum store_status store_admin_members(struct store_client *client, struct store_
 // explains each failure.
 enum store_status store_admin_retire(struct store_client *client, uint64_t id, struct error *err);
 // Removes all of these members in one step. A voter must remain. `err` explains each failure.
-// The certificate with `digest` is refused in the same step, unless that is NULL or "".
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,
-                                     unsigned count, const char *digest, struct error *err);
+                                     unsigned count, struct error *err);
 enum store_status store_admin_move_leader(struct store_client *client, uint64_t id,
                                           struct error *err);
 

@@ -131,6 +131,7 @@ report "the other one's is good nevertheless" quiet as c2 1 get ferry/settings
 check "a host leaves" on 1 cluster leave
 has_left() { ! ferryd_runs 1 && [ -e "$work/data1/left" ]; }
 check "its member is removed, and its ferryd ends" has_left
+report "the refusal was stored before that" test -n "$(as c2 2 get ferry/refused/ --prefix | grep '"member"')"
 check "then its certificate is refused" says "not allowed: the certificate" as c1 2 get ferry/settings
 check "and the other voter goes on" quiet as c2 2 put after leave
 [ "$failed" = 0 ] || show_logs
