@@ -14,6 +14,7 @@
 enum { HINT_TIMEOUT_MS = 1000 };
 // While daemon_await() waits, a host that doesn't answer is soon given up for the next one.
 enum { CALL_TIMEOUT_MAX_MS = 10000, CALL_TIMEOUT_MIN_MS = 1000, POLL_MS = 100 };
+enum { REFUSED_POLL_MS = 200, REFUSAL_SECONDS = 10 }; // after ferryd has refused to wait
 
 // An ordinary user has another runtime directory than root, whose ferryd can't be seen from there.
 static bool is_roots(const char *runtime_dir)
@@ -50,6 +51,8 @@ static int daemon_access_await_change(struct control_client *client, struct daem
     repeat->changed = output_number_of(result, "changed");
     if (r && r != -EREMOTEIO)
         return r;
+    if (r)
+        repeat->polls_until = clock_monotonic_ns() + REFUSAL_SECONDS * NSEC_PER_SEC;
     *err = (struct error){0};
     return 0;
 }
@@ -73,7 +76,7 @@ int daemon_call_again(const struct common_options *common, struct daemon_repeat 
     } else {
         r = daemon_access_connect_here(common->runtime_dir, timeout_ms, &client, err);
     }
-    if (!r && repeat->awaits_change)
+    if (!r && repeat->awaits_change && now >= repeat->polls_until)
         r = daemon_access_await_change(client, repeat, timeout_ms, err);
     if (r)
         json_decref(params);
@@ -84,7 +87,10 @@ int daemon_call_again(const struct common_options *common, struct daemon_repeat 
     control_client_close(client);
     cluster_access_close(&access);
     repeat->first += r && r != -EREMOTEIO;
-    repeat->next_ns = clock_monotonic_ns() + POLL_MS * NSEC_PER_MSEC;
+    repeat->next_ns =
+        clock_monotonic_ns() +
+        (repeat->awaits_change && now < repeat->polls_until ? REFUSED_POLL_MS : POLL_MS) *
+            NSEC_PER_MSEC;
     return r;
 }
 

@@ -34,6 +34,7 @@ struct daemon_repeat {
     unsigned first;     // in a cluster that is reached from outside: the host to try first
     uint64_t changed;   // from "event.wait"
     uint64_t next_ns;   // the next call comes no earlier
+    uint64_t polls_until; // ferryd has refused to wait, and isn't asked again before
 };
 // The same as daemon_call_for(), but ten times a second at most. With `awaits_change`, ferryd first
 // waits for a change, if it can. A client host and version 0.1.0 can't, and tenants may not ask for

@@ -228,11 +228,12 @@ int early_start_run(const struct early_start *start, struct image *image, struct
     run.pid = fork(); // before the disk is locked, or the child would keep the lock
     if (run.pid == 0)
         early_child_run(&run, parent);
+    int r = run.pid < 0 ? error_set_errno(err, errno, "starting a process") : 0;
     run.process = (int)syscall(SYS_pidfd_open, run.pid, 0);
     run.changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
     disk_filler_init(&run.filler, start->path, start->store);
-    int r = run.pid < 0 ? error_set_errno(err, errno, "starting a process")
-                        : early_run_loop(&run, image, err);
+    if (!r)
+        r = early_run_loop(&run, image, err);
     if (run.pid > 0) {
         kill(run.pid, SIGKILL);
         waitpid(run.pid, NULL, 0);
