@@ -220,9 +220,9 @@ static json_t *migrate_limits(const struct migrate_options *o)
     return params;
 }
 
-static int migrate_start_machine(struct control_client *client, const char *name,
-                                 const struct migrate_way *way, const struct migrate_options *o,
-                                 struct error *err)
+static int migrate_send_start(struct control_client *client, const char *name,
+                              const struct migrate_way *way, const struct migrate_options *o,
+                              struct error *err)
 {
     int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
     json_t *status = NULL;
@@ -382,7 +382,7 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)
-        r = migrate_start_machine(*client, name, &way, o, err);
+        r = migrate_send_start(*client, name, &way, o, err);
     if (r == 0)
         warn_of_snapshots(o->vm.common.runtime_dir, name);
     if (r && o->vm.offline && *client) {

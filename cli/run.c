@@ -1,4 +1,4 @@
-// ferry run: makes a machine's description from options, and becomes the machine
+// ferry run: makes a machine's description from options, and starts the machine
 #include <fcntl.h>
 #include <limits.h>
 #include <signal.h>

@@ -28,7 +28,7 @@ enum {
     HISTORY_MS = 3000,  // after this time no more hosts are asked
 };
 
-static const struct machine_entry *find_running(struct api_call *call)
+static const struct machine_entry *live_find_machine(struct api_call *call)
 {
     return api_read_machine(call) ? NULL : api_find_machine(call);
 }
@@ -60,7 +60,7 @@ int api_vm_forward(struct api_call *call)
 // migrations and failures.
 int api_vm_cpu(struct api_call *call)
 {
-    const struct machine_entry *entry = find_running(call);
+    const struct machine_entry *entry = live_find_machine(call);
     bool runs = entry && entry->owner.stage == OWNER_STARTED && !entry->owner.offline;
     int r = entry ? 0 : -call->err.code;
     if (runs)
@@ -152,7 +152,7 @@ static json_t *guest_string(char *text, size_t length)
 
 int api_vm_log(struct api_call *call)
 {
-    const struct machine_entry *entry = find_running(call);
+    const struct machine_entry *entry = live_find_machine(call);
     bool vmm = json_is_true(json_object_get(call->params, "vmm"));
     size_t length;
     if (!entry)
@@ -174,7 +174,7 @@ int api_vm_log(struct api_call *call)
 
 int api_vm_why(struct api_call *call)
 {
-    const struct machine_entry *entry = find_running(call);
+    const struct machine_entry *entry = live_find_machine(call);
     uint64_t interval_ns = api_number(call, "interval_ns", WHY_MS * NSEC_PER_MSEC);
     size_t length;
     if (!entry)
@@ -231,7 +231,7 @@ int api_host_stats(struct api_call *call)
 
 int api_vm_stats(struct api_call *call)
 {
-    const struct machine_entry *entry = find_running(call);
+    const struct machine_entry *entry = live_find_machine(call);
     if (!entry)
         return -call->err.code;
     const char *host = entry->owner.host;
@@ -319,7 +319,7 @@ int api_vm_history(struct api_call *call)
 {
     const char *period = api_text(call, "period");
     const bool here = json_is_true(json_object_get(call->params, "here"));
-    const struct machine_entry *entry = find_running(call);
+    const struct machine_entry *entry = live_find_machine(call);
     char uuid[UUID_TEXT_SIZE], last[NAME_LIMIT + 1];
     if (!entry)
         return -call->err.code;
@@ -358,7 +358,7 @@ static int read_ended_migration(struct api_call *call, const char *uuid)
 int api_vm_migration(struct api_call *call)
 {
     const char *from = api_text(call, "from");
-    const struct machine_entry *entry = from ? find_running(call) : NULL;
+    const struct machine_entry *entry = from ? live_find_machine(call) : NULL;
     if (!from)
         return call_machine(call, call->method->machine, NULL);
     if (!entry)

@@ -393,8 +393,8 @@ static void agent_count_failure(struct step *s)
     machine->started_at = 0;
 }
 
-// The machine was started, and its process is gone.
-static enum agent_action step_ended(struct step *s)
+// The record says "started", but there is no process: not yet, or no longer.
+static enum agent_action step_without_process(struct step *s)
 {
     if (s->machine->to_start == s->owner->epoch && !s->machine->to_continue)
         return is_time_to_start(s) ? AGENT_SPAWN : AGENT_WAIT;
@@ -470,7 +470,7 @@ static enum agent_action step_started(struct step *s)
     bool same = s->local->epoch == s->owner->epoch;
     switch (s->local->process) {
     case LOCAL_NONE:
-        return step_ended(s);
+        return step_without_process(s);
     case LOCAL_STARTING:
         return AGENT_WAIT;
     case LOCAL_INCOMING:

@@ -406,7 +406,7 @@ static int take_start_lock(const struct local_machines *machines, const char *uu
 
 // Runs in the child. It calls only functions that are safe after a fork of a program with threads.
 // If `parent` isn't 0, the process ends with the thread that has started it.
-static void become_ferry(char *const *argv, const int fds[4], pid_t parent)
+static void local_become_program(char *const *argv, const int fds[4], pid_t parent)
 {
     int mine[4];
     sigset_t none;
@@ -456,17 +456,17 @@ static struct local_spawn *new_spawn(struct local_machines *machines, const char
     return spawn;
 }
 
-// Starts ferry with `input` as its standard input, and `lock` as descriptor 3 unless it is -1. Its
-// output and its errors go to new files in memory. Closes `input` and `lock`.
-static int start_ferry(char *const *argv, int input, int lock, pid_t parent, pid_t *pid,
-                       int *output, int *errors, struct error *err)
+// Starts argv[0] with `input` as its standard input, and `lock` as descriptor 3 unless it is -1.
+// Its output and its errors go to new files in memory. Closes `input` and `lock`.
+static int local_start_program(char *const *argv, int input, int lock, pid_t parent, pid_t *pid,
+                               int *output, int *errors, struct error *err)
 {
     *errors = memfd_create("errors", MFD_CLOEXEC);
     *output = memfd_create("output", MFD_CLOEXEC);
     const int fds[4] = {input, *output, *errors, lock >= 0 ? lock : *errors};
     pid_t child = fork();
     if (child == 0)
-        become_ferry(argv, fds, parent);
+        local_become_program(argv, fds, parent);
     int r = child < 0 ? error_set_errno(err, errno, "starting a process") : 0;
     *pid = r ? 0 : child;
     close(input);
@@ -515,7 +515,8 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
     int input = description ? write_document(document, err) : -err->code;
     int lock = input < 0 ? input : take_start_lock(machines, spawn->uuid, err);
     if (lock >= 0)
-        return start_ferry(argv, input, lock, 0, &spawn->pid, &spawn->output, &spawn->errors, err);
+        return local_start_program(argv, input, lock, 0, &spawn->pid, &spawn->output,
+                                   &spawn->errors, err);
     if (input >= 0)
         close(input);
     return lock;
@@ -584,7 +585,8 @@ int local_start_helper(struct local_machines *machines, const struct local_start
     char *const argv[] = {(char *)PROGRAM_SELF, (char *)WORKER_PROGRAM, (char *)task, NULL};
     json_t *description = own_description(machines, start, err);
     int input = description ? write_document(description, err) : -err->code;
-    int r = input < 0 ? input : start_ferry(argv, input, -1, getpid(), pid, output, errors, err);
+    int r = input < 0 ? input
+                      : local_start_program(argv, input, -1, getpid(), pid, output, errors, err);
     if (input < 0 || !r)
         return r;
     if (*output >= 0)

@@ -231,7 +231,7 @@ static void complete_changes(const struct record_view *view, struct manager_chan
         usage_follow(view, &changes->changes[i], NULL);
 }
 
-static bool manager_is_alive(const struct host_entry *host)
+static bool manager_host_is_alive(const struct host_entry *host)
 {
     return host && host->status.mod && !host->status.fenced;
 }
@@ -244,9 +244,9 @@ static void add_cleaner(const struct record_view *view, struct cleanup_hosts *ho
     const struct host_entry *cleaner = record_view_host(view, entry->owner.home);
     if (!entry->tombstone.files[0] || !entry->owner.home[0])
         return;
-    for (size_t i = 0; i < view->host_count && !manager_is_alive(cleaner); i++)
+    for (size_t i = 0; i < view->host_count && !manager_host_is_alive(cleaner); i++)
         cleaner = &view->hosts[i];
-    if (manager_is_alive(cleaner))
+    if (manager_host_is_alive(cleaner))
         cleanup_hosts_add(view, hosts, cleaner->name, cleaner->status.incarnation);
 }
 
@@ -373,7 +373,7 @@ static void report_lost(struct record_view *view, struct machine_entry *entry,
 
 static bool can_receive(const struct record_view *view, const char *to)
 {
-    return manager_is_alive(record_view_host(view, to));
+    return manager_host_is_alive(record_view_host(view, to));
 }
 
 // Gives a stopped machine to the host that has its disks, for its migration alone.
@@ -604,7 +604,7 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
                 update_tombstone(view, entry, changes);
             continue;
         }
-        bool free = owner->stage == OWNER_NONE || record_view_owner_is_gone(view, owner);
+        bool free = owner->stage == OWNER_NONE || record_view_owner_has_stopped(view, owner);
         if (!free && record_view_owner_is_over(view, owner)) {
             report_lost(view, entry, changes);
             continue;

@@ -305,7 +305,7 @@ bool record_view_owner_is_over(const struct record_view *view, const struct owne
     return host && host->status.mod && incarnation_is_over(&host->status, owner->incarnation);
 }
 
-bool record_view_owner_is_gone(const struct record_view *view, const struct owner_record *owner)
+bool record_view_owner_has_stopped(const struct record_view *view, const struct owner_record *owner)
 {
     if (!record_view_owner_is_over(view, owner))
         return false;

@@ -80,7 +80,8 @@ size_t record_view_machines_after(const struct record_view *view, const char *uu
 bool record_view_owner_is_over(const struct record_view *view, const struct owner_record *owner);
 // Whether the owner's process has certainly stopped. This is so if the incarnation is over and the
 // process had a deadline, or if an operator has declared the host dead. False for OWNER_NONE.
-bool record_view_owner_is_gone(const struct record_view *view, const struct owner_record *owner);
+bool record_view_owner_has_stopped(const struct record_view *view,
+                                   const struct owner_record *owner);
 
 // Whether `by` may fence `host` if that is silent. With the failsafe mode only those hosts may that
 // `host` would ask for a confirmation (docs/internals/failsafe.md). The change must compare the

@@ -252,7 +252,7 @@ static void end_piece(struct block_overlay *o, const struct block_request *piece
 
 // Whether the cluster of this byte is unmarked, and the disk's contents before or behind the
 // request share it.
-static bool overlay_is_shared(const struct block_overlay *o, uint64_t edge)
+static bool overlay_splits_unmarked(const struct block_overlay *o, uint64_t edge)
 {
     return edge & (o->map.header.cluster_size - 1) && edge < o->backend.size &&
            !block_map_has(&o->map, edge);
@@ -265,9 +265,9 @@ static unsigned find_partial(const struct block_overlay *o, const struct block_r
     uint64_t mask = ~(uint64_t)(o->map.header.cluster_size - 1);
     uint64_t end = request->offset + request->length;
     unsigned count = 0;
-    if (overlay_is_shared(o, request->offset))
+    if (overlay_splits_unmarked(o, request->offset))
         offsets[count++] = request->offset & mask;
-    if (overlay_is_shared(o, end) && (count == 0 || offsets[0] != (end & mask)))
+    if (overlay_splits_unmarked(o, end) && (count == 0 || offsets[0] != (end & mask)))
         offsets[count++] = end & mask;
     return count;
 }
@@ -315,7 +315,7 @@ static void overlay_next_fill(struct block_overlay *o, struct job *job)
 }
 
 // False if the request must wait for others.
-static bool overlay_start_fresh(struct block_overlay *o, struct block_request *request)
+static bool overlay_try_fresh(struct block_overlay *o, struct block_request *request)
 {
     uint64_t offsets[2];
     unsigned partial = find_partial(o, request, offsets);
@@ -341,7 +341,7 @@ static bool overlay_start_fresh(struct block_overlay *o, struct block_request *r
 // ever.
 static void overlay_begin_fresh(struct block_overlay *o, struct block_request *request)
 {
-    if (!o->waiting && overlay_start_fresh(o, request))
+    if (!o->waiting && overlay_try_fresh(o, request))
         return;
     request->next = NULL;
     *o->waiting_end = request;
@@ -359,7 +359,7 @@ static void overlay_start_waiting(struct block_overlay *o)
         o->waiting = rest;
         if (!rest)
             o->waiting_end = &o->waiting;
-        if (overlay_start_fresh(o, first))
+        if (overlay_try_fresh(o, first))
             continue;
         first->next = o->waiting;
         o->waiting = first;

@@ -52,10 +52,9 @@ struct process {
     time_t started;
 };
 
-// The steps of a start: 1. a place in the runtime directory, 2. files, 3. console, 4. machine, 5.
-// control socket, 6. foreground, 7. the first instruction. The place comes first, because it
-// decides which process may be this machine. Disks are locked after it. These are steps 1, 3, 5 and
-// 4 with 2, each of which needs those before it.
+// The steps of a start, in their order: a place in the runtime directory, the console, the control
+// socket, and the machine with its files. The place comes first, because it decides which process
+// may be this machine. Disks are locked after it.
 int machine_creation_claim(struct process *p, struct error *err);
 int machine_creation_console(struct process *p, struct error *err);
 int machine_creation_control_socket(struct process *p, struct error *err);

@@ -488,7 +488,7 @@ START_TEST(test_declare_machine)
     view_of_unbounded(&view, true);
     const struct owner_record *owner = &record_view_machine(&view, "u")->owner;
     ck_assert(record_view_owner_is_over(&view, owner));
-    ck_assert(!record_view_owner_is_gone(&view, owner));
+    ck_assert(!record_view_owner_has_stopped(&view, owner));
     ck_assert_int_eq(declare_at(&view, 2, 7, &change), -ESTALE);
     ck_assert_int_eq(declare_at(&view, 3, 6, &change), -ESTALE);
     ck_assert_int_eq(declare_at(&view, 3, 7, &change), 0);
@@ -604,7 +604,7 @@ START_TEST(test_declare_host)
     ck_assert_int_eq(record_view_apply(&view, &change, 2), 0);
     ck_assert_int_eq(declare_host_dead(&view, &seen, &change, &err), 1);
     const struct owner_record *owner = &record_view_machine(&view, "u")->owner;
-    ck_assert(record_view_owner_is_gone(&view, owner));
+    ck_assert(record_view_owner_has_stopped(&view, owner));
     record_view_free(&view);
 }
 END_TEST

@@ -34,7 +34,7 @@ static bool is_to_be_flushed(const struct disk_config *disk)
     return !disk->read_only && machine_disks_is_file(disk);
 }
 
-static void vmm_machine_disks_unlock(struct machine *m, unsigned index)
+static void machine_disk_unlock(struct machine *m, unsigned index)
 {
     if (!machine_disks_is_file(&m->config.disks[index]))
         return;
@@ -54,7 +54,7 @@ static int machine_disks_lock(struct machine *m, unsigned index, struct error *e
     // On NFS, the map's own lock makes sure that its present contents are read.
     r = block_image_lock(m->map_fds[index], disk->path, disk->read_only, err);
     if (r < 0)
-        vmm_machine_disks_unlock(m, index);
+        machine_disk_unlock(m, index);
     return r;
 }
 
@@ -66,7 +66,7 @@ static int lock_all(struct machine *m, struct error *err)
         if (r == 0)
             continue;
         while (i-- > 0)
-            vmm_machine_disks_unlock(m, i);
+            machine_disk_unlock(m, i);
         return r;
     }
     int rc = m->config.firmware_vars ? firmware_vars_lock(&m->config, m->files.vars_fd, err) : 0;
@@ -78,7 +78,7 @@ static int lock_all(struct machine *m, struct error *err)
 void machine_disks_unlock(struct machine *m)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++) {
-        vmm_machine_disks_unlock(m, i);
+        machine_disk_unlock(m, i);
         if (m->files.epoch_fds[i] >= 0)
             disk_epoch_release(m->files.epoch_fds[i], m->config.disks[i].path);
     }
