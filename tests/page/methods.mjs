@@ -10,6 +10,7 @@ const ELSEWHERE = {
     'vm.query': 'vm.show has the same',
     'vm.inspect': 'vm.show has the same',
     'vm.events.subscribe': 'the stream of events has the same',
+    'event.wait': 'for commands that wait; the page has the stream of events',
     'vm.console.connect': 'the console is a WebSocket',
     'vm.screen.connect': 'the screen is a WebSocket',
     'vm.screenshot': 'a stream for `ferry screenshot`',
