@@ -112,39 +112,6 @@ tests:
               summary: Machine waits should run, but doesn't
               description: ferry vm explain waits says for each host why not.
 
-  - name: what comes slowly
-    interval: 1h
-    input_series:
-      - series: 'ferry_certificate_end_timestamp_seconds{certificate="host", instance="a"}'
-        values: "1728000x400" # 20 days after the beginning
-      - series: 'ferry_certificate_end_timestamp_seconds{certificate="ca", instance="a"}'
-        values: "172800000x400"
-      - series: 'ferry_store_copied_timestamp_seconds{instance="a"}'
-        values: "0x23 86400x5 0x400" # a backup after a day; then ferryd is restarted
-      - series: 'ferry_store_copied_timestamp_seconds{instance="b"}'
-        values: "0x400"
-    alert_rule_test:
-      - alertname: FerryCertificateExpires
-        eval_time: 5d
-      - alertname: FerryCertificateExpires
-        eval_time: 7d
-        exp_alerts:
-          - exp_labels: {severity: warning, certificate: host, instance: a}
-            exp_annotations:
-              summary: The host certificate at a expires soon
-              description: >-
-                It is valid for 13d 0h 0m 0s more. ferryd renews the certificates of
-                hosts that the cluster has made itself, so its log says why it didn't.
-      - alertname: FerryNoBackup
-        eval_time: 7d
-      - alertname: FerryNoBackup
-        eval_time: 9d
-        exp_alerts:
-          - exp_labels: {severity: warning}
-            exp_annotations:
-              summary: The cluster has had no backup for a week
-              description: ferry cluster backup FILE makes one.
-
   - name: what lasts for some minutes
     interval: 1m
     input_series:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """check.py [METRICS]: the alert rules and the dashboard in share/ are right. Prints TAP.
 
-Without an argument promtool (Debian: prometheus) checks the rules, plays tests/share/alerts.yml, and parses each query
+Without an argument promtool (Debian: prometheus) checks the rules, plays tests/share/*alerts.yml, and parses each query
 of the dashboard. With a file of metrics, as a real ferryd has sent them, each metric that the rules and the dashboard
 name must be in it, with the labels that they use.
 """
@@ -58,7 +58,7 @@ def check_with_promtool():
     promtool = found.stdout.strip() + "/usr/bin/promtool"
     good, notes = run(promtool, "check", "rules", RULES)
     report(good, "the alert rules are valid", "" if good else notes)
-    good, notes = run(promtool, "test", "rules", "alerts.yml")
+    good, notes = run(promtool, "test", "rules", "alerts.yml", "slow_alerts.yml")
     report(good, "alerts fire when they should, and not otherwise", "" if good else notes)
     with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:  # JSON is YAML, too
         rules = [{"record": f"query:{number}", "expr": query} for number, query in enumerate(queries())]
