@@ -3,7 +3,7 @@
 . "$(dirname "$0")/../migrate/lib.sh"
 . tests/boot/phases_lib.sh
 for firmware in uefi bios; do
-    check "$firmware: the installer and a new disk" at a ferry run build/tests/boot/installer.iso --name "$firmware" \
+    check "$firmware: the installer and a new disk" at a ferry run build/disks/installer.iso --name "$firmware" \
         --detach --firmware $firmware --memory 1G --disk "$work/$firmware.img,size=2G"
     check "$firmware: the new disk is the first one" \
         [ "$(at a ferry inspect "$firmware" | jq -r '.disks[0].path')" = "$work/$firmware.img" ]

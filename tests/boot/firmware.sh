@@ -12,8 +12,8 @@ presses_enter() { # HOST NAME
     shows "$1" "$2" 'ferry-loader: starting'
 }
 
-cp build/tests/boot/installed.img "$work/uefi.img"
-cp build/tests/boot/bios.img "$work/bios.img"
+cp build/disks/installed.img "$work/uefi.img"
+cp build/disks/bios.img "$work/bios.img"
 echo '{"oem_strings": ["ferry-test=passed"]}' >"$work/config"
 
 # ---- UEFI: two boots, on two "hosts" ----
@@ -64,8 +64,8 @@ explain b bios
 FERRY_IMAGE_DIR=$work/images
 export FERRY_IMAGE_DIR
 uuids() { console a image | sed -n 's/.*ferry-guest: uuid=//p' | sort -u | wc -l; }
-ferry image import -q build/tests/boot/uefi.img --name disk >/dev/null
-cp build/tests/boot/uefi.img.boot-files "$(dirname "$(ferry image ls --format json | jq -r '.[0].path')")/boot-files"
+ferry image import -q build/disks/uefi.img --name disk >/dev/null
+cp build/disks/uefi.img.boot-files "$(dirname "$(ferry image ls --format json | jq -r '.[0].path')")/boot-files"
 at a ferry run disk --name image --memory 256M --net none --no-wait >/dev/null
 check "the kernel of an image starts" patiently shows a image 'ferry-guest: started directly'
 check "without firmware" [ "$(console a image | grep -c ferry-loader)" = 0 ]

@@ -1,12 +1,13 @@
 #!/bin/sh
 # Makes the disks of tests/boot/firmware.sh, and runs it in the lab with the system's firmware.
 cd "$(dirname "$0")/../.." || exit 1
-mkdir -p build/tests/boot
+mkdir -p build/disks
 export MTOOLS_SKIP_CHECK=1
-tests/boot/boot_disk gpt build/tests/boot/uefi.img && tests/boot/boot_disk mbr build/tests/boot/bios.img || exit 1
+tests/boot/boot_disk gpt build/disks/uefi.img && tests/boot/boot_disk mbr build/disks/bios.img || exit 1
 # The same disk as an installer leaves it: its boot loader has a place that firmware doesn't know.
-cp build/tests/boot/uefi.img build/tests/boot/installed.img &&
-    mmove -i build/tests/boot/installed.img@@1M ::/EFI/BOOT/BOOTX64.EFI ::/EFI/BOOT/grubx64.efi &&
-    mren -i build/tests/boot/installed.img@@1M ::/EFI/BOOT ::/EFI/debian || exit 1
+cp build/disks/uefi.img build/disks/installed.img &&
+    mmove -i build/disks/installed.img@@1M ::/EFI/BOOT/BOOTX64.EFI ::/EFI/BOOT/grubx64.efi &&
+    mren -i build/disks/installed.img@@1M ::/EFI/BOOT ::/EFI/debian || exit 1
 exec scripts/lab --timeout 2100 --cpus 1 --memory 4G --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin \
+    --file build/disks/uefi.img --file build/disks/uefi.img.boot-files --file build/disks/installed.img --file build/disks/bios.img \
     --file "$(command -v ssh-keygen)" --file /etc/passwd -- tests/boot/firmware.sh

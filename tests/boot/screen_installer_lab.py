@@ -4,7 +4,7 @@
 The installer has its own, unchanged menu. Tesseract reads each screenshot, and the test answers when it finds the words that
 it expects. LAST names the last step; without it, the test ends after a login to the installed system. The steps after "proxy"
 need the installer's parts (udebs) from the Debian mirror that apt uses, and are skipped if it lacks one.
-build/tests/boot/screens gets the picture of each step, and last.ppm.
+build/screens gets the picture of each step, and last.ppm.
 
 With `bios shell`, it installs nothing. It starts a shell with the installer's kernel, first in the text mode of a VGA card.
 
@@ -251,7 +251,7 @@ def choose_steps(firmware, variant, last):
 
 def main(firmware, variant, last="shell"):
     todo = choose_steps(firmware, variant, last)
-    pictures = ROOT / f"build/tests/boot/screens/{firmware}-{variant}"
+    pictures = ROOT / f"build/screens/{firmware}-{variant}"
     pictures.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as work:
         subprocess.run([ROOT / "tests/boot/installer_iso", f"{work}/installer.iso", variant.replace("shell", "text")], check=True)
