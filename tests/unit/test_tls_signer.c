@@ -129,7 +129,9 @@ START_TEST(a_server_can_end_its_signer_in_advance)
     tls_signer_end_soon(signer, 0);
     tls_signer_end_soon(signer, 1000);
     char byte;
-    ck_assert_int_eq(recv(signer, &byte, 1, 0), 0); // its end
+    // Its end resets the connection if it hasn't read the last request.
+    ssize_t n = recv(signer, &byte, 1, 0);
+    ck_assert(n == 0 || (n < 0 && errno == ECONNRESET));
     close(signer);
 }
 END_TEST
