@@ -67,9 +67,8 @@ $(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/libferry.a
 
 cli-tests: $(CLI_TEST_PROGRAMS) $(LIBRARY_TEST_PROGRAMS)
 
-# Everything that `make test` needs, in both flavours.
-test-programs: all linux unit lab-tests fuzz cluster-tests sim defects cli-tests page-if-possible
-	@$(MAKE) $(PARALLEL) FLAVOUR=asan unit all
+# What tests/run needs. It builds the flavours with sanitizers itself, while other jobs wait.
+test-programs: all linux unit lab-tests cluster-tests sim defects cli-tests page-if-possible
 
 test: setup-test
 	@$(MAKE) $(PARALLEL) test-programs
