@@ -10,12 +10,12 @@
 #include "api/audit.h"
 #include "api/events/change_waiters.h"
 #include "api/methods.h"
-#include "api/placement_cache.h"
 #include "api/tokens.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
+#include "cluster/manager/placement_cache.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/shared_view.h"
@@ -517,10 +517,7 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     api->tokens = calloc(1, sizeof(*api->tokens));
     api->audit = calloc(1, sizeof(*api->audit));
     api->jobs = calloc(1, sizeof(*api->jobs));
-    api->placement = malloc(sizeof(*api->placement));
-    if (api->placement)
-        placement_cache_init(api->placement);
-    if (!api->tokens || !api->audit || !api->jobs || !api->placement)
+    if (!api->tokens || !api->audit || !api->jobs)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&api->jobs->waiting);
     TAILQ_INIT(&api->jobs->limited);
@@ -565,14 +562,10 @@ void api_free(struct api *api)
 {
     if (api->tokens)
         token_cache_free(api->tokens);
-    if (api->placement)
-        placement_cache_free(api->placement);
-    free(api->placement);
     free(api->tokens);
     free(api->audit);
     free(api->jobs);
     api->jobs = NULL;
     api->tokens = NULL;
     api->audit = NULL;
-    api->placement = NULL;
 }

@@ -60,6 +60,7 @@ struct api {
     const char *address;           // of its member, for clients on other hosts
     struct record_client records;  // addresses and certificates for api_call.records
     struct shared_view *shared;
+    struct placement_cache *placement; // of that view
     uint64_t election_max_ns;
     uint64_t started_at;                // CLOCK_BOOTTIME
     uint64_t drain_at_shutdown_ns;      // see `ferry cluster shutdown`
@@ -76,9 +77,8 @@ struct api {
     struct control_service service;
     struct control_server *server;
     struct api_jobs *jobs;
-    struct token_cache *tokens;        // (tokens.h)
-    struct audit *audit;               // (audit.h)
-    struct placement_cache *placement; // (placement_cache.h)
+    struct token_cache *tokens; // (tokens.h)
+    struct audit *audit;        // (audit.h)
 };
 
 // Returns what the owner of a valid certificate may do, without its origin.
@@ -213,8 +213,8 @@ int api_read_machine_and_hosts(struct api_call *call);
 int api_all_begin(struct api_call *call, struct record_view *own);
 void api_all_end(struct api_call *call, const struct record_view *own);
 // Returns the placement of call->view, which must have all records; or NULL without memory. If
-// `tried` isn't NULL, it replaces the machine with its UUID. The placement is valid until the next
-// call of this function, or the next read.
+// `tried` isn't NULL, it replaces the machine with its UUID or is added. The placement is valid
+// until the next call of this function, or the next read.
 struct placement *api_placement(struct api_call *call, const struct machine_entry *tried);
 // Adds one more record to the view of api_read_machine(), or to an empty one. Returns 1, 0 if the
 // store doesn't have it, or an error.

@@ -44,6 +44,7 @@ struct host_daemon {
     char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE];
     int lock_fd, identity_fd; // hold the locks on the runtime directory and on the identity
     struct shared_view shared;
+    struct placement_cache placement;
     struct host_lease lease;
     struct store_route *route; // of a client host; else NULL
     struct agent_driver agent;
@@ -216,6 +217,7 @@ int host_daemon_create(struct host_daemon **out, uv_loop_t *loop,
     daemon->loop = loop;
     daemon->lock_fd = daemon->identity_fd = -1;
     daemon->agent.local.dir.fd = -1;
+    placement_cache_init(&daemon->placement);
     int r = take_facts(daemon, options->facts, err);
     if (!r)
         r = daemon_set_up(daemon, err);
@@ -338,6 +340,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->cleaner.months = (int)daemon->options.usage_months;
     daemon->agent.lease = &daemon->lease;
     daemon->agent.shared = daemon->manager.shared = &daemon->shared;
+    daemon->manager.cache = &daemon->placement;
     atomic_store(&daemon->shared.host, daemon->options.host);
     r = set_agent_options(daemon, err);
     if (r)
@@ -523,6 +526,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
         .address = daemon->options.address,
         .records = record_client_of(daemon),
         .shared = &daemon->shared,
+        .placement = &daemon->placement,
         .election_max_ns = daemon->options.election_max_ns,
         .drain_at_shutdown_ns = daemon->options.drain_at_shutdown_ns,
         .started_at = clock_boottime_ns(),
@@ -649,6 +653,7 @@ void host_daemon_free(struct host_daemon *daemon)
     record_client_close(&daemon->lease.records); // if its thread never began
     sampler_free(daemon->api.sampler);
     api_free(&daemon->api);
+    placement_cache_free(&daemon->placement);
     if (daemon->agent.local.dir.fd >= 0)
         local_close(&daemon->agent.local);
     if (daemon->lock_fd >= 0)

@@ -8,29 +8,27 @@
 #include "base/log.h"
 #include "cluster/records/own_disks.h"
 
-// A placement keeps each name that it has ever seen, so it is replaced after so many updates.
-enum { PLACEMENT_UPDATES_MAX = 1000 };
-
-static void forget_placement(struct manager_driver *driver)
+// The first use in a step gets the placement. The view may show new owners by then, which the store
+// can still refuse.
+static bool manager_have_placement(struct manager_driver *driver)
 {
-    placement_destroy(driver->placement);
-    driver->placement = NULL;
-    driver->placement_updates = 0;
-}
-
-static bool manager_have_placement(struct manager_driver *driver, const struct record_view *view)
-{
-    if (driver->placement && !driver->placement_is_current &&
-        (++driver->placement_updates == PLACEMENT_UPDATES_MAX ||
-         !placer_update(driver->placement, view)))
-        forget_placement(driver);
-    if (!driver->placement)
-        driver->placement = placer_create(view);
-    driver->placement_is_current = true;
+    const struct manager_changes *changes = driver->changes;
+    if (driver->placement)
+        return true;
+    driver->placement = placement_cache_get(driver->cache, driver->shared, NULL);
+    for (unsigned i = 0; i < changes->shown_count; i++)
+        placement_cache_note_tried(driver->cache, changes->shown[i].entry->uuid);
     return driver->placement != NULL;
 }
 
 // Each placement counts for the next ones of the same step.
+static void manager_reserve(struct manager_driver *driver, const char *uuid, const char *host,
+                            const char *migrating_to)
+{
+    placement_set_machine_host(driver->placement, uuid, host, migrating_to);
+    placement_cache_note_tried(driver->cache, uuid);
+}
+
 static bool manager_place(void *opaque, const struct record_view *view,
                           const struct machine_entry *machine, char host[NAME_LIMIT + 1],
                           char reason[RECORD_TEXT_SIZE])
@@ -38,7 +36,7 @@ static bool manager_place(void *opaque, const struct record_view *view,
     struct manager_driver *driver = opaque;
     const struct owner_record *owner = &machine->owner;
     struct placement_decision decision;
-    if (!manager_have_placement(driver, view) ||
+    if (!manager_have_placement(driver) ||
         placement_decide(driver->placement, machine->uuid, &decision) != 0) {
         snprintf(reason, RECORD_TEXT_SIZE, "the manager is out of memory");
         return false;
@@ -50,8 +48,8 @@ static bool manager_place(void *opaque, const struct record_view *view,
     snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
     bool leaves = (owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner)) ||
                   own_disks_must_leave(view, machine);
-    placement_set_machine_host(driver->placement, machine->uuid,
-                               leaves ? migration_source_of(owner) : host, leaves ? host : NULL);
+    manager_reserve(driver, machine->uuid, leaves ? migration_source_of(owner) : host,
+                    leaves ? host : NULL);
     return true;
 }
 
@@ -61,12 +59,11 @@ static bool manager_fits(void *opaque, const struct record_view *view,
 {
     struct manager_driver *driver = opaque;
     struct placement_verdict verdict;
-    if (!manager_have_placement(driver, view) ||
+    if (!manager_have_placement(driver) ||
         placement_explain_host(driver->placement, machine->uuid, host, &verdict) != 0 ||
         verdict.reason != PLACEMENT_FITS)
         return false;
-    placement_set_machine_host(driver->placement, machine->uuid,
-                               migration_source_of(&machine->owner), host);
+    manager_reserve(driver, machine->uuid, migration_source_of(&machine->owner), host);
     return true;
 }
 
@@ -167,8 +164,6 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
         log_info("manager: this host %s", own ? "is the manager" : "isn't the manager any more");
     atomic_store(&driver->leads, own);
     shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->thread.sleeper : NULL);
-    if (!own)
-        forget_placement(driver);
     if (!own || driver->operations_rereads != driver->shared->rereads)
         open_operations_reset(&driver->operations);
     driver->operations_rereads = driver->shared->rereads;
@@ -176,7 +171,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     changes->count = lead_now;
     if (lead_now || !own)
         return;
-    driver->placement_is_current = false;
+    driver->placement = NULL;
     manager_take_step(driver, view, now);
     keep_texts(changes);
     open_operations_check(&driver->operations, view, now);
@@ -206,6 +201,8 @@ static void manager_manage(struct manager_driver *driver)
     uint64_t now = clock_boottime_ns(); // must be later than the view
     record_client_learn(&driver->records, &view, &err);
     manager_plan(driver, &view, now);
+    // Each host does this, because each may get a question, or become the manager.
+    placement_cache_catch_up(driver->cache, driver->shared);
     shared_view_end(driver->shared);
     manager_commit(driver);
     if (atomic_load(&driver->leads))
@@ -264,7 +261,6 @@ void manager_driver_stop(struct manager_driver *driver)
     shared_view_set_follower(driver->shared, FOLLOWS_ALL, NULL);
     shared_view_report_operations(driver->shared, NULL, NULL);
     sleeper_close(&driver->thread.sleeper);
-    forget_placement(driver);
     open_operations_reset(&driver->operations);
     manager_free(&driver->core);
     record_client_close(&driver->records);

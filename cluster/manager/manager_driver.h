@@ -7,7 +7,7 @@
 
 #include "cluster/manager/manager.h"
 #include "cluster/manager/operations.h"
-#include "cluster/manager/placer.h"
+#include "cluster/manager/placement_cache.h"
 #include "cluster/records/shared_view.h"
 
 struct manager_driver {
@@ -15,6 +15,7 @@ struct manager_driver {
     const char *host;
     struct record_client records;
     struct shared_view *shared;
+    struct placement_cache *cache; // of that view
     struct settings_record settings;
 
     struct sleeping_thread thread;
@@ -22,9 +23,7 @@ struct manager_driver {
     pthread_mutex_t lock; // guards `core`, which the thread and manager_driver_confirm() use
     struct manager core;
     // Only for the thread.
-    struct placement *placement; // created when it is first needed
-    unsigned placement_updates;  // since then
-    bool placement_is_current;   // it was updated in the present step
+    struct placement *placement; // that of the cache, once the present step has needed it
     uint64_t rest_changes;       // the view's counter at the last whole step
     uint64_t rest_until;         // the next one can wait so long, unless the counter changes
     struct open_operations operations;

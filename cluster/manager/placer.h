@@ -14,8 +14,8 @@ struct placement *placer_create(const struct record_view *view);
 // have changed, and undoes placement_set_machine_host(). Returns false if a host was removed, or
 // without memory. The caller then needs a new placement.
 bool placer_update(struct placement *placement, const struct record_view *view);
-// Replaces one machine, without a visit of the others. `entry` needn't be that of the view, so the
-// caller can try a change. The next placer_update() undoes this. Returns false if placement can't
-// have the machine, or without memory.
+// Adds or replaces one machine, without a visit of the others. `entry` needn't be that of the view,
+// so the caller can try a change. The next placer_update() undoes this. Returns false if placement
+// can't have the machine, or without memory.
 bool placer_set_machine(struct placement *placement, const struct record_view *view,
                         const struct machine_entry *entry);

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/placement_cache.h"
+#include "cluster/manager/placement_cache.h"
 #include "cluster/manager/placer.h"
 #include "tests/unit/run_suite.h"
 
@@ -428,6 +428,30 @@ START_TEST(test_the_cache_visits_only_what_has_changed)
 }
 END_TEST
 
+// As a step of the manager whose changes are refused. The last number is more than the cache lists.
+START_TEST(test_the_cache_undoes_what_was_tried)
+{
+    const unsigned others[] = {0, PLACEMENT_CACHE_TRIED - 1, PLACEMENT_CACHE_TRIED};
+    struct placement_cache cache;
+    placement_cache_init(&cache);
+    set_machine("one", &(struct machine_record){0}, &(struct owner_record){0});
+    set_machine("two", &(struct machine_record){0}, &(struct owner_record){0});
+    ck_assert_int_eq(ask_cache(&cache, NULL, NULL), PLACEMENT_FITS);
+    for (unsigned i = 0; i < others[_i]; i++)
+        placement_cache_note_tried(&cache, "one");
+    placement_set_machine_host(cache.placement, "two", "a", NULL);
+    placement_cache_note_tried(&cache, "two");
+    ck_assert_int_eq(ask_cache(&cache, NULL, NULL), PLACEMENT_FITS);
+    struct machine_entry offered = *record_view_machine(&view, "two");
+    strcpy(offered.uuid, "has no records");
+    offered.owner =
+        (struct owner_record){.mod = 1, .stage = OWNER_STARTED, .host = "a", .incarnation = 2};
+    ck_assert_int_eq(ask_cache(&cache, NULL, &offered), PLACEMENT_MEMORY);
+    ck_assert_int_eq(ask_cache(&cache, NULL, NULL), PLACEMENT_FITS);
+    placement_cache_free(&cache);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("placer");
@@ -444,6 +468,7 @@ int main(void)
     tcase_add_test(tc, test_an_updated_placement_decides_as_a_new_one);
     tcase_add_test(tc, test_an_update_reads_only_what_has_changed);
     tcase_add_test(tc, test_the_cache_visits_only_what_has_changed);
+    tcase_add_loop_test(tc, test_the_cache_undoes_what_was_tried, 0, 3);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -1,4 +1,4 @@
-#include "api/placement_cache.h"
+#include "cluster/manager/placement_cache.h"
 
 #include <string.h>
 
@@ -32,7 +32,9 @@ static bool placement_cache_renew(struct placement_cache *cache, const struct re
 static bool placement_cache_follow(struct placement_cache *cache, const struct shared_view *shared)
 {
     const struct record_view *view = &shared->view;
-    bool follows = !cache->tried[0] || placement_cache_renew(cache, view, cache->tried);
+    bool follows = cache->tried_count <= PLACEMENT_CACHE_TRIED;
+    for (size_t i = 0; follows && i < cache->tried_count; i++)
+        follows = placement_cache_renew(cache, view, cache->tried[i]);
     for (uint64_t number = cache->changes; follows && number < shared->changes; number++)
         follows = placement_cache_renew(cache, view, shared_view_changed_machine(shared, number));
     return follows || placer_update(cache->placement, view);
@@ -50,8 +52,23 @@ struct placement *placement_cache_get(struct placement_cache *cache,
         cache->uses = 0;
     }
     cache->changes = shared->changes;
-    strcpy(cache->tried, tried ? tried->uuid : "");
+    cache->tried_count = 0;
+    if (tried)
+        placement_cache_note_tried(cache, tried->uuid);
     if (cache->placement && tried && !placer_set_machine(cache->placement, view, tried))
         return NULL;
     return cache->placement;
+}
+
+void placement_cache_note_tried(struct placement_cache *cache, const char *uuid)
+{
+    if (cache->tried_count < PLACEMENT_CACHE_TRIED)
+        strcpy(cache->tried[cache->tried_count], uuid);
+    cache->tried_count++;
+}
+
+void placement_cache_catch_up(struct placement_cache *cache, const struct shared_view *shared)
+{
+    if (!cache->placement || shared->changes - cache->changes > SHARED_VIEW_RECENT)
+        placement_cache_get(cache, shared, NULL);
 }
