@@ -3,13 +3,19 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/shared_view.h"
 
-// It takes a visit of all machines, and most lists have none that waits.
+// Most lists have no machine that waits.
 static bool api_waits_have_queue(struct waits *waits)
 {
-    if (!waits->has_queue)
-        waits->has_queue = migration_queue_read(&waits->queue, waits->view) == 0;
+    if (waits->has_queue)
+        return true;
+    auto_free const struct machine_entry **unsettled =
+        waits->call->shares ? shared_view_unsettled(waits->call->api->shared)
+                            : machines_unsettled(waits->view);
+    waits->has_queue = migration_queue_read(&waits->queue, waits->view, unsettled) == 0;
     return waits->has_queue;
 }
 

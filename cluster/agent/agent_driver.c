@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/array.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/records/facts.h"
@@ -464,6 +465,7 @@ static int mark_local(const char *uuid, bool alive, void *opaque)
     return 0;
 }
 
+// Only asked about the machines of shared_view_machines_naming().
 static bool concerns_us(const struct agent_driver *driver, const struct record_view *view,
                         const struct machine_entry *entry)
 {
@@ -583,11 +585,12 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     if (r)
         return r;
     record_view_clear(&driver->view);
-    r = record_view_copy_hosts(&driver->view, &all, driver->host);
-    for (size_t i = 0; i < all.machine_count; i++) {
-        struct agent_slot *slot = concerns_us(driver, &all, &all.machines[i])
-                                      ? slot_of(driver, all.machines[i].uuid)
-                                      : NULL;
+    auto_free const struct machine_entry **named =
+        shared_view_machines_naming(driver->shared, driver->host);
+    r = named ? record_view_copy_hosts(&driver->view, &all, driver->host) : -ENOMEM;
+    for (size_t i = 0; named && named[i]; i++) {
+        struct agent_slot *slot =
+            concerns_us(driver, &all, named[i]) ? slot_of(driver, named[i]->uuid) : NULL;
         if (slot)
             slot->seen = slot->known = true;
     }

@@ -21,6 +21,7 @@ void manager_init(struct manager *manager,
 void manager_free(struct manager *manager)
 {
     free(manager->watches);
+    free(manager->unsettled);
     migration_queue_free(&manager->queue);
     *manager = (struct manager){0};
 }
@@ -186,6 +187,13 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
 }
 
 // ---- machines ----
+
+// Returns one of the unsettled machines, so that the step can show a new owner in it.
+static struct machine_entry *manager_entry(const struct manager *manager, struct record_view *view,
+                                           size_t index)
+{
+    return &view->machines[manager->unsettled[index] - view->machines];
+}
 
 // Begins a change of the owner record, with a new epoch.
 static struct owner_record *manager_change_owner(struct record_view *view,
@@ -482,8 +490,8 @@ static void drain_hosts(struct manager *manager, struct record_view *view, uint6
                         const char *(*new_id)(void *opaque), void *id_opaque,
                         struct manager_changes *changes)
 {
-    for (size_t i = 0; i < view->machine_count && changes->count < MANAGER_CHANGES; i++) {
-        struct machine_entry *entry = &view->machines[i];
+    for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
+        struct machine_entry *entry = manager_entry(manager, view, i);
         if (entry->owner.mod && entry->machine.mod && !entry->tombstone.mod &&
             entry->machine.desired == DESIRED_RUNNING && entry->owner.stage == OWNER_STARTED &&
             !entry->owner.offline &&
@@ -497,8 +505,8 @@ static void manager_migrate_stopped(struct manager *manager, struct record_view 
                                     const char *(*new_id)(void *opaque), void *id_opaque,
                                     struct manager_changes *changes)
 {
-    for (size_t i = 0; i < view->machine_count && changes->count < MANAGER_CHANGES; i++) {
-        struct machine_entry *entry = &view->machines[i];
+    for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
+        struct machine_entry *entry = manager_entry(manager, view, i);
         const char *to = entry->machine.migrate_to, *from = own_disks_holder(&entry->owner);
         if (!own_disks_must_leave(view, entry))
             continue;
@@ -551,8 +559,8 @@ static bool old_leases_are_over(struct manager *manager, const struct record_vie
 static void place_pinned(struct manager *manager, struct record_view *view,
                          struct manager_changes *changes)
 {
-    for (size_t i = 0; i < view->machine_count && changes->count < MANAGER_CHANGES; i++) {
-        struct machine_entry *entry = &view->machines[i];
+    for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
+        struct machine_entry *entry = manager_entry(manager, view, i);
         const struct machine_record *machine = &entry->machine;
         const struct host_entry *host =
             entry->machine.mod && machine->host[0] ? record_view_host(view, machine->host) : NULL;
@@ -589,14 +597,17 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
     manager_step_hosts(manager, view, now, changes);
     if (!view->settings.mod || !view->manager.mod)
         return;
-    if (migration_queue_read(&manager->queue, view))
+    free(manager->unsettled);
+    manager->unsettled =
+        manager->select ? manager->select(manager->opaque) : machines_unsettled(view);
+    if (migration_queue_read(&manager->queue, view, manager->unsettled))
         return; // out of memory: try again in the next step
     if (view->settings.held) {
         step_held(manager, view, now, changes);
         return;
     }
-    for (size_t i = 0; i < view->machine_count && changes->count < MANAGER_CHANGES; i++) {
-        struct machine_entry *entry = &view->machines[i];
+    for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
+        struct machine_entry *entry = manager_entry(manager, view, i);
         const struct owner_record *owner = &entry->owner;
         bool wanted = entry->machine.mod && entry->machine.desired == DESIRED_RUNNING;
         if (!entry->owner.mod) {

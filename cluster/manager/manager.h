@@ -23,7 +23,7 @@
 #include "cluster/records/view.h"
 
 enum {
-    MANAGER_CHANGES = 256,      // of one step, which visits all machines
+    MANAGER_CHANGES = 256,      // of one step
     MANAGER_RETRY_SECONDS = 10, // before a drain tries an aborted migration again
     MANAGER_SILENCE = 3,        // missing signs of life after which a manager is replaced
 };
@@ -52,8 +52,12 @@ struct manager {
     // Whether a machine still fits on the host that an operator has chosen. NULL: always.
     bool (*fits)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                  const char *host);
+    // Returns what machines_unsettled() would, without a visit of all machines. NULL: that is used.
+    const struct machine_entry **(*select)(void *opaque);
     void *opaque;
-    struct migration_queue queue; // of the present step
+    // Of the present step.
+    const struct machine_entry **unsettled;
+    struct migration_queue queue;
 };
 
 struct manager_changes {

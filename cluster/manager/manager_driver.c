@@ -67,6 +67,12 @@ static bool manager_fits(void *opaque, const struct record_view *view,
     return true;
 }
 
+static const struct machine_entry **manager_select(void *opaque)
+{
+    struct manager_driver *driver = opaque;
+    return shared_view_unsettled(driver->shared);
+}
+
 static const char *new_id(void *opaque)
 {
     struct manager_driver *driver = opaque;
@@ -130,8 +136,8 @@ static uint64_t manager_rest_ns(const struct manager *manager, const struct reco
            (waits ? 0 : view->machine_count * MS_FOR_EACH_MACHINE * NSEC_PER_MSEC);
 }
 
-// A whole step visits all machines. If it has found nothing to do, the next one can wait for a
-// change of the records, or for the few decisions that depend on the time.
+// A whole step visits the unsettled machines. If it has found nothing to do, the next one can wait
+// for a change of the records, or for the few decisions that depend on the time.
 static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
     pthread_mutex_lock(&driver->lock);
@@ -230,6 +236,7 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
 {
     manager_init(&driver->core, manager_place, driver);
     driver->core.fits = manager_fits;
+    driver->core.select = manager_select;
     snprintf(driver->instance, sizeof(driver->instance), "%s", new_id(driver));
     driver->changes = malloc(sizeof(*driver->changes));
     if (!driver->changes)

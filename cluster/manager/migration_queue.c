@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/array.h"
-#include "cluster/records/own_disks.h"
 
 static unsigned *migration_queue_count_of(const struct migration_queue *queue,
                                           const struct record_view *view, const char *host)
@@ -55,9 +54,10 @@ size_t migration_queue_position(const struct migration_queue *queue, const struc
     return 0;
 }
 
-int migration_queue_read(struct migration_queue *queue, const struct record_view *view)
+int migration_queue_read(struct migration_queue *queue, const struct record_view *view,
+                         const struct machine_entry *const *unsettled)
 {
-    int r = 0;
+    int r = unsettled ? 0 : -ENOMEM;
     if (queue->capacity < view->host_count) {
         unsigned *grown = realloc(queue->per_host, view->host_count * sizeof(*grown));
         if (!grown)
@@ -69,12 +69,12 @@ int migration_queue_read(struct migration_queue *queue, const struct record_view
     if (view->host_count)
         memset(queue->per_host, 0, view->host_count * sizeof(*queue->per_host));
     queue->waiting_count = 0;
-    for (size_t i = 0; i < view->machine_count && !r; i++) {
-        const struct owner_record *owner = &view->machines[i].owner;
-        if (migration_takes_a_place(&view->machines[i]))
-            migration_queue_begin(queue, view, owner->host, owner->migration.target);
-        if (migration_is_waiting(view, &view->machines[i]))
-            r = add_waiting(queue, i);
+    for (size_t i = 0; !r && unsettled[i]; i++) {
+        const struct machine_entry *entry = unsettled[i];
+        if (migration_takes_a_place(entry))
+            migration_queue_begin(queue, view, entry->owner.host, entry->owner.migration.target);
+        if (migration_is_waiting(view, entry))
+            r = add_waiting(queue, (size_t)(entry - view->machines));
     }
     if (queue->waiting_count)
         qsort_r(queue->waiting, queue->waiting_count, sizeof(*queue->waiting), compare_requests,
@@ -108,9 +108,4 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
         return false;
     }
     return true;
-}
-
-const char *migration_source_of(const struct owner_record *owner)
-{
-    return owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
 }

@@ -21,8 +21,10 @@ struct migration_queue {
     size_t waiting_count, waiting_capacity;
 };
 
-// Reads the queue from a view. Returns 0 or -ENOMEM. Call migration_queue_free() in both cases.
-int migration_queue_read(struct migration_queue *queue, const struct record_view *view);
+// Reads the queue from the unsettled machines of a view. Returns 0, or -ENOMEM, also if `unsettled`
+// is NULL. Call migration_queue_free() in both cases.
+int migration_queue_read(struct migration_queue *queue, const struct record_view *view,
+                         const struct machine_entry *const *unsettled);
 void migration_queue_free(struct migration_queue *queue);
 // Returns the machine's position among the waiting ones, from 1 on, or 0 if it doesn't wait.
 size_t migration_queue_position(const struct migration_queue *queue, const struct record_view *view,
@@ -34,6 +36,3 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
 // Counts one more migration.
 void migration_queue_begin(struct migration_queue *queue, const struct record_view *view,
                            const char *from, const char *to);
-// Returns the host from which the machine would migrate. Without an owner, that is where its own
-// disks are.
-const char *migration_source_of(const struct owner_record *owner);

@@ -1,5 +1,6 @@
 #include "cluster/records/machine_counts.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/json_fields.h"
@@ -42,11 +43,40 @@ bool migration_is_waiting(const struct record_view *view, const struct machine_e
            strcmp(machine->migrate_to, owner->host) != 0 && !record_view_owner_is_over(view, owner);
 }
 
+const char *migration_source_of(const struct owner_record *owner)
+{
+    return owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
+}
+
 bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
     return host && ((host->status.fenced && !host->status.declared_dead) ||
                     own_disks_holder_is_replaced(view, &entry->owner));
+}
+
+bool machine_is_unsettled(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    if (!machine->mod || !owner->mod || entry->tombstone.mod || !owner->usage.since_ms ||
+        machine->migrate_to[0] || migration_is_under_way(owner))
+        return true;
+    const struct host_entry *host = record_view_host(view, migration_source_of(owner));
+    if (host && host->host.draining)
+        return true;
+    return owner->stage == OWNER_NONE ? machine->desired == DESIRED_RUNNING
+                                      : record_view_owner_is_over(view, owner);
+}
+
+const struct machine_entry **machines_unsettled(const struct record_view *view)
+{
+    const struct machine_entry **list = calloc(view->machine_count + 1, sizeof(void *));
+    size_t count = 0;
+    for (size_t i = 0; list && i < view->machine_count; i++)
+        if (machine_is_unsettled(view, &view->machines[i]))
+            list[count++] = &view->machines[i];
+    return list;
 }
 
 void machine_counts_add(struct machine_counts *counts, const struct record_view *view,

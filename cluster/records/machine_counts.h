@@ -18,8 +18,17 @@ const char *machine_state_of(const struct record_view *view, const struct machin
 bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry);
 // Whether the machine's migration is under way, and counts for the limits.
 bool migration_takes_a_place(const struct machine_entry *entry);
+// Returns the host from which the machine would migrate. Without an owner, that is where its own
+// disks are.
+const char *migration_source_of(const struct owner_record *owner);
 // Whether the host that would have the machine's own disks is dead, or was installed anew.
 bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry);
+// Whether the manager may have something to do for the machine, or has to count it for the queue of
+// migrations. Beside the machine's records, this depends on those of its owner and of the holder of
+// its disks. Most machines are settled, and steps of the manager don't visit them.
+bool machine_is_unsettled(const struct record_view *view, const struct machine_entry *entry);
+// Visits all machines, and returns the unsettled ones, as record_view_select() does.
+const struct machine_entry **machines_unsettled(const struct record_view *view);
 
 // Adds a machine to the numbers, or takes it out if `sign` is -1. `entry` may be NULL. The numbers
 // also depend on the status records of hosts.

@@ -89,25 +89,50 @@ static const char *shared_view_tenant_set(const char *tenant, char name[SET_NAME
     return name;
 }
 
-// Adds a machine to `sets`, or takes it out. Without memory, that is dropped.
+#define UNSETTLED_SET "/"
+
+static void shared_view_drop_sets(struct shared_view *shared)
+{
+    json_decref(shared->sets);
+    shared->sets = NULL;
+}
+
+// Adds a machine to one of `sets`, or takes it out. Without memory, all are dropped.
+static void shared_view_change_set(struct shared_view *shared, const char *name,
+                                   const struct machine_entry *entry, bool add)
+{
+    if (shared->sets && name[0] && !json_sets_change(shared->sets, name, entry->uuid, add))
+        shared_view_drop_sets(shared);
+}
+
+static void shared_view_change_host_sets(struct shared_view *shared,
+                                         const struct cleanup_hosts *hosts,
+                                         const struct machine_entry *entry, bool add)
+{
+    for (unsigned i = 0; i < hosts->count; i++)
+        shared_view_change_set(shared, hosts->hosts[i].host, entry, add);
+}
+
+// Adds a machine to all its sets, or takes it out.
 static void shared_view_sort_in(struct shared_view *shared, const struct machine_entry *entry,
                                 bool add)
 {
-    json_t *sets = shared->sets;
-    if (!sets || !entry)
+    if (!shared->sets || !entry)
         return;
-    const char *host = entry->owner.host, *target = entry->owner.migration.target;
-    const char *holder = own_disks_holder(&entry->owner), *tenant = entry->machine.tenant;
+    const struct owner_record *owner = &entry->owner;
+    const char *holder = own_disks_holder(owner), *tenant = entry->machine.tenant;
     char name[SET_NAME_SIZE];
-    if ((!host[0] || json_sets_change(sets, host, entry->uuid, add)) &&
-        (!target[0] || json_sets_change(sets, target, entry->uuid, add)) &&
-        (!holder[0] ||
-         json_sets_change(sets, shared_view_disks_set(holder, name), entry->uuid, add)) &&
-        (!tenant[0] ||
-         json_sets_change(sets, shared_view_tenant_set(tenant, name), entry->uuid, add)))
-        return;
-    json_decref(sets);
-    shared->sets = NULL;
+    shared_view_change_set(shared, owner->host, entry, add);
+    shared_view_change_set(shared, owner->migration.target, entry, add);
+    shared_view_change_set(shared, owner->migration.source, entry, add);
+    shared_view_change_host_sets(shared, &owner->pending_cleanup, entry, add);
+    shared_view_change_host_sets(shared, &entry->tombstone.pending_cleanup, entry, add);
+    if (holder[0])
+        shared_view_change_set(shared, shared_view_disks_set(holder, name), entry, add);
+    if (tenant[0])
+        shared_view_change_set(shared, shared_view_tenant_set(tenant, name), entry, add);
+    shared_view_change_set(shared, UNSETTLED_SET, entry,
+                           add && machine_is_unsettled(&shared->view, entry));
 }
 
 // Returns the machines that are in either of two sets, as record_view_select() does.
@@ -131,21 +156,29 @@ static const struct machine_entry **shared_view_select(struct shared_view *share
     return record_view_select(&shared->view, both);
 }
 
-// A host's status decides how its machines count, and those whose disks it has.
+// A host's records decide how its machines count, and those whose disks it has.
 static void shared_view_count_host(struct shared_view *shared, const char *host, int sign)
 {
     char disks[SET_NAME_SIZE];
     auto_free const struct machine_entry **machines =
         shared_view_select(shared, host, shared_view_disks_set(host, disks));
-    shared->has_counts = machines != NULL;
-    for (size_t i = 0; machines && machines[i]; i++)
-        machine_counts_add(&shared->counts, &shared->view, machines[i], sign);
+    if (!machines) {
+        shared->has_counts = false;
+        shared_view_drop_sets(shared);
+    }
+    for (size_t i = 0; machines && machines[i]; i++) {
+        if (shared->has_counts)
+            machine_counts_add(&shared->counts, &shared->view, machines[i], sign);
+        shared_view_change_set(shared, UNSETTLED_SET, machines[i],
+                               machine_is_unsettled(&shared->view, machines[i]));
+    }
 }
 
 // Takes a record's machines out of the numbers and sets before a change, and adds them afterwards.
 static void shared_view_count(struct shared_view *shared, const struct record_key *key, int sign)
 {
-    if (key->kind == RECORD_HOST_STATUS && shared->has_counts)
+    if ((key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS) &&
+        (shared->has_counts || shared->sets))
         shared_view_count_host(shared, key->name, sign);
     if (key->kind != RECORD_MACHINE && key->kind != RECORD_OWNER && key->kind != RECORD_STATE &&
         key->kind != RECORD_TOMBSTONE)
@@ -279,8 +312,7 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared->orders += !shared->is_part || fresh->has_orders;
         shared->rereads++;
         shared->has_counts = false;
-        json_decref(shared->sets);
-        shared->sets = NULL;
+        shared_view_drop_sets(shared);
         pthread_rwlock_unlock(&shared->lock);
         *fresh = old;
         record_client_learn(&shared->records, &shared->view, err);
@@ -755,6 +787,17 @@ const struct machine_entry **shared_view_machines_of(struct shared_view *shared,
 {
     char name[SET_NAME_SIZE];
     return shared_view_select(shared, shared_view_tenant_set(tenant, name), "");
+}
+
+const struct machine_entry **shared_view_machines_naming(struct shared_view *shared,
+                                                         const char *host)
+{
+    return shared_view_select(shared, host, "");
+}
+
+const struct machine_entry **shared_view_unsettled(struct shared_view *shared)
+{
+    return shared_view_select(shared, UNSETTLED_SET, "");
 }
 
 const char *shared_view_changed_machine(const struct shared_view *shared, uint64_t number)

@@ -64,8 +64,9 @@ struct shared_view {
     // They change with the view. A reader of the view needs `progress` for them, too.
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
-    // Sets of machines. "HOST": those that it has or receives. "HOST/disks": those whose own disks
-    // it would have. "/TENANT": those of a tenant. NULL: the next use visits all machines.
+    // Sets of machines. "HOST": see shared_view_machines_naming(). "HOST/disks": those whose own
+    // disks it would have. "/TENANT": those of a tenant. "/": the unsettled ones. NULL: the next
+    // use visits all machines.
     json_t *sets;
 
     pthread_mutex_t progress; // guards these
@@ -129,6 +130,12 @@ struct machine_counts shared_view_counts(struct shared_view *shared);
 // Returns the machines of a tenant, as record_view_select() does. Call it before shared_view_end().
 const struct machine_entry **shared_view_machines_of(struct shared_view *shared,
                                                      const char *tenant);
+// The same for the machines whose records name a host: as owner, as source or target of a
+// migration, or for a pending cleanup.
+const struct machine_entry **shared_view_machines_naming(struct shared_view *shared,
+                                                         const char *host);
+// The same for those with machine_is_unsettled().
+const struct machine_entry **shared_view_unsettled(struct shared_view *shared);
 // Returns the UUID of the machine whose record was replaced when `changes` had this number. NULL:
 // a machine came or went, something else has changed, or it was too long ago. Call it before
 // shared_view_end().

@@ -692,7 +692,9 @@ START_TEST(test_offers_of_another_cluster_leave_the_queue_free)
                                   .migration = {.stage = MIGRATION_INCOMING, .target = "b"}};
         ck_assert_int_eq(record_view_apply(&view, &change, 2), 0);
     }
-    ck_assert_int_eq(migration_queue_read(&queue, &view), 0);
+    const struct machine_entry **unsettled = machines_unsettled(&view);
+    ck_assert_int_eq(migration_queue_read(&queue, &view, unsettled), 0);
+    free(unsettled);
     ck_assert(migration_may_begin(&queue, &view, "a", "b", reason));
     migration_queue_free(&queue);
     record_view_free(&view);

@@ -44,6 +44,15 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
         sprintf(record.value.owner.host, "at%lu", kv->mod_revision);
         sprintf(record.value.owner.migration.target, "at%lu", kv->mod_revision + 1);
         strcpy(record.value.owner.holder.host, "holder");
+        sprintf(record.value.owner.migration.source, "from%lu", kv->mod_revision);
+        record.value.owner.pending_cleanup.count = 1;
+        sprintf(record.value.owner.pending_cleanup.hosts[0].host, "left%lu", kv->mod_revision);
+        record.value.owner.usage.since_ms = 1;
+    } else if (record.key.kind == RECORD_TOMBSTONE) {
+        record.value.tombstone.pending_cleanup.count = 1;
+        strcpy(record.value.tombstone.pending_cleanup.hosts[0].host, "cleaner");
+    } else if (record.key.kind == RECORD_HOST) {
+        record.value.host.draining = kv->mod_revision % 2;
     } else if (record.key.kind == RECORD_MACHINE) {
         sprintf(record.value.machine.tenant, "at%lu", kv->mod_revision);
     } else if (record.key.kind == RECORD_STATE) {
@@ -277,13 +286,17 @@ static void put_and_begin(enum record_kind kind, const char *name)
     store.other = NULL;
 }
 
-static bool tenant_has_machine(const char *tenant)
+static bool has_machine(const struct machine_entry **machines)
 {
-    const struct machine_entry **machines = shared_view_machines_of(&shared, tenant);
     bool has = machines[0];
     ck_assert(!has || !machines[1]);
     free(machines);
     return has;
+}
+
+static bool tenant_has_machine(const char *tenant)
+{
+    return has_machine(shared_view_machines_of(&shared, tenant));
 }
 
 START_TEST(test_the_machines_of_a_tenant)
@@ -294,6 +307,41 @@ START_TEST(test_the_machines_of_a_tenant)
     put_and_begin(RECORD_MACHINE, MACHINE);
     ck_assert(tenant_has_machine("at14") && !tenant_has_machine("at13"));
     shared_view_end(&shared);
+}
+END_TEST
+
+START_TEST(test_the_machines_that_name_a_host)
+{
+    put_and_begin(RECORD_TOMBSTONE, MACHINE);
+    ck_assert(has_machine(shared_view_machines_naming(&shared, "from12")));
+    shared_view_end(&shared);
+    put_and_begin(RECORD_OWNER, MACHINE);
+    const char *named[] = {"at14", "at15", "from14", "left14", "cleaner"};
+    const char *others[] = {"at12", "at13", "from12", "left12", "holder"};
+    for (int i = 0; i < 5; i++) {
+        ck_assert(has_machine(shared_view_machines_naming(&shared, named[i])));
+        ck_assert(!has_machine(shared_view_machines_naming(&shared, others[i])));
+    }
+    shared_view_end(&shared);
+}
+END_TEST
+
+static bool is_unsettled_after(enum record_kind kind, const char *name)
+{
+    put_and_begin(kind, name);
+    bool unsettled = has_machine(shared_view_unsettled(&shared));
+    shared_view_end(&shared);
+    return unsettled;
+}
+
+START_TEST(test_the_unsettled_machines_follow_their_hosts)
+{
+    ck_assert(is_unsettled_after(RECORD_HOST, "another")); // it has only an owner record
+    ck_assert(!is_unsettled_after(RECORD_MACHINE, MACHINE));
+    ck_assert(is_unsettled_after(RECORD_HOST, "at12")); // it is drained at odd revisions
+    ck_assert(!is_unsettled_after(RECORD_HOST, "at12"));
+    ck_assert(is_unsettled_after(RECORD_HOST_STATUS, "at12"));
+    ck_assert(!is_unsettled_after(RECORD_OWNER, MACHINE));
 }
 END_TEST
 
@@ -475,6 +523,8 @@ int main(void)
     tcase_add_test(tests, test_reading_an_older_state);
     tcase_add_test(tests, test_an_own_change);
     tcase_add_test(tests, test_the_machines_of_a_tenant);
+    tcase_add_test(tests, test_the_machines_that_name_a_host);
+    tcase_add_test(tests, test_the_unsettled_machines_follow_their_hosts);
     tcase_add_test(tests, test_which_machine_has_changed);
     tcase_add_test(tests, test_the_numbers_follow_fences);
     tcase_add_test(tests, test_changes_wake_their_followers);
