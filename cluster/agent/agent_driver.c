@@ -1,6 +1,5 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/agent_slot.h"
-#include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
@@ -603,8 +602,7 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     }
     atomic_store(&driver->shared->migrates, migrates);
     agent_ask_for_missing(driver, &all);
-    driver->networks_named =
-        host_networks_name_machines(&all, driver->shared->is_part, driver->networks_named);
+    host_networks_name_machines(&all, driver->shared->is_part, &driver->named);
     shared_view_end(driver->shared);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }

@@ -7,6 +7,7 @@
 
 #include "base/sleeper.h"
 #include "cluster/agent/host_lease.h"
+#include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_pools.h"
 #include "cluster/agent/local_machines.h"
 #include "cluster/records/shared_view.h"
@@ -45,7 +46,7 @@ struct agent_driver {
     struct agent_slot *slots;
     uint64_t facts_at; // when this host's facts were last completed
     struct host_pools pools;
-    uint64_t networks_named;        // for host_networks_name_machines()
+    struct named_machines named;
     char trouble[RECORD_TEXT_SIZE]; // the last error that was logged
 };
 

@@ -161,6 +161,7 @@ bool host_networks_serve_others(void)
 
 struct naming {
     const struct record_view *view;
+    uint64_t after; // machines with a record up to this revision have their names; 0: none
     bool is_part, complete;
 };
 
@@ -179,14 +180,16 @@ static void name_machines(int network, const char *name, void *opaque)
         return; // the network gives no names, or needs those of all machines
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
-        const char *description = entry->machine.mod ? entry->machine.description : NULL;
+        const char *description =
+            entry->machine.mod > naming->after ? entry->machine.description : NULL;
         if (!description || !strstr(description, "\"network\""))
             continue;
         size_t length = describe_cards(entry, name, lines);
         if (length && !write_lines(directory, entry->uuid, lines, length))
             naming->complete = false;
     }
-    host_networks_remove_old(directory, view);
+    if (!naming->after)
+        host_networks_remove_old(directory, view);
 }
 
 static uint64_t mix(uint64_t state, uint64_t value)
@@ -205,15 +208,23 @@ static void mix_network(int network, const char *name, void *opaque)
     *state = mix(*state, (uint64_t)there.st_ctim.tv_nsec);
 }
 
-uint64_t host_networks_name_machines(const struct record_view *view, bool is_part, uint64_t seen)
+void host_networks_name_machines(const struct record_view *view, bool is_part,
+                                 struct named_machines *named)
 {
-    // The revision of a record identifies it.
-    uint64_t now = 0xcbf29ce484222325;
-    for (size_t i = 0; i < view->machine_count; i++)
-        now = mix(now, view->machines[i].machine.mod);
-    visit_networks(mix_network, &now);
-    struct naming naming = {view, is_part, true};
-    if (now != seen)
+    struct named_machines now = {0};
+    visit_networks(mix_network, &now.members);
+    bool gives_names = now.members != 0;
+    now.members = mix(now.members, view->settings.generation); // revisions begin anew with it
+    for (size_t i = 0; gives_names && i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        for (const char *at = entry->uuid; entry->machine.mod && *at; at++)
+            now.members = mix(now.members, (uint8_t)*at);
+        if (entry->machine.mod > now.revision)
+            now.revision = entry->machine.mod;
+    }
+    bool same = now.members == named->members;
+    struct naming naming = {view, same ? named->revision : 0, is_part, true};
+    if (!same || now.revision != named->revision)
         visit_networks(name_machines, &naming);
-    return naming.complete ? now : 0; // and then tries again
+    *named = naming.complete ? now : (struct named_machines){0}; // and then tries again
 }

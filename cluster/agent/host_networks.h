@@ -16,8 +16,16 @@ char *host_networks_add(const json_t *facts);
 uint64_t host_networks_unchanged_ns(void);
 // Whether this host is the DHCP server of a network that other hosts are connected to.
 bool host_networks_serve_others(void);
+
+// What host_networks_name_machines() has done. It is zero at first.
+struct named_machines {
+    uint64_t members;  // a hash of the networks and of the machines' UUIDs
+    uint64_t revision; // of the latest record of a machine
+};
+
 // Writes the machines' names into all networks of this host, and removes those of machines that are
-// gone. Does nothing if neither the machines nor the networks have changed since the call that
-// returned `seen` (0 at first). If the view has only this host's part of the machines, networks
-// that serve other hosts stay as they are.
-uint64_t host_networks_name_machines(const struct record_view *view, bool is_part, uint64_t seen);
+// gone. While the same machines and networks exist, it decodes only the records that have changed.
+// If the view has only this host's part of the machines, networks that serve other hosts stay as
+// they are.
+void host_networks_name_machines(const struct record_view *view, bool is_part,
+                                 struct named_machines *named);

@@ -1,7 +1,8 @@
 #!/bin/sh
 # What the commands about machines cost in a cluster of one host with so many records of machines
 # that are stopped:
-#   tests/bench/large_cluster.sh MACHINES
+#   [NETWORK=NAME] tests/bench/large_cluster.sh MACHINES
+# With NETWORK, each machine has a card in a named network, so the agent has to write its name there.
 # Prints the time of a call and the CPU time that ferryd takes for it. Needs root and network
 # namespaces; no KVM.
 machines=$1
@@ -9,6 +10,10 @@ machines=$1
 . "$(dirname "$0")/../cluster/hosts.sh"
 lease_times=
 hosts_start 1 || exit 1
+if [ -n "$NETWORK" ]; then
+    chmod 711 "$work" # for dnsmasq's user
+    FERRY_DATA_DIR=$work/ferry1 nsenter --target "$(cat "$work/init1")" --pid --mount --net "$ferry" net create "$NETWORK" >/dev/null || exit 1
+fi
 commit_all() { # the transactions in $work/txns, one a line
     split -l 1 -a 4 "$work/txns" "$work/txn-"
     for txn in "$work"/txn-*; do
@@ -16,10 +21,11 @@ commit_all() { # the transactions in $work/txns, one a line
     done
     rm "$work"/txn-*
 }
-python3 - "$machines" >"$work/txns" <<'P'
+python3 - "$machines" "$NETWORK" >"$work/txns" <<'P'
 import json, sys, uuid
 
 ops = []
+nets = {"nets": [{"kind": "named", "network": sys.argv[2]}]} if sys.argv[2] else {}
 
 
 def put(key, **value):
@@ -30,7 +36,7 @@ for i in range(int(sys.argv[1])):
     u = str(uuid.UUID(int=i + 1))
     put(f"names/m{i}", uuid=u)
     put(f"machines/{u}", name=f"m{i}", wish="stopped", restart="always", cpus=1, memory=1 << 30, wish_number=1,
-        description={"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": f"/srv/m{i}.img"}]},
+        description={"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": f"/srv/m{i}.img"}], **nets},
         placement={"labels": ["web"]})
     put(f"owners/{u}", stage="none", host="", incarnation=0, epoch=1,
         usage={"since_ms": 1796083200000, "stopped_ms": 1796083200000, "epoch": 1, "cpus": 1, "memory_mib": 1024, "disk_mib": 0})
