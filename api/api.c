@@ -452,18 +452,9 @@ static void answer(uv_work_t *request, int status)
     }
 }
 
-// A tenant would learn when others change something, so it doesn't get this method.
-static void api_await_change(const struct api_caller *caller, const struct api_method_entry *method,
-                             struct control_request *request, const json_t *params)
+void api_event_wait(const struct api *api, struct control_request *request, const json_t *params)
 {
-    struct error err = {0};
-    if (!api_may_call(caller, method))
-        control_request_fail(request, "not-allowed", "tenants can't call '%s'", method->name);
-    else if (api_check_params(method, params, &err))
-        control_request_fail(request, "invalid-params", "%s", err.message);
-    else
-        change_waiters_add(&caller->api->jobs->waiters, request,
-                           json_field_number(params, "changed"));
+    change_waiters_add(&api->jobs->waiters, request, json_field_number(params, "changed"));
 }
 
 static bool api_dispatch(void *opaque, const char *name, struct control_request *request,
@@ -471,8 +462,12 @@ static bool api_dispatch(void *opaque, const char *name, struct control_request 
 {
     const struct api_caller *caller = opaque;
     const struct api_method_entry *method = api_find_method(name);
-    if (strcmp(name, "event.wait") == 0) {
-        api_await_change(caller, method, request, params);
+    if (method && method->wait) {
+        struct error err = {0};
+        if (api_check_call(caller, method, params, &err))
+            control_request_fail_error(request, &err);
+        else
+            method->wait(caller->api, request, params);
         return true;
     }
     if (!method || !api_method_is_here(method))

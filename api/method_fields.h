@@ -20,12 +20,14 @@
 // NOLINTEND(bugprone-macro-parentheses)
 #define PARAMS(...) .params = FIELDS(__VA_ARGS__)
 #ifdef API_CLIENT // ferry, which only calls the methods
-#define METHOD(function)       NULL, NULL, NULL
-#define CHANGE(function, read) NULL, NULL, NULL
+#define METHOD(function)       NULL, NULL, NULL, NULL
+#define CHANGE(function, read) NULL, NULL, NULL, NULL
+#define WAIT(function)         NULL, NULL, NULL, NULL
 #define RESULT(...)            .result = NULL
 #else
-#define METHOD(function)       function, NULL, NULL
-#define CHANGE(function, read) NULL, function, read
+#define METHOD(function)       function, NULL, NULL, NULL
+#define CHANGE(function, read) NULL, function, read, NULL
+#define WAIT(function)         NULL, NULL, NULL, function
 #define RESULT(...)            .result = FIELDS(__VA_ARGS__)
 #endif
 #define RELAYED(method, who, text, ...)                                                            \

@@ -322,7 +322,8 @@ const struct api_method_entry api_methods[] = {
      RESULT({"events", API_OBJECTS, "", .fields = event_fields},
             {"revision", API_INTEGER, "to continue from"},
             {"more", API_BOOLEAN, "there are further events now"})},
-    {"event.wait", METHOD(NULL), API_VIEWER,
+    // Not for tenants: they would learn when others change something.
+    {"event.wait", WAIT(api_event_wait), API_VIEWER,
      .summary = "Answers when a record has changed, or after two seconds at most. `busy` on a "
                 "client host, on a witness, and if eight callers wait already.",
      PARAMS({"changed", API_INTEGER, "from the last answer (answer at once)", OPTIONAL}),

@@ -33,9 +33,8 @@ static int refuse_on_client_host(const struct api *api, const struct api_method_
                      api->host);
 }
 
-// Checks whether the caller may use the method at all.
-static int check_caller(const struct api_caller *caller, const struct api_method_entry *method,
-                        const json_t *params, struct error *err)
+int api_check_call(const struct api_caller *caller, const struct api_method_entry *method,
+                   const json_t *params, struct error *err)
 {
     if (method->role > caller->role) {
         log_info("%s at %s: %s: refused", caller->name, caller->origin, method->name);
@@ -47,7 +46,8 @@ static int check_caller(const struct api_caller *caller, const struct api_method
     if (caller->tenant[0] && !method->for_tenants)
         return error_set(err, EPERM, "%s belongs to the tenant '%s', which may not do this (%s)",
                          caller->name, caller->tenant, method->name);
-    return refuse_on_client_host(caller->api, method, params, err);
+    int r = refuse_on_client_host(caller->api, method, params, err);
+    return r ? r : api_check_params(method, params, err);
 }
 
 // The store didn't answer, or has no leader. Adds to the error what this host's own member knows
@@ -165,9 +165,7 @@ int api_run(const struct api_caller *caller, const char *name, const json_t *par
     *err = (struct error){0};
     if (!method || !api_method_is_here(method))
         return error_refuse(err, "unknown-method", ENOSYS, "there is no method '%s'", name);
-    int r = check_caller(caller, method, params, err);
-    if (!r)
-        r = api_check_params(method, params, err);
+    int r = api_check_call(caller, method, params, err);
     if (!r && api_method_changes(method))
         log_request(caller, name, params);
     if (!r || api_method_changes(method))

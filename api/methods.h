@@ -46,15 +46,18 @@ typedef int api_method(struct api_call *call);
 // Fills in the transaction that makes the method's change, after the view was read. It may be
 // called several times. Returns 0, or 1 if nothing is left to do, or a negative errno.
 typedef int api_fill(struct api_call *call, struct change *change);
+// Runs on the loop's thread and never blocks. It answers the request now or later.
+typedef void api_wait(const struct api *api, struct control_request *request, const json_t *params);
 
 struct api_method_entry {
     const char *name; // NULL ends the table
-    // NULL: ferryd's socket has it elsewhere (struct api, `more`), because it passes descriptors
-    // or waits without a thread. Or only `machine` has it.
+    // NULL: ferryd's socket has it elsewhere (struct api, `more`), because it passes descriptors.
+    // Or only `machine` has it.
     api_method *call;
-    api_fill *change;                 // instead, for a method that is one transaction
-    api_method *read;                 // what that needs to know; NULL: api_read()
-    enum api_role role;               // that the caller needs
+    api_fill *change;   // instead, for a method that is one transaction
+    api_method *read;   // what that needs to know; NULL: api_read()
+    api_wait *wait;     // instead, for a method that waits without a thread: not for api_run()
+    enum api_role role; // that the caller needs
     enum api_client_rule client_host; // what a client host may do
     bool slow;                        // it waits for programs or other hosts
     bool reads;                       // it changes nothing, though it isn't for viewers
@@ -84,7 +87,7 @@ static inline bool api_method_changes(const struct api_method_entry *method)
 {
     return (method->role != API_VIEWER || method->by_agreement) && !method->reads;
 }
-// Whether the table has the method's function.
+// Whether api_run() can call the method.
 static inline bool api_method_is_here(const struct api_method_entry *method)
 {
     return method->call || method->change;
@@ -118,6 +121,9 @@ bool api_takes_request(const struct api_method_entry *method);
 // Checks the names, types and limits of all parameters. `params` may be NULL.
 int api_check_params(const struct api_method_entry *method, const json_t *params,
                      struct error *err);
+// Checks whether the caller may use the method on this host, and then the parameters.
+int api_check_call(const struct api_caller *caller, const struct api_method_entry *method,
+                   const json_t *params, struct error *err);
 
 // Runs a method in the calling thread, which may have to wait for the store. Checks first whether
 // the caller may do it, and the parameters (an object, or NULL). Returns 0 and the result, which
@@ -175,6 +181,7 @@ api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;
 api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migration;
 api_method api_host_history, api_vm_history;
+api_wait api_event_wait;
 enum { API_EVENT_WAIT_MS = 2000 }; // event.wait answers after this time at the latest
 enum { API_DEVICE_SECONDS = 60 };  // how long a method waits until a device has come or gone
 api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set;

@@ -91,7 +91,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     const struct state_record *state = &entry->state;
-    const char *now = machine_state_of(waits->view, entry);
+    const char *now = machine_state_of(&waits->call->view, entry);
     const char *host = owner->offline ? "" : owner->host;
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
@@ -100,7 +100,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"desired", json_string(desired_state_name(machine->desired))},
         {"state", json_string(now)},
         {"host", json_string(host)},
-        {"leaves", json_string(host[0] ? "" : own_disks_occupied_host(waits->view, entry))},
+        {"leaves", json_string(host[0] ? "" : own_disks_occupied_host(&waits->call->view, entry))},
         {"incarnation", json_integer(owner->incarnation)},
         {"epoch", json_integer(owner->epoch)},
         {"cpus", json_integer(machine->cpus)},
@@ -113,8 +113,9 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"waits", json_string(text)},
         {"stuck", json_boolean(stuck)},
         {"queue_position",
-         json_integer(waits->hidden ? 0
-                                    : migration_queue_position(&waits->queue, waits->view, entry))},
+         json_integer(waits->hidden
+                          ? 0
+                          : migration_queue_position(&waits->queue, &waits->call->view, entry))},
         {NULL, NULL},
     });
 }
@@ -185,7 +186,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
 {
     const struct machine_record *machine = &entry->machine;
     bool deleted = !machine->mod;
-    const char *state = deleted ? "deleted" : machine_state_of(waits->view, entry);
+    const char *state = deleted ? "deleted" : machine_state_of(&waits->call->view, entry);
     char text[2 * RECORD_TEXT_SIZE], sizes[48];
     if (deleted)
         deleted_waits_text(&entry->tombstone, text);
@@ -274,7 +275,7 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
 
 int api_vm_list(struct api_call *call)
 {
-    struct waits waits = {.call = call, .view = &call->view, .hidden = call->caller->tenant[0]};
+    struct waits waits = {.call = call, .hidden = call->caller->tenant[0]};
     struct page page = api_vm_take_page(call);
     struct byte_writer rows;
     byte_writer_init(&rows);
@@ -323,7 +324,7 @@ int api_vm_show(struct api_call *call)
     entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    struct waits waits = {.call = call, .view = &call->view, .hidden = call->caller->tenant[0]};
+    struct waits waits = {.call = call, .hidden = call->caller->tenant[0]};
     call->result = machine_json(&waits, entry);
     waits_free(&waits);
     if (!call->result)
@@ -689,7 +690,7 @@ int api_vm_explain(struct api_call *call)
     }
     if (!decision.host)
         placement_summary(&decision, summary, sizeof(summary));
-    struct waits waits = {.call = call, .view = &call->view, .placement = placement};
+    struct waits waits = {.call = call, .placement = placement};
     char text[RECORD_TEXT_SIZE] = "";
     bool hidden = call->caller->tenant[0]; // what hosts have, and who else uses them
     if (!hidden)

@@ -14,8 +14,8 @@ static bool api_waits_have_queue(struct waits *waits)
         return true;
     auto_free const struct machine_entry **unsettled =
         waits->call->shares ? shared_view_unsettled(waits->call->api->shared)
-                            : machines_unsettled(waits->view);
-    waits->has_queue = migration_queue_read(&waits->queue, waits->view, unsettled) == 0;
+                            : machines_unsettled(&waits->call->view);
+    waits->has_queue = migration_queue_read(&waits->queue, &waits->call->view, unsettled) == 0;
     return waits->has_queue;
 }
 
@@ -52,22 +52,22 @@ void waits_name_machine(const struct record_view *view, char *text, size_t size)
 static void describe_queued(struct waits *waits, const struct machine_entry *entry,
                             char text[RECORD_TEXT_SIZE])
 {
+    const struct record_view *view = &waits->call->view;
     const char *to = entry->machine.migrate_to;
     struct placement_verdict verdict;
     char reason[RECORD_TEXT_SIZE], turn[48] = "";
     if (!api_waits_have_queue(waits))
         return;
-    size_t place = migration_queue_position(&waits->queue, waits->view, entry);
+    size_t place = migration_queue_position(&waits->queue, view, entry);
     if (waits->queue.waiting_count > 1 && place)
         snprintf(turn, sizeof(turn), " (%u of %u that wait)", (unsigned)place,
                  (unsigned)waits->queue.waiting_count);
-    if (!migration_may_begin(&waits->queue, waits->view, migration_source_of(&entry->owner), to,
-                             reason))
+    if (!migration_may_begin(&waits->queue, view, migration_source_of(&entry->owner), to, reason))
         snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %.90s", to, turn, reason);
     else if (api_waits_have_placement(waits) &&
              placement_explain_host(waits->placement, entry->uuid, to, &verdict) == 0 &&
              verdict.reason != PLACEMENT_FITS) {
-        waits_name_machine(waits->view, verdict.text, sizeof(verdict.text));
+        waits_name_machine(view, verdict.text, sizeof(verdict.text));
         snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s, which can't take it now: %.60s", to,
                  turn, verdict.text);
     } else {
@@ -92,7 +92,7 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
         return true;
     }
     if (api_waits_have_queue(waits) &&
-        !migration_may_begin(&waits->queue, waits->view, from, NULL, reason)) {
+        !migration_may_begin(&waits->queue, &waits->call->view, from, NULL, reason)) {
         snprintf(text, RECORD_TEXT_SIZE, "to leave '%s': %.140s", from, reason);
         return false;
     }
@@ -129,22 +129,23 @@ bool waits_may(const struct record_view *view, const struct machine_entry *entry
 
 bool waits_text(struct waits *waits, const struct machine_entry *entry, char text[RECORD_TEXT_SIZE])
 {
+    const struct record_view *view = &waits->call->view;
     const struct owner_record *owner = &entry->owner;
-    const struct host_entry *host = record_view_host(waits->view, owner->host);
+    const struct host_entry *host = record_view_host(view, owner->host);
     text[0] = 0;
     if (host_is_cluster(owner->host) && !entry->tombstone.mod)
         return describe_handover(owner, text);
     if (!waits->hidden && owner->offline && migration_is_under_way(owner))
         snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
                  owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);
-    if (!waits->hidden && own_disks_must_leave(waits->view, entry)) {
+    if (!waits->hidden && own_disks_must_leave(view, entry)) {
         if (!entry->machine.migrate_to[0])
             return describe_draining(waits, entry, text);
         describe_queued(waits, entry, text);
     }
     if (waits->hidden || owner->offline || entry->tombstone.mod || !entry->machine.mod ||
         owner->stage != OWNER_STARTED || migration_is_under_way(owner) ||
-        owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(waits->view, owner))
+        owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(view, owner))
         return false;
     if (entry->machine.migrate_to[0]) {
         describe_queued(waits, entry, text);

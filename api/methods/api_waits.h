@@ -6,10 +6,9 @@
 #include "cluster/manager/migration_queue.h"
 #include "cluster/placement/placement.h"
 
-// The caller sets `call`, its `view` and `hidden`. The rest is created when it is first needed.
+// The caller sets `call` and `hidden`. The rest is created when it is first needed.
 struct waits {
     struct api_call *call;
-    const struct record_view *view;
     struct migration_queue queue;
     bool has_queue;
     struct placement *placement; // belongs to the call

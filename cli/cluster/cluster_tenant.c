@@ -87,9 +87,9 @@ static json_t *tenant_object_in(json_t *parent, const char *key)
 }
 
 // The options collect the method's parameter `limits`.
-static json_t *tenant_limits(void *values)
+static json_t *tenant_limits(json_t **params)
 {
-    return tenant_object_in(((struct common_options *)values)->params, "limits");
+    return tenant_object_in(*params, "limits");
 }
 
 // "none" removes the limit.
@@ -108,59 +108,58 @@ static int take_limit(json_t *limits, const char *key, bool size, const char *te
     return 0;
 }
 
-static int tenant_set_amount(void *values, const char *key, const char *text, struct error *err)
+static int tenant_set_amount(void *params, const char *key, const char *text, struct error *err)
 {
-    return take_limit(tenant_limits(values), key, is_size(key), text, err);
+    return take_limit(tenant_limits(params), key, is_size(key), text, err);
 }
 
 // The label can contain '=' itself, so the last one counts.
-static int set_label(void *values, const char *text, struct error *err)
+static int set_label(void *params, const char *text, struct error *err)
 {
     const char *equals = strrchr(text, '=');
     char label[128];
     if (!equals || equals == text || (size_t)(equals - text) >= sizeof(label))
         return error_set(err, EINVAL, "'%s': a limit for a label is LABEL=NUMBER", text);
     snprintf(label, sizeof(label), "%.*s", (int)(equals - text), text);
-    return take_limit(tenant_object_in(tenant_limits(values), "labels"), label, false, equals + 1,
+    return take_limit(tenant_object_in(tenant_limits(params), "labels"), label, false, equals + 1,
                       err);
 }
 
-static int tenant_set_rule(void *values, const char *key, const char *text, struct error *err)
+static int tenant_set_rule(void *params, const char *key, const char *text, struct error *err)
 {
     bool removes = strcmp(text, strcmp(key, "networks") == 0 ? "default" : "none") == 0;
-    return json_object_set_new(tenant_limits(values), key,
+    return json_object_set_new(tenant_limits(params), key,
                                removes ? json_null() : json_string(text))
                ? error_set(err, EINVAL, "it isn't UTF-8")
                : 0;
 }
 
-#define LIMIT_OPTION(option, value, function, which, text)                                         \
-    OPTION_ROW(option, value, OPTION_CALL, .call_with_key = (function), .key = (which),            \
-               .help = (text))
-
 static const struct option_spec set_options[] = {
-    LIMIT_OPTION("machines", "NUMBER", tenant_set_amount, "machines",
-                 "how many machines it may have"),
-    LIMIT_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus",
-                 "how many vCPUs its running machines may have together"),
-    LIMIT_OPTION("memory", "SIZE", tenant_set_amount, "memory", "how much memory they may have"),
-    LIMIT_OPTION("disk", "SIZE", tenant_set_amount, "disk",
-                 "how large the disks of all its machines may be together"),
-    CALL_OPTION(
-        "label", "LABEL=NUMBER", set_label,
+    KEY_OPTION("machines", "NUMBER", tenant_set_amount, "machines", struct common_options, params,
+               "how many machines it may have"),
+    KEY_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus", struct common_options, params,
+               "how many vCPUs its running machines may have together"),
+    KEY_OPTION("memory", "SIZE", tenant_set_amount, "memory", struct common_options, params,
+               "how much memory they may have"),
+    KEY_OPTION("disk", "SIZE", tenant_set_amount, "disk", struct common_options, params,
+               "how large the disks of all its machines may be together"),
+    MEMBER_CALL_OPTION(
+        "label", "LABEL=NUMBER", set_label, struct common_options, params,
         "how many machines with this label may run, such as license:sql=4; can be repeated"),
-    LIMIT_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks",
-                 "what its machines reach, as `--net user,allow=...` names it, from their next "
-                 "start on; default removes the rule (internet,private)"),
-    LIMIT_OPTION(
-        "accept-from", "CLIENT", tenant_set_rule, "accept_from",
-        "another cluster may migrate machines to this tenant, with the certificate of this "
-        "client of it; none ends that"),
-    LIMIT_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool",
-                 "the pool, a directory, that gets the disks of those machines"),
-    LIMIT_OPTION("accept-kernels", "DIR", tenant_set_rule, "accept_kernels",
-                 "where hosts find the kernels of those that boot without firmware, by their file "
-                 "names (none)"),
+    KEY_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks", struct common_options,
+               params,
+               "what its machines reach, as `--net user,allow=...` names it, from their next "
+               "start on; default removes the rule (internet,private)"),
+    KEY_OPTION("accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options,
+               params,
+               "another cluster may migrate machines to this tenant, with the certificate of this "
+               "client of it; none ends that"),
+    KEY_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool", struct common_options, params,
+               "the pool, a directory, that gets the disks of those machines"),
+    KEY_OPTION("accept-kernels", "DIR", tenant_set_rule, "accept_kernels", struct common_options,
+               params,
+               "where hosts find the kernels of those that boot without firmware, by their file "
+               "names (none)"),
     OPTIONS_COMMON,
     {0},
 };

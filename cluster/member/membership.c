@@ -197,13 +197,13 @@ static bool membership_is_leaving(const struct member *member, uint64_t id)
 }
 
 // Uses the member's entry, or else the oldest one.
-static void membership_set_leaving(struct member *member, uint64_t id, uint64_t until)
+static void membership_set_leaving(struct member *member, uint64_t id)
 {
     struct leaving *leaving = member->membership->leaving, *entry = leaving;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX && entry->id != id; i++)
         if (leaving[i].id == id || leaving[i].until < entry->until)
             entry = &leaving[i];
-    *entry = (struct leaving){id, until};
+    *entry = (struct leaving){id, member->ticks + member_ticks_of(member, LEAVING_SECONDS)};
 }
 
 // The decisions about the members of one configuration.
@@ -459,8 +459,7 @@ static enum store_status membership_take_votes(struct member *member, const uint
         return STORE_BUSY;
     const struct membership before = *member->membership;
     for (unsigned i = 0; i < count; i++) {
-        membership_set_leaving(member, ids[i],
-                               member->ticks + member_ticks_of(member, LEAVING_SECONDS));
+        membership_set_leaving(member, ids[i]);
         votes = votes || (raft_configuration_roles(status.configuration, ids[i]) & RAFT_VOTER);
     }
     if (!votes)

@@ -97,6 +97,11 @@ report "a command waits for a change of the records" wait_until grep -qs 'event.
 last_change() { on 1 api event.wait changed="$1" --format json | jq .changed; }
 changed=$(last_change 0)
 report "ferryd also answers without one" test "$(last_change "$changed")" -ge "$changed"
+wait_for_text() { # not by `ferry api`, which checks parameters itself
+    echo '{"id": 1, "method": "event.wait", "params": {"changed": "1"}}' | socat -t 30 - "UNIX-CONNECT:$work/run1/.ferryd.sock" |
+        grep -q 'invalid-params.*must be a whole number'
+}
+report "and checks the parameter" wait_for_text
 report "a machine is killed" answers "^brief: killed" on 3 kill brief
 wait "$waiter"
 report "who waits for its end sees it" grep -q "^brief: stopped" "$work/brief"
