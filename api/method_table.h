@@ -59,7 +59,7 @@ const struct api_method_entry api_methods[] = {
     {"cluster.leave", METHOD(api_cluster_leave), API_LOCAL, API_MEMBERS_ONLY,
      .summary =
          "Removes the host that answers from its cluster, and ends its ferryd. `wrong-state` if "
-         "it has machines, or if the store needs its vote."},
+         "it has machines, if it is the last host, or if the store needs its vote."},
     {"cluster.voter", METHOD(api_cluster_voter), API_OPERATOR, API_MEMBERS_ONLY,
      .several_steps = true, .verb = "POST", .path = "/v1/cluster/voters",
      .summary = "Changes which hosts vote in the store. `cluster.status` shows when the change is "

@@ -188,7 +188,13 @@ static void prepare_signals(void)
 static void member_ended(void *context, int error)
 {
     struct daemon *daemon = context;
+    const char *data = daemon->host_options.data;
+    struct error err = {0};
     daemon->exit_code = error ? 1 : 0;
+    // The member was removed. The lease's thread may have missed the answer to its request.
+    if (!error && daemon->host && host_file_exists(data, HOST_LEAVING_FILE) &&
+        host_file_write(data, HOST_LEFT_FILE, "", &err))
+        log_error("%s", err.message);
     // The member calls this while it is working, so it can't be stopped here.
     uv_stop(&daemon->loop);
 }
@@ -266,22 +272,11 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
 }
 
 // The file "witness" in the data directory marks a host that runs no machines.
-static bool is_witness(const struct member_options *o)
-{
-    char path[PATH_MAX];
-    int n = snprintf(path, sizeof(path), "%s/witness", o->directory);
-    return n > 0 && (size_t)n < sizeof(path) && access(path, F_OK) == 0;
-}
-
 static int mark_witness(const struct member_options *o, struct error *err)
 {
-    char path[PATH_MAX];
-    if (o->desired_role == DESIRED_ROLE_WITNESS)
-        return host_file_write(o->directory, "witness", "", err);
-    snprintf(path, sizeof(path), "%s/witness", o->directory);
-    if (unlink(path) < 0 && errno != ENOENT)
-        return error_set_errno(err, errno, "'%s' can't be removed", path);
-    return 0;
+    return o->desired_role == DESIRED_ROLE_WITNESS
+               ? host_file_write(o->directory, "witness", "", err)
+               : host_file_remove(o->directory, "witness", err);
 }
 
 // Creates or joins a cluster.
@@ -533,7 +528,7 @@ static enum host_kind kind_of(const struct daemon *daemon, const struct member_o
 {
     if (daemon->client_host)
         return HOST_CLIENT;
-    return is_witness(options) ? HOST_WITNESS : HOST_MEMBER;
+    return host_file_exists(options->directory, "witness") ? HOST_WITNESS : HOST_MEMBER;
 }
 
 static int ferryd_serve(struct daemon *daemon, struct member_options *options,

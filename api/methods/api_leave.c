@@ -3,7 +3,28 @@
 
 #include "api/methods.h"
 #include "cluster/agent/host_lease.h"
+#include "cluster/records/host_directory.h"
 #include "store/client/store_admin.h"
+
+// Another host must stay that can run the manager. Witnesses have no host records. The comparison
+// keeps the last two hosts from leaving at the same moment.
+static int api_leave_require_other_host(struct api_call *call, struct change *change)
+{
+    for (size_t i = 0; i < call->view.host_count; i++) {
+        const struct host_entry *other = &call->view.hosts[i];
+        if (other->status.mod && !other->status.fenced && !other->host.client &&
+            strcmp(other->name, call->api->host) != 0) {
+            change_compare(change, RECORD_HOST_STATUS, other->name, other->status.mod);
+            return 0;
+        }
+    }
+    return error_set(
+        &call->err, EBUSY,
+        "this is the last host that is alive and can manage the cluster (witnesses and "
+        "client hosts can't): start or join another host first. To give up the "
+        "cluster, stop ferryd and empty '%s'",
+        call->api->lease->data);
+}
 
 // Fences this host, so that it gets no more machines. It has none, so nothing has to stop.
 static int fill_end(struct api_call *call, struct change *change)
@@ -11,6 +32,9 @@ static int fill_end(struct api_call *call, struct change *change)
     const char *name = call->api->host;
     const struct host_entry *host = record_view_host(&call->view, name);
     unsigned machines = 0;
+    int r = api_leave_require_other_host(call, change);
+    if (r)
+        return r;
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct owner_record *owner = &call->view.machines[i].owner;
         machines += owner->mod && strcmp(owner->host, name) == 0;
@@ -21,7 +45,7 @@ static int fill_end(struct api_call *call, struct change *change)
                          name, machines, name);
     if (!host || !host->status.mod || host->status.fenced)
         return 1;
-    int r = api_check_disks(call, host);
+    r = api_check_disks(call, host);
     if (r)
         return r;
     change_compare(change, RECORD_HOST_STATUS, name, host->status.mod);
@@ -54,12 +78,7 @@ int api_cluster_leave(struct api_call *call)
     const json_t *members = json_object_get(answer, "members");
     if (!answer)
         return lease ? -call->err.code : error_set(&call->err, EAGAIN, "this host is starting");
-    int r = json_array_size(members) > 1
-                ? api_check_removal(call, members, call->api->host)
-                : error_set(&call->err, EINVAL,
-                            "this is the last host: to give up the cluster, stop ferryd and empty "
-                            "'%s'",
-                            lease->data);
+    int r = api_check_removal(call, members, call->api->host);
     json_decref(answer);
     if (!r)
         r = api_leave_prepare(call);
@@ -67,7 +86,9 @@ int api_cluster_leave(struct api_call *call)
         return r;
     call->leaves = true;
     host_lease_leave(lease, HOST_LEAVES);
-    r = api_change(call, fill_end);
+    r = host_file_write(lease->data, HOST_LEAVING_FILE, "", &call->err);
+    if (!r)
+        r = api_change(call, fill_end);
     if (!r)
         r = api_remove_host(call, call->api->host);
     // ferryd ends when its member is removed, so the answer comes first.

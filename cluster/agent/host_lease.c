@@ -250,6 +250,7 @@ static int do_register(struct host_lease *lease, struct error *err)
     uint64_t revision;
     if (lease->is_copy)
         return -ENOTUNIQ;
+    const bool was_leaving = host_file_exists(lease->data, HOST_LEAVING_FILE);
     int r = check_generation(lease, err);
     if (!r)
         r = record_client_get(&lease->records, RECORD_HOST_STATUS, lease->host, &record, err);
@@ -258,6 +259,12 @@ static int do_register(struct host_lease *lease, struct error *err)
     if (r)
         return r;
     struct host_status_record *status = &record.value.host_status;
+    // The removal of the records decides whether a host has left. If it is still under way, either
+    // it or this registration is refused, because both compare the status.
+    if (was_leaving && !status->mod) {
+        atomic_store(&lease->leaves, HOST_HAS_LEFT);
+        return error_set(err, ECANCELED, "it goes on leaving its cluster");
+    }
     r = renewal_register(registration, status, &last.value.renewal, &lease->settings,
                          clock_boottime_ns(), &change, err);
     if (r < 0)
@@ -275,6 +282,8 @@ static int do_register(struct host_lease *lease, struct error *err)
         *status = change.puts[0].value.host_status;
         status->mod = revision;
     }
+    if (was_leaving && host_file_remove(lease->data, HOST_LEAVING_FILE, err))
+        log_warning("%s", err->message);
     log_info("this host is '%s', %s incarnation %lu", lease->host, r ? "new" : "still",
              status->incarnation);
     if (r > 0 && status->first == status->incarnation && lease->member)
@@ -370,8 +379,10 @@ static void agent_host_lease_leave(struct host_lease *lease)
         return;
     }
     enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
-    if (status == STORE_LAST_VOTER) { // the others have left meanwhile
+    if (status == STORE_LAST_VOTER || status == STORE_LAST_MEMBER) { // others have left meanwhile
         log_error("this host stays in its cluster after all: %s", err.message);
+        if (host_file_remove(lease->data, HOST_LEAVING_FILE, &err))
+            log_error("%s", err.message);
         atomic_store(&lease->leaves, HOST_STAYS);
     } else if (status != STORE_OK && status != STORE_MEMBER_NOT_FOUND) {
         log_warning("removing this host's member of the store: %s", err.message);

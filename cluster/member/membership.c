@@ -20,6 +20,7 @@ struct membership {
     // What this member has begun as the leader of `term`. It isn't stored, so a removal that is
     // given up leaves nothing behind.
     uint64_t term;
+    uint64_t leads_since;   // the last tick in which it didn't lead yet
     uint64_t removal_index; // of the last removal that it has proposed
     struct leaving {
         uint64_t id, until; // this member gets no vote before that tick
@@ -180,6 +181,8 @@ static bool membership_is_settled(struct member *member, struct raft_status *sta
         membership->removal_index = 0;
         memset(membership->leaving, 0, sizeof(membership->leaving));
     }
+    if (status->role != RAFT_LEADER)
+        membership->leads_since = member->ticks;
     return status->role == RAFT_LEADER && status->transfer_target == RAFT_NONE &&
            raft_log_term(member->raft, status->applied) == membership->term &&
            status->applied >= membership->removal_index &&
@@ -445,18 +448,33 @@ static bool plan_has_candidate(const struct plan *plan)
     return plan->voters > 0;
 }
 
+// Whether a plan without a majority may have one in a moment. A new leader hasn't heard all members
+// yet, and a member that is up may get a vote when it has caught up.
+static bool plan_may_gain_majority(struct member *member, const struct plan *plan)
+{
+    for (unsigned i = 0; i < plan->count; i++)
+        if (plan->records[i].desired_role != DESIRED_ROLE_LEARNER &&
+            plan->desired[i].roles == RAFT_LEARNER &&
+            member_peer_is_heard(member, plan->records[i].id))
+            return true;
+    return (member->ticks - member->membership->leads_since) * member->tick_ns <=
+           member->options.election_max_ns;
+}
+
 // Takes the votes of these members, if the store can go on without them. Returns STORE_OK when
 // they have none.
 static enum store_status membership_take_votes(struct member *member, const uint64_t *ids,
                                                unsigned count)
 {
-    struct raft_status status;
+    struct raft_status status = {0};
     struct plan plan;
     bool votes = false;
+    if (!member->backend->place && !membership_is_settled(member, &status))
+        return STORE_BUSY;
+    if (count >= member_list_records(member, plan.records, RAFT_MEMBERS_MAX))
+        return STORE_LAST_MEMBER;
     if (member->backend->place)
         return STORE_OK; // etcd's own members vote
-    if (!membership_is_settled(member, &status))
-        return STORE_BUSY;
     const struct membership before = *member->membership;
     for (unsigned i = 0; i < count; i++) {
         membership_set_leaving(member, ids[i]);
@@ -468,7 +486,9 @@ static enum store_status membership_take_votes(struct member *member, const uint
     if (majority_is_alive(member, &plan))
         return STORE_BUSY;        // membership_reconcile() follows this plan
     *member->membership = before; // removals by other requests go on
-    return plan_has_candidate(&plan) ? STORE_TOO_FEW_VOTERS : STORE_LAST_VOTER;
+    if (!plan_has_candidate(&plan))
+        return STORE_LAST_VOTER;
+    return plan_may_gain_majority(member, &plan) ? STORE_BUSY : STORE_TOO_FEW_VOTERS;
 }
 
 enum store_status member_request_retire(struct member *member, const struct request *request,
@@ -488,7 +508,7 @@ enum store_status member_request_remove(struct member *member, const struct requ
 {
     uint8_t keys[RAFT_MEMBERS_MAX][MEMBER_KEY_SIZE];
     uint8_t gone[RAFT_MEMBERS_MAX][MEMBER_GONE_KEY_SIZE];
-    struct member_record record, records[RAFT_MEMBERS_MAX];
+    struct member_record record;
     struct store_op ops[2 * RAFT_MEMBERS_MAX];
     uint64_t ids[RAFT_MEMBERS_MAX];
     unsigned count = byte_reader_u16(body), members = 0;
@@ -516,8 +536,6 @@ enum store_status member_request_remove(struct member *member, const struct requ
     enum store_status status = members ? membership_take_votes(member, ids, members) : STORE_OK;
     if (status != STORE_OK)
         return status;
-    if (members && members >= member_list_records(member, records, RAFT_MEMBERS_MAX))
-        return STORE_LAST_VOTER; // with etcd, too, one member must remain
     const struct store_txn txn = {.then = ops, .then_count = 2 * count};
     status = member_propose_txn(member, &txn, request);
     if (status == STORE_OK && members && !member->backend->place) {

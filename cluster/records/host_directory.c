@@ -16,6 +16,22 @@ int host_file_write(const char *directory, const char *name, const char *text, s
     return r ? error_set_errno(err, -r, "'%s/%s' can't be written", directory, name) : 0;
 }
 
+bool host_file_exists(const char *directory, const char *name)
+{
+    char path[PATH_MAX];
+    int n = snprintf(path, sizeof(path), "%s/%s", directory, name);
+    return n > 0 && (size_t)n < sizeof(path) && access(path, F_OK) == 0;
+}
+
+int host_file_remove(const char *directory, const char *name, struct error *err)
+{
+    char path[PATH_MAX];
+    if (!host_file_exists(directory, name))
+        return 0;
+    snprintf(path, sizeof(path), "%s/%s", directory, name);
+    return unlink(path) == 0 ? 0 : error_set_errno(err, errno, "'%s' can't be removed", path);
+}
+
 int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct error *err)
 {
     char path[PATH_MAX];
@@ -55,10 +71,8 @@ static int host_directory_remove_files(int at, const char *name, struct error *e
 
 int host_left_clear(const char *directory, struct error *err)
 {
-    char path[PATH_MAX];
-    int n = snprintf(path, sizeof(path), "%s/" HOST_LEFT_FILE, directory);
-    if (n < 0 || (size_t)n >= sizeof(path) || access(path, F_OK) != 0)
+    if (!host_file_exists(directory, HOST_LEFT_FILE))
         return 0;
     int r = host_directory_remove_files(AT_FDCWD, directory, err);
-    return r || unlink(path) == 0 ? r : error_set_errno(err, errno, "'%s' can't be removed", path);
+    return r ? r : host_file_remove(directory, HOST_LEFT_FILE, err);
 }

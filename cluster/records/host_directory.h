@@ -1,12 +1,20 @@
 // Files in ferryd's data directory that say which host it is.
 #pragma once
 
+#include <stdbool.h>
+
 #include "base/error.h"
 #include "base/ids.h"
 
 // Writes a small file there in one step, with a message on failure.
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err);
+bool host_file_exists(const char *directory, const char *name);
+// A file that is missing is no error.
+int host_file_remove(const char *directory, const char *name, struct error *err);
 
+// This file is there from before `ferry cluster leave` changes the store. It is removed when the
+// host registers again. With it, a host whose records or member are gone knows that it has left.
+#define HOST_LEAVING_FILE "leaving"
 // This file marks the directory of a host that has left its cluster.
 #define HOST_LEFT_FILE "left"
 // Empties the directory if the file is there. Then the host can join a cluster again.

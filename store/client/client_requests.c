@@ -48,15 +48,9 @@ static bool link_note_refused_patch(struct store_link *link, const struct byte_r
     return true;
 }
 
-// Whether the same member may accept the request a moment later.
-static bool is_passing(enum store_status status)
-{
-    return status == STORE_BUSY || status == STORE_TOO_FEW_VOTERS;
-}
-
 static bool tries_elsewhere(enum store_status status)
 {
-    return status == STORE_NOT_LEADER || status == STORE_NO_LEADER || is_passing(status);
+    return status == STORE_NOT_LEADER || status == STORE_NO_LEADER || status == STORE_BUSY;
 }
 
 // The pause grows after a second of an outage, and differs between clients: thousands of them would
@@ -146,7 +140,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
         refused = true;
         if (status == STORE_NOT_LEADER)
             store_client_take_hint(client, *answer);
-        else if (!is_passing(status))
+        else if (status != STORE_BUSY) // a busy member may accept it a moment later
             store_client_set_aside(client, &client->link);
         *answer = (struct byte_reader){0}; // it was in the link's buffer
         // Two members may name each other for a moment.

@@ -132,7 +132,8 @@ enum store_status {
     STORE_NO_VOTERS = 21,      // the cluster keeps its data in etcd, whose own members vote
     STORE_LAST_VOTER = 22,     // no member that stays may vote
     STORE_TOO_FEW_VOTERS = 23, // the voters that stay have no majority now
-    STORE_STATUS_LAST = STORE_TOO_FEW_VOTERS
+    STORE_LAST_MEMBER = 24,    // no member would stay
+    STORE_STATUS_LAST = STORE_LAST_MEMBER
 };
 
 // Returns a one-line description.

@@ -41,6 +41,8 @@ ready() {
     init --store-user root --store-password "$work/password" >/dev/null
 }
 report "with the right one it creates the cluster" ready
+report "its only member can't be removed" says "no member would be left" \
+    "$ferry" store members remove h1 --store "unix:$work/run1/.store.sock"
 token=$(on 1 cluster token --quiet)
 count_tokens() { etcdctl_all get --prefix /ferry/ --keys-only | grep -ac token/; }
 tokens=$(count_tokens)

@@ -184,8 +184,16 @@ writes() {
 check "after that they need no --peer" writes
 
 check "a host leaves its cluster" on 3 cluster leave
-has_ended() { ! ferryd_runs 3; }
-check "its ferryd ends" has_ended
+has_left() { ! ferryd_runs 3 && [ -e "$work/data3/left" ]; }
+interrupt_leaving() {
+    ferryd_kill 3
+    rm -f "$work/data3/left"
+    ferryd_start 3
+}
+interrupt_leaving # most likely before its member is removed
+check "it goes on with that after a kill, and its ferryd ends" has_left
+interrupt_leaving
+check "also if its member was removed already" has_left
 left_two() { [ "$(on 1 cluster hosts --format json | jq -c '[.[].name]')" = '["h1","h2","h4"]' ]; }
 check "the others don't know it any more" left_two
 ferryd_kill 3

@@ -86,7 +86,8 @@ check "one is down, and the status says what that means" \
     status_says "$1 is down.*): the loss of one more stops everything"
 report "it can't be left as the only voter" says "only 0 can be reached" on "$ask" cluster voter remove "h$ask" "$2"
 report "nor can the other one be removed" says "only 1 can be reached" on "$ask" cluster remove "$2"
-report "the store refuses it too" says "too few of the remaining voters" store members remove "$2"
+report "the store refuses it too, and not only after the client's timeout" says "too few of the remaining voters" \
+    hub timeout 60 "$ferry" store members remove "$2" --store "$(addresses)" --timeout 10m
 degraded() {
     on "$ask" cluster status >/dev/null
     [ $? = 3 ]

@@ -50,5 +50,12 @@ power_off 3
 check "without the witness the hosts go on" witness_is dead 1
 report "with the machine" runs_on "h$other" 1
 
+host_boot 3
+on 1 vm delete web --wait >/dev/null
+check "one of the hosts leaves" quiet on 1 cluster leave
+has_ended() { ! ferryd_runs 1; }
+check "and ends" has_ended
+report "the other one can't leave the witness alone" says "this is the last host.*join another host" on 2 cluster leave
+
 [ "$failed" = 0 ] || show_logs
 exit 0

@@ -380,6 +380,26 @@ START_TEST(test_a_host_leaves)
 }
 END_TEST
 
+// ferryd was killed during `ferry cluster leave`, before (0) or after (1) the removal of its
+// records.
+START_TEST(test_a_host_was_killed_while_it_left)
+{
+    union record_value status;
+    ck_assert_int_eq(host_file_write(server.directory, HOST_LEAVING_FILE, "", NULL), 0);
+    if (_i == 0)
+        fence_now(&server);
+    lease.member = 7;
+    start();
+    while (_i == 0 ? host_file_exists(server.directory, HOST_LEAVING_FILE)
+                   : !host_file_exists(server.directory, HOST_LEFT_FILE))
+        nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
+    host_lease_stop(&lease);
+    store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
+    ck_assert_uint_eq(status.host_status.incarnation, _i == 0 ? 6 : 0);
+    ck_assert_uint_eq(server.removed[0], _i == 0 ? 0 : 7);
+}
+END_TEST
+
 // A refused renewal gives no deadline. The host registers anew, and its old incarnation is over.
 START_TEST(test_a_fence_ends_the_incarnation)
 {
@@ -625,6 +645,7 @@ int main(void)
     tcase_add_test(tc, test_an_unknown_registration_gives_no_lease);
     tcase_add_loop_test(tc, test_a_replaced_host_loses_its_member, 0, 3);
     tcase_add_test(tc, test_a_host_leaves);
+    tcase_add_loop_test(tc, test_a_host_was_killed_while_it_left, 0, 2);
     tcase_add_test(tc, test_a_restart_keeps_its_time);
     tcase_add_test(tc, test_a_failure_is_followed_by_an_attempt);
     tcase_add_test(tc, test_a_lost_leader_costs_one_attempt);
