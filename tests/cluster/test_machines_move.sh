@@ -77,8 +77,12 @@ wait "$hopeless"
 report "it migrates with a longer --downtime" move_writer --bandwidth 3M --downtime 30s --throttle 0
 on 1 vm delete writer --wait >/dev/null
 
-# A migration is cancelled: its target's ferryd is stopped, so that it can't begin.
-target=$(next_host idle)
+# A migration is cancelled: its target's ferryd is stopped, so that it can't begin. That must be done before the target
+# is fenced. So it neither leads the store nor manages: its replacement would take most of that time.
+manager=$(on 1 cluster status --format json | jq -r .manager)
+target=$(on 1 cluster hosts --format json |
+    jq -r "[.[] | select(.role != \"leader\" and .name != \"$manager\")][0].name" | tr -d h)
+[ "$(machine_field idle host)" != "h$target" ] || move idle
 ask=$((target % 3 + 1))
 ferryd_stop "$target"
 on "$ask" vm migrate idle --to "h$target" --wait >"$work/waited" 2>&1 &
@@ -92,6 +96,7 @@ report "and is" wait_until called_off
 wait "$waiter"
 report "who waits for it gets an error" test $? = 1
 report "with the reason" grep -q "its migration to 'h$target' failed: .*cancelled.* 'idle' runs on" "$work/waited"
+[ "$failed" = 0 ] || sed 's/^/# /' "$work/waited"
 ferryd_continue "$target"
 wait_until hosts_alive_at "$ask" 3
 on "$ask" vm migrate idle --cancel >"$work/output" 2>&1

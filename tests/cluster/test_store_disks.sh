@@ -57,13 +57,16 @@ is_full() {
 }
 wait_until leads 3
 dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
-history_start 16 2
+# The member notices it when its log has used up the segments that it has. On a busy host, the clients need long for that.
+history_start 300 2
 report "a member says that its disk is full" wait_until is_full
 sleep 4
 report "a member with a full disk lives" alive 3
 rm "$work/data3/filler"
-history_end "a full disk"
 report "and works when there is free space again" wait_until store_works 4
+sleep 2
+kill -TERM "$history_pid"
+history_end "a full disk"
 
 # An older copy of a disk. Meanwhile another one leads, who doesn't know how far this member was: the
 # former leader does.
