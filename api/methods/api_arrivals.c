@@ -10,7 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/tls/tls_stream.h"
-#include "cluster/placement/placement.h"
+#include "cluster/manager/placer.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/handover.h"
 #include "cluster/records/quota.h"
@@ -200,26 +200,25 @@ static int arrival_describe(struct api_call *call, struct machine_record *machin
 
 // ---- arrival.offer ----
 
-// Asks placement about it as about a machine without a host. Reasons would tell about the hosts.
+// Adds the machine to the view, as one without a host. Reasons would tell about the hosts.
 static int arrival_choose_host(struct api_call *call, const char *uuid, char host[NAME_LIMIT + 1])
 {
-    struct machine_entry waiting = {.machine = *call->changed};
+    struct change waiting;
     struct placement_decision decision = {0};
-    struct record_view own;
-    snprintf(waiting.uuid, sizeof(waiting.uuid), "%s", uuid);
-    waiting.machine.mod = waiting.owner.mod = call->view.revision;
-    int r = api_all_begin(call, &own);
-    struct placement *placement = r ? NULL : api_placement(call, &waiting);
-    if (placement)
-        placement_decide(placement, uuid, &decision);
-    snprintf(host, NAME_LIMIT + 1, "%s", decision.host ? decision.host : "");
-    api_all_end(call, &own);
-    // Placement had a later view. The change can only compare a host that this one has, too.
-    const struct host_entry *target = record_view_host(&call->view, host);
-    if (r || (target && target->status.mod && !target->status.fenced))
-        return r;
-    return error_set(&call->err, EBUSY,
-                     "no host there has the CPUs, the memory and the pool for it");
+    change_clear(&waiting);
+    change_put(&waiting, RECORD_MACHINE, uuid)->machine = *call->changed;
+    change_put(&waiting, RECORD_OWNER, uuid);
+    struct placement *placement = record_view_apply(&call->view, &waiting, call->view.revision)
+                                      ? NULL
+                                      : placer_create(&call->view);
+    if (placement && placement_decide(placement, uuid, &decision) == 0 && decision.host)
+        snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
+    else
+        host[0] = 0;
+    placement_destroy(placement);
+    return host[0] ? 0
+                   : error_set(&call->err, EBUSY,
+                               "no host there has the CPUs, the memory and the pool for it");
 }
 
 // This cluster has records of the UUID.

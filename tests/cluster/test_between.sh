@@ -49,7 +49,7 @@ is_refused() { says "$1" on 1 vm migrate "${2:-shop}" --to paris: --wait; }
 is_empty() { # CLUSTER
     [ "$(on "$1" vm ls --all --format json | jq length)" = 0 ] && [ -z "$(ls "$work/pool$1")" ]
 }
-starts() { cat "$work/log1" "$work/log2" | grep -c ': starting, epoch'; }
+starts() { grep -hv 'machine shy ' "$work/log1" "$work/log2" | grep -c ': starting, epoch'; }
 # The administrator of a cluster makes a certificate, and that of the other one puts it on its hosts.
 introduce() { # TARGET-CLUSTER ITS-NAME SOURCE-CLUSTER ITS-NAME
     mkdir -p "$work/data$3/clusters"
@@ -83,6 +83,9 @@ offer() { # MEMBERS of a description
 report "berlin can't name a tap of paris" says "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
 report "nor a socket" says "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
 report "nor a directory above that of the kernels" says "special characters" offer '"kernel":"/boot/.."'
+on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null
+report "rules of machines in paris bind one that arrives" says "no host there has" offer '"kernel":"/guest"'
+on 2 vm delete berlin/shy --wait >/dev/null
 on 2 cluster tenant set berlin --accept-kernels /kernels >/dev/null # which no host offers, so no receiver waits
 offer '"kernel":"/etc/shadow","disks":[{"path":"/etc/passwd","base":"/etc/shadow","size":512}]' >"$work/output" 2>&1
 paths_are_own() {
