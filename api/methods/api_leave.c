@@ -74,10 +74,15 @@ static int api_leave_prepare(struct api_call *call)
 int api_cluster_leave(struct api_call *call)
 {
     struct host_lease *lease = call->api->lease;
-    json_t *answer = lease ? api_store_json(call, REQUEST_MEMBERS) : NULL;
+    if (!lease)
+        return error_set(&call->err, EAGAIN,
+                         "this host is starting, or it is a witness. To remove a witness, run "
+                         "`ferry cluster remove %s` on another host",
+                         call->api->host);
+    json_t *answer = api_store_json(call, REQUEST_MEMBERS);
     const json_t *members = json_object_get(answer, "members");
     if (!answer)
-        return lease ? -call->err.code : error_set(&call->err, EAGAIN, "this host is starting");
+        return -call->err.code;
     int r = api_check_removal(call, members, call->api->host);
     json_decref(answer);
     if (!r)

@@ -18,6 +18,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/wait_ready.h"
+#include "cluster/records/host_directory.h"
 
 enum {
     INTERVAL_MS = 2000,
@@ -275,8 +276,8 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
     if (!sampler)
         return error_set(err, ENOMEM, "out of memory");
     sampler->dir = dir;
-    snprintf(sampler->history, sizeof(sampler->history), "%s/history", data);
-    snprintf(sampler->copies, sizeof(sampler->copies), "%s/history-copies", data);
+    snprintf(sampler->history, sizeof(sampler->history), "%s/" HOST_HISTORY_DIRECTORY, data);
+    snprintf(sampler->copies, sizeof(sampler->copies), "%s/" HOST_HISTORY_COPIES_DIRECTORY, data);
     sampler->host.columns = measure_host_columns;
     pthread_mutex_init(&sampler->lock, NULL);
     pthread_cond_init(&sampler->changed, NULL);

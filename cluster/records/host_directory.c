@@ -1,6 +1,5 @@
 #include "cluster/records/host_directory.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -8,6 +7,8 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
 
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err)
@@ -46,26 +47,29 @@ int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct erro
     return name_is_valid(name) ? 0 : error_set(err, EINVAL, "'%s' has no host's name", path);
 }
 
-static int host_directory_remove_files(int at, const char *name, struct error *err)
+// Other directories stay: they may be the operator's, or the file system's.
+static bool host_directory_is_own(const char *name)
 {
-    int fd = openat(at, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    const struct dirent *entry;
-    if (!dir)
-        return error_set_errno(err, errno, "'%s' can't be read", name);
-    int r = 0;
-    // The mark goes last, so that an interrupted attempt continues.
-    while (!r && (entry = readdir(dir)))
-        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
-            strcmp(entry->d_name, HOST_LEFT_FILE) != 0 && strcmp(entry->d_name, "tls") != 0 &&
-            unlinkat(fd, entry->d_name, 0) != 0)
-            r = error_set_errno(err, errno, "'%s/%s' can't be removed", name, entry->d_name);
-    if (!r && faccessat(fd, "tls", F_OK, 0) == 0) {
-        r = host_directory_remove_files(fd, "tls", err);
-        if (!r && unlinkat(fd, "tls", AT_REMOVEDIR) != 0)
-            r = error_set_errno(err, errno, "'%s/tls' can't be removed", name);
+    return !strcmp(name, "tls") || !strcmp(name, HOST_HISTORY_DIRECTORY) ||
+           !strcmp(name, HOST_HISTORY_COPIES_DIRECTORY);
+}
+
+// The mark stays, so that an interrupted attempt continues.
+static int host_directory_remove_files(int at, const char *path, struct error *err)
+{
+    auto_close int fd = openat(at, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_free char **names = fd < 0 ? NULL : directory_names(fd, ".");
+    int r = names ? 0 : error_set_errno(err, errno, "'%s' can't be read", path);
+    for (char **name = names; !r && *name; name++) {
+        if (strcmp(*name, HOST_LEFT_FILE) == 0 || unlinkat(fd, *name, 0) == 0)
+            continue;
+        if (errno != EISDIR) {
+            r = error_set_errno(err, errno, "'%s/%s' can't be removed", path, *name);
+        } else if (host_directory_is_own(*name)) {
+            r = host_directory_remove_files(fd, *name, err);
+            unlinkat(fd, *name, AT_REMOVEDIR); // an empty one does no harm
+        }
     }
-    closedir(dir);
     return r;
 }
 

@@ -12,12 +12,16 @@ bool host_file_exists(const char *directory, const char *name);
 // A file that is missing is no error.
 int host_file_remove(const char *directory, const char *name, struct error *err);
 
+// The graphs of this host and its machines, and the copies of those of other hosts.
+#define HOST_HISTORY_DIRECTORY        "history"
+#define HOST_HISTORY_COPIES_DIRECTORY "history-copies"
+
 // This file is there from before `ferry cluster leave` changes the store. It is removed when the
 // host registers again. With it, a host whose records or member are gone knows that it has left.
 #define HOST_LEAVING_FILE "leaving"
 // This file marks the directory of a host that has left its cluster.
 #define HOST_LEFT_FILE "left"
-// Empties the directory if the file is there. Then the host can join a cluster again.
+// Removes ferryd's files if that one is there. Then the host can join a cluster again.
 int host_left_clear(const char *directory, struct error *err);
 // The file with the name that a host has in its cluster.
 #define HOST_NAME_FILE "name"

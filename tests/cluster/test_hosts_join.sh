@@ -198,8 +198,11 @@ left_two() { [ "$(on 1 cluster hosts --format json | jq -c '[.[].name]')" = '["h
 check "the others don't know it any more" left_two
 ferryd_kill 3
 : >"$work/log3"
+mkdir -p "$work/data3/history" "$work/data3/history-copies" "$work/data3/lost+found"
+touch "$work/data3/history/host" "$work/data3/history-copies/machine" "$work/data3/lost+found/found"
 ferryd_start 3 --name other
 check "it can join a cluster again" is_waiting 3
-report "and has kept nothing" test ! -e "$work/data3/host-id"
+report "and has kept nothing" test ! -e "$work/data3/host-id" -a ! -e "$work/data3/history/host"
+report "but directories that aren't its own" test -e "$work/data3/lost+found/found"
 [ "$failed" = 0 ] || show_logs
 exit 0

@@ -55,7 +55,9 @@ on 1 vm delete web --wait >/dev/null
 check "one of the hosts leaves" quiet on 1 cluster leave
 has_ended() { ! ferryd_runs 1; }
 check "and ends" has_ended
+report "a witness says how it is removed" says "ferry cluster remove h3" on 3 cluster leave
 report "the other one can't leave the witness alone" says "this is the last host.*join another host" on 2 cluster leave
+check "the witness is removed in that way" quiet on 2 cluster remove h3
 
 [ "$failed" = 0 ] || show_logs
 exit 0

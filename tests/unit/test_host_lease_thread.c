@@ -400,6 +400,20 @@ START_TEST(test_a_host_was_killed_while_it_left)
 }
 END_TEST
 
+// Another voter has died meanwhile. The cluster needs this host, also for that one's machines.
+START_TEST(test_a_host_stays_if_its_vote_is_needed)
+{
+    ck_assert_int_eq(host_file_write(server.directory, HOST_LEAVING_FILE, "", NULL), 0);
+    server.removal = STORE_TOO_FEW_VOTERS;
+    lease.member = 7;
+    start();
+    next_deadline();
+    host_lease_stop(&lease);
+    ck_assert(!host_file_exists(server.directory, HOST_LEAVING_FILE));
+    ck_assert(!host_file_exists(server.directory, HOST_LEFT_FILE));
+}
+END_TEST
+
 // A refused renewal gives no deadline. The host registers anew, and its old incarnation is over.
 START_TEST(test_a_fence_ends_the_incarnation)
 {
@@ -646,6 +660,7 @@ int main(void)
     tcase_add_loop_test(tc, test_a_replaced_host_loses_its_member, 0, 3);
     tcase_add_test(tc, test_a_host_leaves);
     tcase_add_loop_test(tc, test_a_host_was_killed_while_it_left, 0, 2);
+    tcase_add_test(tc, test_a_host_stays_if_its_vote_is_needed);
     tcase_add_test(tc, test_a_restart_keeps_its_time);
     tcase_add_test(tc, test_a_failure_is_followed_by_an_attempt);
     tcase_add_test(tc, test_a_lost_leader_costs_one_attempt);
