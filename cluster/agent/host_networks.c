@@ -176,6 +176,7 @@ static void name_machines(int network, const char *name, void *opaque)
     naming->complete &= !waits;
     auto_close int directory =
         waits ? -1 : openat(network, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    naming->complete &= directory >= 0 || waits || errno == ENOENT;
     if (directory < 0)
         return; // the network gives no names, or needs those of all machines
     for (size_t i = 0; i < view->machine_count; i++) {
