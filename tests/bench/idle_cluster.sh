@@ -36,13 +36,12 @@ for i in $(seq "$hosts"); do
     ip netns exec "$net-$i" sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1
 done
 
-# Powers the simulated hosts on, 1,000 in a process, and waits until all are at work. Real hosts would have
-# CPUs of their own, so their thousands of threads get a low priority, or that in NICE.
+# Powers the simulated hosts on, 1,000 in a process, and waits until all are at work.
 simulators=
 simulated_boot() { # BOOT-ID
     : >"$work/simulated"
     for first in $(seq 0 1000 $((simulated - 1))); do
-        nice -n "${NICE:-19}" ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
+        ip netns exec "$net-hub" "$build/tests/bench/simulated_hosts" "$work/simulated-data" "$first" \
             $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
             >>"$work/simulated" 2>>"$work/simulated-log" &
         simulators="$simulators $!"

@@ -39,6 +39,7 @@ struct simulated_machine {
 
 struct simulated_host {
     char name[32], data[FILE_SIZE / 2], identity[UUID_TEXT_SIZE];
+    char members[FILE_SIZE]; // their addresses
     struct simulated_tls tls;
     struct member_options options;
     struct record_client records;
@@ -226,7 +227,7 @@ static int simulated_prepare(struct simulated_host *host, const char *directory,
     snprintf(host->data, sizeof(host->data), "%s/%u", directory, number);
     snprintf(host->identity, sizeof(host->identity), "00000000-0000-4000-8000-%012x", number);
     snprintf(tls, sizeof(tls), "%s/tls", host->data);
-    host->records = simulated_records(&host->tls, tls, member->local);
+    host->records = simulated_records(&host->tls, tls, host->members);
     member_options_default(o);
     o->directory = host->data;
     o->name = host->name;
@@ -238,7 +239,15 @@ static int simulated_prepare(struct simulated_host *host, const char *directory,
     o->tls_key = host->tls.key;
     o->tls_ca = host->tls.ca;
     host->poll.options = o;
-    return r ? r : client_host_file_load(&host->poll.file, host->data, err);
+    if (!r)
+        r = client_host_file_load(&host->poll.file, host->data, err);
+    // The last known leader comes first, as for the relay of a ferryd.
+    for (unsigned i = 0; !r && i < host->poll.file.count; i++) {
+        size_t used = strlen(host->members);
+        snprintf(host->members + used, sizeof(host->members) - used, "%s%s", i ? "," : "",
+                 host->poll.file.members[i]);
+    }
+    return r;
 }
 
 // Polls the leader, as the main thread of an idle ferryd does.
@@ -255,6 +264,15 @@ static void *simulated_poll_main(void *opaque)
                  1, CLIENT_HOST_IDLE_SECONDS * 1000 - POLL_MS);
     }
     return NULL;
+}
+
+// Real hosts have CPUs of their own. So their thousands of threads must not take the members' time,
+// and a lease must not wait for the handshakes of other hosts. A new thread inherits the niceness.
+enum { NICENESS_OF_LEASES = 0, NICENESS_OF_OTHERS = 19 };
+static void simulated_set_niceness(int niceness)
+{
+    if (setpriority(PRIO_PROCESS, (id_t)gettid(), niceness))
+        abort();
 }
 
 static int simulated_start(struct simulated_host *host, const char *boot_id,
@@ -275,9 +293,10 @@ static int simulated_start(struct simulated_host *host, const char *boot_id,
                                       .route = &host->route,
                                       .records = host->records,
                                       .settings = *settings};
-    int r = shared_view_start(&host->shared, &viewing, err);
+    int r = host_lease_start(&host->lease, err);
+    simulated_set_niceness(NICENESS_OF_OTHERS);
     if (!r)
-        r = host_lease_start(&host->lease, err);
+        r = shared_view_start(&host->shared, &viewing, err);
     if (!r)
         r = sleeper_open(&host->sleeper, err);
     if (r)
@@ -287,6 +306,7 @@ static int simulated_start(struct simulated_host *host, const char *boot_id,
     if (pthread_create(&thread, NULL, simulated_agent_main, host) ||
         pthread_create(&thread, NULL, simulated_poll_main, &host->poll))
         return error_set(err, EAGAIN, "no thread");
+    simulated_set_niceness(NICENESS_OF_LEASES);
     return 0;
 }
 
@@ -408,6 +428,7 @@ int main(int argc, char **argv)
     if (r)
         simulated_fail(&err);
     record_client_close(&member);
+    simulated_set_niceness(NICENESS_OF_LEASES);
     simulated_join_all(&(struct simulated_joins){hosts, argv[1], &member, first, count, 0});
     simulated_start_all(hosts, count, argv[4], &settings.value.settings);
     simulated_observe(hosts, count, &signals);
