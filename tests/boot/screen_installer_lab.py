@@ -228,9 +228,19 @@ def follow(screen, todo):
         step = name, words, keys = screen.wait_for(todo[:certain + 1])
         (screen.pictures / f"{name}.ppm").write_bytes(screen.picture)
         if keys:
-            screen.lab.run(f"ferry type --timeout 10m debian -- {shlex.quote(keys)}")
+            screen.lab.run(f"ferry type --timeout 3m debian -- {shlex.quote(keys)}")
         print(f"ok - {name}: the screen says '{words.lstrip('?')}'", flush=True)
         del todo[:todo.index(step) + 1]
+
+
+def describe_guest(lab):
+    """Tells a guest that hangs from one that only gets no keys: the timer interrupt of a BIOS causes I/O exits."""
+    counters = "ferry stats debian --all | grep -E '^state|exits|cpu_ns'"
+    try:
+        output = lab.run(f"{counters}; echo five seconds later:; sleep 5; {counters}; ferry logs debian | tail -n 5")
+        return output.decode(errors="replace")
+    except (Failure, OSError) as failure:
+        return str(failure)
 
 
 def start(lab, firmware):
@@ -261,7 +271,8 @@ def main(firmware, variant, last="shell"):
             start(lab, firmware)
             follow(screen, todo)
         except Failure as failure:
-            print(f"not ok - {todo[0][0]}: the screen says '{todo[0][1]}'", *str(failure).splitlines(), sep="\n# ")
+            details = f"{failure}\n{describe_guest(lab)}"
+            print(f"not ok - {todo[0][0]}: the screen says '{todo[0][1]}'", *details.splitlines(), sep="\n# ")
         finally:
             lab.end()
     return 1 if todo else 0
