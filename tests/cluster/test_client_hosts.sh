@@ -160,7 +160,7 @@ report "or from where the store lets it" says "a client host's, which may not do
 report "also to drain others" said_where drain h1
 report "itself it may drain" quiet on 4 cluster drain h4
 drained() {
-    machine_is one running 4 && [ "$(machine_field one host 4)" != h4 ]
+    machine_runs_off one h4 4
 }
 check "then its machine leaves" drained
 quiet on 4 cluster undrain h4

@@ -21,7 +21,7 @@ if ! wait_until hosts_alive 3; then
     exit 1
 fi
 
-runs_on() { machine_is web running && [ "$(machine_field web host)" = "$1" ]; }
+runs_on() { machine_runs_with web ".host == \"$1\""; }
 why() { machine_field web reason | grep -q "$1"; }
 warns() { on 1 cluster status --format json | jq -r '.warnings[]' | grep -q "$1"; }
 declare_dead() { wait_until on 1 cluster declare-dead "$1" --yes >/dev/null 2>&1; }

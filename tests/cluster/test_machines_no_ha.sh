@@ -123,7 +123,7 @@ report "the missing proof is named" sh -c "'$ferry' vm show n --runtime-dir '$wo
 pkill -KILL -f "ferry-machine .*--lease uuid=$uuid"
 report "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
 runs_anew() {
-    machine_is n running "$ask" && [ "$(machine_field n epoch "$ask")" -gt "$epoch" ]
+    machine_runs_with n ".epoch > $epoch" "$ask"
 }
 check "then it starts anew" runs_anew
 ferryd_kill "$home"

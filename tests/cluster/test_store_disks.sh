@@ -63,6 +63,7 @@ report "a member says that its disk is full" wait_until is_full
 sleep 4
 report "a member with a full disk lives" alive 3
 rm "$work/data3/filler"
+mount -o remount,size=200m "$work/data3" # fast clients would fill it again
 report "and works when there is free space again" wait_until store_works 4
 sleep 2
 kill -TERM "$history_pid"
