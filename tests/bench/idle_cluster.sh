@@ -45,11 +45,12 @@ simulated_boot() { # BOOT-ID
             $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
             >>"$work/simulated" 2>>"$work/simulated-log" &
         simulators="$simulators $!"
+        [ "$1" != first ] || simulated_await_lines # a join isn't repeated, so it must not wait behind all others
     done
     simulated_await_lines
 }
 simulated_await_lines() { # one of each process
-    until [ "$(wc -l <"$work/simulated")" = $(((simulated + 999) / 1000)) ]; do
+    until [ "$(wc -l <"$work/simulated")" = "$(echo $simulators | wc -w)" ]; do
         kill -0 $simulators || { tail "$work/simulated-log"; exit 1; }
         sleep 0.5
     done
