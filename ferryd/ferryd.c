@@ -93,7 +93,8 @@ static void use_own_tls(struct daemon *daemon, struct member_options *o)
 // certificates, and go on without them.
 static int check_security(struct daemon *daemon, struct member_options *o)
 {
-    bool exists = member_exists(o->directory) || client_host_file_exists(o->directory);
+    bool exists = (member_exists(o->directory) || client_host_file_exists(o->directory)) &&
+                  !host_file_exists(o->directory, HOST_LEFT_FILE);
     unsigned given = !!o->tls_certificate + !!o->tls_key + !!o->tls_ca;
     if (given != 0 && given != 3) {
         fprintf(stderr, "ferryd: --tls-cert, --tls-key and --tls-ca belong together\n");

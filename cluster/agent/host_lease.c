@@ -381,7 +381,7 @@ static void agent_host_lease_leave(struct host_lease *lease)
     enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
     if (status == STORE_LAST_VOTER || status == STORE_LAST_MEMBER ||
         status == STORE_TOO_FEW_VOTERS) { // others have left or died meanwhile
-        log_error("this host stays in its cluster after all: %s", err.message);
+        log_error("this host stays in its cluster after all, and isn't drained: %s", err.message);
         if (host_file_remove(lease->data, HOST_LEAVING_FILE, &err))
             log_error("%s", err.message);
         atomic_store(&lease->leaves, HOST_STAYS);

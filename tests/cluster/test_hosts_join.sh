@@ -200,6 +200,7 @@ ferryd_kill 3
 : >"$work/log3"
 mkdir -p "$work/data3/history" "$work/data3/history-copies" "$work/data3/lost+found"
 touch "$work/data3/history/host" "$work/data3/history-copies/machine" "$work/data3/lost+found/found"
+rm "$work/data3/tls/ca.pem" # as after a cluster with --insecure, which must not decide about the next one
 ferryd_start 3 --name other
 check "it can join a cluster again" is_waiting 3
 report "and has kept nothing" test ! -e "$work/data3/host-id" -a ! -e "$work/data3/history/host"
