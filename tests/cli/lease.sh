@@ -22,18 +22,19 @@ answers() { # NAME PATTERN COMMAND...
 }
 pid() { ferry ps --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .pid'; }
 ready() { await sh -c "ferry logs $1 | grep -q 'pattern ready'"; }
-# A digest of the guest RAM of a machine's process, running or stopped. It is read from outside, so that the process has
+# The guest RAM of a machine's process, running or stopped. It is read from outside, so that the process has
 # no part in it: RAM is the process's largest writable mapping that is no file's, of 32 MiB at least.
-digest_of() {
+ram_of() {
     start=0 size=0
     while read -r range access _ _ _ file; do
         [ "$access$file" = rw-p ] || continue
         length=$((0x${range#*-} - 0x${range%-*}))
         [ "$length" -gt $size ] && size=$length start=$((0x${range%-*}))
     done <"/proc/$1/maps"
-    [ "$size" -ge $((32 << 20)) ] || { echo "no mapping is large enough"; return 1; }
-    dd if="/proc/$1/mem" bs=65536 skip=$((start / 65536)) count=$((size / 65536)) 2>/dev/null | sha256sum
+    [ "$size" -ge $((32 << 20)) ] || { echo "no mapping is large enough" >&2; return 1; }
+    dd if="/proc/$1/mem" bs=65536 skip=$((start / 65536)) count=$((size / 65536)) 2>/dev/null
 }
+digest_of() { ram_of "$1" | sha256sum; }
 digest() { digest_of "$(pid "$1")"; }
 ended() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
 gone() { ! kill -0 "$1" 2>/dev/null; }
@@ -243,13 +244,16 @@ kill -CONT "$process"
 check "a machine without a lease goes on after it was stopped" await moves
 ferry kill m >/dev/null
 
-# frozen NAME PROCESS DEADLINE: it is stopped; past the deadline it goes on, and is lease-lost without having run.
+# frozen NAME PROCESS DEADLINE [BYTES]: it is stopped; past the deadline it goes on, and is lease-lost without having run.
+# So many BYTES of its RAM may change.
 frozen() {
     await past $(($3 + 100000000))
-    before=$(digest_of "$2")
+    ram_of "$2" >"$work/before.$2" || return
     kill -CONT "$2"
-    await is_state "$1" lease-lost || return
-    [ "$(digest_of "$2")" = "$before" ] || { echo "the guest ran after its deadline"; return 1; }
+    await is_state "$1" lease-lost && ram_of "$2" >"$work/after.$2" || return
+    changed=$(cmp -l "$work/before.$2" "$work/after.$2" 2>&1 | wc -l)
+    rm "$work/before.$2" "$work/after.$2"
+    [ "$changed" -le "${4:-0}" ] || { echo "the guest ran after its deadline, and changed $changed bytes"; return 1; }
 }
 # Between comparing the deadline and entering the guest. How long the start above took says how long to give this one.
 FERRY_RUNTIME_DIR=$work/between
@@ -265,7 +269,12 @@ check "stopped between the comparison and KVM_RUN" await stopped "$process"
 check "it doesn't enter the guest any more" frozen m "$process" "$deadline"
 ferry kill m >/dev/null
 
-# Anywhere else: in the guest, mostly.
+# Anywhere else: in the guest, mostly. A CPU stops between two instructions. The stand-in for KVM can stop within one, and
+# then finishes it: that is one write of 8 bytes for each of two vCPUs.
+case $LD_PRELOAD in
+*stand_in*) unfinished=16 ;;
+*) unfinished=0 ;;
+esac
 for i in 1 2 3 4; do
     (
         FERRY_RUNTIME_DIR=$work/stop.$i
@@ -274,7 +283,7 @@ for i in 1 2 3 4; do
         ready m
         process=$(pid m)
         kill -STOP "$process"
-        frozen m "$process" "$deadline" >"$work/stopped.$i" 2>&1 || echo failed >>"$work/stopped.$i"
+        frozen m "$process" "$deadline" $unfinished >"$work/stopped.$i" 2>&1 || echo failed >>"$work/stopped.$i"
         ferry kill m >/dev/null
     ) &
 done
