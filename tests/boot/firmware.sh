@@ -4,6 +4,7 @@
 # and migrated while firmware or boot loader runs. tests/boot/firmware_lab.sh starts this in the lab.
 . "$(dirname "$0")/../migrate/lib.sh"
 . tests/boot/phases_lib.sh
+patience=3 # a machine that hangs must leave time for the second try
 
 # Presses Enter, for which the boot loader waits. After a move or restore, nothing else shows that it has started: it may
 # have said so before.

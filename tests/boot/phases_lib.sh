@@ -2,9 +2,12 @@
 # meanwhile between the two "hosts". Source it.
 
 # patiently COMMAND...: waits until it succeeds: UEFI firmware takes a minute in the lab, or several, and Debian ten.
+# After a failure it waits only once, because the machine may hang.
+patience=10
 patiently() {
-    for _ in 1 2 3 4 5 6 7 8 9 10; do
+    for _ in $(seq $patience); do
         await "$@" && return
+        [ "$failures" = 0 ] || break
     done
     return 1
 }
@@ -26,6 +29,10 @@ move() { # NAME FROM TO [OPTION of receive]...
         return 1
     }
 }
-explain() { # HOST NAME: the end of the console, if something failed
-    [ "$failures" = 0 ] || console "$1" "$2" | tail -n 20 | sed 's/^/# /'
+explain() { # HOST NAME: the end of the console, and whether the guest still causes exits, if something failed
+    [ "$failures" != 0 ] || return 0
+    console "$1" "$2" | tail -n 20 | sed 's/^/# /'
+    for _ in 1 2; do
+        at "$1" ferry stats "$2" --all 2>&1 | grep -E '^state|exits' | sed 's/^/# /'
+    done
 }
