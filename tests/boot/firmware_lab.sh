@@ -8,6 +8,7 @@ tests/boot/boot_disk gpt build/disks/uefi.img && tests/boot/boot_disk mbr build/
 cp build/disks/uefi.img build/disks/installed.img &&
     mmove -i build/disks/installed.img@@1M ::/EFI/BOOT/BOOTX64.EFI ::/EFI/BOOT/grubx64.efi &&
     mren -i build/disks/installed.img@@1M ::/EFI/BOOT ::/EFI/debian || exit 1
-exec scripts/lab --timeout 2100 --cpus 1 --memory 4G --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin \
+# The lab has two CPUs, because a machine has two vCPUs. With one, the whole lab has hung in a guest's loop of PAUSE.
+exec scripts/lab --timeout 1500 --memory 4G --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin \
     --file build/disks/uefi.img --file build/disks/uefi.img.boot-files --file build/disks/installed.img --file build/disks/bios.img \
     --file "$(command -v ssh-keygen)" --file /etc/passwd -- tests/boot/firmware.sh
