@@ -213,8 +213,8 @@ int api_read_machine_and_hosts(struct api_call *call);
 int api_all_begin(struct api_call *call, struct record_view *own);
 void api_all_end(struct api_call *call, const struct record_view *own);
 // Returns the placement of call->view, which must have all records; or NULL without memory. If
-// `tried` isn't NULL, it replaces the machine with its UUID or is added. The placement is valid
-// until the next call of this function, or the next read.
+// `tried` isn't NULL, it replaces the machine with its UUID. The placement is valid until the next
+// call of this function, or the next read.
 struct placement *api_placement(struct api_call *call, const struct machine_entry *tried);
 // Adds one more record to the view of api_read_machine(), or to an empty one. Returns 1, 0 if the
 // store doesn't have it, or an error.

@@ -26,7 +26,8 @@ struct placement_cache {
 void placement_cache_init(struct placement_cache *cache);
 void placement_cache_free(struct placement_cache *cache);
 // Returns the placement of the shared view, or NULL without memory. If `tried` isn't NULL, it
-// replaces the machine with its UUID or is added, until the next call.
+// replaces the machine with its UUID or is added, until the next call. Rules that name an added
+// machine don't apply to it.
 struct placement *placement_cache_get(struct placement_cache *cache,
                                       const struct shared_view *shared,
                                       const struct machine_entry *tried);

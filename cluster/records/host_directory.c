@@ -27,10 +27,12 @@ bool host_file_exists(const char *directory, const char *name)
 int host_file_remove(const char *directory, const char *name, struct error *err)
 {
     char path[PATH_MAX];
-    if (!host_file_exists(directory, name))
-        return 0;
-    snprintf(path, sizeof(path), "%s/%s", directory, name);
-    return unlink(path) == 0 ? 0 : error_set_errno(err, errno, "'%s' can't be removed", path);
+    int n = snprintf(path, sizeof(path), "%s/%s", directory, name);
+    if (n < 0 || (size_t)n >= sizeof(path))
+        return error_set_errno(err, ENAMETOOLONG, "'%s/%s' can't be removed", directory, name);
+    if (unlink(path) < 0 && errno != ENOENT)
+        return error_set_errno(err, errno, "'%s' can't be removed", path);
+    return 0;
 }
 
 int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct error *err)

@@ -21,7 +21,8 @@ int host_file_remove(const char *directory, const char *name, struct error *err)
 #define HOST_LEAVING_FILE "leaving"
 // This file marks the directory of a host that has left its cluster.
 #define HOST_LEFT_FILE "left"
-// Removes ferryd's files if that one is there. Then the host can join a cluster again.
+// If that file is there, removes all files and ferryd's own directories. Then the host can join a
+// cluster again.
 int host_left_clear(const char *directory, struct error *err);
 // The file with the name that a host has in its cluster.
 #define HOST_NAME_FILE "name"
