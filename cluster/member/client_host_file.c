@@ -9,14 +9,13 @@
 
 #include "base/text/hex.h"
 #include "cluster/member/host_files.h"
+#include "cluster/records/host_directory.h"
 
 static const char head[] = "ferry-client-host 1";
 
 bool client_host_file_exists(const char *directory)
 {
-    char path[PATH_MAX];
-    int n = snprintf(path, sizeof(path), "%s/client-host", directory);
-    return n > 0 && (size_t)n < sizeof(path) && access(path, F_OK) == 0;
+    return host_file_exists(directory, "client-host");
 }
 
 void client_host_file_add(struct client_host_file *file, const char *address)

@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/text/hex.h"
 #include "cluster/member/host_files.h"
+#include "cluster/records/host_directory.h"
 
 enum { VERSION = 1 };
 
@@ -18,9 +19,7 @@ static const char *const certificate_fields[] = {"ca", "certificate", "key"};
 
 bool etcd_file_exists(const char *directory)
 {
-    char path[PATH_MAX];
-    int n = snprintf(path, sizeof(path), "%s/etcd.json", directory);
-    return n > 0 && (size_t)n < sizeof(path) && access(path, F_OK) == 0;
+    return host_file_exists(directory, "etcd.json");
 }
 
 static int take_endpoints(struct etcd_options *options, const json_t *list, struct error *err)
