@@ -22,13 +22,21 @@ for i in 1 2 3; do
     report "a machine stays on host $i" create "still$i" --host "h$i" --disk "$work/still$i.img,size=16M"
 done
 report "another one migrates" create mover --disk "$work/mover.img,size=16M"
-# These members can't send a host only its part of the records.
+report "and one migrates only after the upgrade" create late --disk "$work/late.img,size=16M"
+versions_are() { # FERRY...: the hosts have the versions of these programs
+    [ "$(on 1 cluster hosts --format json | jq -r '.hosts[].version' | sort -u)" = \
+        "$(for program; do "$program" --version | awk '{ print $2; exit }'; done | sort)" ]
+}
+runs_with() { # MACHINE FERRY: its process is the ferry-machine beside this program
+    pgrep -f "^$(realpath "${2%/*}")/ferry-machine $(machine_field "$1" uuid) " >/dev/null
+}
 members=4
 network_add 4
 ferryd=$new_ferryd
 host_boot 4 --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 check "a client host of the new version joins them" hosts_alive 4
 report "and runs a machine" create still4 --host h4
+check "the cluster has two versions" versions_are "$old/ferry" "$new_ferry"
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
 }
@@ -82,8 +90,12 @@ wait "$load"
 report "the machines that stayed have run through all of it" test "$(epochs)" = "$before"
 check "the one that migrated runs" machine_is mover running
 check "all hosts vote as before" hosts_vote 3
+check "and have the new version" versions_are "$new_ferry"
 
 # ---- machines of the old version meet the new one ----
+report "a machine still runs with the old version" runs_with late "$old/ferry"
+report "the new ferryd migrates it" quiet on 1 vm migrate late --wait
+check "then it runs with the new version" runs_with late "$new_ferry"
 for i in 1 2 3; do
     report "a machine of the old version on host $i can be asked" test -n "$(on $((i % 3 + 1)) vm stats "still$i" --format json)"
     on 1 vm set "still$i" --memory 80M >/dev/null

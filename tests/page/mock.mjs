@@ -32,7 +32,7 @@ const hosts = ['alpha', 'beta', 'gamma'].map((name, i) => ({
     cpus: 16,
     memory: 64 * GIB,
     memory_reserved: 0,
-    version: '0.1.0',
+    version: '0.3.0',
     address: `10.0.0.${i + 1}:7002`,
     labels: [`rack=${i + 1}`],
     nets: i < 2 ? ['lan', long('storage')] : ['lan'],

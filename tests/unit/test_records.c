@@ -24,7 +24,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                       .drift_ppm = 7}},
     [RECORD_MANAGER] = {.manager = {.host = "a", .instance = "i"}},
     [RECORD_HOST] = {.host = {.address = "10.0.0.1:7001",
-                              .version = "0.1.0",
+                              .version = "0.3.0",
                               .cpus = 4,
                               .memory = UINT64_C(1) << 40,
                               .draining = true,
