@@ -10,26 +10,57 @@
 #include "cli/text/complete.h"
 
 static const struct subcommand *const commands[] = {
-    &command_run,      &command_ps,          &command_ssh,     &command_console,
-    &command_logs,     &command_cp,          &command_stop,    &command_start,
-    &command_rm,       &command_image,
+    &command_run,
+    &command_ps,
+    &command_ssh,
+    &command_console,
+    &command_logs,
+    &command_cp,
+    &command_stop,
+    &command_start,
+    &command_rm,
+    &command_image,
 
-    &command_restart,  &command_kill,        &command_pause,   &command_resume,
-    &command_reset,    &command_exec,        &command_wait,
+    &command_restart,
+    &command_kill,
+    &command_pause,
+    &command_resume,
+    &command_reset,
+    &command_exec,
+    &command_wait,
 
-    &command_screen,   &command_screenshot,  &command_type,
+    &command_screen,
+    &command_screenshot,
+    &command_type,
 
-    &command_set,      &command_device,      &command_cpu,     &command_balloon,
+    &command_set,
+    &command_device,
+    &command_cpu,
+    &command_balloon,
     &command_inspect,
 
-    &command_why,      &command_top,         &command_stats,   &command_events,
+    &command_why,
+    &command_top,
+    &command_stats,
+    &command_events,
 
-    &command_snapshot, &command_restore,     &command_migrate, &command_receive,
+    &command_snapshot,
+    &command_restore,
+    &command_migrate,
+    &command_receive,
 
-    &command_net,      &command_ssh_config,  &command_doctor,  &command_version,
+    &command_net,
+    &command_ssh_config,
+    &command_doctor,
+    &command_version,
 
-    &command_cluster,  &command_vm,          &command_usage,   &command_api,
-    &command_store,    &command_serve_disks, &command_relay,   NULL,
+    &command_cluster,
+    &command_vm,
+    &command_usage,
+    &command_api,
+    &command_store,
+    &command_serve_disks,
+    NULL,
 };
 
 // Each group begins with this command.

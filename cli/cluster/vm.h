@@ -53,5 +53,5 @@ int vm_set(struct set_options *o, const char *name, struct error *err);
 int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
                     bool *running, struct error *err);
 
-extern const struct subcommand vm_create, vm_prepare, vm_declare_dead, vm_delete, vm_restore;
+extern const struct subcommand vm_create, vm_declare_dead, vm_delete, vm_restore;
 extern const struct subcommand vm_migrate_command;

@@ -212,8 +212,6 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
     machine->hosts = json_object_get(hosts, "hosts");
     machine->transfer =
         (struct image_pull_options){.progress = image_progress_show, .opaque = &display};
-    // ferryd 0.1 describes machines from images with --dry-run, also for clients of the cluster.
-    machine->for_others = o->dry_run && machine->image;
     image_progress_begin(&display);
     json_t *description = cluster_machine_describe(machine, name, err);
     image_progress_end(&display);

@@ -154,16 +154,16 @@ dd if=/dev/zero of="$work/copy" bs=1M seek=100 count=8 conv=notrunc 2>/dev/null
 before=$(images)
 check "a copy with other holes" imports "$work/copy" --name copy
 check "is the same image" [ "$(images)" = "$before" ]
-# Other hosts may know it by the checksum of all bytes, as ferry 0.1.0 did.
+# A machine's record may name it by the checksum of all bytes.
 cat >"$work/description" <<END
 {"name": "m", "uuid": "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
     "disks": [{"path": "$work/machine/disk"}, {"path": "$work/machine/seed.iso"}],
     "image": {"name": "large", "url": "", "user": "u", "seed": {"name": "m", "user": "u", "keys": []},
         "checksum": "sha256:e230d630bc8db30880cd2f0207ab67f7c0a2780fd942de0655940ce584c07085"}}
 END
-check "a machine from an image with an older checksum" ferry vm prepare "$work/description"
+check "a machine from an image with an older checksum" ferryd __worker make "$work/description"
 check "gets its disk" cmp -n 4096 "$work/machine/disk" "$work/large"
 sed -i 's/sha256:e2/sha256:00/' "$work/description"
 mv "$work/machine" "$work/first"
-says "but not one with another checksum" 1 "*import the same file here*" ferry vm prepare "$work/description"
+says "but not one with another checksum" 1 "*import the same file here*" ferryd __worker make "$work/description"
 finish

@@ -22,7 +22,7 @@ make_group() {
 prepare() { # SIZE
     echo "{\"name\": \"m\", \"uuid\": \"$uuid\", \"kernel\": \"/k\",
         \"volumes\": [{\"pool\": $pool, \"name\": \"web-1f2e3d4c\", \"size\": $1}]}" >"$work/description"
-    ferry vm prepare "$work/description"
+    ferryd __worker make "$work/description"
 }
 size() { blockdev --getsize64 /dev/vg0/web-1f2e3d4c; }
 
@@ -34,7 +34,7 @@ check "is enlarged" prepare 40000000
 check "as far as LVM can" [ "$(size)" -ge 40000000 ]
 check "a guest uses it" sh -c "ferry run build/guest/testguest.elf --memory 32M --append 'test=blk mode=verify' \
     --disk /dev/vg0/web-1f2e3d4c --debug-exit </dev/null | grep -q result=pass"
-echo "{\"pools\": [$pool]}" >"$work/removal"
-check "the machine's deletion" ferry vm prepare --undo "$uuid" "$work/removal"
+echo "{\"uuid\": \"$uuid\", \"pools\": [$pool]}" >"$work/removal"
+check "the machine's deletion" ferryd __worker remove "$work/removal"
 check "removes it" [ ! -e /dev/vg0/web-1f2e3d4c ]
 finish

@@ -1,5 +1,5 @@
 #!/bin/sh
-# What hosts do with the volumes of storage pools, as ferryd asks them to: `ferry vm prepare`.
+# What hosts do with the volumes of storage pools, as ferryd asks them to: `ferryd __worker`.
 # needs: nothing
 . "$(dirname "$0")/lib.sh"
 
@@ -9,15 +9,15 @@ size=$((6 << 20))
 prepare() {
     echo "{\"name\": \"m\", \"uuid\": \"${4:-$uuid}\", \"kernel\": \"/k\",
         \"volumes\": [{\"pool\": $1, \"name\": \"$2\", \"size\": $3}]}" >"$work/description"
-    ferry vm prepare "$work/description"
+    ferryd __worker make "$work/description"
 }
 undo() { # POOL-AS-JSON [UUID]
-    echo "{\"pools\": [$1]}" >"$work/removal"
-    ferry vm prepare --undo "${2:-$uuid}" "$work/removal"
+    echo "{\"uuid\": \"${2:-$uuid}\", \"pools\": [$1]}" >"$work/removal"
+    ferryd __worker remove "$work/removal"
 }
 space() { # POOL-AS-JSON FIELD
     echo "{\"host\": \"h1\", \"pools\": [$1]}" >"$work/facts"
-    ferry vm prepare --space "$work/facts" | jq -r ".$2"
+    ferryd __worker space "$work/facts" | jq -r ".$2"
 }
 
 # ---- names ----

@@ -44,7 +44,7 @@ new_disk() { ls "$work/disks" | grep -x 'db-[0-9a-f]*'; }
 check "the server has the disk" [ "$(stat -c %s "$work/disks/$(new_disk)")" = 8388608 ]
 # As ferryd asks once a minute.
 echo "{\"pools\": [{\"name\": \"far\", \"type\": \"nbd\", \"path\": \"ferry://10.77.0.1?tls-certificates=$tls\"}]}" >"$work/facts"
-free_space() { ip netns exec "$net-2" "$ferry" vm prepare --space "$work/facts" | jq -e '.free > 0' >/dev/null; }
+free_space() { ip netns exec "$net-2" "$ferryd" __worker space "$work/facts" | jq -e '.free > 0' >/dev/null; }
 check "the server says how much space it has" free_space
 report "its deletion" on 1 vm delete db --wait
 is_gone() { ! ls "$work/disks" | grep -q '^db-'; }
