@@ -206,8 +206,7 @@ struct migrate_way {
     struct tls_files files; // with `tls`
 };
 
-// The parameters that migrate.start and vm.migrate share. Each method has its own defaults, and a
-// ferryd of version 0.1.0 knows none of them.
+// The parameters that migrate.start and vm.migrate share. Each method has its own defaults.
 static json_t *migrate_limits(const struct migrate_options *o)
 {
     json_t *params = json_object();

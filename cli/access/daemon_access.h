@@ -37,8 +37,7 @@ struct daemon_repeat {
     uint64_t polls_until; // ferryd has refused to wait, and isn't asked again before
 };
 // The same as daemon_call_for(), but ten times a second at most. With `awaits_change`, ferryd first
-// waits for a change, if it can. A client host and version 0.1.0 can't, and tenants may not ask for
-// it.
+// waits for a change, if it can. A client host can't, and tenants may not ask for it.
 int daemon_call_again(const struct common_options *common, struct daemon_repeat *repeat,
                       int timeout_ms, const char *method, json_t *params, json_t **result,
                       struct error *err);

@@ -157,24 +157,6 @@ static void vm_add_rows(void *table, json_t *answer)
         fields[ROW_WHY] = rest ? rest : "";
         vm_add_row(table, tenant, fields);
     }
-    const json_t *machines = json_object_get(answer, "machines"), *row; // from version 0.1.0
-    size_t at;
-    json_array_foreach (machines, at, row) {
-        char cpus[24], memory[24];
-        const char *waits = output_text_of(row, "waits");
-        snprintf(cpus, sizeof(cpus), "%" PRIu64, output_number_of(row, "cpus"));
-        snprintf(memory, sizeof(memory), "%" PRIu64, output_number_of(row, "memory"));
-        const char *const fields[] = {output_text_of(row, "uuid"),
-                                      output_text_of(row, "tenant"),
-                                      output_text_of(row, "name"),
-                                      output_text_of(row, "desired"),
-                                      output_text_of(row, "state"),
-                                      output_text_of(row, "host"),
-                                      cpus,
-                                      memory,
-                                      waits[0] ? waits : output_text_of(row, "reason")};
-        vm_add_row(table, tenant, fields);
-    }
 }
 
 // Each page is freed before the next one comes. That is quicker than keeping thousands of objects.
@@ -184,10 +166,6 @@ static int vm_print_table(const struct vm_options *o, json_t *params, struct err
     json_t *for_rows = json_copy(params);
     json_object_set_new(for_rows, "rows", json_string(o->common.wide ? "wide" : "short"));
     int r = daemon_visit_pages(&o->common, "vm.list", for_rows, vm_add_rows, table, err);
-    if (r && error_is(err, "invalid-params")) { // ferryd 0.1.0 has no rows
-        *err = (struct error){0};
-        r = daemon_visit_pages(&o->common, "vm.list", json_incref(params), vm_add_rows, table, err);
-    }
     if (r)
         table_free(table);
     else

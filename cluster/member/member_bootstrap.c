@@ -227,28 +227,17 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     return r;
 }
 
-// Members of older versions don't know client hosts. They make a member of a host that leaves its
-// role to the cluster.
 static enum store_status bootstrap_send_request(struct member *member, struct store_client *client,
                                                 const char *secret, const char *csr,
                                                 struct byte_reader *answer, struct error *err)
 {
-    enum desired_role desired = member->self.desired_role;
-    enum store_status status = STORE_BUSY;
-    for (int i = 0; i < 2; i++) {
-        struct byte_writer body;
-        byte_writer_init(&body);
-        byte_writer_string(&body, secret);
-        if (csr)
-            byte_writer_string(&body, csr);
-        member_record_encode(&body, &member->self);
-        status = store_client_send(client, csr ? REQUEST_ENROL : REQUEST_JOIN, &body, answer, err);
-        if (status != STORE_INVALID || member->self.desired_role != DESIRED_ROLE_ANY)
-            break;
-        member->self.desired_role = DESIRED_ROLE_AUTO;
-    }
-    member->self.desired_role = desired;
-    return status;
+    struct byte_writer body;
+    byte_writer_init(&body);
+    byte_writer_string(&body, secret);
+    if (csr)
+        byte_writer_string(&body, csr);
+    member_record_encode(&body, &member->self);
+    return store_client_send(client, csr ? REQUEST_ENROL : REQUEST_JOIN, &body, answer, err);
 }
 
 static int ask_to_join(struct member *member, const char *secret, const char *address,

@@ -72,7 +72,7 @@ static uint64_t again_ticks(const struct member *member)
 static void report_held(struct member *member)
 {
     uint8_t held = member_ca_held(member);
-    member_peers_send_frame(member, PEER_TAKES_CA, PROTOCOL_CA_HELD, &held, sizeof(held));
+    member_peers_send_frame(member, 0, PROTOCOL_CA_HELD, &held, sizeof(held));
 }
 
 static void forget_text(char **text)
@@ -248,9 +248,7 @@ bool member_ca_is_with(struct member *member, struct peer *peer)
         return true;
     if (!peer)
         return false;
-    // A member of an older version reads the key in the store, as long as it is still there.
-    uint8_t abilities = member_peer_abilities(peer);
-    if ((abilities & PEER_HOLDS_CA) || (!(abilities & PEER_TAKES_CA) && key_in_store(member)))
+    if (member_peer_abilities(peer) & PEER_HOLDS_CA)
         return true;
     send_key(member, peer);
     return false;

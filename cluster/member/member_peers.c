@@ -43,7 +43,7 @@ struct peer {
     uint32_t wait_ticks; // until the next attempt
     uint32_t tries;
     uint32_t newest_command;              // the newest command version that it understands
-    uint8_t abilities;                    // PEER_TAKES_CA and others
+    uint8_t abilities;                    // PEER_HOLDS_CA and PEER_REQUIRED
     uint64_t ca_again, certificate_again; // don't send it one before this tick
     struct refusals copy;                 // of another process with the same id
     struct promises promises;
@@ -160,8 +160,7 @@ static void send_hello(struct member *member, struct connection *connection, uin
     byte_writer_u64(w, to);
     byte_writer_u32(w, member->options.newest_command);
     byte_writer_string(w, member->self.peer);
-    byte_writer_u8(w, (uint8_t)(PEER_TAKES_CA | PEER_TAKES_VOTES |
-                                (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
+    byte_writer_u8(w, (uint8_t)(PEER_REQUIRED | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
     byte_writer_u64(w, member->run);
     byte_writer_string(w, member->self.client);
     if (!w->failed)
@@ -173,9 +172,9 @@ struct hello {
     uint64_t from, to;
     uint32_t newest_command;
     char address[MEMBER_ADDRESS_SIZE];
-    uint8_t abilities;                // 0: an older version, which doesn't send them
-    uint64_t run;                     // 0: not sent
-    char client[MEMBER_ADDRESS_SIZE]; // "": an older version, which doesn't send it
+    uint8_t abilities;
+    uint64_t run;
+    char client[MEMBER_ADDRESS_SIZE];
 };
 
 static bool decode_hello(struct hello *hello, const uint8_t *payload, size_t length)
@@ -189,12 +188,16 @@ static bool decode_hello(struct hello *hello, const uint8_t *payload, size_t len
     hello->to = byte_reader_u64(&r);
     hello->newest_command = byte_reader_u32(&r);
     byte_reader_string(&r, hello->address, sizeof(hello->address));
-    hello->abilities = byte_reader_left(&r) ? byte_reader_u8(&r) : 0;
-    hello->run = byte_reader_left(&r) ? byte_reader_u64(&r) : 0;
-    hello->client[0] = 0;
-    if (byte_reader_left(&r))
-        byte_reader_string(&r, hello->client, sizeof(hello->client));
+    hello->abilities = byte_reader_u8(&r);
+    hello->run = byte_reader_u64(&r);
+    byte_reader_string(&r, hello->client, sizeof(hello->client));
     return !r.failed && hello->from != 0;
+}
+
+// As the leader, such a member could remove voters that the others need for a majority.
+static bool hello_is_too_old(const struct hello *hello)
+{
+    return (hello->abilities & PEER_REQUIRED) != PEER_REQUIRED;
 }
 
 // ---- Outgoing connections ----
@@ -371,7 +374,7 @@ static bool peer_frame(void *owner, struct connection *connection, uint16_t type
     if (type != PROTOCOL_HELLO || !decode_hello(&hello, payload, length) ||
         hello.from != peer->id || !member_is_who(peer->member, connection, hello.from) ||
         memcmp(hello.cluster, peer->member->identity.cluster, sizeof(hello.cluster)) != 0 ||
-        is_copy(peer->member, hello.from, hello.run))
+        hello_is_too_old(&hello) || is_copy(peer->member, hello.from, hello.run))
         return false;
     peer->up = true;
     peer->tries = 0;
@@ -439,7 +442,7 @@ bool member_peer_may_get(struct peer *peer, uint16_t type, uint64_t ticks)
 {
     uint64_t *again = type == PROTOCOL_CA_KEY ? &peer->ca_again : &peer->certificate_again;
     // Local connections have no TLS, which the CA's key needs.
-    if (!peer->up || !(peer->abilities & PEER_TAKES_CA) || peer->member->ticks < *again ||
+    if (!peer->up || peer->member->ticks < *again ||
         (type == PROTOCOL_CA_KEY && !connection_is_remote(peer->connection)))
         return false;
     *again = peer->member->ticks + ticks;
@@ -545,6 +548,10 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
         // The certificate is refused for every id.
         member_log_refusal(member, inbound->connection, "a caller at the port for members", fault);
         return false;
+    } else if (hello_is_too_old(&hello)) {
+        why = REFUSED_VERSION;
+        member_log_refusal(member, inbound->connection, "a member",
+                           "its ferry is older than 0.2.0: upgrade one version at a time");
     } else if (is_copy(member, hello.from, hello.run)) {
         why = REFUSED_COPY;
         report_copy(member, member_peer_find(member, hello.from), inbound->connection);

@@ -42,9 +42,10 @@ uint64_t member_peers_addresses_index(const struct member *member);
 // ---- abilities, and the exchange of certificates and of the CA's key ----
 
 enum {
-    PEER_TAKES_CA = 1,
     PEER_HOLDS_CA = 2,
-    PEER_TAKES_VOTES = 4, // as the leader, it removes only members without a vote
+    // Each member sends these two flags, and the previous release acts on them: it accepts the
+    // frames for certificates (1), and as the leader it removes only members without a vote (4).
+    PEER_REQUIRED = 1 | 4,
 };
 // Returns which of these flags the peer has reported.
 uint8_t member_peer_abilities(const struct peer *peer);

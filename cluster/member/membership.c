@@ -314,33 +314,6 @@ static void plan_make(struct member *member, const struct raft_status *status, s
     fill_to_odd(member, plan);
 }
 
-// Whether this leader hands over, and its successor may have version 0.1.0.
-static bool plan_may_elect_old_leader(struct member *member, const struct plan *plan)
-{
-    bool has_old_voter = false;
-    for (unsigned i = 0; i < plan->count; i++) {
-        const struct peer *peer = member_peer_find(member, plan->records[i].id);
-        if (peer && (plan->desired[i].roles & RAFT_VOTER))
-            has_old_voter |= !(member_peer_abilities(peer) & PEER_TAKES_VOTES);
-    }
-    return has_old_voter && membership_is_leaving(member, member->id);
-}
-
-// Such a leader would give the votes back, and then remove voters that the others need. So it has
-// to find the new roles in the records. They come before the change of voters in the log.
-static void membership_record_leaving(struct member *member, const struct plan *plan)
-{
-    struct member_record record;
-    for (unsigned i = 0; i < plan->count; i++) {
-        if (!membership_is_leaving(member, plan->records[i].id) ||
-            !member_find_record(member, plan->records[i].id, &record) ||
-            record.desired_role == DESIRED_ROLE_LEARNER)
-            continue;
-        record.desired_role = DESIRED_ROLE_LEARNER;
-        membership_replace_record(member, &record);
-    }
-}
-
 void membership_reconcile(struct member *member)
 {
     struct plan plan;
@@ -358,8 +331,6 @@ void membership_reconcile(struct member *member)
         same = same && plan.now[i] == plan.desired[i].roles;
     if (same || !majority_is_alive(member, &plan))
         return;
-    if (plan_may_elect_old_leader(member, &plan))
-        membership_record_leaving(member, &plan);
     // If the change is refused (busy, not ready), the next tick tries again.
     struct raft_position position;
     if (raft_propose_configuration(member->raft, plan.desired, plan.count, &position) == 0)

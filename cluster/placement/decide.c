@@ -462,7 +462,7 @@ static void explain_disks(const struct placement *p, const struct known_host *h,
     else if (pool)
         snprintf(out, size,
                  "its disks are on %s, and the pool '%s' here takes no copies: it must be a "
-                 "directory of this host alone, with ferry 0.2.0 or later",
+                 "directory of this host alone",
                  from, name);
     else
         snprintf(out, size, "its disks are only on %s, and can't be copied now", from);

@@ -146,8 +146,6 @@ int record_client_watch(struct record_client *records, uint64_t from, struct sto
     const struct store_watch all = {.prefix = RECORD_PREFIX, .from = from, .progress = true};
     const struct store_watch few = record_client_quiet_watch(from);
     r = store_client_watch(*client, records->without_renewals ? &few : &all, err);
-    if (r == -EINVAL) // members of version 0.1.0 can't leave out any
-        r = store_client_watch(*client, &all, err);
     if (r) {
         store_client_destroy(*client);
         *client = NULL;

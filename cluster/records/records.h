@@ -454,7 +454,6 @@ struct tombstone_record {
     // before its path. If it still exists then, another machine may have it.
     char files[RECORD_FILES_SIZE];
 };
-// Hosts of version 0.1 take it for a pool that they don't have.
 #define TOMBSTONE_DISK "disk:"
 
 union record_value {

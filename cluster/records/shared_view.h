@@ -5,7 +5,7 @@
 // overtook the watch.
 //
 // A client host follows only its own part of the records (cluster/member/host_part.h). It follows
-// all of them while shared_view_begin() is called there, and if its member has version 0.1.0. Only
+// all of them while shared_view_begin() is called there, and if its member refuses the part. Only
 // shared_view_begin_part() can return a part. The old view is kept up to date until the new one is.
 //
 // shared_view_begin() returns what a linearizable read would have returned. For this it reads the

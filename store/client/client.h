@@ -92,14 +92,14 @@ struct store_watch {
     struct byte_reader *state;
 };
 
-// Asks for changes, which store_client_next() returns. Returns 0, -EINVAL if the member doesn't
-// know such watches or the part is too large, or -EAGAIN.
+// Asks for changes, which store_client_next() returns. Returns 0, -EINVAL if the part is too large,
+// or -EAGAIN.
 int store_client_watch(struct store_client *client, const struct store_watch *watch,
                        struct error *err);
 // Asks the watch that was the last request to report when it is complete up to `revision`.
 void store_client_ask_progress(struct store_client *client, uint64_t revision);
 // Lets the socket become readable when REQUEST_ACCESS would have another answer than the one with
-// this checksum. With members of version 0.1.0, that happens at once. The next request skips what
+// this checksum. The next request skips what
 // has arrived.
 void store_client_await_access(struct store_client *client, uint32_t sum);
 

@@ -93,8 +93,7 @@ enum store_status store_admin_retire(struct store_client *client, uint64_t id, s
     bytes_put_u64(body, id);
     enum store_status status =
         store_client_request(client, REQUEST_MEMBER_RETIRE, body, sizeof(body), &answer, err);
-    // An older leader doesn't know the request.
-    return status == STORE_INVALID ? STORE_OK : store_admin_explain_removal(status, err);
+    return store_admin_explain_removal(status, err);
 }
 
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,

@@ -1,6 +1,6 @@
 #!/bin/sh
-# A leader that is removed hands over to a member of the previous release. That one removes voters at once, so it
-# must not give them their votes back.
+# A leader that is removed hands over to a member of the previous release. That one finishes the
+# removal, and the store goes on.
 . "$(dirname "$0")/lib.sh"
 old=$("$root/scripts/previous-release" 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
 

@@ -117,7 +117,7 @@ int record_client_watch_part(struct record_client *records, const char *host,
     static uint8_t answer[32];
     struct byte_writer w;
     if (!store.has_parts)
-        return -EINVAL; // as a member of version 0.1.0 does
+        return -EINVAL; // as for a part that is too large
     store.parts++;
     while (store.part_waits)
         clock_sleep_ns(NSEC_PER_MSEC);
