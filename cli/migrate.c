@@ -223,7 +223,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
                               const struct migrate_way *way, const struct migrate_options *o,
                               struct error *err)
 {
-    int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
+    int fds[MIGRATION_FDS_LIMIT];
     json_t *status = NULL;
     unsigned fd_count = 0;
     json_t *params = json_pack(
@@ -233,18 +233,14 @@ static int migrate_send_start(struct control_client *client, const char *name,
     json_object_update_new(params, migrate_limits(o));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
-    int r = way->tls ? migration_tls_add(client, params, &way->files, tls_signer_start_process, fds,
+    int r = way->tls ? migration_tls_add(params, &way->files, tls_signer_start_process, fds,
                                          &fd_count, err)
                      : 0;
     if (r == 0 && way->tls && o->tls_name)
         json_object_set_new(json_object_get(params, "tls"), "name", json_string(o->tls_name));
-    // The machine refuses too many streams. This only limits the number of sockets to make.
-    unsigned streams = o->streams < MIGRATION_SOCKETS_LIMIT - MIGRATION_SOCKETS_BESIDE_DATA
-                           ? (unsigned)o->streams
-                           : MIGRATION_SOCKETS_LIMIT - MIGRATION_SOCKETS_BESIDE_DATA;
     if (r == 0)
-        r = migration_sockets_add(client, params, way->through, streams, start_connector, fds,
-                                  &fd_count, err);
+        r = migration_sockets_add(client, params, way->through, start_connector, fds, &fd_count,
+                                  err);
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, &status, err);

@@ -66,8 +66,7 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
         return;
     if (strcmp(phase, "rounds") == 0)
         snprintf(out, size, "round %" PRIu64, round);
-    if (json_object_get(status, "percent")) // machines of version 0.1.0 have none
-        progress_add(&line, ", %" PRIu64 "%%", output_number_of(status, "percent"));
+    progress_add(&line, ", %" PRIu64 "%%", output_number_of(status, "percent"));
     uint64_t disks = output_number_of(status, "remaining_disk_bytes");
     units_format_size(output_number_of(status, "remaining_bytes") - disks, text, sizeof(text));
     if (json_object_get(status, "remaining_disk_bytes"))

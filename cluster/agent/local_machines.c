@@ -612,26 +612,23 @@ int local_departure_path(const struct local_machines *machines, const char *uuid
 }
 
 // A drain has to end without an operator. So by default the downtime may grow and the guest may be
-// slowed. If that doesn't help, the migration fails. A process of version 0.1.0 never gives up, and
-// would slow its guest for ever. The machine refuses values out of range.
-static json_t *local_migration_limits(const struct control_client *client,
-                                      const struct migration_options *options)
+// slowed. If that doesn't help, the migration fails. The machine refuses values out of range.
+static json_t *local_migration_limits(const struct migration_options *options)
 {
     enum { STALL_SECONDS = 20, LEAST_CPU_KEPT = 10 };
-    json_int_t kept = control_client_has_feature(client, "migrate-stall") ? LEAST_CPU_KEPT : 1000;
     return json_pack("{s:I, s:I, s:I, s:I}",
                      options->downtime_ns ? "downtime_ns" : "downtime_limit_ns",
                      (json_int_t)(options->downtime_ns ? options->downtime_ns : NSEC_PER_SEC),
                      "bandwidth", (json_int_t)options->bandwidth, "throttle_limit",
-                     1000 - (options->cpu_kept ? options->cpu_kept : kept), "stall_timeout_ns",
-                     (json_int_t)(STALL_SECONDS * NSEC_PER_SEC));
+                     1000 - (json_int_t)(options->cpu_kept ? options->cpu_kept : LEAST_CPU_KEPT),
+                     "stall_timeout_ns", (json_int_t)(STALL_SECONDS * NSEC_PER_SEC));
 }
 
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                   const struct migration_record *migration, const struct migration_options *options,
                   const char *peer, struct error *err)
 {
-    int fds[MIGRATION_TLS_FDS + MIGRATION_SOCKETS_LIMIT];
+    int fds[MIGRATION_FDS_LIMIT];
     unsigned fd_count = 0;
     // To another cluster, ferryd passes the connections on, with TLS. The address only has to be
     // one.
@@ -645,16 +642,16 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
     if (!r)
-        json_object_update_new(params, local_migration_limits(client, options));
+        json_object_update_new(params, local_migration_limits(options));
     if (!r && machines->ca && !departs) {
         const struct tls_files files = {tls_source(machines->certificate),
                                         tls_source(machines->key), tls_source(machines->ca)};
-        r = migration_tls_add(client, params, &files, tls_signer_start_thread, fds, &fd_count, err);
+        r = migration_tls_add(params, &files, tls_signer_start_thread, fds, &fd_count, err);
     }
     if (!r && machines->ca && peer[0])
         json_object_set_new(json_object_get(params, "tls"), "peer", json_string(peer));
     if (!r)
-        r = migration_sockets_add(client, params, departs ? through : migration->address, 1,
+        r = migration_sockets_add(client, params, departs ? through : migration->address,
                                   connector_start_thread, fds, &fd_count, err);
     if (!r)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,

@@ -71,14 +71,14 @@ static int keeper_request_start(const char *program, const struct keeper_task *t
     return error_set(err, EIO, "%s has ended without an answer", program);
 }
 
-// Starts the machine with the version that is installed now. After a downgrade to 0.1, which has no
-// such program, the machine keeps this version. An error goes to the system's log.
+// Starts the machine with the version that is installed now. An error goes to the system's log.
 static int keeper_start_again(const struct keeper_task *task)
 {
     char path[PATH_MAX];
     struct error err = {0};
-    bool is_installed = machine_program_find(path, NULL) == 0;
-    int r = keeper_request_start(is_installed ? path : PROGRAM_SELF, task, &err);
+    int r = machine_program_find(path, &err);
+    if (!r)
+        r = keeper_request_start(path, task, &err);
     if (r)
         syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
     return r;

@@ -296,8 +296,7 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     copy->has_state = memory;
     // One message has the gate, the state, each file, and the map of each layer.
     int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);
-    int r = snapshot_plan(copy, client,
-                          control_client_has_feature(client, "snapshot-layers") ? layers : 0, err);
+    int r = snapshot_plan(copy, client, layers, err);
     int gate = r ? r : snapshots_ask(copy, client, err);
     if (gate < 0)
         return gate;

@@ -49,9 +49,8 @@ FERRY_CLUSTER=$work/elsewhere "$work/bin/ferry" run --detach --name kept --kerne
     --restart always >/dev/null 2>&1
 check "a machine is a program of its own" grep -q "^$work/bin/ferry-machine" "/proc/$(pid_of kept)/cmdline"
 check "a machine starts again on its host, also if its user works with a cluster" comes_back
-rm "$work/bin/ferry-machine"
-check "and after a downgrade to a version without that program" comes_back
 check "with the usual name of its process" [ "$(cat "/proc/$(pid_of kept)/comm")" = ferry ]
+rm "$work/bin/ferry-machine"
 printf '#!/bin/sh\ntouch "%s"\nexec "%s" "$@"\n' "$work/updated" "$(command -v ferry-machine)" >"$work/bin/ferry-machine"
 chmod +x "$work/bin/ferry-machine"
 check "and after an update" comes_back

@@ -44,59 +44,34 @@ static int migration_sockets_add_file(const struct tls_source *file, int *fds, u
     return 0;
 }
 
-int migration_tls_add(const struct control_client *client, json_t *params,
-                      const struct tls_files *files, tls_signer_start *start, int *fds,
-                      unsigned *count, struct error *err)
+int migration_tls_add(json_t *params, const struct tls_files *files, tls_signer_start *start,
+                      int *fds, unsigned *count, struct error *err)
 {
-    bool signer = control_client_has_feature(client, "migrate-signer");
     int first = (int)*count;
     int r = migration_sockets_add_file(&files->certificate, fds, count, err);
-    if (r == 0 && signer) {
+    if (r == 0) {
         r = start(files, TLS_SIGNER_CLIENT, &fds[*count], err);
         *count += r == 0;
-    } else if (r == 0) {
-        r = migration_sockets_add_file(&files->key, fds, count, err);
     }
     if (r == 0)
         r = migration_sockets_add_file(&files->ca, fds, count, err);
     if (r < 0)
         return r;
-    json_t *tls = json_pack("{s:{s:i}, s:{s:i}, s:{s:i}}", "certificate", "fd", first,
-                            signer ? "signer" : "key", "fd", first + 1, "ca", "fd", first + 2);
+    json_t *tls = json_pack("{s:{s:i}, s:{s:i}, s:{s:i}}", "certificate", "fd", first, "signer",
+                            "fd", first + 1, "ca", "fd", first + 2);
     return json_object_set_new(params, "tls", tls) < 0 ? error_set_errno(err, ENOMEM, "TLS") : 0;
 }
 
-// For machines that an older version has started.
-static int add_sockets(json_t *params, const char *to, int family, unsigned streams, int *fds,
-                       unsigned *count, struct error *err)
-{
-    json_t *sockets = json_array();
-    for (unsigned i = 0; i < streams + MIGRATION_SOCKETS_BESIDE_DATA; i++) {
-        int fd = socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        if (fd < 0) {
-            json_decref(sockets);
-            return error_set_errno(err, errno, "making a socket for '%s'", to);
-        }
-        json_array_append_new(sockets, json_pack("{s:i}", "fd", (int)*count));
-        fds[(*count)++] = fd;
-    }
-    return json_object_set_new(params, "sockets", sockets) < 0
-               ? error_set_errno(err, ENOMEM, "naming the sockets for '%s'", to)
-               : 0;
-}
-
 int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
-                          unsigned streams, connector_start *start, int *fds, unsigned *count,
-                          struct error *err)
+                          connector_start *start, int *fds, unsigned *count, struct error *err)
 {
     struct sockaddr_storage target;
     int r = parse_target(to, &target, err);
     if (r < 0)
         return r;
-    if (control_client_has_feature(client, "migrate-sockets"))
-        return add_sockets(params, to, target.ss_family, streams, fds, count, err);
     if (!control_client_has_feature(client, "migrate-connector"))
-        return 0; // its version connects by itself
+        return error_set(err, EPROTONOSUPPORT,
+                         "the machine still runs with a ferry older than 0.2.0: stop and start it");
     r = start(&target, &fds[*count], err);
     if (r < 0)
         return r;

@@ -9,31 +9,22 @@
 #include "base/net/connector.h"
 #include "base/tls/tls_signer.h"
 
-enum {
-    MIGRATION_SOCKETS_BESIDE_DATA =
-        2, // the control connection, and one for queries after it was lost
-    MIGRATION_SOCKETS_LIMIT = 16 + MIGRATION_SOCKETS_BESIDE_DATA,
-    MIGRATION_TLS_FDS = 3,
-};
+enum { MIGRATION_FDS_LIMIT = 4 }; // three for TLS, and the connector
 
 typedef int tls_signer_start(const struct tls_files *files, enum tls_signer_role role, int *socket,
                              struct error *err);
 
 // Adds what a migration to tls:// needs to `fds` and, as "tls", to `params`: the certificate, the
-// CA file, and a socket to a signer that has the key. `start` starts the signer. Only a machine
-// whose version does not support signers gets the key itself. `fds` as below. Returns 0 or -errno
-// with a message.
-int migration_tls_add(const struct control_client *client, json_t *params,
-                      const struct tls_files *files, tls_signer_start *start, int *fds,
-                      unsigned *count, struct error *err);
+// CA file, and a socket to a signer that has the key. `start` starts the signer. `fds` as below.
+// Returns 0 or -errno with a message.
+int migration_tls_add(json_t *params, const struct tls_files *files, tls_signer_start *start,
+                      int *fds, unsigned *count, struct error *err);
 
 typedef int connector_start(const struct sockaddr_storage *target, int *socket, struct error *err);
 
 // Adds a connector to `fds` and, as "connector", to `params`, for a migration to `to` (a numeric
-// address, or the path of a Unix socket that leads there) with `streams` data connections. `start`
-// starts it. A machine whose version does not support connectors gets unconnected TCP sockets, as
-// "sockets". `fds` must have enough capacity. The caller closes the descriptors after the request,
-// also after a failure. Returns 0 or -errno with a message.
+// address, or the path of a Unix socket that leads there). `start` starts it. `fds` needs a
+// capacity of MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request, also after
+// a failure. Returns 0 or -errno with a message.
 int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
-                          unsigned streams, connector_start *start, int *fds, unsigned *count,
-                          struct error *err);
+                          connector_start *start, int *fds, unsigned *count, struct error *err);

@@ -24,7 +24,7 @@ struct sched_entity {
     uint32_t weight;    // from the settings, shifted
     uint32_t effective; // the weight that counts: less where `weight` asks for more than one CPU
     uint32_t heavy_next;
-    uint32_t patient; // version 0.1.0 has padding here, and writes 0
+    uint32_t patient;
     uint64_t slice;
     uint64_t time, deadline; // virtual; valid while queued
     int64_t lag;             // ns of CPU time; valid while not queued
@@ -51,7 +51,7 @@ struct sched_queue {
     uint64_t base;        // `moment` is relative to this virtual time
     uint64_t total;       // sum of the effective weights
     uint64_t weight;      // sum of the weights
-    uint64_t hurry_until; // no long runs before this time; version 0.1.0 has padding here
+    uint64_t hurry_until; // no long runs before this time
     __int128 moment;      // sum of effective weight * (virtual time - base)
     // The CPU time of a run is charged at its end, but the average must include it before. That
     // takes the number of running entities, and the sum of the times when their runs began.
