@@ -89,8 +89,8 @@ static void use_own_tls(struct daemon *daemon, struct member_options *o)
 }
 
 // All users of a host reach its loopback addresses, so these need certificates, too. Unix sockets
-// are only for ferryd's own user. Clusters that version 0.1.0 made for loopback have no
-// certificates, and go on without them.
+// are only for ferryd's own user. A cluster at loopback that already exists without
+// certificates goes on without them.
 static int check_security(struct daemon *daemon, struct member_options *o)
 {
     bool exists = (member_exists(o->directory) || client_host_file_exists(o->directory)) &&
@@ -374,7 +374,7 @@ static int keep_name(struct daemon *daemon, struct member_options *o, struct err
     if (r || strcmp(daemon->name, o->name) == 0)
         return r;
     if (!daemon->name[0]) {
-        // Of version 0.1. A host with a full disk must be able to start.
+        // The file with the name is missing. A host with a full disk must be able to start.
         if (host_file_write(o->directory, HOST_NAME_FILE, o->name, err))
             log_warning("%s", err->message);
         return 0;

@@ -658,9 +658,9 @@ int api_remove_host(struct api_call *call, const char *name)
 enum { REMOVED_AT_ONCE = 16 };
 
 // Finds the IDs of a host in `list`, and returns their number. Without `host`, the name is enough.
-// With it, a member is known by the ID in its certificate, because version 0.1.0 let it change its
-// name. Without such an ID, members that are alive belong to another host, which had the same name
-// once.
+// With it, a member is known by the ID in its certificate, because its record may have another
+// name than the host. Without such an ID, members that are alive belong to another host, which had
+// the same name once.
 static unsigned ids_of(const json_t *list, const struct host_entry *host, const char *name,
                        uint64_t *ids)
 {

@@ -12,7 +12,6 @@ struct role_change {
     enum desired_role role;
 };
 
-// A leader of an older version doesn't report it, so the default is true.
 bool api_member_is_alive(const json_t *member)
 {
     return !json_is_false(json_object_get(member, "alive"));

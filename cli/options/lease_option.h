@@ -1,5 +1,6 @@
-// --lease: with this option, which isn't for users, ferryd 0.1 starts the machines of a cluster.
-// Later versions send a start request (host/process/start_document.h).
+// --lease: starts a machine with a deadline and a disk epoch, but without a cluster. It is for
+// tests and experiments, not for users. ferryd sends a start request
+// (host/process/start_document.h).
 #pragma once
 
 #include "cli/options.h"

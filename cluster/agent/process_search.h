@@ -2,11 +2,11 @@
 // directory may have been emptied, or ferryd may have another one than before. A missing file is no
 // proof that a process has ended.
 //
-// A machine has a lock (vmm/machine_lock.h), which tells its process. Machines of version 0.1 have
-// none, and one in another network namespace can't be seen. So /proc is searched, too: a machine
-// has
-// `--lease uuid=...,host=...` on its command line, or without `host` and with `boot` before version
-// 0.2. A process can forge that, so ferryd doesn't talk to what it has found only by this.
+// A machine has a lock (vmm/machine_lock.h), which tells its process. But the lock of a machine in
+// another network namespace can't be seen, and a process that has outlived several upgrades may
+// have none. So /proc is searched, too: a machine has `--lease uuid=...,host=...` on its command
+// line, or `boot=` instead of `host=`. A process can forge that, so ferryd doesn't talk to what it
+// has found only by this.
 #pragma once
 
 #include <stdbool.h>

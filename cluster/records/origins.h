@@ -8,8 +8,8 @@
 //   {"read /boot/vmlinuz": "local", "write /srv/web.img": "admin", "reach 169.254.169.254":
 //   "admin"}
 //
-// Names that aren't listed come from an operator. Records of ferry 0.1.0 have no `origins`: they
-// keep all names that they have. A change never raises the origin of a name, whoever makes the
+// Names that aren't listed come from an operator. A record without `origins`
+// keeps all names that it has. A change never raises the origin of a name, whoever makes the
 // change. Otherwise an operator could name a file, and wait until root changes the machine's
 // memory.
 #pragma once

@@ -11,7 +11,7 @@
 
 // Whether the description (JSON text, or NULL) has such disks on the host with these facts.
 bool own_disks_exist(const json_t *facts, const char *description);
-// Returns the name of the holder. Version 0.1 records none: then it is the machine's last host.
+// Returns the name of the holder. If the record names none, it is the machine's last host.
 const char *own_disks_holder(const struct owner_record *owner);
 // Makes a host the holder. NULL: the machine has no such disks.
 void own_disks_set_holder(struct owner_record *owner, const struct host_entry *host);

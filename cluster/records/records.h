@@ -161,8 +161,8 @@ struct renewal_record {
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
 enum cluster_restart { CLUSTER_RESTART_ALWAYS, CLUSTER_RESTART_ON_FAILURE, CLUSTER_RESTART_NEVER };
 
-// What an operator has chosen for a migration. 0 is the default of each, also after version 0.1.0
-// has written the record without them.
+// What an operator has chosen for a migration. 0 is the default of each, also if the record
+// lacks the field.
 struct migration_options {
     uint64_t downtime_ns;
     uint64_t bandwidth; // bytes a second
@@ -262,7 +262,7 @@ struct usage {
 
 // The host that has the valid copy of a machine's own disks (own_disks.h).
 struct disk_holder {
-    char host[NAME_LIMIT + 1]; // "": it has no such disks, or version 0.1 has written the record
+    char host[NAME_LIMIT + 1];     // "": it has no such disks, or see own_disks_holder()
     char identity[UUID_TEXT_SIZE]; // of that host, when the machine last ran there
 };
 
@@ -291,8 +291,8 @@ struct owner_record {
     // This record is from a backup, so the machine may have been on another host since. An operator
     // can name that one. Until it runs.
     bool restored;
-    // Where its process can be seen: "BOOT-ID/NUMBER" with the number of a PID namespace. "" in
-    // records of version 0.1: where the agent is.
+    // Where its process can be seen: "BOOT-ID/NUMBER" with the number of a PID namespace. If it is
+    // "", that is where the agent is.
     char place[RECORD_PLACE_SIZE];
     // Its host can't see that place, and nothing says that the process has ended. Only with
     // `unbounded`: an operator has to decide.

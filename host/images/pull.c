@@ -323,8 +323,9 @@ int image_store_find_version(const struct image_store *store, const char *refere
     return 0;
 }
 
-// ferry 0.1.0 gave large raw disks the checksum of all their bytes. A host that has imported the
-// same file with a later version has it under another digest. So it gets a second image.
+// A machine's record may name a large raw disk by the checksum of all its bytes. A host that
+// imports the same file leaves out the zeros, and has it under another digest. So it gets a second
+// image.
 static int pull_import_again(struct pull *pull, struct image_record *record, struct image *image)
 {
     struct image present;

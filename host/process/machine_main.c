@@ -12,7 +12,7 @@
 int main(int argc, char **argv)
 {
     uint64_t fd = STDIN_FILENO;
-    // ferryd finds machines by this name, as those of version 0.1 (cluster/agent/process_search.h).
+    // ferryd finds machines by this name (cluster/agent/process_search.h).
     prctl(PR_SET_NAME, "ferry");
     standard_files_occupy();
     bool has_descriptor = argc > 2 && strcmp(argv[1], MACHINE_REQUEST_OPTION) == 0;

@@ -171,8 +171,7 @@ struct spawn_call {
     char **arguments;
 };
 
-// The machine's process shows the arguments of this command. If ferryd 0.1 has run it, later
-// versions find the machine by the --lease among them (cluster/agent/process_search.h).
+// The machine's process shows the arguments of this command, so that `ps` tells machines apart.
 static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct error *err)
 {
     size_t length = 0, count = 0;

@@ -25,7 +25,7 @@ struct store_link {
     size_t taken;          // length of the last returned frame in `in`
     struct txn_base base;  // what the member has kept for a patch
     bool was_patch;        // the last request was one
-    bool refuses_patches;  // as members of version 0.1.0 do
+    bool refuses_patches;  // the member has refused one, so it gets whole transactions
     bool is_no_member;     // its certificate is a client host's, so it may only name a member
     bool is_spare;         // it was kept while another member answered
 };

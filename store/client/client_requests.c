@@ -36,8 +36,8 @@ static int client_send_next(struct store_client *client, enum protocol_request k
                : store_link_send(&client->link, kind, body, length, deadline);
 }
 
-// Whether the member may not have understood a patch. Then it has executed nothing, and gets whole
-// transactions from now on.
+// Whether a patch may not have fitted what the member has kept. Then the member has executed
+// nothing, and gets whole transactions from now on.
 static bool link_note_refused_patch(struct store_link *link, const struct byte_reader *answer)
 {
     struct byte_reader r = *answer;

@@ -116,7 +116,7 @@ check "--insecure: a cluster without certificates" await ferry cluster init
 says "lets everyone read" 1 "" anyone
 says "and doesn't warn of what was asked for" 0 "*" ferry cluster status
 stop_loopback
-start_loopback old # as 0.1.0 made it
+start_loopback old # without certificates, and now without --insecure
 check "one of an older version runs on" await warns
 check "its log says so, too" grep -q "warning .*without certificates" "$work/log"
 check "a backup" ferry cluster backup "$work/backup"

@@ -203,7 +203,7 @@ renewal_marks_nothing() {
 report "its renewal doesn't mark a member that has its name" renewal_marks_nothing
 report "it can't register under the record of an earlier member" is_marked_by ferry/lives/h4
 report "and stays drained as that one was" test "$(host4 get ferry/hosts/h4 | jq .draining)" = true
-# Members of version 0.1.0 let it write that.
+# Members refuse to write that for it, but the store may have such a record from the past.
 report "its record names another host's certificate" \
     quiet store_as 2 put ferry/hosts/h4 "$(store_as 2 get ferry/hosts/h4 | jq -c "$of_h1")"
 removed() {

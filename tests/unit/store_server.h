@@ -24,7 +24,7 @@ struct store_server {
     unsigned lost_before; // the same for the last one that was cut
     // The answer to all requests. STORE_OK: they are executed.
     enum store_status refusal;
-    // The answer to patches, as by version 0.1.0. STORE_OK: they are understood.
+    // The answer to patches. STORE_OK: they are understood.
     enum store_status patch_refusal;
     unsigned patches; // that have come
     struct txn_base base;

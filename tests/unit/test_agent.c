@@ -626,7 +626,7 @@ START_TEST(test_an_offline_migration_uses_nothing_and_never_starts_again)
 }
 END_TEST
 
-// Version 0.1.0 has dropped the holder, h2. This host may have a copy that was given up.
+// The record doesn't name the holder, h2. This host may have a copy that was given up.
 START_TEST(test_a_start_does_not_make_its_host_the_holder)
 {
     struct fixture f;

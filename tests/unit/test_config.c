@@ -275,7 +275,7 @@ START_TEST(places_are_kept)
 }
 END_TEST
 
-// Version 0.1.0 derived addresses from the name. Its machines keep them, also with another name.
+// A description without an address derives it from the name, and keeps it with another name.
 // New ones get addresses that depend on the host: here, on its data directory.
 START_TEST(addresses_are_kept)
 {

@@ -110,7 +110,7 @@ START_TEST(test_the_oldest_records_are_removed)
 }
 END_TEST
 
-// Renewals arrive as they were meant, also at a member that doesn't know patches.
+// Renewals arrive as they were meant, also at a member that refuses patches.
 START_TEST(test_renewals_are_patches)
 {
     static const enum store_status refusals[] = {STORE_OK, STORE_INVALID, STORE_DENIED};

@@ -4,7 +4,7 @@
 // address, and gets the same one by DHCP. Two hosts often have machines of one name. So it also
 // depends on a random number of the data directory, and on the host's /etc/machine-id, because the
 // directory may be in an image from which hosts are made. The description keeps the address.
-// Descriptions without one are of version 0.1.0, which used only the name.
+// If a description has none, the address is derived from the name alone.
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
