@@ -248,9 +248,8 @@ static int cluster_disk_obtain(void *opaque, const struct image_pull_options *op
                                struct image *image, struct error *err)
 {
     struct preparation *p = opaque;
-    return p->source && p->cluster
-               ? p->source(p->cluster, &p->store, &p->version, options, image, err)
-               : image_store_pull_version(&p->store, &p->version, options, image, err);
+    return p->cluster ? p->source(p->cluster, &p->store, &p->version, options, image, err)
+                      : image_store_pull_version(&p->store, &p->version, options, image, err);
 }
 
 static int pull_and_make(struct preparation *p, struct error *err)

@@ -20,10 +20,9 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
                                  struct error *err);
 
 // `description` is the machine's, with "volumes" to make in pools, and what to "restore"
-// (cluster_snapshots.h). Changes it. Writes a line to
-// standard output for each step. If the description has "cluster", its image comes from `source`,
-// which may be NULL. If its "image" has "only_fills", this only completes a disk. Returns 0 or
-// -errno with a message.
+// (cluster_snapshots.h). Changes it. Writes a line to standard output for each step. If the
+// description has "cluster", its image comes from `source`. If its "image" has "only_fills", this
+// only completes a disk. Returns 0 or -errno with a message.
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
 // `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
 // right to "disks", and the copies that were "given_up" before an "epoch". Returns 0 or -errno with

@@ -99,8 +99,7 @@ int store_client_watch(struct store_client *client, const struct store_watch *wa
 // Asks the watch that was the last request to report when it is complete up to `revision`.
 void store_client_ask_progress(struct store_client *client, uint64_t revision);
 // Lets the socket become readable when REQUEST_ACCESS would have another answer than the one with
-// this checksum. The next request skips what
-// has arrived.
+// this checksum. The next request skips what has arrived.
 void store_client_await_access(struct store_client *client, uint32_t sum);
 
 // Executes a transaction. result->status has its status. The caller must free the result.
