@@ -24,7 +24,7 @@ done
 report "another one migrates" create mover --disk "$work/mover.img,size=16M"
 report "and one migrates only after the upgrade" create late --disk "$work/late.img,size=16M"
 versions_are() { # FERRY...: the hosts have the versions of these programs
-    [ "$(on 1 cluster hosts --format json | jq -r '.hosts[].version' | sort -u)" = \
+    [ "$(on 1 cluster hosts --format json | jq -r '.[].version' | sort -u)" = \
         "$(for program; do "$program" --version | awk '{ print $2; exit }'; done | sort)" ]
 }
 runs_with() { # MACHINE FERRY: its process is the ferry-machine beside this program
