@@ -403,11 +403,6 @@ static const struct api_field machine_samples[] = {
     {0},
 };
 
-static const struct api_field machine_history[] = {
-    {"uuid", API_STRING, ""},
-    {"samples", API_OBJECT, "as in `vm.history`", .fields = machine_samples},
-    {0},
-};
 static const struct api_field machine_now[] = {
     {"uuid", API_STRING, ""},
     {"name", API_STRING, ""},

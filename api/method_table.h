@@ -452,13 +452,9 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/hosts/{host}/history",
      .summary =
          "Returns a host's numbers of the last day or week. Times without a sample are left out.",
-     PARAMS(HOST, PERIOD,
-            {"since_ms", API_INTEGER, "only later samples of the last hour, and also `machines`",
-             OPTIONAL},
-            {"here", API_BOOLEAN, "only what the host that answers has (false)", OPTIONAL}),
-     RESULT(
-         INTERVAL, {"samples", API_OBJECT, "averages, from their time on", .fields = host_samples},
-         {"machines", API_OBJECTS, "those that run there", OPTIONAL, .fields = machine_history})},
+     PARAMS(HOST, PERIOD),
+     RESULT(INTERVAL,
+            {"samples", API_OBJECT, "averages, from their time on", .fields = host_samples})},
     {"vm.history", METHOD(api_vm_history), API_VIEWER, .slow = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/machines/{name}/history",
      .summary =

@@ -8,7 +8,6 @@
 
 #include "api/api.h"
 #include "api/confirmations.h"
-#include "api/metrics/history_copier.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
 #include "api/remote.h"
@@ -51,7 +50,6 @@ struct host_daemon {
     struct manager_driver manager;
     struct record_cleaner cleaner;
     struct image_driver *images;
-    struct history_copier *history_copier;
     struct api api;
     struct remote remote;
     struct confirmations confirmations;
@@ -561,8 +559,6 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
         r = shared_view_start(&daemon->shared, &records, err);
     if (!r)
         r = api_start(&daemon->api, daemon->loop, path, err);
-    if (!r && kind != HOST_WITNESS && kind != HOST_CLIENT)
-        r = history_copier_start(&daemon->history_copier, &daemon->api, err);
     if (!r)
         remote_start(&daemon->remote, daemon->loop);
     daemon->metrics = (struct metrics){.api = &daemon->api,
@@ -598,7 +594,6 @@ static void join_threads(uv_work_t *work)
     web_stop(daemon->web);
     web_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
-    history_copier_stop(daemon->history_copier);
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first one, because each may be in the middle of a
     // request.

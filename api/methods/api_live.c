@@ -7,7 +7,6 @@
 
 #include "api/methods.h"
 #include "api/metrics/history.h"
-#include "api/metrics/history_copier.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
 #include "api/reach.h"
@@ -251,16 +250,33 @@ int api_vm_stats(struct api_call *call)
 
 // ---- the last week ----
 
-// Adds what another host has of the same history. One that doesn't answer, or is too old, leaves a
-// gap.
-static void add_history_of(struct api_call *call, const char *host, const char *key,
-                           const char *value, json_t *history)
+int api_host_history(struct api_call *call)
 {
-    if (strcmp(host, call->api->host) == 0)
+    const char *name = api_text(call, "host");
+    if (strcmp(name, call->api->host) == 0) {
+        call->result = sampler_history(call->api->sampler, NULL, api_text(call, "period"));
+        return no_memory(call);
+    }
+    int r = api_read_hosts(call);
+    const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
+    if (!host || !host->host.mod)
+        return r ? r : api_refuse_host(call, name);
+    if (host->status.fenced)
+        return error_refuse(
+            &call->err, "wrong-state", EHOSTUNREACH,
+            "'%s' is down, and no other host has its history: ask again when it is back", name);
+    return reach_host(call, name, "host.history", json_deep_copy(call->params));
+}
+
+// Adds what another host has measured of a machine. One that doesn't answer leaves a gap.
+static void add_history_of(struct api_call *call, const struct host_entry *host, const char *uuid,
+                           json_t *history)
+{
+    if (!host->host.mod || host->status.fenced || strcmp(host->name, call->api->host) == 0)
         return;
-    int r = reach_host(
-        call, host, call->method->name,
-        json_pack("{s:s, s:s, s:b}", key, value, "period", api_text(call, "period"), "here", true));
+    int r = reach_host(call, host->name, "vm.history",
+                       json_pack("{s:s, s:s, s:b}", "name", uuid, "period",
+                                 api_text(call, "period"), "here", true));
     if (!r)
         history_merge(history, call->result);
     json_decref(call->result);
@@ -268,56 +284,26 @@ static void add_history_of(struct api_call *call, const char *host, const char *
     call->err = (struct error){0};
 }
 
-// Asks some hosts except `done`: those that keep copies, or the others.
-static void add_histories(struct api_call *call, bool copiers, const char *done, const char *key,
-                          const char *value, json_t *history)
+// No record says where a machine has been. So its last host is asked first, and then some others.
+static void add_histories(struct api_call *call, const char *last, const char *uuid,
+                          json_t *history)
 {
+    const struct host_entry *first = record_view_host(&call->view, last);
+    if (first)
+        add_history_of(call, first, uuid, history);
     const uint64_t end = clock_monotonic_ns() + HISTORY_MS * NSEC_PER_MSEC;
     for (size_t i = 0, asked = 0;
          i < call->view.host_count && asked < HISTORY_HOSTS && clock_monotonic_ns() < end; i++) {
         const struct host_entry *host = &call->view.hosts[i];
-        if (!host->host.mod || host->status.fenced || strcmp(host->name, done) == 0 ||
-            history_copier_runs_on(host) != copiers)
+        if (host == first || !host->host.mod || host->status.fenced)
             continue;
-        add_history_of(call, host->name, key, value, history);
+        add_history_of(call, host, uuid, history);
         asked++;
     }
 }
 
-// The copies only count if the host itself doesn't answer.
-int api_host_history(struct api_call *call)
-{
-    const char *name = api_text(call, "host"), *period = api_text(call, "period");
-    const bool here = json_is_true(json_object_get(call->params, "here"));
-    const bool is_recent = json_object_get(call->params, "since_ms");
-    if (strcmp(name, call->api->host) == 0) {
-        call->result = is_recent ? sampler_recent_history(call->api->sampler, period,
-                                                          api_number(call, "since_ms", 0))
-                                 : sampler_history(call->api->sampler, NULL, period);
-        return no_memory(call);
-    }
-    if (is_recent)
-        return ask_host(call, name, "host.history", json_deep_copy(call->params));
-    int r = api_read_hosts(call);
-    const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
-    if (!host || !host->host.mod)
-        return r ? r : api_refuse_host(call, name);
-    if (!here && !host->status.fenced &&
-        reach_host(call, name, "host.history", json_deep_copy(call->params)) == 0)
-        return 0;
-    call->err = (struct error){0};
-    json_t *history = sampler_copy(call->api->sampler, host->name, NULL, period);
-    if (!here)
-        add_histories(call, true, name, "host", name, history);
-    call->result = history;
-    return no_memory(call);
-}
-
-// No record says where a machine has been. So its last host is asked first, then those with copies,
-// and then some others.
 int api_vm_history(struct api_call *call)
 {
-    const char *period = api_text(call, "period");
     const bool here = json_is_true(json_object_get(call->params, "here"));
     const struct machine_entry *entry = live_find_machine(call);
     char uuid[UUID_TEXT_SIZE], last[NAME_LIMIT + 1];
@@ -328,16 +314,9 @@ int api_vm_history(struct api_call *call)
     int r = here ? 0 : api_read_hosts(call);
     if (r)
         return r;
-    json_t *history = sampler_history(call->api->sampler, uuid, period);
-    json_auto_t *copy = sampler_copy(call->api->sampler, NULL, uuid, period);
-    const struct host_entry *host = here ? NULL : record_view_host(&call->view, last);
-    if (host && !host->status.fenced)
-        add_history_of(call, last, "name", uuid, history);
-    history_merge(history, copy);
-    if (!here) {
-        add_histories(call, true, last, "name", uuid, history);
-        add_histories(call, false, last, "name", uuid, history);
-    }
+    json_t *history = sampler_history(call->api->sampler, uuid, api_text(call, "period"));
+    if (!here)
+        add_histories(call, last, uuid, history);
     call->result = history;
     return no_memory(call);
 }

@@ -155,61 +155,6 @@ int history_add(const char *directory, const char *name, const struct series_col
     return r;
 }
 
-static int history_replace_slot(int fd, const struct history_ring *ring, uint64_t step,
-                                unsigned width, const uint64_t *values)
-{
-    uint8_t slot[SLOT_LIMIT];
-    bytes_put_u32(slot, (uint32_t)step);
-    bytes_put_u32(slot + 4, (uint32_t)ring->step_ms);
-    for (unsigned i = 0; i < width; i++)
-        bytes_put_u64(slot + SLOT_HEAD_SIZE + 8 * (size_t)i, values[i]);
-    return history_write(fd, slot, history_slot_size(width),
-                         history_slot_offset(ring, step, width));
-}
-
-// Makes a slot of the week anew, from the slots of the day that it covers.
-static int history_replace_week(int fd, uint64_t step, unsigned width)
-{
-    const uint64_t parts = WEEK_STEP_MS / HISTORY_STEP_MS;
-    uint64_t values[SERIES_COLUMNS] = {0}, count = 0;
-    for (uint64_t part = step * parts; part < (step + 1) * parts; part++) {
-        uint8_t slot[SLOT_LIMIT];
-        if (!history_read_slot(fd, &rings[0], part, width, slot))
-            continue;
-        count++;
-        for (unsigned i = 0; i < width; i++)
-            values[i] += history_value(slot, i);
-    }
-    for (unsigned i = 0; i < width && count; i++)
-        values[i] /= count;
-    return history_replace_slot(fd, &rings[1], step, width, values);
-}
-
-int history_put(const char *directory, const char *name, const struct series_column *columns,
-                const json_t *day, uint64_t now_ms)
-{
-    const unsigned width = history_width(columns);
-    const json_t *samples = json_object_get(day, "samples");
-    const json_t *times = json_object_get(samples, "time_ms");
-    auto_close int fd = history_open_to_write(directory, name, width);
-    int r = fd < 0 ? fd : 0;
-    for (size_t n = 0; n < json_array_size(times) && n < DAY_SLOTS && !r; n++) {
-        uint64_t time = (uint64_t)json_integer_value(json_array_get(times, n));
-        uint64_t values[SERIES_COLUMNS];
-        // Other times would take the slots of right ones.
-        if (time > now_ms + HISTORY_STEP_MS ||
-            time + (uint64_t)DAY_SLOTS / 2 * HISTORY_STEP_MS < now_ms)
-            continue;
-        for (unsigned i = 0; i < width; i++)
-            values[i] = (uint64_t)json_integer_value(
-                json_array_get(json_object_get(samples, columns[i].name), n));
-        r = history_replace_slot(fd, &rings[0], time / HISTORY_STEP_MS, width, values);
-        if (!r)
-            r = history_replace_week(fd, time / WEEK_STEP_MS, width);
-    }
-    return r;
-}
-
 void history_remove_old(const char *directory, uint64_t now_ms)
 {
     DIR *list = opendir(directory);
@@ -232,7 +177,7 @@ static void history_append(json_t *samples, const char *column, uint64_t value)
 }
 
 json_t *history_read(const char *directory, const char *name, const struct series_column *columns,
-                     const char *period, uint64_t since_ms, uint64_t now_ms)
+                     const char *period, uint64_t now_ms)
 {
     const struct history_ring *ring = &rings[strcmp(period, rings[0].period) != 0];
     const unsigned width = history_width(columns);
@@ -245,7 +190,7 @@ json_t *history_read(const char *directory, const char *name, const struct serie
     for (uint64_t step = last < ring->count ? 0 : last - ring->count + 1; is_valid && step <= last;
          step++) {
         uint8_t slot[SLOT_LIMIT];
-        if (step * ring->step_ms <= since_ms || !history_read_slot(fd, ring, step, width, slot))
+        if (!history_read_slot(fd, ring, step, width, slot))
             continue;
         history_append(samples, "time_ms", step * ring->step_ms);
         for (unsigned i = 0; i < width; i++)

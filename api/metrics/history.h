@@ -18,15 +18,10 @@ enum {
 // in `directory`. Makes both if they are missing. Returns 0 or -errno.
 int history_add(const char *directory, const char *name, const struct series_column *columns,
                 const struct measurement *rates, uint64_t span_ms);
-// Writes the samples of `day`, a result of history_read() for that period, to such a file. They
-// replace those of their times. `day` comes from another host, and may be anything.
-int history_put(const char *directory, const char *name, const struct series_column *columns,
-                const json_t *day, uint64_t now_ms);
 // Returns `interval_ms` and the `samples` of the period "day" or "week" before `now_ms`, as
-// series_json() has them, but only those after `since_ms`. A missing or foreign file has no
-// samples. NULL without memory.
+// series_json() has them. A missing or foreign file has no samples. NULL without memory.
 json_t *history_read(const char *directory, const char *name, const struct series_column *columns,
-                     const char *period, uint64_t since_ms, uint64_t now_ms);
+                     const char *period, uint64_t now_ms);
 // Adds those samples of `other` to `history` whose times it lacks. Both are results of
 // history_read(), but `other` comes from another host, and may be anything.
 void history_merge(json_t *history, const json_t *other);

@@ -27,10 +27,8 @@ enum {
     WAIT_MS = 3000,       // for the first sample
     ANSWER_MS = 500,      // of a machine
     SILENT_ROUNDS = 10,   // without a machine that didn't answer
-    HOUR_MS = 3600 * 1000,
-    DAY_MS = 24 * HOUR_MS,
-    RECENT_MACHINES = 1000, // in one answer, which must fit a line of the control protocol
-    RECORD_ROUNDS = 30,     // between two entries of the history, while clients ask
+    DAY_MS = 24 * 3600 * 1000,
+    RECORD_ROUNDS = 30, // between two entries of the history, while clients ask
 };
 
 #define HOST_FILE "host"
@@ -47,7 +45,7 @@ struct machine {
 
 struct sampler {
     const struct runtime_dir *dir;
-    char history[PATH_MAX], copies[PATH_MAX]; // directories
+    char history[PATH_MAX]; // the directory
     pthread_t thread;
     // For the thread only.
     struct measurement recorded; // the host's last one that the history has
@@ -188,10 +186,8 @@ static void sample(struct sampler *sampler)
     bool new_step =
         measurement.time_ms / HISTORY_STEP_MS != sampler->recorded.time_ms / HISTORY_STEP_MS;
     sampler->records = new_step || sampler->rounds % RECORD_ROUNDS == 1;
-    if (measurement.time_ms / DAY_MS != sampler->recorded.time_ms / DAY_MS) {
+    if (measurement.time_ms / DAY_MS != sampler->recorded.time_ms / DAY_MS)
         history_remove_old(sampler->history, measurement.time_ms);
-        history_remove_old(sampler->copies, measurement.time_ms);
-    }
     sampler_record(sampler, HOST_FILE, measure_host_columns, &sampler->recorded, &measurement);
     runtime_dir_list(sampler->dir, sampler_visit, sampler, &err);
     LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
@@ -277,7 +273,7 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
         return error_set(err, ENOMEM, "out of memory");
     sampler->dir = dir;
     snprintf(sampler->history, sizeof(sampler->history), "%s/" HOST_HISTORY_DIRECTORY, data);
-    snprintf(sampler->copies, sizeof(sampler->copies), "%s/" HOST_HISTORY_COPIES_DIRECTORY, data);
+    host_history_copies_remove(data);
     sampler->host.columns = measure_host_columns;
     pthread_mutex_init(&sampler->lock, NULL);
     pthread_cond_init(&sampler->changed, NULL);
@@ -366,73 +362,9 @@ json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t sinc
     return result;
 }
 
-// ---- the history, and copies ----
-
-static const struct series_column *sampler_columns(const char *uuid)
-{
-    return uuid ? measure_machine_columns : measure_host_columns;
-}
-
-static json_t *sampler_read(const struct sampler *sampler, const char *uuid, const char *period,
-                            uint64_t since_ms)
-{
-    return history_read(sampler->history, uuid ? uuid : HOST_FILE, sampler_columns(uuid), period,
-                        since_ms, clock_realtime_ns() / NSEC_PER_MSEC);
-}
-
 json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period)
 {
-    return sampler_read(sampler, uuid, period, 0);
-}
-
-json_t *sampler_recent_history(struct sampler *sampler, const char *period, uint64_t since_ms)
-{
-    const uint64_t earliest = clock_realtime_ns() / NSEC_PER_MSEC - HOUR_MS;
-    json_t *machines = json_array(), *entry;
-    const struct machine *machine;
-    size_t i;
-    since_ms = since_ms > earliest ? since_ms : earliest;
-    pthread_mutex_lock(&sampler->lock);
-    LIST_FOREACH (machine, &sampler->machines, link)
-        if (json_array_size(machines) < RECENT_MACHINES)
-            json_array_append_new(machines, json_pack("{s:s}", "uuid", machine->uuid));
-    pthread_mutex_unlock(&sampler->lock);
-    json_array_foreach (machines, i, entry) {
-        json_auto_t *history = sampler_read(
-            sampler, json_string_value(json_object_get(entry, "uuid")), period, since_ms);
-        json_object_set(entry, "samples", json_object_get(history, "samples"));
-    }
-    json_t *result = sampler_read(sampler, NULL, period, since_ms);
-    json_object_set_new(result, "machines", machines);
-    return result;
-}
-
-bool sampler_has_history(const struct sampler *sampler)
-{
-    return access(sampler->history, F_OK) == 0;
-}
-
-// Names of hosts have no slashes.
-static void sampler_name_copy(const char *host, const char *uuid, char name[NAME_MAX])
-{
-    snprintf(name, NAME_MAX, "%s%s", uuid ? "" : HOST_FILE ".", uuid ? uuid : host);
-}
-
-void sampler_keep_copy(const struct sampler *sampler, const char *host, const char *uuid,
-                       const json_t *day)
-{
-    char name[NAME_MAX];
-    sampler_name_copy(host, uuid, name);
-    // A full disk also stops this host's own history, which reports it.
-    history_put(sampler->copies, name, sampler_columns(uuid), day,
-                clock_realtime_ns() / NSEC_PER_MSEC);
-}
-
-json_t *sampler_copy(const struct sampler *sampler, const char *host, const char *uuid,
-                     const char *period)
-{
-    char name[NAME_MAX];
-    sampler_name_copy(host, uuid, name);
-    return history_read(sampler->copies, name, sampler_columns(uuid), period, 0,
+    return history_read(sampler->history, uuid ? uuid : HOST_FILE,
+                        uuid ? measure_machine_columns : measure_host_columns, period,
                         clock_realtime_ns() / NSEC_PER_MSEC);
 }

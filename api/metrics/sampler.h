@@ -8,7 +8,6 @@
 #pragma once
 
 #include <jansson.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/error.h"
@@ -34,15 +33,3 @@ json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t sinc
 // Returns what history_read() has of a machine, also of one that has left. NULL as `uuid` is the
 // host.
 json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period);
-// The same for the host after `since_ms`, but of the last hour at most. Its `machines` have their
-// `uuid`, and the same.
-json_t *sampler_recent_history(struct sampler *sampler, const char *period, uint64_t since_ms);
-// Whether this or an earlier process has written any history.
-bool sampler_has_history(const struct sampler *sampler);
-
-// Copies of what other hosts have measured (history_copier.h), about a host or a machine. The other
-// one of `host` and `uuid` is NULL. `day` is as for history_put().
-void sampler_keep_copy(const struct sampler *sampler, const char *host, const char *uuid,
-                       const json_t *day);
-json_t *sampler_copy(const struct sampler *sampler, const char *host, const char *uuid,
-                     const char *period);

@@ -49,6 +49,8 @@ int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct erro
     return name_is_valid(name) ? 0 : error_set(err, EINVAL, "'%s' has no host's name", path);
 }
 
+#define HOST_HISTORY_COPIES_DIRECTORY "history-copies" // of version 0.2.0
+
 // Other directories stay: they may be the operator's, or the file system's.
 static bool host_directory_is_own(const char *name)
 {
@@ -73,6 +75,14 @@ static int host_directory_remove_files(int at, const char *path, struct error *e
         }
     }
     return r;
+}
+
+void host_history_copies_remove(const char *directory)
+{
+    struct error ignored = {0};
+    auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd >= 0 && host_directory_remove_files(fd, HOST_HISTORY_COPIES_DIRECTORY, &ignored) == 0)
+        unlinkat(fd, HOST_HISTORY_COPIES_DIRECTORY, AT_REMOVEDIR);
 }
 
 int host_left_clear(const char *directory, struct error *err)

@@ -12,9 +12,11 @@ bool host_file_exists(const char *directory, const char *name);
 // A file that is missing is no error.
 int host_file_remove(const char *directory, const char *name, struct error *err);
 
-// The graphs of this host and its machines, and the copies of those of other hosts.
-#define HOST_HISTORY_DIRECTORY        "history"
-#define HOST_HISTORY_COPIES_DIRECTORY "history-copies"
+// The graphs of this host and its machines.
+#define HOST_HISTORY_DIRECTORY "history"
+// Removes the copies of other hosts' graphs that version 0.2.0 kept. Nothing reads them, so a
+// failure does no harm, and the next start tries again.
+void host_history_copies_remove(const char *directory);
 
 // This file is there from before `ferry cluster leave` changes the store. It is removed when the
 // host registers again. With it, a host whose records or member are gone knows that it has left.

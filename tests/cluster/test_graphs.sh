@@ -1,5 +1,5 @@
 #!/bin/sh
-# The graphs of a host and of its machines survive its loss.
+# Each host has the graphs of the others while those answer, and says so when one is lost.
 # needs: kvm
 . "$(dirname "$0")/lib.sh"
 security=
@@ -10,8 +10,6 @@ has_numbers() { # HOST METHOD PARAMETER...
     shift
     on "$asked" api "$@" --format json 2>/dev/null | jq -e '.samples.memory_used[-1] > 0' >/dev/null
 }
-is_copied() { has_numbers "$1" vm.history name=web period=day here=true; }
-has_copy() { is_copied 1 || is_copied 2; }
 is_lost() { on 1 cluster hosts --format json | jq -e 'any(.[]; .name == "h3" and .state == "dead")' >/dev/null; }
 
 report "three hosts form a cluster" hosts_start 3
@@ -21,20 +19,11 @@ for host in 1 2 3; do
     on "$host" api host.stats "host=h$host" >/dev/null # live numbers also bring the history up to date
 done
 check "has numbers on its host" has_numbers 3 vm.history name=web period=day here=true
-# A host that restarts copies soon, and otherwise once in five minutes.
-for host in 1 2; do
-    wait_until has_numbers "$host" host.history "host=h$host" period=day
-    ferryd_kill "$host"
-    ferryd_start "$host"
-    wait_until quiet on "$host" vm show web 2>/dev/null
-done
-check "another host copies them" has_copy
+check "another host shows them" has_numbers 1 vm.history name=web period=week
+check "and those of the machine's host" has_numbers 1 host.history host=h3 period=day
 power_off 3
 check "its host is lost" is_lost
-for host in 1 2; do
-    report "h$host has the machine's week" has_numbers "$host" vm.history name=web period=week
-    report "and the lost host's day" has_numbers "$host" host.history host=h3 period=day
-done
-report "a name that is no host is refused" says "no host" on 1 api host.history host=h9 period=day here=true
+report "the history of a lost host is refused with the reason" says "is down" on 1 api host.history host=h3 period=day
+report "a name that is no host is refused" says "no host" on 1 api host.history host=h9 period=day
 [ "$failed" = 0 ] || show_logs
 exit 0

@@ -287,11 +287,10 @@ await check('a drain names the machine that has failed, and offers to stop it', 
     obstacles.push(...(await axeFinds(page, 'drain', 'main')));
     same(await use('Stop build', 'Stop'), 'ferry vm stop build');
 });
-await check('a lost host still has its graphs', async () => {
+await check('a lost host says why it has no graphs', async () => {
     await place('Cluster');
     await link('gamma').first().click();
-    await Promise.all([page.waitForResponse(/hosts\/gamma\/history\?period=day/), button('Day').click()]);
-    await page.locator('.chart canvas').first().waitFor();
+    await page.getByText('There are no graphs while this host is down').waitFor();
 });
 await check('a lost host is declared dead, and removed', async () => {
     await place('Machines');

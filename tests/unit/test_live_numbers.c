@@ -4,10 +4,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "api/metrics/history.h"
 #include "api/metrics/measure.h"
 #include "base/clock.h"
+#include "cluster/records/host_directory.h"
 #include "tests/unit/run_suite.h"
 
 static char root[64];
@@ -159,7 +161,7 @@ static void expect_values(const json_t *history, const char *column, const char 
 
 static void expect_history(const char *period, uint64_t now, const char *expected)
 {
-    json_auto_t *history = history_read(root, "m", one_column, period, 0, BEGIN + now);
+    json_auto_t *history = history_read(root, "m", one_column, period, BEGIN + now);
     expect_values(history, "n", expected);
 }
 
@@ -178,7 +180,7 @@ START_TEST(test_averages_have_the_weight_of_their_time)
     record(20 * MINUTE, 5 * MINUTE, 300);
     expect_history("day", 20 * MINUTE, "[100,300]");
     expect_history("week", 20 * MINUTE, "[200]");
-    json_auto_t *day = history_read(root, "m", one_column, "day", 0, BEGIN + 20 * MINUTE);
+    json_auto_t *day = history_read(root, "m", one_column, "day", BEGIN + 20 * MINUTE);
     expect_values(day, "time_ms", "[1728000000000,1728000900000]");
 }
 END_TEST
@@ -194,7 +196,7 @@ START_TEST(test_old_slots_are_replaced_and_the_file_keeps_its_size)
     expect_history("week", 7 * DAY, "[7]");
     for (uint64_t end = 2 * DAY; end <= 10 * DAY; end += 5 * MINUTE)
         record(end, 5 * MINUTE, 9);
-    json_auto_t *week = history_read(root, "m", one_column, "week", 0, BEGIN + 10 * DAY - 1);
+    json_auto_t *week = history_read(root, "m", one_column, "week", BEGIN + 10 * DAY - 1);
     ck_assert_uint_eq(json_array_size(json_object_get(json_object_get(week, "samples"), "n")),
                       7 * 48);
     ck_assert_int_eq(size_of_history(), size);
@@ -235,21 +237,17 @@ START_TEST(test_other_hosts_fill_gaps)
 }
 END_TEST
 
-START_TEST(test_a_copy_takes_samples_twice_but_no_wrong_times)
+START_TEST(test_the_copies_of_the_version_before_are_removed)
 {
-    const json_int_t at = (json_int_t)BEGIN, step = 5 * (json_int_t)MINUTE;
-    json_auto_t *first =
-        json_pack("{s:{s:[I,I], s:[i,i]}}", "samples", "time_ms", at, at + step, "n", 10, 1);
-    json_auto_t *second =
-        json_pack("{s:{s:[I,I,I,i], s:[i,i,i,i]}}", "samples", "time_ms", at + step,
-                  at + (json_int_t)DAY, at - (json_int_t)DAY, -1, "n", 30, 7, 7, 7);
-    ck_assert_int_eq(history_put(root, "m", one_column, first, BEGIN + 10 * MINUTE), 0);
-    ck_assert_int_eq(history_put(root, "m", one_column, second, BEGIN + 10 * MINUTE), 0);
-    ck_assert_int_eq(history_put(root, "m", one_column, json_null(), BEGIN + 10 * MINUTE), 0);
-    expect_history("day", 10 * MINUTE, "[10,30]");
-    expect_history("week", 10 * MINUTE, "[20]");
-    json_auto_t *later = history_read(root, "m", one_column, "day", BEGIN, BEGIN + 10 * MINUTE);
-    expect_values(later, "n", "[30]");
+    char copies[PATH_MAX + 20];
+    const struct measurement rates = {.time_ms = BEGIN};
+    snprintf(copies, sizeof(copies), "%s/history-copies", root);
+    ck_assert_int_eq(history_add(copies, "host.h2", one_column, &rates, MINUTE), 0);
+    record(5 * MINUTE, 5 * MINUTE, 10);
+    host_history_copies_remove(root);
+    ck_assert_int_ne(access(copies, F_OK), 0);
+    host_history_copies_remove(root); // as at each later start
+    expect_history("day", 5 * MINUTE, "[10]");
 }
 END_TEST
 
@@ -266,7 +264,7 @@ int main(void)
     tcase_add_test(tcase, test_a_damaged_file_begins_anew);
     tcase_add_test(tcase, test_a_file_goes_after_a_week);
     tcase_add_test(tcase, test_other_hosts_fill_gaps);
-    tcase_add_test(tcase, test_a_copy_takes_samples_twice_but_no_wrong_times);
+    tcase_add_test(tcase, test_the_copies_of_the_version_before_are_removed);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

@@ -170,12 +170,12 @@ function Charts({ data, period, cpus, memory, cpu, disk, net }) {
     `;
 }
 
-// `live` are the last minutes, and `urls` have the histories. Without `runs` there are no live numbers.
-function Graphs({ live, urls, runs = true, ...rest }) {
+// `live` are the last minutes, and `urls` have the histories. Without `runs` there are no live numbers. `gaps` says what the histories lack.
+function Graphs({ live, urls, runs = true, gaps = '', ...rest }) {
     const period = useTopic(chosen_period);
     const history = useHistory(urls, period);
     let note = live?.time_ms.length < KEEP / 2 && 'Earlier numbers are under Day and Week.'; // hosts only measure often while they are asked
-    if (period.key) note = history?.error ? `Some numbers are missing. ${history.error.message}` : 'The numbers are averages.';
+    if (period.key) note = history?.error ? `Some numbers are missing. ${history.error.message}` : `The numbers are averages. ${gaps}`;
     else if (!runs) note = 'There are no live numbers. Earlier ones are under Day and Week.';
     return html`<div class="charts">
         <p class="periods">
@@ -196,13 +196,12 @@ export function useCertificates(names) {
     return Object.fromEntries(names.map((name, i) => [name, list[i]?.certificate_ends]));
 }
 
-// Of one host, or the sum of several. Hosts that are `lost` only have a history.
-export function HostGraphs({ names, lost = [] }) {
+// Of one host, or the sum of several. `incomplete`: there are other hosts, which are down.
+export function HostGraphs({ names, incomplete = false }) {
     const list = useSeries(names.map((name) => path('hosts', name, 'stats')));
     const data = useMemo(() => sum(list), [list.map((one) => one.time_ms.at(-1)).join()]);
-    const in_history = useTopic(chosen_period).key ? lost : [];
-    const size = (what) => in_history.reduce((all, host) => all + host[what], data?.[what] || 0);
-    return html`<${Graphs} live=${data} runs=${names.length > 0} urls=${[...names, ...lost.map(({ name }) => name)].map((name) => path('hosts', name, 'history'))} cpus=${size('cpus')} memory=${size('memory')}
+    return html`<${Graphs} live=${data} urls=${names.map((name) => path('hosts', name, 'history'))} cpus=${data?.cpus} memory=${data?.memory}
+        gaps=${incomplete ? 'Hosts that are down are left out.' : ''}
         cpu=${[['User', 'cpu_user'], ['System', 'cpu_system'], ['Steal', 'cpu_steal']]}
         disk=${[['Read', 'disk_read'], ['Written', 'disk_written']]} net=${NET} />`;
 }

@@ -140,7 +140,7 @@ export function Host({ name }) {
         html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
-            <div><${HostGraphs} names=${up ? [host.name] : []} lost=${up ? [] : [host]} /></div>
+            <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>
             <div>
                 <${Card} title="In use"><${Use} host=${host} /><//>
                 <${Card} title="About"><${About} host=${host} /><//>

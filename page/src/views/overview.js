@@ -68,7 +68,7 @@ export function Overview() {
     if (!every && !state?.error) return html`<${Page} title="Overview"><${Loading} /><//>`;
     return html`<${Page} title="Overview" note=${every && html`<${Sums} state=${state} every=${every} />`} actions=${newMachineButton()}>
         <${Problems} state=${state} hosts=${all || []} machines=${every || []} certificates=${certificates} />
-        ${whole && up.length > 0 && html`<${HostGraphs} names=${up} lost=${all.filter(({ name }) => !up.includes(name))} />`}
+        ${whole && up.length > 0 && html`<${HostGraphs} names=${up} incomplete=${up.length < all.length} />`}
         ${whole && every && html`<${Busiest} items=${every} />`}
         ${whole && all && html`<h2>Hosts</h2><${Hosts} all=${all} every=${every || []} />`}
         ${!whole && every && html`<h2>Machines</h2>${every.length ? html`<${MachineRows} items=${every} label="Machines" />` : html`<${Empty} title="No machines yet" />`}`}
