@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/control/local_socket.h"
+#include "tests/unit/await.h"
 
 struct control_place control_place;
 
@@ -68,13 +69,8 @@ json_t *next_line(int fd)
 
 json_t *next_event(int fd)
 {
-    json_t *line = NULL;
-    for (int i = 0; i < 2000 && !line; i++) {
-        line = next_line(fd);
-        if (!line)
-            usleep(5000);
-    }
-    ck_assert_ptr_nonnull(line);
+    json_t *line;
+    AWAIT((line = next_line(fd)) != NULL);
     return line;
 }
 

@@ -8,6 +8,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "tests/unit/await.h"
+
 struct accepted {
     struct fake_etcd *server;
     int fd;
@@ -55,7 +57,7 @@ static void *serve(void *opaque)
         count++;
     }
     while (count)
-        pthread_join(list[--count].thread, NULL);
+        AWAIT_CALL(pthread_join(list[--count].thread, NULL));
     return NULL;
 }
 
@@ -74,7 +76,7 @@ void fake_etcd_start(struct fake_etcd *server)
 void fake_etcd_stop(struct fake_etcd *server)
 {
     shutdown(server->listener, SHUT_RDWR);
-    pthread_join(server->thread, NULL);
+    AWAIT_CALL(pthread_join(server->thread, NULL));
     close(server->listener);
 }
 

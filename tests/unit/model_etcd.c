@@ -230,6 +230,7 @@ static bool answer(void *context, int fd, const char *text)
     if (strstr(text, "/v3/kv/range")) {
         result = range(model, request);
         delay = model->delay_ranges;
+        model->delayed_ranges += delay > 0;
     } else if (strstr(text, "/v3/kv/txn") && !(lost = take(&model->lose_requests))) {
         result = carry_out(model, request);
         lost = take(&model->lose_answers);

@@ -31,8 +31,9 @@ struct model_etcd {
     bool watches_hang; // and bring nothing
     unsigned delay_ranges; // ms between the state that a range shows and its answer
     bool closing;
-    unsigned watch_run;    // watches of earlier runs end
-    unsigned transactions; // that were carried out
+    unsigned watch_run;      // watches of earlier runs end
+    unsigned transactions;   // that were carried out
+    unsigned delayed_ranges; // that have taken their state, and then waited for `delay_ranges`
 };
 
 void model_etcd_start(struct model_etcd *model);

@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "store/raft/raft.h"
+#include "tests/unit/run_suite.h"
 
 #define UNUSED        __attribute__((unused))
 #define SERVERS_MAX   8
@@ -643,10 +644,5 @@ UNUSED static int test_main(const char *name, void (*add)(TCase *tests))
     tcase_set_timeout(tests, 120);
     add(tests);
     suite_add_tcase(suite, tests);
-    SRunner *runner = srunner_create(suite);
-    srunner_set_tap(runner, "-");
-    srunner_run_all(runner, CK_SILENT);
-    int failed = srunner_ntests_failed(runner);
-    srunner_free(runner);
-    return failed ? EXIT_FAILURE : EXIT_SUCCESS;
+    return run_suite(suite);
 }

@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "store/net/connection.h"
+#include "tests/unit/await.h"
 
 static void send_answer(int fd, uint64_t id, const struct byte_writer *answer)
 {
@@ -213,7 +214,7 @@ void store_server_stop(struct store_server *server)
 {
     record_client_close(&server->records);
     shutdown(server->listener, SHUT_RDWR);
-    pthread_join(server->thread, NULL);
+    AWAIT_CALL(pthread_join(server->thread, NULL));
     pthread_mutex_destroy(&server->lock);
     close(server->listener);
     if (server->directory[0]) {

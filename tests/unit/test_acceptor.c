@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "migrate/acceptor.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 enum { IDLE = 200, PLACES = 64 };
@@ -112,7 +113,7 @@ START_TEST(unauthenticated_peers_delay_no_others)
         if (i % 50 == 49)
             run_acceptor();
     }
-    while (count_open() > PLACES)
+    AWAIT_WHILE (count_open() > PLACES)
         run_acceptor();
     ck_assert_int_gt(count_open(), 0);
     ck_assert(is_closed(idle[0]));
@@ -142,7 +143,7 @@ START_TEST(the_oldest_of_the_greediest_goes)
         idle[i] = dial(1);
         ck_assert_int_eq(send(idle[i], "x", 1, 0), 1);
     }
-    while (!is_closed(idle[0]))
+    AWAIT_WHILE (!is_closed(idle[0]))
         run_acceptor();
     ck_assert(!is_closed(first));
     close(first);
@@ -159,7 +160,7 @@ START_TEST(a_wrong_token_is_told)
     struct channel channel = {.fd = fd};
     char byte;
     send_hello(fd, "guess", false);
-    while (recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) < 0)
+    AWAIT_WHILE (recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) < 0)
         run_acceptor();
     byte_writer_init(&frame);
     ck_assert_int_eq(channel_receive_frame(&channel, MIGRATE_TEXT_LIMIT, &type, &frame), 0);
@@ -174,7 +175,6 @@ int main(void)
 {
     Suite *suite = suite_create("greeter");
     TCase *tests = tcase_create("greeter");
-    tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, unauthenticated_peers_delay_no_others);
     tcase_add_test(tests, the_oldest_of_the_greediest_goes);

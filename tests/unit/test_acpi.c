@@ -407,7 +407,6 @@ int main(void)
 {
     Suite *suite = suite_create("acpi");
     TCase *tests = tcase_create("acpi");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, roots);
     tcase_add_test(tests, fadt);
     tcase_add_test(tests, madt);

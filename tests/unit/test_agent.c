@@ -17,6 +17,7 @@
 #include "base/control/local_socket.h"
 #include "cluster/agent/agent.h"
 #include "cluster/agent/local_machines.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/runtime_dir.h"
 
@@ -462,7 +463,7 @@ START_TEST(test_a_machine_that_reports_nothing_is_not_asked)
     ck_assert_int_eq(process.connections, 2);
     shutdown(process.listener, SHUT_RDWR);
     shutdown(process.connection, SHUT_RDWR);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     close(process.listener);
     runtime_machine_release(&machines.dir, &held, true);
     local_query(&machines, UUID, &report);

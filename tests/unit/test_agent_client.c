@@ -7,10 +7,11 @@
 
 #include "base/text/base64.h"
 #include "base/text/printable.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/control/agent_client.h"
 
-enum { TIMEOUT_MS = 20000, SHORT_MS = 50 };
+enum { TIMEOUT_MS = AWAIT_LIMIT_MS, SHORT_MS = 50 };
 
 static struct agent_client *client;
 static struct error err;
@@ -66,7 +67,7 @@ static void start(const char *stale, const char *reply)
 static void stop(void)
 {
     agent_client_close(client);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     close(agent);
 }
 
@@ -176,7 +177,6 @@ static Suite *make_suite(void)
 {
     Suite *s = suite_create("agent-client");
     TCase *t = tcase_create("client");
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, answers);
     tcase_add_test(t, answers_for_earlier_clients_are_skipped);
     tcase_add_test(t, wrong_answers);

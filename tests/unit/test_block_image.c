@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_image.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static char path[] = "/tmp/ferry-test-image-XXXXXX";
@@ -86,7 +87,7 @@ START_TEST(holder_is_named_and_its_death_unlocks)
     ck_assert_int_eq(block_image_lock(reader, path, true, &err), -EAGAIN);
     ck_assert_msg(strstr(err.message, wanted) != NULL, "%s", err.message);
     kill(pid, SIGKILL);
-    waitpid(pid, NULL, 0);
+    AWAIT_CALL(waitpid(pid, NULL, 0));
     ck_assert_int_eq(block_image_lock(fd, path, false, &err), 0);
     close(fd);
     close(reader);
@@ -174,7 +175,6 @@ int main(void)
     Suite *s = suite_create("block images");
     TCase *t = tcase_create("images");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 60);
     tcase_add_test(t, one_writer_or_many_readers);
     tcase_add_test(t, holder_is_named_and_its_death_unlocks);
     tcase_add_test(t, lock_passes_with_the_descriptor);

@@ -195,7 +195,6 @@ int main(void)
     tcase_add_loop_test(tc, test_held_until_it_is_back, 0, 2);
     tcase_add_loop_test(tc, test_every_operation, 0, 2);
     tcase_add_loop_test(tc, test_the_end, 0, 2);
-    tcase_set_timeout(tc, 60);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -195,7 +195,6 @@ int main(void)
     Suite *s = suite_create("NBD disks");
     TCase *t = tcase_create("nbd");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 60);
     tcase_add_test(t, addresses);
     tcase_add_test(t, addresses_with_tls);
     tcase_add_test(t, what_is_no_address);

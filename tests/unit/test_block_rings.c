@@ -122,7 +122,6 @@ int main(void)
     Suite *s = suite_create("block rings");
     TCase *t = tcase_create("rings");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 60);
     tcase_add_test(t, rings_do_what_disks_need_and_no_more);
     tcase_add_test(t, a_sealed_pool_makes_no_ring_and_lends_again);
     suite_add_tcase(s, t);

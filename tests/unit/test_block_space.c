@@ -167,7 +167,6 @@ int main(void)
 {
     Suite *suite = suite_create("block-space");
     TCase *tests = tcase_create("space");
-    tcase_set_timeout(tests, 60);
     tcase_add_loop_test(tests, writes_wait_for_space, 0, 2);
     tcase_add_loop_test(tests, reset_while_writes_wait, 0, 2);
     suite_add_tcase(suite, tests);

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "tests/unit/await.h"
 #include "tests/unit/platform_fake.h"
 #include "tests/unit/run_suite.h"
 
@@ -130,7 +131,7 @@ struct traffic {
     struct bus bus;
     struct probe lasting, passing;
     atomic_bool stop;
-    atomic_ulong lookups;
+    atomic_ulong found, missed; // look-ups of the passing range
 };
 
 static uint64_t constant_read(void *opaque, uint64_t offset, unsigned length)
@@ -149,9 +150,15 @@ static void *look_up(void *opaque)
         uint64_t passing = fake_read(&t->bus, 0x2000, 1);
         if (passing != 0x42 && passing != 0xff)
             return "the passing range gave something else";
-        atomic_fetch_add(&t->lookups, 1);
+        atomic_fetch_add(passing == 0x42 ? &t->found : &t->missed, 1);
     }
     return NULL;
+}
+
+static void add_and_remove(struct bus *bus, const struct bus_range *range)
+{
+    ck_assert_int_eq(bus_add(bus, range), 0);
+    bus_remove(bus, range->start);
 }
 
 START_TEST(changes_under_traffic)
@@ -164,15 +171,15 @@ START_TEST(changes_under_traffic)
     ck_assert_int_eq(bus_add(&t->bus, &lasting), 0);
     for (int i = 0; i < 2; i++)
         ck_assert_int_eq(pthread_create(&threads[i], NULL, look_up, t), 0);
-    unsigned long rounds = 0;
-    while (rounds++ < 20000 || atomic_load(&t->lookups) < 1000) {
-        ck_assert_int_eq(bus_add(&t->bus, &passing), 0);
-        bus_remove(&t->bus, 0x2000);
-    }
+    for (unsigned round = 0; round < 20000; round++)
+        add_and_remove(&t->bus, &passing);
+    // Only look-ups that saw both states prove that they ran between the changes.
+    AWAIT_WHILE (atomic_load(&t->found) < 500 || atomic_load(&t->missed) < 500)
+        add_and_remove(&t->bus, &passing);
     atomic_store(&t->stop, true);
     for (int i = 0; i < 2; i++) {
         void *complaint;
-        pthread_join(threads[i], &complaint);
+        AWAIT_CALL(pthread_join(threads[i], &complaint));
         ck_assert_msg(!complaint, "%s", (char *)complaint);
     }
     // Without look-ups a change frees everything that was replaced.
@@ -187,7 +194,6 @@ int main(void)
 {
     Suite *suite = suite_create("bus");
     TCase *tests = tcase_create("bus");
-    tcase_set_timeout(tests, 120);
     tcase_add_test(tests, accesses_reach_their_range);
     tcase_add_test(tests, accesses_across_ends_are_split);
     tcase_add_test(tests, overlaps_are_refused);

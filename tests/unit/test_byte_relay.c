@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/net/byte_relay.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 enum { MUCH = 3 << 20 };
@@ -74,8 +75,8 @@ START_TEST(all_arrives_before_the_end)
     relay_start(&r, _i);
     ck_assert_int_eq(pthread_create(&writer, NULL, write_much, &r.right), 0);
     ck_assert_uint_eq(read_to_end(r.left[1]), MUCH);
-    pthread_join(writer, NULL);
-    pthread_join(r.thread, NULL);
+    AWAIT_CALL(pthread_join(writer, NULL));
+    AWAIT_CALL(pthread_join(r.thread, NULL));
 }
 END_TEST
 
@@ -91,7 +92,7 @@ START_TEST(socket_that_sends_no_more_still_reads)
     ck_assert_int_eq(recv(r.left[1], text, 6, MSG_WAITALL), 6);
     ck_assert_int_eq(memcmp(text, "answer", 6), 0);
     close(r.left[0]);
-    pthread_join(r.thread, NULL);
+    AWAIT_CALL(pthread_join(r.thread, NULL));
 }
 END_TEST
 
@@ -104,7 +105,7 @@ START_TEST(first_bytes_come_first_and_others_are_skipped)
     ck_assert_int_eq(recv(r.left[1], text, 11, MSG_WAITALL), 11);
     ck_assert_int_eq(memcmp(text, "hello  worl", 11), 0);
     close(r.stop[1]);
-    pthread_join(r.thread, NULL);
+    AWAIT_CALL(pthread_join(r.thread, NULL));
 }
 END_TEST
 
@@ -115,10 +116,10 @@ START_TEST(relay_ends_with_its_caller)
     char bytes[4096] = "";
     relay_start(&r, true);
     fcntl(r.left[0], F_SETFL, O_NONBLOCK);
-    while (write(r.left[0], bytes, sizeof(bytes)) > 0)
+    AWAIT_WHILE (write(r.left[0], bytes, sizeof(bytes)) > 0)
         ;
     close(r.left[1]);
-    pthread_join(r.thread, NULL);
+    AWAIT_CALL(pthread_join(r.thread, NULL));
 }
 END_TEST
 

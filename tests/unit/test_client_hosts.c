@@ -463,7 +463,6 @@ int main(void)
     tcase_add_test(tests, its_part_has_news_when_it_gets_events);
     tcase_add_test(tests, it_cannot_blow_up_the_index);
     tcase_add_test(tests, its_file);
-    tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

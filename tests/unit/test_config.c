@@ -305,7 +305,6 @@ START_TEST(addresses_are_kept)
         unlink(file);
         rmdir(directory[i]);
     }
-    unsetenv("FERRY_DATA_DIR");
 }
 END_TEST
 

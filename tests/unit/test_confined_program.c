@@ -14,6 +14,7 @@
 
 #include "base/sandbox/confined_program.h"
 #include "base/sandbox/refused_calls.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static char work[64];
@@ -122,7 +123,7 @@ START_TEST(it_ends_no_other_processes)
     pid_t parent = getpid(), child = fork();
     if (child == 0)
         _exit(!spares_process(parent));
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert_int_eq(status, 0);
 }
 END_TEST
@@ -161,7 +162,6 @@ int main(void)
     Suite *suite = suite_create("confined program");
     TCase *tests = tcase_create("confined program");
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, it_works_on_its_files);
     tcase_add_test(tests, it_sees_no_other_files);
     tcase_add_test(tests, it_starts_no_processes);

@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/tls/tls.h"
 #include "store/client/protocol.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static struct fake {
@@ -94,7 +95,7 @@ static unsigned ask(bool has_subject, const char *name, bool client, bool speaks
     fake.subject.client = client;
     ck_assert_int_eq(uv_loop_init(&loop), 0);
     confirmations_start(&confirmations, &loop);
-    while (!fake.owner)
+    AWAIT_WHILE (!fake.owner)
         uv_run(&loop, UV_RUN_ONCE);
     struct connection *connection = (struct connection *)&place;
     uint64_t began = clock_boottime_ns();
@@ -113,7 +114,7 @@ static unsigned ask(bool has_subject, const char *name, bool client, bool speaks
         ck_assert_uint_le(fake.asked_at, fake.sent_at);
     }
     confirmations_stop(&confirmations);
-    uv_run(&loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&loop, UV_RUN_DEFAULT));
     ck_assert_int_eq(uv_loop_close(&loop), 0);
     return fake.confirmations;
 }
@@ -142,7 +143,6 @@ int main(void)
 {
     Suite *suite = suite_create("confirmations");
     TCase *tc = tcase_create("confirmations");
-    tcase_set_timeout(tc, 60);
     tcase_add_test(tc, test_only_the_host_itself_confirms);
     tcase_add_test(tc, test_only_its_answer_counts);
     suite_add_tcase(suite, tc);

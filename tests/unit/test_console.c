@@ -2,6 +2,7 @@
 #include <check.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -10,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/control/local_socket.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/control/console_hub.h"
 
@@ -397,6 +399,7 @@ enum { WRITERS = 3, WRITER_BYTES = 400000 };
 static pthread_mutex_t room_lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t room_changed = PTHREAD_COND_INITIALIZER;
 static unsigned room_generation;
+static atomic_uint refused_writes;
 
 static void wake_writers(void *opaque)
 {
@@ -423,9 +426,10 @@ static void *write_many(void *opaque)
         sent += (unsigned)taken;
         if (taken == want)
             continue;
-        // Only output_ready() wakes us: were it ever forgotten, the test would hang.
+        atomic_fetch_add(&refused_writes, 1);
+        // Only output_ready() wakes us: were it ever forgotten, this wait would fail.
         pthread_mutex_lock(&room_lock);
-        while (room_generation == generation)
+        AWAIT_WHILE (room_generation == generation)
             pthread_cond_wait(&room_changed, &room_lock);
         pthread_mutex_unlock(&room_lock);
     }
@@ -438,15 +442,20 @@ START_TEST(threads_lose_nothing)
     unsigned seen[WRITERS] = {0};
     console_hub_set_guest(hub, &threaded_guest, NULL);
     console_hub_set_foreground(hub, &foreground, NULL);
+    foreground_room = 0;
     for (uintptr_t t = 0; t < WRITERS; t++)
         pthread_create(&threads[t], NULL, write_many, (void *)t);
+    AWAIT(atomic_load(&refused_writes) >= WRITERS); // the hub is full, so writers need to be woken
     while (foreground_length < WRITERS * WRITER_BYTES) {
-        foreground_room = 5000;
-        console_hub_foreground_ready(hub);
-        uv_run(&loop, UV_RUN_NOWAIT);
+        size_t before = foreground_length;
+        AWAIT_WHILE (foreground_length == before) {
+            foreground_room = 5000;
+            console_hub_foreground_ready(hub);
+            uv_run(&loop, UV_RUN_NOWAIT);
+        }
     }
     for (int t = 0; t < WRITERS; t++)
-        pthread_join(threads[t], NULL);
+        AWAIT_CALL(pthread_join(threads[t], NULL));
     for (size_t i = 0; i < foreground_length; i++) {
         unsigned tag = foreground_received[i] >> 6;
         ck_assert_uint_eq(foreground_received[i] & 63, seen[tag] % 61);
@@ -461,7 +470,6 @@ int main(void)
 {
     Suite *suite = suite_create("console");
     TCase *tests = tcase_create("console");
-    tcase_set_timeout(tests, 120);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, output_reaches_everybody);
     tcase_add_test(tests, input_comes_from_everybody);

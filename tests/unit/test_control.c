@@ -10,6 +10,7 @@
 
 #include "base/control/control_client.h"
 #include "base/control/control_server.h"
+#include "tests/unit/await.h"
 #include "tests/unit/control_peer.h"
 #include "tests/unit/run_suite.h"
 
@@ -514,7 +515,7 @@ START_TEST(client_calls)
     json_t *event;
     ck_assert_int_eq(control_client_next_event(client, 50, &event, &control_place.err), -ETIMEDOUT);
     atomic_store(&serving, false);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     control_request_reply(kept[0], json_object());
     control_server_event(server, "unseen", NULL);
     control_client_close(client);
@@ -547,7 +548,7 @@ START_TEST(endless_events_end_the_call)
     ck_assert_int_eq(control_client_call(client, "query", NULL, NULL, 0, -1, NULL, &why),
                      -EMSGSIZE);
     control_client_close(client);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
 }
 END_TEST
 
@@ -557,7 +558,6 @@ int main(void)
 {
     Suite *suite = suite_create("control");
     TCase *transport = tcase_create("transport");
-    tcase_set_timeout(transport, 120);
     tcase_add_checked_fixture(transport, set_up_server, tear_down_server);
     tcase_add_test(transport, hello_comes_first);
     tcase_add_test(transport, answers_carry_the_id);

@@ -611,7 +611,6 @@ int main(void)
 {
     Suite *suite = suite_create("control_machine");
     TCase *machine = tcase_create("machine");
-    tcase_set_timeout(machine, 120);
     tcase_add_checked_fixture(machine, set_up_machine, tear_down_machine);
     tcase_add_test(machine, machine_states);
     tcase_add_test(machine, machine_kill_is_answered_after_its_event);

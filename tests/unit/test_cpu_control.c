@@ -496,7 +496,6 @@ int main(void)
 {
     Suite *suite = suite_create("cpu_control");
     TCase *tc = tcase_create("cpu_control");
-    tcase_set_timeout(tc, 60);
     tcase_add_checked_fixture(tc, setup, teardown);
     tcase_add_loop_test(tc, the_backend, 0, sizeof(choices) / sizeof(choices[0]));
     tcase_add_loop_test(tc, what_is_refused, 0, sizeof(refused) / sizeof(refused[0]));

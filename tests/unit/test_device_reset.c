@@ -495,7 +495,6 @@ int main(void)
     Suite *suite = suite_create("device-reset");
     TCase *tests = tcase_create("reset");
     tcase_add_checked_fixture(tests, set_up, NULL);
-    tcase_set_timeout(tests, 120);
     tcase_add_loop_test(tests, machine_reset, 0, DEVICES);
     tcase_add_loop_test(tests, driver_reset_of_device_and_queues, 0, DEVICES);
     suite_add_tcase(suite, tests);

@@ -12,6 +12,7 @@
 
 #include "devices/block/block_image.h"
 #include "host/life/disk_guard.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static const struct uuid mine = {{1}}, other = {{2}};
@@ -51,10 +52,8 @@ static int claim(int fd, const struct uuid *uuid, uint64_t epoch, bool create)
 // Repeats the claim while another one has the disk, as a machine does.
 static int await_claim(int fd, uint64_t epoch)
 {
-    const struct timespec pause = {.tv_nsec = 10000000};
     int r;
-    while ((r = claim(fd, &mine, epoch, false)) == -EAGAIN)
-        nanosleep(&pause, NULL);
+    AWAIT((r = claim(fd, &mine, epoch, false)) != -EAGAIN);
     return r;
 }
 
@@ -149,7 +148,7 @@ START_TEST(test_a_claim_that_comes_late)
     kill(guard, SIGSTOP);
     ck_assert_int_eq(claim(fd, &mine, 6, false), -EAGAIN);
     kill(guard, SIGCONT);
-    ck_assert_int_eq(poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, -1), 1);
+    ck_assert_int_eq(poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, AWAIT_LIMIT_MS), 1);
     disk_epoch_release(fd, image);
     // No other epoch than 5 may have used the disk.
     ck_assert_int_eq(disk_epoch_claim(fd, image, &mine, 7, 5, false, &err), 0);
@@ -159,8 +158,7 @@ START_TEST(test_a_claim_that_comes_late)
     ck_assert_int_eq(await_claim(next, 8), 0);
     close(next);
     int r;
-    while ((r = disk_epoch_claim(fd, image, &mine, 9, 7, false, &err)) == -EAGAIN)
-        continue;
+    AWAIT((r = disk_epoch_claim(fd, image, &mine, 9, 7, false, &err)) != -EAGAIN);
     ck_assert_int_eq(r, -ESTALE);
     close(fd);
 }
@@ -172,8 +170,7 @@ START_TEST(test_a_guard_that_has_died)
     ck_assert_int_eq(claim(fd, &mine, 5, true), 0);
     kill(find_guard(storage), SIGKILL);
     int r;
-    while ((r = claim(fd, &mine, 5, false)) == 0)
-        continue;
+    AWAIT((r = claim(fd, &mine, 5, false)) != 0);
     ck_assert_int_eq(r, -EPIPE);
     disk_epoch_release(fd, image);
     close(fd);
@@ -185,7 +182,6 @@ int main(void)
     Suite *suite = suite_create("disk guard");
     TCase *tcase = tcase_create("disk guard");
     tcase_add_checked_fixture(tcase, set_up, tear_down);
-    tcase_set_timeout(tcase, 120);
     tcase_add_test(tcase, test_claims_as_an_epoch_file);
     tcase_add_test(tcase, test_one_owner);
     tcase_add_test(tcase, test_waits_for_the_last_write);

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "store/etcd/etcd.h"
+#include "tests/unit/await.h"
 #include "tests/unit/fake_etcd.h"
 #include "tests/unit/run_suite.h"
 
@@ -48,7 +49,7 @@ static enum etcd_outcome call(struct etcd *etcd, uv_loop_t *loop)
 {
     struct outcome outcome = {.done = false};
     ck_assert_int_eq(etcd_call(etcd, "kv/txn", json_object(), TIMEOUT_NS, take, &outcome), 0);
-    while (!outcome.done)
+    AWAIT_WHILE (!outcome.done)
         uv_run(loop, UV_RUN_ONCE);
     return outcome.outcome;
 }
@@ -68,7 +69,7 @@ static struct etcd *open_client(uv_loop_t *loop, unsigned port, unsigned other)
 static void close_client(struct etcd *etcd, uv_loop_t *loop)
 {
     etcd_close(etcd);
-    uv_run(loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(loop, UV_RUN_DEFAULT));
     etcd_free(etcd);
     ck_assert_int_eq(uv_loop_close(loop), 0);
 }
@@ -136,7 +137,6 @@ int main(void)
 {
     Suite *suite = suite_create("client of etcd");
     TCase *tests = tcase_create("client of etcd");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, test_no_answer_is_unknown);
     tcase_add_test(tests, test_no_server);
     tcase_add_test(tests, test_errors);

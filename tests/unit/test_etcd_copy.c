@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "cluster/member/etcd/etcd_copy.h"
+#include "tests/unit/await.h"
 #include "tests/unit/fake_etcd.h"
 #include "tests/unit/run_suite.h"
 
@@ -201,7 +202,7 @@ static void stop(struct test *test)
 {
     etcd_close(test->etcd);
     uv_close((uv_handle_t *)&test->timer, NULL);
-    uv_run(&test->loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&test->loop, UV_RUN_DEFAULT));
     etcd_copy_free(&test->copy);
     etcd_free(test->etcd);
     state_machine_destroy(test->machine);
@@ -211,7 +212,7 @@ static void stop(struct test *test)
 
 static void reach(struct test *test, uint64_t revision)
 {
-    while (!test->copy.loaded || test->machine->mvcc.revision < revision)
+    AWAIT_WHILE (!test->copy.loaded || test->machine->mvcc.revision < revision)
         uv_run(&test->loop, UV_RUN_ONCE);
 }
 
@@ -322,7 +323,7 @@ START_TEST(test_another_past)
 {
     struct test test = {.compacted = 1, .ends = true, .restored = true};
     start(&test);
-    while (test.replaced < 2) // everything is read again
+    AWAIT_WHILE (test.replaced < 2) // everything is read again
         uv_run(&test.loop, UV_RUN_ONCE);
     stop(&test);
 }
@@ -343,7 +344,7 @@ START_TEST(test_an_owner_that_refuses)
 {
     struct test test = {.compacted = 1, .goes_on = true, .refuses = true};
     start(&test);
-    while (!test.replaced)
+    AWAIT_WHILE (!test.replaced)
         uv_run(&test.loop, UV_RUN_ONCE);
     uv_timer_stop(&test.timer);
     ck_assert(!test.copy.loaded);
@@ -356,7 +357,6 @@ int main(void)
 {
     Suite *suite = suite_create("copy of etcd");
     TCase *tests = tcase_create("copy of etcd");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, test_several_revisions_at_once);
     tcase_add_test(tests, test_a_watch_that_ends_within_a_line);
     tcase_add_test(tests, test_after_a_compaction);

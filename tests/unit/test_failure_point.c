@@ -8,6 +8,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static void write_point(const char *path, const char *text)
@@ -38,7 +39,7 @@ START_TEST(failure_point_of_a_file)
         _exit(0);
     }
     int status;
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL);
     ck_assert_int_ne(access(path, F_OK), 0);
     unsetenv("FERRY_FAILURE_POINT");

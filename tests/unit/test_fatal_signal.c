@@ -7,11 +7,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/log.h"
 #include "base/process/fatal_signal.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 
@@ -107,7 +109,7 @@ START_TEST(death_is_read_from_the_log)
     pid_t child = fork();
     if (child == 0)
         end_so(way);
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert(WIFSIGNALED(status));
     ck_assert_int_eq(WTERMSIG(status), way->signal ? way->signal : SIGRTMIN + 3);
     ck_assert_int_eq(runtime_dir_is_alive(&dir, "dies"), 0);
@@ -128,17 +130,10 @@ START_TEST(sender_is_named)
     // Until it has said that it begins: its handlers stand.
     char path[PATH_MAX];
     ck_assert_int_eq(runtime_dir_path(&dir, "dies", "log", path), 0);
-    for (;;) {
-        FILE *file = fopen(path, "re");
-        int first = file ? fgetc(file) : EOF;
-        if (file)
-            fclose(file);
-        if (first != EOF)
-            break;
-        usleep(1000);
-    }
+    struct stat log;
+    AWAIT(stat(path, &log) == 0 && log.st_size > 0);
     kill(child, SIGALRM);
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGALRM);
     runtime_dir_read_death(&dir, "dies", death);
     snprintf(expected, sizeof(expected), "died: SIGALRM was sent by process %d of user %u",
@@ -170,7 +165,6 @@ int main(void)
 {
     Suite *suite = suite_create("fatal-signal handler");
     TCase *tests = tcase_create("fatal-signal handler");
-    tcase_set_timeout(tests, 120);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_loop_test(tests, death_is_read_from_the_log, 0, sizeof(ways) / sizeof(ways[0]));
     tcase_add_test(tests, sender_is_named);

@@ -15,6 +15,7 @@
 #include "base/control/local_socket.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/records/host_directory.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/store_server.h"
 
@@ -92,7 +93,7 @@ static uint64_t next_deadline(void)
     char line[512];
     json_int_t deadline;
     const char *uuid, *boot, *method;
-    while (!connection || !fgets(line, sizeof(line), connection)) {
+    AWAIT_WHILE (!connection || !fgets(line, sizeof(line), connection)) {
         if (connection)
             fclose(connection);
         int fd = accept(machine, NULL, NULL);
@@ -115,7 +116,7 @@ static struct agent_self self_when(uint64_t incarnation)
 {
     struct agent_self self = {0};
     char trouble[RECORD_TEXT_SIZE];
-    while (self.incarnation != incarnation) {
+    AWAIT_WHILE (self.incarnation != incarnation) {
         nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
         host_lease_self(&lease, &self, trouble);
     }
@@ -152,10 +153,10 @@ START_TEST(test_machines_get_their_own_epoch)
     next_deadline();
     ck_assert_int_eq(epoch, 7);
     set_target(8);
-    while (epoch != 8)
+    AWAIT_WHILE (epoch != 8)
         next_deadline();
     ck_assert_int_eq(host_lease_set_targets(&lease, NULL, 0), 0);
-    while (fgets(line, sizeof(line), connection)) // until the thread closes it
+    AWAIT_WHILE (fgets(line, sizeof(line), connection)) // until the thread closes it
         ;
 }
 END_TEST
@@ -191,8 +192,7 @@ START_TEST(test_a_restart_keeps_its_time)
     uint64_t first = self_when(1).deadline;
     set_target(7);
     ck_assert_uint_eq(next_deadline(), first);
-    while (clock_boottime_ns() + lease.settings.deadline_ns <= first + NSEC_PER_SEC)
-        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+    AWAIT(clock_boottime_ns() + lease.settings.deadline_ns > first + NSEC_PER_SEC);
     host_lease_stop(&lease);
     union record_value renewal;
     store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
@@ -238,7 +238,7 @@ START_TEST(test_a_start_knows_the_last_renewal)
     store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
     store_server_put(&server, RECORD_RENEWAL, "a", &renewal);
     start();
-    while (!self.incarnation && !strstr(trouble, "must not exist twice"))
+    AWAIT_WHILE (!self.incarnation && !strstr(trouble, "must not exist twice"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_uint_eq(self.incarnation, _i ? 0 : 4);
 }
@@ -270,7 +270,7 @@ static unsigned lose_leader(void)
     server.cut = true;
     uint64_t cut_at = clock_boottime_ns();
     pthread_mutex_unlock(&server.lock);
-    while (next_deadline() <= cut_at + lease.settings.deadline_ns)
+    AWAIT_WHILE (next_deadline() <= cut_at + lease.settings.deadline_ns)
         ;
     pthread_mutex_lock(&server.lock);
     unsigned lost = server.lost_before;
@@ -292,7 +292,8 @@ START_TEST(test_a_slow_leader_keeps_its_connection)
 {
     start_with_few_attempts();
     store_server_set(&server, true, 0);
-    for (unsigned lost = 0; lost < 2;) {
+    unsigned lost = 0;
+    AWAIT_WHILE (lost < 2) {
         nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
         pthread_mutex_lock(&server.lock);
         lost = server.lost;
@@ -314,7 +315,7 @@ START_TEST(test_an_unknown_registration_gives_no_lease)
     char trouble[RECORD_TEXT_SIZE] = "";
     server.before_write = lose_answer;
     start();
-    while (!trouble[0])
+    AWAIT_WHILE (!trouble[0])
         host_lease_self(&lease, &self, trouble);
     ck_assert_uint_eq(self.incarnation, 0);
     store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
@@ -366,7 +367,8 @@ START_TEST(test_a_host_leaves)
     host_lease_leave(&lease, HOST_HAS_LEFT);
     snprintf(path, sizeof(path), "%s/" HOST_LEFT_FILE, server.directory);
     pthread_mutex_lock(&server.lock);
-    for (unsigned before = server.requests; requests < before + 3; requests = server.requests) {
+    requests = server.requests;
+    AWAIT_WHILE (server.requests < requests + 3) {
         pthread_mutex_unlock(&server.lock);
         nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
         pthread_mutex_lock(&server.lock);
@@ -375,8 +377,7 @@ START_TEST(test_a_host_leaves)
     ck_assert_int_ne(access(path, F_OK), 0);
     server.removal = STORE_MEMBER_NOT_FOUND; // an earlier attempt has removed it
     pthread_mutex_unlock(&server.lock);
-    while (access(path, F_OK) != 0)
-        nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
+    AWAIT(access(path, F_OK) == 0);
 }
 END_TEST
 
@@ -390,9 +391,8 @@ START_TEST(test_a_host_was_killed_while_it_left)
         fence_now(&server);
     lease.member = 7;
     start();
-    while (_i == 0 ? host_file_exists(server.directory, HOST_LEAVING_FILE)
-                   : !host_file_exists(server.directory, HOST_LEFT_FILE))
-        nanosleep(&(struct timespec){.tv_nsec = 5 * (long)MS}, NULL);
+    AWAIT(_i == 0 ? !host_file_exists(server.directory, HOST_LEAVING_FILE)
+                  : host_file_exists(server.directory, HOST_LEFT_FILE));
     host_lease_stop(&lease);
     store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
     ck_assert_uint_eq(status.host_status.incarnation, _i == 0 ? 6 : 0);
@@ -429,7 +429,7 @@ START_TEST(test_a_fence_ends_the_incarnation)
     ck_assert_uint_eq(status.host_status.incarnation, 2);
     ck_assert(!status.host_status.fenced);
     ck_assert_uint_eq(after.status_mod, status.mod);
-    while (next_deadline() <= after.deadline)
+    AWAIT_WHILE (next_deadline() <= after.deadline)
         ;
     store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
     ck_assert_uint_eq(renewal.renewal.incarnation, 2);
@@ -448,7 +448,7 @@ START_TEST(test_another_generation_gives_no_lease)
     store_server_get(&server, RECORD_HOST_STATUS, "a", &status);
     status.host_status.fenced = true;
     store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
-    while (!strstr(trouble, "restored from a backup"))
+    AWAIT_WHILE (!strstr(trouble, "restored from a backup"))
         host_lease_self(&lease, &self, trouble);
     ck_assert(self.over);
 }
@@ -466,10 +466,10 @@ START_TEST(test_a_copy_stays_out)
     status.host_status.incarnation = 9;
     snprintf(status.host_status.boot_id, UUID_TEXT_SIZE, "boot2");
     store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
-    while (!copy.mod)
+    AWAIT_WHILE (!copy.mod)
         store_server_get(&server, RECORD_HOST_COPY, "a", &copy);
     ck_assert_str_eq(copy.host_copy.address, "10.0.0.1:7001");
-    while (!strstr(trouble, "must not exist twice"))
+    AWAIT_WHILE (!strstr(trouble, "must not exist twice"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_int_eq(host_copy_check(server.directory, &err), -ENOTUNIQ);
     // Also when another host could register.
@@ -491,7 +491,7 @@ START_TEST(test_a_copy_of_the_memory_is_found)
     next_deadline();
     self_when(1);
     host_starts_read(&starts, server.directory);
-    while (!strstr(trouble, "must not exist twice")) {
+    AWAIT_WHILE (!strstr(trouble, "must not exist twice")) {
         store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
         ck_assert_uint_eq(renewal.renewal.start, starts.numbers[0]);
         renewal.renewal.count += 1000;
@@ -511,7 +511,7 @@ START_TEST(test_a_host_that_stays_is_no_copy)
     host_lease_leave(&lease, HOST_LEAVES);
     host_lease_leave(&lease, HOST_STAYS);
     struct agent_self self = self_when(1);
-    while (next_deadline() <= self.deadline)
+    AWAIT_WHILE (next_deadline() <= self.deadline)
         ;
 }
 END_TEST
@@ -581,10 +581,10 @@ static void lose_store(void)
     self_when(1);
     learn_peer(1, FAILSAFE_ON);
     ck_assert_ptr_null(host_lease_peers(&lease, &count)); // the store answers
-    while (renewal.renewal.seen != 1000)                  // the revision of that view
+    AWAIT_WHILE (renewal.renewal.seen != 1000)            // the revision of that view
         store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
     store_server_set(&server, true, 0);
-    while (!peers)
+    AWAIT_WHILE (!peers)
         peers = host_lease_peers(&lease, &count);
     ck_assert_uint_eq(count, 1);
     ck_assert_str_eq(peers[0].host, "b");
@@ -593,8 +593,7 @@ static void lose_store(void)
 
 static void pass(uint64_t deadline)
 {
-    while (clock_boottime_ns() <= deadline)
-        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+    AWAIT(clock_boottime_ns() > deadline);
 }
 
 // Without the store, the deadline follows from the time of the question that others have confirmed.
@@ -605,11 +604,10 @@ START_TEST(test_confirmations_replace_renewals)
     host_lease_confirmed(&lease, "c", asked_at + 1); // it wasn't asked
     host_lease_confirmed(&lease, "b", asked_at);
     uint64_t deadline = 0;
-    while (deadline < asked_at + lease.settings.deadline_ns)
+    AWAIT_WHILE (deadline < asked_at + lease.settings.deadline_ns)
         deadline = next_deadline();
     ck_assert_uint_eq(deadline, asked_at + lease.settings.deadline_ns);
-    while (!host_lease_is_confirmed(&lease)) // the machines come first
-        ;
+    AWAIT(host_lease_is_confirmed(&lease)); // the machines come first
     // A deadline that has passed is final.
     pass(deadline);
     host_lease_confirmed(&lease, "b", clock_boottime_ns());
@@ -638,7 +636,6 @@ int main(void)
 {
     Suite *suite = suite_create("host lease thread");
     TCase *tc = tcase_create("host lease thread");
-    tcase_set_timeout(tc, 60);
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_test(tc, test_a_deadline_counts_from_the_attempt);
     tcase_add_test(tc, test_a_fence_ends_the_incarnation);
@@ -652,7 +649,6 @@ int main(void)
     tcase_add_test(tc, test_confirmations_come_too_late);
     suite_add_tcase(suite, tc);
     tc = tcase_create("first registration");
-    tcase_set_timeout(tc, 60);
     tcase_add_checked_fixture(tc, prepare, tear_down);
     tcase_add_test(tc, test_a_refused_registration_gives_no_lease);
     tcase_add_loop_test(tc, test_a_start_knows_the_last_renewal, 0, 2);

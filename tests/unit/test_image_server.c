@@ -199,7 +199,6 @@ int main(void)
 {
     Suite *suite = suite_create("image_server");
     TCase *tc = tcase_create("image_server");
-    tcase_set_timeout(tc, 120);
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_test(tc, test_each_piece_is_sent_once_before_any_is_sent_again);
     tcase_add_loop_test(tc, test_only_an_offered_piece_is_sent, 0, 3);

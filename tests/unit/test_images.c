@@ -515,7 +515,6 @@ int main(void)
     tcase_add_test(files, it_finds_published_images);
     tcase_add_test(files, it_refuses_wrong_entries);
     tcase_add_checked_fixture(images, set_up, tear_down);
-    tcase_set_timeout(images, 60);
     tcase_add_test(images, it_finds_images);
     tcase_add_test(images, it_keeps_images_that_machines_use);
     tcase_add_test(images, a_name_belongs_to_the_newest_image);

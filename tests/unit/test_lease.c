@@ -10,6 +10,7 @@
 
 #include "devices/lease.h"
 #include "host/pools/volumes.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -67,6 +68,7 @@ END_TEST
 static struct lease shared;
 static _Atomic uint64_t shared_now;
 static atomic_bool seen_lost, held_after_loss, comparing;
+static atomic_ulong found_held, compared_after_loss;
 
 static void *compare(void *opaque)
 {
@@ -77,6 +79,10 @@ static void *compare(void *opaque)
             atomic_store(&seen_lost, true);
         else if (lost_before)
             atomic_store(&held_after_loss, true);
+        else
+            atomic_fetch_add(&found_held, 1);
+        if (lost_before)
+            atomic_fetch_add(&compared_after_loss, 1);
     }
     return NULL;
 }
@@ -88,22 +94,28 @@ START_TEST(test_lost_for_all_or_for_none)
         atomic_store(&shared.deadline_ns, 100);
         atomic_store(&shared_now, 1);
         atomic_store(&seen_lost, false);
+        atomic_store(&found_held, 0);
         atomic_store(&comparing, true);
         for (int i = 0; i < 3; i++)
             pthread_create(&threads[i], NULL, compare, NULL);
+        AWAIT(atomic_load(&found_held) > 0); // or the renewals could end before a thread begins
         for (uint64_t now = 1; now < 20000 && !atomic_load(&seen_lost); now++) {
             atomic_store(&shared_now, now);
             // Deadlines that are passed now and then.
             lease_renew(&shared, now + (now % 97 ? 100 : 0), now);
         }
         atomic_store(&shared_now, 1000000);
-        while (!atomic_load(&seen_lost))
+        AWAIT_WHILE (!atomic_load(&seen_lost))
             continue;
         for (int i = 0; i < 100; i++)
             lease_renew(&shared, 2000000 + (uint64_t)i, 1000000);
+        // Each thread may have been in the middle of a comparison. One more began after the
+        // renewals.
+        unsigned long before = atomic_load(&compared_after_loss);
+        AWAIT(atomic_load(&compared_after_loss) > before + 3);
         atomic_store(&comparing, false);
         for (int i = 0; i < 3; i++)
-            pthread_join(threads[i], NULL);
+            AWAIT_CALL(pthread_join(threads[i], NULL));
         ck_assert(!atomic_load(&held_after_loss));
         ck_assert_uint_eq(lease_deadline(&shared), LEASE_LOST);
     }
@@ -285,7 +297,6 @@ int main(void)
     tcase_add_test(lease, test_reinstated);
     tcase_add_test(lease, test_unbounded);
     tcase_add_test(lease, test_lost_for_all_or_for_none);
-    tcase_set_timeout(lease, 60);
     suite_add_tcase(suite, lease);
     TCase *epoch = tcase_create("epoch file");
     tcase_add_checked_fixture(epoch, set_up, tear_down);

@@ -86,7 +86,6 @@ int main(void)
 {
     Suite *suite = suite_create("local socket");
     TCase *tests = tcase_create("local socket");
-    tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, an_abandoned_socket_is_replaced);
     tcase_add_test(tests, a_served_socket_stays);

@@ -226,7 +226,6 @@ int main(void)
     Suite *suite = suite_create("login");
     TCase *tests = tcase_create("login");
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, files_for_ssh);
     tcase_add_test(tests, credentials_for_root);
     tcase_add_test(tests, no_port_without_passt);

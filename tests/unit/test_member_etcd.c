@@ -17,6 +17,7 @@
 #include "cluster/member/member.h"
 #include "cluster/records/records.h"
 #include "store/client/store_admin.h"
+#include "tests/unit/await.h"
 #include "tests/unit/model_etcd.h"
 #include "tests/unit/run_suite.h"
 
@@ -91,8 +92,8 @@ static void stop_member(void)
 {
     store_client_destroy(test.client);
     uv_async_send(&test.stop);
-    pthread_join(test.thread, NULL);
-    uv_run(&test.loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(pthread_join(test.thread, NULL));
+    AWAIT_CALL(uv_run(&test.loop, UV_RUN_DEFAULT));
     member_free(test.member);
     ck_assert_int_eq(uv_loop_close(&test.loop), 0);
 }
@@ -176,10 +177,16 @@ static uint64_t revision_of_etcd(void)
     return revision;
 }
 
-static void await_end(void)
+static unsigned delayed_ranges(void)
 {
-    while (atomic_load(&test.ended) < 0)
-        usleep(1000);
+    unsigned count;
+    MODEL_SET(&test.model, count = test.model.delayed_ranges);
+    return count;
+}
+
+static void await_member_end(void)
+{
+    AWAIT(atomic_load(&test.ended) >= 0);
 }
 
 // ---- answers ----
@@ -253,13 +260,13 @@ START_TEST(test_a_read_waits_for_its_own_question)
     MODEL_SET(&test.model, test.model.delay_ranges = 400);
     MODEL_SET(&test.model, test.model.watches_hang = true);
     pthread_create(&other.thread, NULL, run_other, &other);
-    usleep(200000);
+    AWAIT(delayed_ranges() > 0);
     model_etcd_put(&test.model, "a", "2");
     pthread_t release;
     pthread_create(&release, NULL, release_watches, NULL);
     ck_assert(has("a", "2"));
-    pthread_join(other.thread, NULL);
-    pthread_join(release, NULL);
+    AWAIT_CALL(pthread_join(other.thread, NULL));
+    AWAIT_CALL(pthread_join(release, NULL));
 }
 END_TEST
 
@@ -272,13 +279,12 @@ START_TEST(test_another_change_in_place_of_a_write_is_no_answer)
     uint64_t past = revision_of_etcd();
     MODEL_SET(&test.model, test.model.watches_hang = true);
     pthread_create(&other.thread, NULL, run_other, &other);
-    while (revision_of_etcd() == past)
-        usleep(1000);
+    AWAIT(revision_of_etcd() != past);
     usleep(100000); // for the answer
     model_etcd_go_back(&test.model, past);
     model_etcd_put(&test.model, "b", "1");
     MODEL_SET(&test.model, test.model.watches_hang = false);
-    pthread_join(other.thread, NULL);
+    AWAIT_CALL(pthread_join(other.thread, NULL));
     ck_assert_int_eq(other.status, STORE_UNKNOWN);
     ck_assert(has("b", "1"));
 }
@@ -380,12 +386,14 @@ START_TEST(test_a_failed_removal_of_a_token_is_repeated)
     ck_assert_int_eq(join_client_host(secret), STORE_OK);
     MODEL_SET(&test.model, test.model.lose_requests = 1);
     uint32_t sum = poll_as_client_host(0);
-    for (unsigned to_lose = 1; to_lose; usleep(1000))
+    unsigned to_lose = 1;
+    AWAIT_WHILE (to_lose) {
+        usleep(1000);
         MODEL_SET(&test.model, to_lose = test.model.lose_requests);
+    }
     uint64_t before = revision_of_etcd();
     ck_assert_uint_eq(poll_as_client_host(sum), sum);
-    while (revision_of_etcd() == before)
-        usleep(1000);
+    AWAIT(revision_of_etcd() != before);
     ck_assert(has("a", "")); // the member has the removal
     ck_assert_int_eq(join_client_host(secret), STORE_DENIED);
 }
@@ -448,7 +456,7 @@ static struct etcd_change remembered(void)
 static void refuses_for_good(void)
 {
     struct error err = {0};
-    await_end();
+    await_member_end();
     ck_assert_int_eq(atomic_load(&test.ended), EUCLEAN);
     stop_member();
     ck_assert_int_eq(try_start(&err), -EUCLEAN);
@@ -546,7 +554,7 @@ START_TEST(test_no_machine_starts_after_an_interruption)
     ck_assert_int_eq(put_new("a", "1"), STORE_OK);
     ck_assert_int_eq(put_owner("u", OWNER_STARTED, 1), STORE_UNKNOWN);
     ck_assert_int_eq(put_owner("v", OWNER_ASSIGNED, 1), STORE_OK);
-    while (put_owner("u", OWNER_STARTED, 1) != STORE_OK)
+    AWAIT_WHILE (put_owner("u", OWNER_STARTED, 1) != STORE_OK)
         usleep(10000);
     ck_assert_uint_ge(clock_boottime_ns() - began, LEASE);
     ck_assert_int_eq(put_owner("w", OWNER_STARTED, 1), STORE_OK);
@@ -599,7 +607,6 @@ int main(void)
     Suite *suite = suite_create("member with etcd");
     TCase *tc = tcase_create("member with etcd"), *file = tcase_create("etcd-revision");
     tcase_add_checked_fixture(tc, set_up, tear_down);
-    tcase_set_timeout(tc, 60);
     tcase_add_test(tc, test_writes_and_reads);
     tcase_add_test(tc, test_a_write_without_an_answer_is_unknown);
     tcase_add_test(tc, test_a_read_takes_no_earlier_answer);

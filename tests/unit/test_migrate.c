@@ -10,6 +10,7 @@
 
 #include "base/clock.h"
 #include "base/net/connector.h"
+#include "tests/unit/await.h"
 #include "tests/unit/migrate/fake_sides.h"
 #include "tests/unit/run_suite.h"
 
@@ -63,9 +64,7 @@ START_TEST(test_cut)
     setenv("FERRY_FAILURE_POINT", variable, 1);
     start_target(&target);
     run_source(&source, &target.params.listen, 2);
-    for (int i = 0; i < 10000 && getenv("FERRY_FAILURE_POINT"); i++)
-        usleep(1000); // the last ones come after the source's end
-    ck_assert_msg(!getenv("FERRY_FAILURE_POINT"), "%s was never reached", cuts[_i].point);
+    AWAIT(!getenv("FERRY_FAILURE_POINT")); // the last points come after the source's end
     if (cuts[_i].expected == MOVES) {
         check_moved(&source, &target);
     } else {
@@ -90,9 +89,7 @@ START_TEST(test_delay)
     setenv("FERRY_FAILURE_POINT", variable, 1);
     start_target(&target);
     run_source(&source, &target.params.listen, 2);
-    for (int i = 0; i < 10000 && getenv("FERRY_FAILURE_POINT"); i++)
-        usleep(1000);
-    ck_assert_msg(!getenv("FERRY_FAILURE_POINT"), "%s was never reached", cuts[_i].point);
+    AWAIT(!getenv("FERRY_FAILURE_POINT"));
     check_moved(&source, &target);
     end_source(&source);
     end_target(&target);
@@ -113,9 +110,7 @@ START_TEST(test_garbage)
     setenv("FERRY_FAILURE_POINT", variable, 1);
     start_target(&target);
     run_source(&source, &target.params.listen, 2);
-    for (int i = 0; i < 10000 && getenv("FERRY_FAILURE_POINT"); i++)
-        usleep(1000);
-    ck_assert_msg(!getenv("FERRY_FAILURE_POINT"), "%s was never reached", cuts[_i].point);
+    AWAIT(!getenv("FERRY_FAILURE_POINT"));
     if (cuts[_i].expected == MOVES) {
         check_moved(&source, &target);
     } else {
@@ -141,6 +136,7 @@ START_TEST(test_cut_either_way)
     setenv("FERRY_FAILURE_POINT", points[_i], 1);
     start_target(&target);
     run_source(&source, &target.params.listen, 1);
+    AWAIT(!getenv("FERRY_FAILURE_POINT"));
     if (source.result == 0)
         check_moved(&source, &target);
     else
@@ -178,13 +174,11 @@ START_TEST(test_cancel_while_connecting)
         others[i] = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
         connect(others[i], (struct sockaddr *)&address.address, address.length);
     }
-    uint64_t start = clock_monotonic_ns();
     start_source(&source, &address, 1);
     uv_timer_init(&source.loop, &timer);
     uv_timer_start(&timer, cancel_soon, 50, 0);
-    while (!source.done)
+    AWAIT_WHILE (!source.done)
         uv_run(&source.loop, UV_RUN_ONCE);
-    ck_assert_uint_lt(clock_monotonic_ns() - start, 15 * NSEC_PER_SEC);
     check_source_goes_on(&source);
     ck_assert_int_eq(source.result, -ECANCELED);
     end_source(&source);
@@ -362,7 +356,6 @@ int main(void)
 {
     Suite *suite = suite_create("migrate");
     TCase *tc = tcase_create("migrate");
-    tcase_set_timeout(tc, 120);
     tcase_add_loop_test(tc, test_moves, 1, 5);
     tcase_add_loop_test(tc, test_cut, 0, sizeof(cuts) / sizeof(cuts[0]));
     tcase_add_loop_test(tc, test_delay, 0, sizeof(cuts) / sizeof(cuts[0]));

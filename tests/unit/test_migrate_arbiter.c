@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "tests/unit/await.h"
 #include "tests/unit/migrate/fake_sides.h"
 #include "tests/unit/run_suite.h"
 
@@ -20,7 +21,7 @@ struct arbitration {
     bool silent, target_silent;
     bool cancel;        // by a person, while the first question stands
     bool thief;         // another process takes the disk when it is free
-    unsigned leases_ms; // then both leases are lost; 0: never
+    unsigned leases_ms; // so long after the first question, both leases are lost; 0: never
     enum end end;
 };
 
@@ -50,6 +51,8 @@ static pthread_mutex_t record_lock = PTHREAD_MUTEX_INITIALIZER; // guards what f
 static struct arbitration script_of;
 static enum record record;
 static struct machine thief;
+
+static atomic_bool source_has_asked;
 
 // What the record says to a question, and what it becomes by it. -1: silence.
 static int answer_source(enum arbiter_question question)
@@ -83,6 +86,7 @@ static void source_asked(struct source_side *side, enum arbiter_question questio
     if (script_of.thief)
         atomic_store(&disk_owner, &thief);
     pthread_mutex_unlock(&record_lock);
+    atomic_store(&source_has_asked, true);
     if (cancel)
         ck_assert_int_eq(migration_source_cancel(side->source, &ignored), 0);
     if (answer >= 0)
@@ -113,6 +117,7 @@ struct leases {
 static void *end_leases(void *opaque)
 {
     const struct leases *l = opaque;
+    AWAIT(atomic_load(&source_has_asked)); // before that, the migration would simply fail
     usleep(l->after_ms * 1000);
     atomic_store(&l->source->machine->lease_lost, true);
     atomic_store(&l->target->machine->lease_lost, true);
@@ -135,9 +140,7 @@ static void check_end(const struct source_side *source, struct target_side *targ
         ck_assert_int_eq(record, RECORD_DONE);
         return;
     }
-    for (int i = 0; i < 10000 && !atomic_load(&target->failed); i++)
-        usleep(1000);
-    ck_assert_msg(atomic_load(&target->failed), "the target is still there");
+    AWAIT(atomic_load(&target->failed));
     ck_assert(!atomic_load(&target->started));
     if (end == END_GOES_ON) {
         check_source_goes_on(source);
@@ -157,6 +160,7 @@ START_TEST(test_arbiter)
     struct leases leases = {&source, &target, a->leases_ms};
     pthread_t thread;
     reset_evidence();
+    atomic_store(&source_has_asked, false);
     all_managed = true;
     script_of = *a;
     record = a->aborted ? RECORD_ABORTED : RECORD_SWITCHING;
@@ -166,10 +170,10 @@ START_TEST(test_arbiter)
     start_source(&source, &target.params.listen, 1);
     if (a->leases_ms)
         pthread_create(&thread, NULL, end_leases, &leases);
-    uv_run(&source.loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&source.loop, UV_RUN_DEFAULT));
     ck_assert_msg(source.done, "%s", a->name);
     if (a->leases_ms)
-        pthread_join(thread, NULL);
+        AWAIT_CALL(pthread_join(thread, NULL));
     settle_record(&source);
     check_end(&source, &target, a->end);
     ck_assert_msg(!a->point || !getenv("FERRY_FAILURE_POINT"), "%s: never came there", a->name);
@@ -185,17 +189,18 @@ START_TEST(test_abandoned)
     struct target_side target;
     struct source_side source;
     reset_evidence();
+    atomic_store(&source_has_asked, false);
     all_managed = true;
     script_of = (struct arbitration){.silent = true};
     record = RECORD_ABORTED;
     start_target(&target);
     start_source(&source, &target.params.listen, 1);
-    for (int i = 0; i < 20000 && source.machine->state != MACHINE_PAUSED; i++) {
+    AWAIT_WHILE (!atomic_load(&source_has_asked)) {
         uv_run(&source.loop, UV_RUN_NOWAIT);
         usleep(1000);
     }
     migration_source_abandon(source.source);
-    uv_run(&source.loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&source.loop, UV_RUN_DEFAULT));
     ck_assert(source.done);
     end_source(&source);
     end_target(&target);
@@ -207,7 +212,6 @@ int main(void)
 {
     Suite *suite = suite_create("migrate-arbiter");
     TCase *tc = tcase_create("migrate-arbiter");
-    tcase_set_timeout(tc, 120);
     on_source_ask = source_asked;
     on_target_ask = target_asked;
     tcase_add_loop_test(tc, test_arbiter, 0, sizeof(arbitrations) / sizeof(arbitrations[0]));

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "tests/unit/await.h"
 #include "tests/unit/migrate/fake_sides.h"
 #include "tests/unit/run_suite.h"
 
@@ -150,7 +151,10 @@ START_TEST(test_not_started_is_final)
     ck_assert_uint_eq(ask(&s, s.id), MIGRATE_NOT_STARTED);
     channel_send_frame(&s.control, MIGRATE_COMMIT, NULL);
     ck_assert_uint_eq(ask(&s, s.id), MIGRATE_NOT_STARTED);
-    usleep(50000);
+    struct byte_writer w;
+    byte_writer_init(&w);
+    ck_assert_uint_eq(next_frame(&s.control, &w), MIGRATE_NOT_STARTED); // its answer to COMMIT
+    byte_writer_free(&w);
     ck_assert(!atomic_load(&s.target.started));
     ck_assert_int_eq(s.target.machine->state, MACHINE_CREATED);
     end_script(&s);
@@ -169,15 +173,15 @@ START_TEST(test_commit_and_question_together)
     begin_script(&s);
     atomic_store(&loading_stands, true);
     send_state(&s, 1, STATE_MAGIC);
+    AWAIT(atomic_load(&loads_begun) > 0);
     channel_send_frame(&s.control, MIGRATE_COMMIT, NULL);
     say_hello(&query, &s.data_address, s.id, MIGRATE_ROLE_QUERY);
     atomic_store(&loading_stands, false);
     ck_assert_uint_eq(next_frame(&s.control, &w), MIGRATE_LOADED);
     uint32_t answer = next_frame(&query, &w);
     ck_assert(answer == MIGRATE_STARTED || answer == MIGRATE_NOT_STARTED);
-    usleep(100000);
+    ck_assert_uint_eq(next_frame(&s.control, &w), answer); // so it has handled COMMIT, too
     ck_assert_int_eq(s.target.machine->state == MACHINE_RUNNING, answer == MIGRATE_STARTED);
-    ck_assert_uint_eq(next_frame(&s.control, &w), answer);
     channel_close(&query);
     byte_writer_free(&w);
     end_script(&s);
@@ -193,7 +197,7 @@ START_TEST(test_start_waits_for_disk)
     struct machine *other = (struct machine *)&s, *nobody = NULL;
     ck_assert(atomic_compare_exchange_strong(&disk_owner, &nobody, other));
     channel_send_frame(&s.control, MIGRATE_COMMIT, NULL);
-    usleep(50000);
+    AWAIT(atomic_load(&disk_refusals) >= 2); // it has tried again
     ck_assert_int_eq(s.target.machine->state, MACHINE_CREATED);
     atomic_store(&disk_owner, NULL);
     ck_assert_uint_eq(ask(&s, s.id), MIGRATE_STARTED);
@@ -391,9 +395,7 @@ START_TEST(test_hostile_source)
     reset_evidence();
     begin_script(&s);
     hostilities[_i].act(&s);
-    for (int i = 0; i < 20000 && !atomic_load(&s.target.failed); i++)
-        usleep(1000);
-    ck_assert(atomic_load(&s.target.failed));
+    AWAIT(atomic_load(&s.target.failed));
     ck_assert(s.target.err.message[0] != 0);
     ck_assert_msg(strstr(s.target.err.message, hostilities[_i].message) != NULL, "%s",
                   s.target.err.message);
@@ -546,7 +548,7 @@ static void play(struct trickster *t, struct channel *control, struct channel *d
     }
     channel_shutdown(control);
     channel_shutdown(data);
-    pthread_join(drain, NULL);
+    AWAIT_CALL(pthread_join(drain, NULL));
 out:
     byte_writer_free(&frame);
 }
@@ -571,7 +573,7 @@ START_TEST(test_hostile_target)
     listen_here(&address, &t.listen_fd);
     pthread_create(&t.thread, NULL, trickster_main, &t);
     run_source(&source, &address, 1);
-    pthread_join(t.thread, NULL);
+    AWAIT_CALL(pthread_join(t.thread, NULL));
     check_source_goes_on(&source);
     for (const char *p = source.err.message; *p; p++)
         ck_assert_msg((unsigned char)*p >= ' ', "control characters of a peer: %s",
@@ -679,7 +681,7 @@ START_TEST(test_target_of_other_version)
     listen_here(&address, &r.listen_fd);
     pthread_create(&r.thread, NULL, recorder_main, &r);
     run_source(&source, &address, 1);
-    pthread_join(r.thread, NULL);
+    AWAIT_CALL(pthread_join(r.thread, NULL));
     ck_assert_msg(source.result == 0, "%s", source.err.message);
     ck_assert(source.machine->migrated);
     ck_assert_uint_gt(r.pages, 0);
@@ -703,7 +705,7 @@ START_TEST(test_old_target_gets_no_disks)
     listen_here(&address, &r.listen_fd);
     pthread_create(&r.thread, NULL, old_target_main, &r);
     run_source(&source, &address, 1);
-    pthread_join(r.thread, NULL);
+    AWAIT_CALL(pthread_join(r.thread, NULL));
     check_source_goes_on(&source);
     ck_assert_msg(strstr(source.err.message, _i ? "too old to receive disks" : "version 1.1"), "%s",
                   source.err.message);
@@ -743,7 +745,6 @@ int main(void)
 {
     Suite *suite = suite_create("migrate-peers");
     TCase *tc = tcase_create("migrate-peers");
-    tcase_set_timeout(tc, 120);
     tcase_add_test(tc, test_not_started_is_final);
     tcase_add_test(tc, test_commit_and_question_together);
     tcase_add_test(tc, test_start_waits_for_disk);

@@ -262,7 +262,6 @@ int main(void)
 {
     Suite *suite = suite_create("msix");
     TCase *tests = tcase_create("msix");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, vectors_are_delivered_only_when_nothing_masks);
     tcase_add_test(tests, pending_while_masked);
     tcase_add_test(tests, table_of_any_width);

@@ -273,7 +273,6 @@ int main(void)
     Suite *s = suite_create("net-stream");
     TCase *t = tcase_create("stream");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, without_a_connection_nothing_goes);
     tcase_add_test(t, lost_connections_have_a_reason);
     tcase_add_test(t, lost_helper_is_said_once);

@@ -424,7 +424,6 @@ int main(void)
 {
     Suite *suite = suite_create("pci");
     TCase *tests = tcase_create("pci");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, config_by_ports_and_ecam);
     tcase_add_test(tests, config_of_odd_widths);
     tcase_add_test(tests, reset_control_is_a_byte_of_its_own);

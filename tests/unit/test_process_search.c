@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "cluster/agent/process_search.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 #define MACHINE "11111111-2222-4333-8444-555555555555"
@@ -53,7 +54,7 @@ START_TEST(others_cannot_pretend)
         ck_assert_int_eq(process_search_find(&search, MACHINE), cases[i].found ? child : 0);
         process_search_free(&search);
         kill(child, SIGKILL);
-        waitpid(child, NULL, 0);
+        AWAIT_CALL(waitpid(child, NULL, 0));
     }
     unlink(program);
     rmdir(directory);

@@ -10,6 +10,7 @@
 #include "migrate/protocol.h"
 #include "migrate/ram/ram_receiver.h"
 #include "migrate/ram/ram_sender.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 enum { PIECE = 2 << 20, SIZE = 6 * PIECE, PAGES = SIZE / GUEST_PAGE_SIZE, STREAMS = 4 };
@@ -70,13 +71,6 @@ static void on_failed(void *opaque, const struct error *err)
     ck_abort_msg("%s", err->message);
 }
 
-static void await_round(_Atomic uint32_t *done, uint32_t round)
-{
-    for (int i = 0; i < 60000 && atomic_load(done) != round; i++)
-        usleep(1000);
-    ck_assert_uint_eq(atomic_load(done), round);
-}
-
 // Two rounds; `_i` is streams, twice: with announcements and without.
 START_TEST(test_all_arrives)
 {
@@ -101,13 +95,13 @@ START_TEST(test_all_arrives)
         ram_sender_start(&sender, &from.memory, NULL, from.channels, streams, 0, announce, &err),
         0);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
-    await_round(&done, 1);
+    AWAIT(atomic_load(&done) == 1);
     ck_assert_int_eq(memcmp(from.hva, to.hva, SIZE), 0);
     // What has become zero, and what wasn't there, at the second round.
     memset(from.hva + (size_t)5 * PIECE, 0, PIECE);
     memset(from.hva + PIECE, 7, PIECE);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 2, true, &err), 0);
-    await_round(&done, 2);
+    AWAIT(atomic_load(&done) == 2);
     ck_assert_int_eq(memcmp(from.hva, to.hva, SIZE), 0);
     ram_sender_stop(sender);
     ram_receiver_stop(receiver);
@@ -172,7 +166,7 @@ START_TEST(test_announcements)
     ck_assert_int_eq(
         ram_sender_start(&sender, &from.memory, NULL, from.channels, 1, 0, _i == 1, &err), 0);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
-    pthread_join(reader, NULL);
+    AWAIT_CALL(pthread_join(reader, NULL));
     ck_assert_uint_eq(wire.frames, _i == 1 ? 3 : 0);
     ck_assert_uint_eq(wire.announced, _i == 1 ? 3 * 512 - 19 : 0);
     ck_assert_uint_eq(wire.unannounced, _i == 1 ? 1 : 3 * 512 - 19 + 1);
@@ -187,7 +181,6 @@ int main(void)
 {
     Suite *suite = suite_create("ram stream");
     TCase *tc = tcase_create("ram stream");
-    tcase_set_timeout(tc, 120);
     tcase_add_loop_test(tc, test_all_arrives, 0, 4);
     tcase_add_loop_test(tc, test_announcements, 0, 2);
     suite_add_tcase(suite, tc);

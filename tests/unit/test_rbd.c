@@ -13,6 +13,7 @@
 #include "devices/block/rbd_image.h"
 #include "devices/block/rbd_library.h"
 #include "devices/block/rbd_server.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static struct error err;
@@ -550,7 +551,7 @@ START_TEST(writes_need_the_right)
     ck_assert_uint_eq(answer(), EPERM);
     ck_assert_uint_eq(ceph.written, 1);
     close(machine);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
 }
 END_TEST
 
@@ -568,14 +569,14 @@ START_TEST(rest_of_an_old_connection)
     rbd_server_continue(&server, false); // the release
     ck_assert(rbd_server_suspend(&server, 1000));
     rbd_server_continue(&server, true); // the next claim
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     close(machine);
     ck_assert_uint_eq(ceph.written, 0);
     connect_machine(); // a new connection writes again
     ask(1, 512);
     ck_assert_uint_eq(answer(), 0);
     close(machine);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
 }
 END_TEST
 
@@ -597,7 +598,7 @@ START_TEST(read_across_the_end)
             ck_assert_int_eq(data[at], at < THERE ? 'r' : 0);
     }
     close(machine);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
 }
 END_TEST
 
@@ -608,12 +609,12 @@ START_TEST(nonsense_ends_the_connection)
     put("not a request, but as long as one", 28);
     char byte;
     ck_assert_int_eq(recv(machine, &byte, 1, 0), 0);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     close(machine);
     connect_machine();
     ask(0, 64 << 20); // too long
     ck_assert_int_eq(recv(machine, &byte, 1, 0), 0);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     close(machine);
 }
 END_TEST
@@ -623,7 +624,6 @@ int main(void)
     Suite *suite = suite_create("rbd");
     TCase *tests = tcase_create("rbd");
     tcase_add_checked_fixture(tests, set_up, NULL);
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, addresses);
     tcase_add_test(tests, first_claim);
     tcase_add_test(tests, takeover);

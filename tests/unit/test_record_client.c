@@ -192,7 +192,6 @@ int main(void)
 {
     Suite *suite = suite_create("record client");
     TCase *tests = tcase_create("reading");
-    tcase_set_timeout(tests, 120);
     tcase_add_test(tests, test_a_view_of_any_size_is_read);
     tcase_add_test(tests, test_a_small_view_takes_one_request);
     tcase_add_test(tests, test_the_oldest_records_are_removed);

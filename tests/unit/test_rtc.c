@@ -8,6 +8,7 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "devices/rtc.h"
+#include "tests/unit/await.h"
 #include "tests/unit/platform_fake.h"
 #include "tests/unit/run_suite.h"
 
@@ -169,13 +170,10 @@ START_TEST(set_holds_the_clock)
 }
 END_TEST
 
-// Waits for the line, generously.
-static bool line_rises(struct fixture *f)
+// The device's thread raises the line.
+static bool line_is_high(struct fixture *f)
 {
-    volatile bool *line = &f->fake.lines[GSI];
-    for (unsigned i = 0; i < 3000 && !*line; i++)
-        poll(NULL, 0, 10);
-    return *line;
+    return *(volatile bool *)&f->fake.lines[GSI];
 }
 
 START_TEST(update_and_alarm_interrupts)
@@ -183,18 +181,18 @@ START_TEST(update_and_alarm_interrupts)
     struct fixture f;
     open_fixture(&f);
     set(&f, 0x0b, 0x12); // update
-    ck_assert(line_rises(&f));
+    AWAIT(line_is_high(&f));
     ck_assert_uint_eq(get(&f, 0x0c) & 0x90, 0x90);
     ck_assert(!f.fake.lines[GSI]);
     set(&f, 0x0b, 0x02);
-    // 23:59:58; the alarm at midnight.
-    set_clock(&f, 0x02, (const uint8_t[]){0x20, 0x26, 0x03, 0x04, 0x23, 0x59, 0x58});
+    // 23:59:58; the alarm at midnight. SET holds the clock until the alarm is enabled.
+    set_clock(&f, 0x82, (const uint8_t[]){0x20, 0x26, 0x03, 0x04, 0x23, 0x59, 0x58});
     set(&f, 1, 0x00);
     set(&f, 3, 0x00);
     set(&f, 5, 0x00);
     get(&f, 0x0c);
     set(&f, 0x0b, 0x22);
-    ck_assert(line_rises(&f));
+    AWAIT(line_is_high(&f));
     ck_assert_uint_eq(get(&f, 0x0c) & 0xa0, 0xa0);
     ck_assert_uint_eq(get(&f, 4), 0);
     ck_assert_uint_eq(get(&f, 2), 0);
@@ -202,7 +200,7 @@ START_TEST(update_and_alarm_interrupts)
     set(&f, 1, 0xff);
     set(&f, 3, 0xc0);
     set(&f, 5, 0xff);
-    ck_assert(line_rises(&f));
+    AWAIT(line_is_high(&f));
     close_fixture(&f);
 }
 END_TEST
@@ -214,7 +212,7 @@ START_TEST(periodic_interrupt)
     set(&f, 0x0a, 0x2f); // 2 Hz
     set(&f, 0x0b, 0x42);
     for (unsigned i = 0; i < 3; i++) {
-        ck_assert(line_rises(&f));
+        AWAIT(line_is_high(&f));
         ck_assert_uint_eq(get(&f, 0x0c) & 0xc0, 0xc0);
         ck_assert(!f.fake.lines[GSI]);
     }
@@ -225,7 +223,7 @@ START_TEST(periodic_interrupt)
     poll(NULL, 0, 50);
     ck_assert_uint_eq(f.fake.line_changes[GSI], changes);
     f.device->ops->resume(f.device);
-    ck_assert(line_rises(&f));
+    AWAIT(line_is_high(&f));
     f.device->ops->reset(f.device);
     ck_assert(!f.fake.lines[GSI]);
     close_fixture(&f);
@@ -261,7 +259,7 @@ START_TEST(state_round_trip)
     open_fixture(&g);
     set_clock(&f, 0x12, (const uint8_t[]){0x20, 0x40, 0x03, 0x04, 0x05, 0x06, 0x07});
     set(&f, 0x50, 0x99);
-    ck_assert(line_rises(&f));
+    AWAIT(line_is_high(&f));
     struct byte_writer w;
     byte_writer_init(&w);
     f.device->ops->quiesce(f.device);
@@ -304,7 +302,6 @@ int main(void)
 {
     Suite *suite = suite_create("rtc");
     TCase *tests = tcase_create("rtc");
-    tcase_set_timeout(tests, 120);
     tcase_add_test(tests, time_of_day);
     tcase_add_test(tests, formats);
     tcase_add_test(tests, set_holds_the_clock);

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_queue_machine.h"
 #include "tests/unit/run_suite.h"
 
@@ -79,7 +80,7 @@ static pid_t child_with(void (*what)(struct run_queue *run_queue))
 static void end_child(pid_t pid)
 {
     kill(pid, SIGKILL);
-    waitpid(pid, NULL, 0);
+    AWAIT_CALL(waitpid(pid, NULL, 0));
 }
 
 static void take_lock(struct run_queue *run_queue)
@@ -93,10 +94,10 @@ static void take_cpu(struct run_queue *run_queue)
     ck_assert_int_eq(state_of(run_queue, add_one(run_queue)), SCHED_RUNNING);
 }
 
-// True when the vCPU gets the CPU within a minute.
+// True when the vCPU gets the CPU within the limit of a wait.
 static bool gets_cpu(struct run_queue *run_queue, uint32_t id)
 {
-    uint64_t limit = clock_monotonic_ns() + 60 * NSEC_PER_SEC, generation;
+    uint64_t limit = clock_monotonic_ns() + AWAIT_LIMIT_MS * NSEC_PER_MSEC, generation;
     for (bool begins = true; clock_monotonic_ns() < limit; begins = false) {
         struct sched_policy *p = run_queue_lock(run_queue, &generation);
         uint64_t until = run_queue_check_grants(run_queue, id, begins, clock_monotonic_ns());
@@ -278,7 +279,7 @@ START_TEST(one_at_a_time)
     }
     for (unsigned i = 0; i < CHILDREN; i++) {
         int status;
-        ck_assert_int_eq(waitpid(pids[i], &status, 0), pids[i]);
+        ck_assert_int_eq(AWAIT_CALL(waitpid(pids[i], &status, 0)), pids[i]);
         ck_assert_int_eq(status, 0);
     }
     munmap(shared, 4096);
@@ -402,7 +403,6 @@ int main(void)
 {
     Suite *suite = suite_create("run_queue");
     TCase *tc = tcase_create("run_queue");
-    tcase_set_timeout(tc, 120);
     tcase_add_checked_fixture(tc, setup, teardown);
     tcase_add_test(tc, killed_with_the_lock);
     tcase_add_test(tc, stopped_with_the_lock);

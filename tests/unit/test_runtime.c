@@ -2,14 +2,17 @@
 #include <check.h>
 #include <fcntl.h>
 #include <signal.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 
@@ -54,7 +57,7 @@ static pid_t start_holder(const char *name)
 static void kill_holder(pid_t child)
 {
     kill(child, SIGKILL);
-    waitpid(child, NULL, 0);
+    AWAIT_CALL(waitpid(child, NULL, 0));
 }
 
 START_TEST(names_are_exclusive_while_held)
@@ -129,13 +132,23 @@ START_TEST(run_queue_of_another_user_is_refused)
 }
 END_TEST
 
+// A counter that forked processes share.
+static atomic_uint *shared_counter(void)
+{
+    void *page =
+        mmap(NULL, sizeof(atomic_uint), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    ck_assert(page != MAP_FAILED);
+    return page;
+}
+
 START_TEST(looking_never_takes_the_lock)
 {
     // Claims must never fail because another process reads the directory.
+    atomic_uint *seen_alive = shared_counter();
     pid_t child = fork();
     if (child == 0) {
         for (;;)
-            runtime_dir_is_alive(&dir, "web");
+            *seen_alive += runtime_dir_is_alive(&dir, "web") > 0;
     }
     for (int i = 0; i < 300; i++) {
         struct runtime_machine machine;
@@ -143,6 +156,10 @@ START_TEST(looking_never_takes_the_lock)
         if (r)
             kill_holder(child);
         ck_assert_msg(r == 0, "%s", err.message);
+        if (i % 30 == 0) { // the reader is at work between the claims
+            unsigned before = *seen_alive;
+            AWAIT(*seen_alive > before);
+        }
         runtime_machine_release(&dir, &machine, i % 2);
     }
     kill_holder(child);
@@ -153,20 +170,23 @@ END_TEST
 START_TEST(races_leave_one_owner)
 {
     enum { PROCESSES = 6, ROUNDS = 150 };
+    atomic_uint *refusals = shared_counter(); // they go on until their claims have met
     for (int p = 0; p < PROCESSES; p++) {
         if (fork() != 0)
             continue;
         struct runtime_dir own; // locks of one open file would not exclude each other
         if (runtime_dir_open(&own, root, NULL) != 0)
             _exit(2);
-        for (int i = 0; i < ROUNDS; i++) {
+        for (int i = 0; i < ROUNDS || *refusals < PROCESSES; i++) {
             struct runtime_machine machine;
             if (p == 0) {
                 runtime_dir_remove(&own, "web", NULL);
                 continue;
             }
-            if (runtime_machine_claim(&own, "web", &machine, NULL) != 0)
+            if (runtime_machine_claim(&own, "web", &machine, NULL) != 0) {
+                ++*refusals;
                 continue;
+            }
             int fd = runtime_machine_open(&machine, "log", O_CREAT | O_EXCL | O_WRONLY, NULL);
             if (fd < 0 || !has("web", "lock"))
                 _exit(3); // another process is in here, or took it away
@@ -179,7 +199,7 @@ START_TEST(races_leave_one_owner)
     }
     for (int p = 0; p < PROCESSES; p++) {
         int status;
-        ck_assert_int_gt(wait(&status), 0);
+        ck_assert_int_gt(AWAIT_CALL(wait(&status)), 0);
         ck_assert_int_eq(status, 0);
     }
 }
@@ -353,11 +373,13 @@ START_TEST(default_places)
     ck_assert_int_lt(runtime_dir_open(&other, NULL, &err), 0);
     ck_assert_ptr_nonnull(strstr(err.message, "/nonexistent/ferry"));
     unsetenv("XDG_RUNTIME_DIR");
-    ck_assert_int_eq(runtime_dir_open(&other, NULL, &err), 0);
     snprintf(expected, sizeof(expected), "/tmp/ferry-%u", (unsigned)other_user);
+    bool existed = access(expected, F_OK) == 0; // then it is the user's real directory
+    ck_assert_int_eq(runtime_dir_open(&other, NULL, &err), 0);
     ck_assert_str_eq(other.path, expected);
     runtime_dir_close(&other);
-    rmdir(expected); // stays when machines of that user are in it
+    if (!existed)
+        rmdir(expected);
     ck_assert_int_eq(seteuid(self), 0);
 }
 END_TEST
@@ -366,7 +388,6 @@ int main(void)
 {
     Suite *suite = suite_create("runtime");
     TCase *tests = tcase_create("runtime");
-    tcase_set_timeout(tests, 120);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, names_are_exclusive_while_held);
     tcase_add_test(tests, killed_machine_is_seen_and_cleaned);

@@ -32,6 +32,7 @@
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/sandbox/sandbox_namespaces.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 // ---- the tries: 0, or -errno ----
@@ -425,7 +426,7 @@ static int outcome_of(enum thread_filter kind, int (*try)(void), char *said, siz
     said[n > 0 ? n : 0] = 0;
     close(log_pipe[0]);
     int status;
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     if (WIFSIGNALED(status)) {
         ck_assert_int_eq(WTERMSIG(status), SIGSYS);
         return DIES;
@@ -554,7 +555,7 @@ static bool kernel_has_32_bit_calls(void)
         try_32_bit_call();
         _exit(0);
     }
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     return WIFEXITED(status);
 }
 
@@ -676,7 +677,7 @@ START_TEST(namespaces_hide_the_host)
         enter_sandbox();
         look_around();
     }
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert_msg(WIFEXITED(status) && WEXITSTATUS(status) == 0, "line %d of look_around()",
                   WEXITSTATUS(status));
     close(port);
@@ -708,7 +709,7 @@ static void serve_as_user(const char *path)
     if (fd < 0 || sandbox_enter_namespaces(&places, &err) < 0)
         _exit(2);
     struct pollfd client = {.fd = fd, .events = POLLIN};
-    if (poll(&client, 1, 60000) != 1)
+    if (poll(&client, 1, AWAIT_LIMIT_MS) != 1)
         _exit(3);
     _exit(local_socket_accept(fd) >= 0 ? 0 : 4);
 }
@@ -724,10 +725,10 @@ START_TEST(root_is_let_in)
     pid_t child = fork();
     if (child == 0)
         serve_as_user(path);
-    while (fd < 0 && waitpid(child, &status, WNOHANG) == 0)
+    AWAIT_WHILE (fd < 0 && waitpid(child, &status, WNOHANG) == 0)
         fd = local_socket_connect(path, &err);
     ck_assert_int_ge(fd, 0);
-    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert_msg(WIFEXITED(status) && WEXITSTATUS(status) == 0, "step %d", WEXITSTATUS(status));
     close(fd);
     unlink(path);
@@ -784,7 +785,6 @@ int main(void)
     Suite *suite = suite_create("sandbox");
     TCase *tests = tcase_create("sandbox");
     tcase_add_unchecked_fixture(tests, make_work, remove_work);
-    tcase_set_timeout(tests, 60);
     tcase_add_loop_test(tests, each_thread_gets_what_it_needs, 0, EXPECTATIONS);
     tcase_add_test(tests, denied_call_is_named);
     tcase_add_test(tests, any_number_of_threads_may_use_memory);

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_queue_machine.h"
 #include "tests/unit/run_suite.h"
 
@@ -174,7 +175,7 @@ START_TEST(a_file_truncated_under_a_waiter)
     ck_assert_int_eq(pthread_create(&thread, NULL, sleep_on_it, &m), 0);
     run_queue_wake(m.run_queue, m.generation - 1, m.id);
     ck_assert_int_eq(truncate(path, 0), 0);
-    ck_assert_int_eq(pthread_join(thread, NULL), 0);
+    ck_assert_int_eq(AWAIT_CALL(pthread_join(thread, NULL)), 0);
     ck_assert(run_queue_machine_run(&m, 3));
     run_queue_close(m.run_queue);
 }

@@ -485,7 +485,6 @@ int main(void)
 {
     Suite *suite = suite_create("sched_policy");
     TCase *shares = tcase_create("shares");
-    tcase_set_timeout(shares, 60);
     tcase_add_test(shares, shares_follow_weights);
     tcase_add_test(shares, one_entity_uses_one_cpu_at_most);
     tcase_add_loop_test(shares, lag_stays_below_one_slice, 0, 16);
@@ -493,7 +492,6 @@ int main(void)
     tcase_add_loop_test(shares, lag_stays_below_one_slice_on_several_cpus, 0, 16);
     suite_add_tcase(suite, shares);
     TCase *waits = tcase_create("waits");
-    tcase_set_timeout(waits, 60);
     tcase_add_loop_test(waits, no_entity_starves_and_no_cpu_idles, 0, 8);
     tcase_add_loop_test(waits, wake_up_latency_is_bounded, 0, 7);
     tcase_add_test(waits, short_sleeps_win_nothing);
@@ -505,14 +503,12 @@ int main(void)
     tcase_add_test(limits, bursts_are_bounded);
     suite_add_tcase(suite, limits);
     TCase *changes = tcase_create("changes");
-    tcase_set_timeout(changes, 60);
     tcase_add_test(changes, disjoint_affinities_are_apart);
     tcase_add_test(changes, overlapping_affinities_use_all_cpus);
     tcase_add_loop_test(changes, changes_at_random_keep_order, 0, 8);
     tcase_add_test(changes, room_is_bounded);
     suite_add_tcase(suite, changes);
     TCase *cost = tcase_create("cost");
-    tcase_set_timeout(cost, 60);
     tcase_add_test(cost, decisions_cost_little);
     suite_add_tcase(suite, cost);
     return run_suite(suite);

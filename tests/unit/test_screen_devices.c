@@ -186,7 +186,6 @@ int main(void)
     Suite *s = suite_create("screen devices");
     TCase *t = tcase_create("screen");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, keys_become_scancodes);
     tcase_add_test(t, wrong_texts_are_refused);
     tcase_add_test(t, keys_wait_and_migrate);

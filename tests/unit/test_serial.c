@@ -325,7 +325,6 @@ int main(void)
 {
     Suite *suite = suite_create("serial");
     TCase *tests = tcase_create("serial");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, probe);
     tcase_add_test(tests, output_and_its_interrupt);
     tcase_add_test(tests, back_pressure);

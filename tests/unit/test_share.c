@@ -267,7 +267,6 @@ int main(void)
     Suite *s = suite_create("share");
     TCase *t = tcase_create("share");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_loop_test(t, files_go_both_ways, 0, 2);
     tcase_add_loop_test(t, read_only_folders_stay_as_they_are, 0, 2);
     tcase_add_loop_test(t, nothing_outside_is_reachable, 0, 2);

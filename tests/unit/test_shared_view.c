@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "cluster/records/shared_view.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 #define MACHINE "00000000-0000-0000-0000-000000000001"
@@ -79,8 +80,7 @@ int record_client_read(struct record_client *records, struct record_view *view, 
     struct store_key_value kv = owner_at(shown, key);
     record_view_clear(view);
     store.reads++;
-    while (store.read_waits)
-        clock_sleep_ns(NSEC_PER_MSEC);
+    AWAIT(!store.read_waits);
     view->settings.generation = store.generation;
     view->revision = shown;
     ck_assert_int_eq(record_view_take(view, &kv, err), 0);
@@ -119,8 +119,7 @@ int record_client_watch_part(struct record_client *records, const char *host,
     if (!store.has_parts)
         return -EINVAL; // as for a part that is too large
     store.parts++;
-    while (store.part_waits)
-        clock_sleep_ns(NSEC_PER_MSEC);
+    AWAIT(!store.part_waits);
     byte_writer_init_fixed(&w, answer, sizeof(answer));
     byte_writer_u8(&w, STORE_OK);
     byte_writer_u64(&w, store.shown);
@@ -420,7 +419,7 @@ static void become_client_host(void)
 static void await_machine(long revision)
 {
     long found;
-    while ((found = read_machine()) == -EBUSY)
+    AWAIT_WHILE ((found = read_machine()) == -EBUSY)
         ;
     ck_assert_int_eq(found, revision);
 }
@@ -475,7 +474,7 @@ static bool agent_follows_to(uint64_t revision)
     struct error err;
     store.shown = revision;
     change_until(revision);
-    while (shared_view_begin_part(&shared, &records, &last, &err))
+    AWAIT_WHILE (shared_view_begin_part(&shared, &records, &last, &err))
         ;
     bool is_part = shared.is_part;
     ck_assert_uint_eq(last.revision, revision);
@@ -493,7 +492,7 @@ START_TEST(test_the_agent_sees_while_a_read_waits)
     store.reads = 0;
     ck_assert_int_eq(shared_view_start(&shared, &records, &err), 0);
     ck_assert(agent_follows_to(13));
-    while (!store.reads)
+    AWAIT_WHILE (!store.reads)
         ck_assert_int_eq(read_machine(), -EBUSY);
     ck_assert(agent_follows_to(14));
     store.part_ends = true;
@@ -506,11 +505,11 @@ START_TEST(test_the_agent_sees_while_a_read_waits)
     store.parts = 0;
     store.part_waits = true;
     shared.all_until = 0;
-    while (!store.parts)
+    AWAIT_WHILE (!store.parts)
         ck_assert(!agent_follows_to(16));
     ck_assert(!agent_follows_to(17));
     store.part_waits = false;
-    while (!agent_follows_to(17))
+    AWAIT_WHILE (!agent_follows_to(17))
         ;
 }
 END_TEST
@@ -532,7 +531,6 @@ int main(void)
     tcase_add_test(tests, test_a_client_host_goes_on_with_its_view);
     tcase_add_test(tests, test_a_silent_watch_is_replaced);
     tcase_add_test(tests, test_the_agent_sees_while_a_read_waits);
-    tcase_set_timeout(tests, 60);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

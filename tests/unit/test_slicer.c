@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/sched/slicer.h"
 
@@ -109,7 +110,7 @@ static void finish(struct machine *m)
     for (unsigned i = 0; i < m->count; i++)
         slicer_wake(m->slicer, i);
     for (unsigned i = 0; i < m->count; i++)
-        pthread_join(m->spinners[i].thread, NULL);
+        AWAIT_CALL(pthread_join(m->spinners[i].thread, NULL));
     slicer_destroy(m->slicer);
     free(m);
 }
@@ -117,11 +118,8 @@ static void finish(struct machine *m)
 // Waits until the spinner has used so much more CPU time.
 static void await_use(struct spinner *s, uint64_t ns)
 {
-    uint64_t limit = clock_monotonic_ns() + 120 * NSEC_PER_SEC, from = atomic_load(&s->used);
-    while (atomic_load(&s->used) - from < ns) {
-        ck_assert_msg(clock_monotonic_ns() < limit, "spinner %u doesn't get on", s->index);
-        usleep(1000);
-    }
+    uint64_t from = atomic_load(&s->used);
+    AWAIT(atomic_load(&s->used) - from >= ns);
 }
 
 static void setup(void)
@@ -239,7 +237,7 @@ START_TEST(killed_and_stopped_machines_do_not_delay_others)
         kill(others[i].pid, SIGCONT);
         await_use(&m->spinners[0], 10 * MS);
         kill(others[i].pid, SIGKILL);
-        waitpid(others[i].pid, NULL, 0);
+        AWAIT_CALL(waitpid(others[i].pid, NULL, 0));
     }
     finish(m);
 }

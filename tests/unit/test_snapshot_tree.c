@@ -119,7 +119,7 @@ static void begin(void)
     snprintf(root, sizeof(root), "%s/ferry-tree.XXXXXX",
              access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp");
     ck_assert_ptr_nonnull(mkdtemp(root));
-    unsetenv("FERRY_DATA_DIR");
+    setenv("FERRY_DATA_DIR", root, 1); // each test has saved machines of its own
     snprintf(disk_path, sizeof(disk_path), "%s/disk", root);
     snprintf(copy_path, sizeof(copy_path), "%s/copy", root);
     int fd = open(disk_path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);

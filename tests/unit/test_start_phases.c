@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "cli/text/start_phases.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 
@@ -132,7 +133,7 @@ START_TEST(connections)
     void *kept;
     ck_assert_int_eq(pthread_create(&thread, NULL, greet_second, &listener), 0);
     ck_assert_int_eq(start_phases_show(&dir, "web", START_KERNEL, find_server, NULL, &err), 0);
-    pthread_join(thread, &kept);
+    AWAIT_CALL(pthread_join(thread, &kept));
     close(listener);
     // Nobody answers now, but the last answer is still valid. The time of its file is in the
     // future, so that a slow test can't miss it.

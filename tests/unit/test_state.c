@@ -250,6 +250,8 @@ START_TEST(test_newer_version)
 }
 END_TEST
 
+static bool writes_golden_files;
+
 // What version 1 of the format wrote loads for ever, and means the same.
 START_TEST(test_golden)
 {
@@ -260,9 +262,8 @@ START_TEST(test_golden)
     static uint8_t bytes[1 << 20];
     void *object = save_filled(codec, &w), *loaded = calloc(1, OBJECT_SIZE);
     snprintf(path, sizeof(path), "tests/golden/%s.1", codec->name);
-    const char *mode = getenv("FERRY_GOLDEN");
     FILE *file = fopen(path, "rb");
-    if (!file && mode && strcmp(mode, "write") == 0) {
+    if (!file && writes_golden_files) {
         file = fopen(path, "wb");
         ck_assert_ptr_nonnull(file);
         ck_assert_uint_eq(fwrite(w.data, 1, w.length, file), w.length);
@@ -433,9 +434,10 @@ END_TEST
 
 int main(void)
 {
+    const char *mode = getenv("FERRY_GOLDEN"); // run_suite() clears it
+    writes_golden_files = mode && strcmp(mode, "write") == 0;
     Suite *suite = suite_create("state");
     TCase *tc = tcase_create("state");
-    tcase_set_timeout(tc, 120);
     tcase_add_loop_test(tc, test_round_trip, 0, CODECS);
     tcase_add_test(tc, test_initial_registers);
     tcase_add_loop_test(tc, test_truncated, 0, CODECS);

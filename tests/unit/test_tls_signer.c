@@ -10,6 +10,7 @@
 #include "base/tls/tls_signer.h"
 #include "migrate/channel.h"
 #include "store/net/certificates.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 
@@ -88,7 +89,7 @@ START_TEST(both_sides_shake_hands_without_a_key)
             .channel = {.fd = ends[i]}, .credentials = signed_by(signers[i]), .server = i == 0};
     pthread_create(&thread, NULL, shake, &sides[0]);
     shake(&sides[1]);
-    pthread_join(thread, NULL);
+    AWAIT_CALL(pthread_join(thread, NULL));
     for (int i = 0; i < 2; i++) {
         ck_assert_msg(sides[i].result == 0, "%d: %s", i, sides[i].err.message);
         ck_assert_int_eq(channel_check_peer(&sides[i].channel, "id:01", &err), 0);
@@ -152,7 +153,6 @@ int main(void)
 {
     Suite *suite = suite_create("tls signer");
     TCase *tests = tcase_create("tls signer");
-    tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, make_files, tear_down);
     tcase_add_test(tests, both_sides_shake_hands_without_a_key);
     tcase_add_test(tests, a_client_gets_as_many_signatures_as_a_move_needs);

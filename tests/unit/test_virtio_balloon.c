@@ -313,7 +313,6 @@ int main(void)
     Suite *s = suite_create("virtio-balloon");
     TCase *t = tcase_create("balloon");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, inflating_gives_pages_to_the_host);
     tcase_add_test(t, discarded_pages_count_as_written);
     tcase_add_test(t, pages_that_are_not_ram_are_ignored);

@@ -11,6 +11,7 @@
 #include "devices/block/block_image.h"
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_blk.h"
+#include "tests/unit/await.h"
 #include "tests/unit/fake_block.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/virtio_driver.h"
@@ -361,7 +362,7 @@ START_TEST(deep_queues_are_served_in_the_end)
         fake_machine_write(&machine, driver.queues[queue].notify_address, 2, queue);
     }
     unsigned waiting = 4 * 128;
-    while (waiting > 0) {
+    AWAIT_WHILE (waiting > 0) {
         fake_machine_settle(&machine);
         io_thread_call(machine.thread, fake_block_release, &disk);
         for (unsigned queue = 0; queue < 4; queue++)
@@ -500,14 +501,12 @@ START_TEST(limits_hold_requests_back)
     ck_assert_uint_eq(transfer(IN, 0, 8 * SECTOR), OK); // let go, and 4095 s owed
     struct request waits = prepare(OUT, 7, SECTOR);
     int head = start_request(&waits, OUT, SECTOR);
-    while (virtio_blk_throttled(blk) == 0)
-        usleep(1000);
+    AWAIT(virtio_blk_throttled(blk) != 0);
     ck_assert_int_eq(driver_take_used(&driver, 0, NULL), -1);
     blk->ops->quiesce(blk);
     ck_assert_int_eq(driver_take_used(&driver, 0, NULL), -1);
     blk->ops->resume(blk);
-    while (virtio_blk_throttled(blk) < 2)
-        usleep(1000);
+    AWAIT(virtio_blk_throttled(blk) >= 2);
     ck_assert_uint_eq(status_of(&waits), 0xee);
     ck_assert_int_eq(virtio_blk_set_limits(blk, &none), 0);
     ck_assert_int_eq(driver_wait_used(&driver, 0, &waits.used), head);
@@ -524,16 +523,14 @@ START_TEST(reset_while_requests_wait_for_limits)
     ck_assert_uint_eq(transfer(OUT, 0, 8 * SECTOR), OK);
     struct request waits = prepare(OUT, 7, SECTOR);
     start_request(&waits, OUT, SECTOR);
-    while (virtio_blk_throttled(blk) == 0)
-        usleep(1000);
+    AWAIT(virtio_blk_throttled(blk) != 0);
     driver_reset(&driver);
     ck_assert_uint_eq(status_of(&waits), 0xee);
     // Who starts anew owes what was done before.
     driver_start(&driver, ALL, 1, QUEUE_SIZE);
     waits = prepare(OUT, 7, SECTOR);
     start_request(&waits, OUT, SECTOR);
-    while (virtio_blk_throttled(blk) < 2)
-        usleep(1000);
+    AWAIT(virtio_blk_throttled(blk) >= 2);
     ck_assert_uint_eq(status_of(&waits), 0xee);
 }
 END_TEST
@@ -795,7 +792,6 @@ static Suite *make_suite(void)
     Suite *s = suite_create("virtio-blk");
     TCase *t = tcase_create("requests");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, reads_and_writes);
     tcase_add_test(t, any_framing);
     tcase_add_test(t, ranges_are_checked);
@@ -819,7 +815,6 @@ static Suite *make_suite(void)
     suite_add_tcase(s, t);
     t = tcase_create("files");
     tcase_add_checked_fixture(t, set_up_file, tear_down_file);
-    tcase_set_timeout(t, 120);
     tcase_add_loop_test(t, file_keeps_what_was_written, 0, FILES);
     tcase_add_loop_test(t, long_requests_take_little_memory, 0, FILES);
     tcase_add_loop_test(t, file_zeroes_and_discards, 0, FILES);

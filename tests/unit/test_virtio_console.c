@@ -259,7 +259,6 @@ static Suite *make_suite(void)
     Suite *s = suite_create("virtio-console");
     TCase *t = tcase_create("console");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, output_arrives);
     tcase_add_test(t, slow_sink_slows_the_guest_and_loses_nothing);
     tcase_add_test(t, long_output);

@@ -7,6 +7,7 @@
 
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_fs.h"
+#include "tests/unit/await.h"
 #include "tests/unit/fake_virtiofsd.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/virtio_driver.h"
@@ -124,13 +125,6 @@ static bool is_right(const struct request *r)
     return memcmp(expected, answer + OUT_HEADER, length) == 0;
 }
 
-static void await(const atomic_uint *value, unsigned at_least)
-{
-    for (int i = 0; i < DRIVER_TIMEOUT_MS && atomic_load(value) < at_least; i++)
-        usleep(1000);
-    ck_assert_uint_ge(atomic_load(value), at_least);
-}
-
 // ---- tests ----
 
 START_TEST(configuration_has_the_tag)
@@ -184,10 +178,10 @@ START_TEST(small_requests_overtake_large_ones)
         large[i] = new_request(FUSE_WRITE, LARGE);
         add_request(&large[i], REQUESTS);
     }
-    await(&server.submitted, FS_SERVER_LARGE_BUFFERS);
+    AWAIT(atomic_load(&server.submitted) >= FS_SERVER_LARGE_BUFFERS);
     small = new_request(FUSE_GETATTR, 100);
     add_request(&small, REQUESTS);
-    await(&server.submitted, FS_SERVER_LARGE_BUFFERS + 1);
+    AWAIT(atomic_load(&server.submitted) >= FS_SERVER_LARGE_BUFFERS + 1);
     ck_assert_uint_eq(atomic_load(&server.submitted), FS_SERVER_LARGE_BUFFERS + 1);
     atomic_store(&server.answer, FAKE_RIGHT);
     for (unsigned i = 0; i < 41; i++)
@@ -219,7 +213,7 @@ START_TEST(a_forget_has_no_answer)
     struct request r = new_request(FUSE_FORGET, 8);
     const struct driver_segment segment = {r.gpa, r.length};
     ck_assert_uint_eq(driver_request(&driver, URGENT, &segment, 1, 0), 0);
-    await(&server.requests, 1);
+    AWAIT(atomic_load(&server.requests) >= 1);
 }
 END_TEST
 
@@ -265,7 +259,7 @@ START_TEST(requests_in_flight_end_with_the_server)
         r[i] = new_request(FUSE_WRITE, i % 2 ? LARGE : 10);
         add_request(&r[i], REQUESTS);
     }
-    await(&server.submitted, 30);
+    AWAIT(atomic_load(&server.submitted) >= 30);
     atomic_store(&server.answer, FAKE_END);
     for (unsigned i = 0; i < 30; i++)
         ck_assert_int_ge(driver_wait_used(&driver, REQUESTS, NULL), 0);
@@ -288,7 +282,7 @@ START_TEST(a_reset_ends_the_session)
         ck_assert_int_eq(ask(FUSE_INIT, 64, &r), 0);
         r = new_request(FUSE_WRITE, LARGE); // may be in flight at the reset
         add_request(&r, REQUESTS);
-        await(&server.submitted, 3 * round - 1);
+        AWAIT(atomic_load(&server.submitted) >= 3 * round - 1);
         driver_start(&driver, UINT64_MAX, 2, QUEUE_SIZE);
         ck_assert_uint_eq(atomic_load(&server.destroyed), round);
         ck_assert_uint_eq(atomic_load(&server.requests), 3 * round);
@@ -305,7 +299,7 @@ START_TEST(a_pause_waits_for_answers)
 {
     struct request r = new_request(FUSE_WRITE, LARGE);
     add_request(&r, REQUESTS);
-    await(&server.submitted, 1);
+    AWAIT(atomic_load(&server.submitted) >= 1);
     share->ops->quiesce(share);
     ck_assert_uint_eq(atomic_load(&server.requests), 1);
     ck_assert(is_right(&r));
@@ -332,7 +326,6 @@ int main(void)
     Suite *s = suite_create("virtio-fs");
     TCase *t = tcase_create("fs");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, configuration_has_the_tag);
     tcase_add_test(t, data_goes_both_ways);
     tcase_add_test(t, written_pages_are_marked);

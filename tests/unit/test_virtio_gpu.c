@@ -253,7 +253,6 @@ int main(void)
     Suite *s = suite_create("virtio-gpu");
     TCase *t = tcase_create("gpu");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, a_part_of_a_resource_is_shown);
     tcase_add_test(t, each_format_has_its_colours);
     tcase_add_test(t, the_cursor_is_in_the_picture);

@@ -105,7 +105,6 @@ int main(void)
 {
     Suite *s = suite_create("virtio-input");
     TCase *t = tcase_create("input");
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, keys_wait_for_the_driver);
     tcase_add_test(t, the_tablet_reports_place_and_buttons);
     suite_add_tcase(s, t);

@@ -17,6 +17,7 @@
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_net.h"
 #include "devices/virtio/virtio_net_parts.h"
+#include "tests/unit/await.h"
 #include "tests/unit/fake_net.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/virtio_driver.h"
@@ -467,19 +468,16 @@ START_TEST(limits_hold_frames_back)
     transmit(TX, frame, sizeof(frame));
     ck_assert_int_eq(network_gets(0, got, sizeof(got), DRIVER_TIMEOUT_MS), sizeof(frame));
     transmit(TX, frame, sizeof(frame));
-    while (virtio_net_throttled(card) == 0)
-        usleep(1000);
+    AWAIT(virtio_net_throttled(card) != 0);
     // The other direction isn't touched by that.
     offer(RX, 8, 2048);
     network_sends(0, frame, sizeof(frame));
     ck_assert_int_ge(driver_wait_used(&driver, RX, NULL), 0);
     network_sends(0, frame, sizeof(frame));
-    while (virtio_net_throttled(card) < 2)
-        usleep(1000);
+    AWAIT(virtio_net_throttled(card) >= 2);
     card->ops->quiesce(card);
     card->ops->resume(card);
-    while (virtio_net_throttled(card) < 4)
-        usleep(1000);
+    AWAIT(virtio_net_throttled(card) >= 4);
     ck_assert_int_eq(driver_take_used(&driver, RX, NULL), -1);
     ck_assert_int_eq(network_gets(0, got, sizeof(got), 0), -1);
     ck_assert_int_eq(virtio_net_set_limits(card, &none), 0);
@@ -799,7 +797,6 @@ static Suite *make_suite(void)
     Suite *s = suite_create("virtio-net");
     TCase *t = tcase_create("card");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, frames_go_out);
     tcase_add_test(t, bad_frames_are_dropped);
     tcase_add_loop_test(t, frames_come_in, 0, 2);

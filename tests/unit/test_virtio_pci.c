@@ -662,7 +662,6 @@ static Suite *make_suite(void)
     Suite *s = suite_create("virtio PCI transport");
     TCase *t = tcase_create("registers");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, identity);
     tcase_add_test(t, device_works_and_counts);
     tcase_add_test(t, structures_are_where_they_may_be);

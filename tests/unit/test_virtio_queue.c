@@ -5,6 +5,7 @@
 #include <sys/mman.h>
 
 #include "devices/virtio/queue.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 enum {
@@ -683,10 +684,13 @@ struct bell {
     pthread_mutex_t lock;
     pthread_cond_t rung;
     bool set;
+    unsigned waits; // how often a side found nothing to do, and relied on the notification
 };
 
-static struct bell kick_bell = {PTHREAD_MUTEX_INITIALIZER, PTHREAD_COND_INITIALIZER, false};
-static struct bell interrupt_bell = {PTHREAD_MUTEX_INITIALIZER, PTHREAD_COND_INITIALIZER, false};
+static struct bell kick_bell = {.lock = PTHREAD_MUTEX_INITIALIZER,
+                                .rung = PTHREAD_COND_INITIALIZER};
+static struct bell interrupt_bell = {.lock = PTHREAD_MUTEX_INITIALIZER,
+                                     .rung = PTHREAD_COND_INITIALIZER};
 
 static void ring_bell(struct bell *b)
 {
@@ -700,9 +704,10 @@ static bool wait_bell(struct bell *b)
 {
     struct timespec deadline;
     clock_gettime(CLOCK_REALTIME, &deadline);
-    deadline.tv_sec += 60;
+    deadline.tv_sec += AWAIT_LIMIT_MS / 1000;
     int rc = 0;
     pthread_mutex_lock(&b->lock);
+    b->waits++;
     while (!b->set && rc == 0)
         rc = pthread_cond_timedwait(&b->rung, &b->lock, &deadline);
     b->set = false;
@@ -785,9 +790,11 @@ START_TEST(no_notification_is_lost)
         taken = used;
     }
     void *result;
-    pthread_join(device, &result);
+    AWAIT_CALL(pthread_join(device, &result));
     ck_assert_msg(!result, "%s", (char *)result);
     ck_assert_uint_eq(queue.requests, RACE_ROUNDS);
+    ck_assert_uint_gt(kick_bell.waits, 0);
+    ck_assert_uint_gt(interrupt_bell.waits, 0);
 }
 END_TEST
 

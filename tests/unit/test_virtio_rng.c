@@ -96,7 +96,6 @@ int main(void)
     Suite *s = suite_create("virtio-rng");
     TCase *t = tcase_create("rng");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, bytes_are_random);
     tcase_add_test(t, large_buffers_get_a_part);
     tcase_add_test(t, chains_without_room_come_back_empty);

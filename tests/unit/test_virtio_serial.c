@@ -8,6 +8,7 @@
 
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_serial.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/virtio_driver.h"
 
@@ -196,7 +197,7 @@ START_TEST(one_client_at_a_time)
     expect_client("answer");
     unsigned before = changes;
     close(client);
-    while (atomic_load(&changes) == before)
+    AWAIT_WHILE (atomic_load(&changes) == before)
         fake_machine_settle(&machine);
     put(TRANSMIT, "late", 4); // for no one
     ck_assert_int_ge(driver_wait_used(&driver, TRANSMIT, NULL), 0);
@@ -263,13 +264,13 @@ START_TEST(machine_sends_between_clients)
     unsigned before = changes;
     close(client);
     client = -1;
-    while (atomic_load(&changes) == before)
+    AWAIT_WHILE (atomic_load(&changes) == before)
         fake_machine_settle(&machine);
     ck_assert(virtio_serial_send(serial, "own", 3));
     ck_assert(!virtio_serial_send(serial, big, sizeof(big)));
     before = changes;
     expect_guest("own");
-    while (atomic_load(&changes) == before) // there is capacity again
+    AWAIT_WHILE (atomic_load(&changes) == before) // there is capacity again
         fake_machine_settle(&machine);
 }
 END_TEST
@@ -305,7 +306,6 @@ static Suite *make_suite(void)
     Suite *s = suite_create("virtio-serial");
     TCase *t = tcase_create("serial");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, port_is_added_and_named);
     tcase_add_test(t, driver_without_multiport_is_refused);
     tcase_add_test(t, hostile_control_messages);

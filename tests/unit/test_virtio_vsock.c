@@ -625,7 +625,6 @@ int main(void)
     Suite *s = suite_create("virtio-vsock");
     TCase *t = tcase_create("vsock");
     tcase_add_checked_fixture(t, set_up, tear_down);
-    tcase_set_timeout(t, 120);
     tcase_add_test(t, host_connects);
     tcase_add_test(t, guest_refuses);
     tcase_add_loop_test(t, bad_connect_lines_are_hung_up, 0,

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "store/wal/wal_thread.h"
+#include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 static struct files files;
@@ -74,11 +75,10 @@ START_TEST(test_writing_continues_after_the_clock_was_set_back)
     ck_assert_int_eq(wal_thread_start(&thread, wal, notify, NULL), 0);
     ck_assert_int_eq(wal_batch_prepare(wal, &write, &batch), 0);
     ck_assert_int_eq(wal_thread_submit(thread, batch), 0);
-    while (threads_refused < 2)
-        usleep(1000);
+    AWAIT(threads_refused >= 2);
     is_full = false;
-    // A wait by the time of day ends in an hour: check's timeout comes first.
-    while (!wal_thread_next_event(thread, &event))
+    // A wait by the time of day ends in an hour: the limit comes first.
+    AWAIT_WHILE (!wal_thread_next_event(thread, &event))
         eventfd_read(happened, &count);
     ck_assert_int_eq(event.kind, WAL_EVENT_BATCH);
     ck_assert_int_eq(event.error, 0);
@@ -96,7 +96,6 @@ int main(void)
 {
     Suite *suite = suite_create("wal_thread");
     TCase *tests = tcase_create("wal_thread");
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, test_writing_continues_after_the_clock_was_set_back);
     suite_add_tcase(suite, tests);
     return run_suite(suite);

@@ -2,9 +2,10 @@
 // through registers, rings and interrupts only.
 #pragma once
 
+#include "tests/unit/await.h"
 #include "tests/unit/fake_machine.h"
 
-enum { DRIVER_QUEUES = 20, DRIVER_QUEUE_SIZE = 256, DRIVER_TIMEOUT_MS = 20000 };
+enum { DRIVER_QUEUES = 20, DRIVER_QUEUE_SIZE = 256, DRIVER_TIMEOUT_MS = AWAIT_LIMIT_MS };
 
 struct driver_queue {
     uint16_t index, size;

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "tests/unit/await.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
@@ -18,6 +19,7 @@ atomic_bool two_ran;
 _Atomic(struct machine *) disk_owner;
 bool all_managed;           // by a cluster
 atomic_bool loading_stands; // a target takes its time over its state
+atomic_uint loads_begun, disk_refusals;
 bool no_zero_pages;
 unsigned disk_count;
 bool disks_are_unmarked;
@@ -80,7 +82,7 @@ void free_machine(struct machine *m)
     pthread_mutex_lock(&m->lock);
     m->ending = true;
     pthread_mutex_unlock(&m->lock);
-    pthread_join(m->guest, NULL);
+    AWAIT_CALL(pthread_join(m->guest, NULL));
     struct machine *self = m;
     atomic_compare_exchange_strong(&disk_owner, &self, NULL);
     guest_memory_destroy(&m->memory);
@@ -184,8 +186,10 @@ int machine_disks_acquire(struct machine *m, struct error *err)
     struct machine *nobody = NULL;
     if (atomic_load(&m->lease_lost))
         return error_set(err, ETIMEDOUT, "the lease is lost");
-    if (!atomic_compare_exchange_strong(&disk_owner, &nobody, m) && nobody != m)
+    if (!atomic_compare_exchange_strong(&disk_owner, &nobody, m) && nobody != m) {
+        atomic_fetch_add(&disk_refusals, 1);
         return error_set(err, EAGAIN, "the disk is locked");
+    }
     return 0;
 }
 int machine_disks_complete(struct machine *m, unsigned disks, struct error *err)
@@ -274,8 +278,8 @@ int machine_state_load(struct machine *m, struct byte_reader *r, const struct ma
                        struct error *err)
 {
     m->gap = *gap;
-    while (atomic_load(&loading_stands))
-        usleep(1000);
+    atomic_fetch_add(&loads_begun, 1);
+    AWAIT(!atomic_load(&loading_stands));
     if (byte_reader_u64(r) != STATE_MAGIC)
         return error_set(err, EPROTO, "this is no state");
     m->at = byte_reader_u32(r) % WALKED;
@@ -380,7 +384,7 @@ static void *target_side_main(void *opaque)
     migration_target_stop(target);
     migration_target_free(target);
     uv_close((uv_handle_t *)&side->poll, NULL);
-    uv_run(&side->loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&side->loop, UV_RUN_DEFAULT));
     ck_assert_int_eq(uv_loop_close(&side->loop), 0);
     return NULL;
 }
@@ -403,7 +407,7 @@ void start_target(struct target_side *side)
 void end_target(struct target_side *side)
 {
     atomic_store(&side->stop, true);
-    pthread_join(side->thread, NULL);
+    AWAIT_CALL(pthread_join(side->thread, NULL));
     if (side->machine)
         free_machine(side->machine);
 }
@@ -449,7 +453,7 @@ void start_source(struct source_side *side, const struct channel_address *addres
 void run_source(struct source_side *side, const struct channel_address *address, unsigned streams)
 {
     start_source(side, address, streams);
-    uv_run(&side->loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&side->loop, UV_RUN_DEFAULT));
     ck_assert(side->done);
     ck_assert_uint_eq(side->machine->holds, 0);
     ck_assert(!side->machine->frozen || side->machine->migrated);
@@ -458,7 +462,7 @@ void run_source(struct source_side *side, const struct channel_address *address,
 void end_source(struct source_side *side)
 {
     migration_source_free(side->source);
-    uv_run(&side->loop, UV_RUN_DEFAULT);
+    AWAIT_CALL(uv_run(&side->loop, UV_RUN_DEFAULT));
     ck_assert_int_eq(uv_loop_close(&side->loop), 0);
     free_machine(side->machine);
 }
@@ -475,9 +479,7 @@ void check_moved(const struct source_side *source, struct target_side *target)
 {
     ck_assert_msg(source->result == 0, "%s", source->err.message);
     ck_assert(source->machine->migrated);
-    for (int i = 0; i < 10000 && !atomic_load(&target->started); i++)
-        usleep(1000);
-    ck_assert(atomic_load(&target->started));
+    AWAIT(atomic_load(&target->started));
     ck_assert_ptr_eq(atomic_load(&disk_owner), target->machine);
     usleep(2000);
     set_state(target->machine, MACHINE_PAUSED);
@@ -496,5 +498,7 @@ void check_copy(const struct source_side *source, const struct target_side *targ
 void reset_evidence(void)
 {
     atomic_store(&two_ran, false);
+    atomic_store(&loads_begun, 0);
+    atomic_store(&disk_refusals, 0);
     atomic_store(&disk_owner, NULL);
 }

@@ -43,6 +43,8 @@ extern atomic_bool two_ran;
 extern _Atomic(struct machine *) disk_owner;
 extern bool all_managed;              // by a cluster
 extern atomic_bool loading_stands;    // a target takes its time over its state
+extern atomic_uint loads_begun;       // how often a target has begun to load a state
+extern atomic_uint disk_refusals;     // how often a side has found the disk locked
 extern bool no_zero_pages;            // in a source's memory
 extern unsigned disk_count;           // of each machine: they are no files
 extern bool disks_are_unmarked;       // the target sees no mark
