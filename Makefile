@@ -4,11 +4,11 @@
 #   make run        set up, build, boot guests (ends by itself without a terminal)
 #   make demo       a cluster of three hosts at work, in a quarter of a minute
 #   make demo-images   an image spreads among eight hosts
-#   make test       set up, build, run the whole regular suite
+#   make test       set up, build, run the quick tests; make check: those and most others; make soak: the long ones
 #   make page       the web page: build/page (needs npm; everything else works without it)
 #   make deb        the Debian package with the web page: build/deb/ferry_*.deb (needs npm, too)
-#   make soak       the long tests; make bench: figures beside peers (CASE=start: one of them); make lint: style and static checks
-#   make FLAVOUR=asan ...   the same objects with ASan and UBSan, in build/asan
+#   make bench      figures beside peers (CASE=start: one of them); make lint: style and static checks
+#   make FLAVOUR=asan ...   the same programs with ASan and UBSan, and the fuzzers, in build/asan
 #
 # Every .c file in these folders belongs to the library. Each folder may add to this file by FOLDER/module.mk.
 
@@ -38,12 +38,12 @@ WARN := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wvla -W
 STD := -std=gnu11 -D_GNU_SOURCE -DFERRY_VERSION='"$(VERSION)"'
 CFLAGS_release := -O2 -g -fstack-protector-strong -fstack-clash-protection -fcf-protection -D_FORTIFY_SOURCE=2 -fPIE
 LDFLAGS_release := -pie -Wl,-z,relro,-z,now,-z,noexecstack -Wl,--as-needed
-# These two have line numbers, but no names of variables: they compile faster so. For a debugger, add EXTRA_CFLAGS=-g.
-CFLAGS_asan := -Og -g1 -Wno-format-truncation -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined
+# One build serves the sanitizers and the fuzzers. It has line numbers, but no names of variables, which would make it
+# slower to compile. For a debugger, add EXTRA_CFLAGS=-g.
+CFLAGS_asan := -O1 -g1 -Wno-string-concatenation -fno-omit-frame-pointer \
+    -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=undefined
 LDFLAGS_asan := -fsanitize=address,undefined
-CFLAGS_fuzz := -O1 -g1 -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=undefined -DFERRY_FUZZ
-LDFLAGS_fuzz := -fsanitize=fuzzer,address,undefined
-ifeq ($(FLAVOUR),fuzz)
+ifeq ($(FLAVOUR),asan)
 CC := $(CLANG)
 endif
 
@@ -62,7 +62,7 @@ CLI_OBJS := $(CLI_SRCS:%.c=$(B)/obj/%.o)
 
 PROGRAMS := $(if $(CLI_SRCS),$(B)/ferry)
 
--include $(sort $(wildcard */module.mk */*/module.mk))
+-include $(sort $(wildcard */module.mk */*/module.mk tests/*/*/module.mk))
 
 all: $(PROGRAMS)
 	@:
@@ -92,9 +92,10 @@ clean:
 
 -include $(LIB_OBJS:.o=.d) $(CLI_OBJS:.o=.d)
 
-.PHONY: all clean run linux lint lint-format lint-cppcheck lint-tidy install deb setup-run setup-test setup-soak setup-bench setup-deb
+SETUPS := $(addprefix setup-,run test check soak lint bench deb)
+.PHONY: all clean run linux lint lint-format lint-cppcheck lint-tidy lint-shell install deb $(SETUPS)
 
-setup-run setup-test setup-soak setup-bench setup-deb: setup-%:
+$(SETUPS): setup-%:
 	@scripts/setup $* $(if $(filter bench,$*),'$(CASE)')
 
 PARALLEL := --no-print-directory -j$(shell nproc)
@@ -106,15 +107,19 @@ run: setup-run
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c host/process/machine_main.c $(shell find guest tests -name '*.c')
-LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests -name '*.h')
+LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c host/process/machine_main.c $(shell find guest tests bench -name '*.c')
+LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests bench -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
-lint: setup-test
-	@$(MAKE) $(PARALLEL) --keep-going lint-format lint-cppcheck lint-tidy
+lint: setup-lint
+	@$(MAKE) $(PARALLEL) --keep-going lint-format lint-shell lint-cppcheck lint-tidy
 
 lint-format:
 	@clang-format --dry-run -Werror $(LINT_SRCS) $(LINT_HDRS)
+
+# Scripts are what has a shell in its first line, and the files that they source.
+lint-shell:
+	@{ git grep -lE '^#!.*(/| )(ba)?sh$$' -- ':!*.md' ':!*.c' ':!*.py'; git ls-files '*.sh'; } | sort -u | xargs shellcheck --severity=warning
 
 lint-cppcheck:
 	@mkdir -p $(B)/lint/cppcheck
@@ -125,9 +130,9 @@ lint-tidy: $(LINT_TIDY)
 
 # The analyzer gives up on a function after TIDY_STEPS. Its own default is 225000: that finds more, and takes longer.
 TIDY_STEPS ?= 20000
-TIDY_FLAGS = -Xclang -analyzer-config -Xclang max-nodes=$(TIDY_STEPS) -include tests/analyzer.h \
+TIDY_FLAGS = -Xclang -analyzer-config -Xclang max-nodes=$(TIDY_STEPS) -include tests/repo/analyzer.h \
 	$(if $(shell grep -l auto_free $*.c),-DANALYZER_AUTO_FREE) $(if $(filter base/error,$*),-DANALYZER_DEFINES_ERRORS)
-$(LINT_TIDY): $(B)/lint/%.ok: $(B)/obj/%.o .clang-tidy tests/analyzer.h
+$(LINT_TIDY): $(B)/lint/%.ok: $(B)/obj/%.o .clang-tidy tests/repo/analyzer.h
 	@mkdir -p $(@D)
 	@echo "TIDY $*.c"
 	$(Q)clang-tidy --quiet --warnings-as-errors='*' $*.c -- $(CPPFLAGS) $(TIDY_FLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }

@@ -79,7 +79,8 @@ static bool has_value(const char *values, const char *text)
         if (strcspn(values, "|") == length && strncmp(values, text, length) == 0)
             return true;
         values = strchr(values, '|');
-        values += values != NULL;
+        if (values)
+            values++;
     }
     return false;
 }

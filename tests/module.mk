@@ -1,4 +1,4 @@
-# How the tests are built and run; `make test` prints TAP of each test program through tests/run.
+# How the tests are built and run: docs/internals/testing.md.
 
 UNIT_SRCS := $(sort $(shell find $(wildcard tests/unit) -name 'test_*.c'))
 UNIT_BINS := $(UNIT_SRCS:%.c=$(B)/%)
@@ -6,12 +6,14 @@ UNIT_BINS := $(UNIT_SRCS:%.c=$(B)/%)
 UNIT_HELPERS := $(sort $(filter-out $(UNIT_SRCS),$(wildcard tests/unit/*.c)))
 UNIT_HELPER_OBJS := $(UNIT_HELPERS:%.c=$(B)/obj/%.o)
 FUZZ_SRCS := $(sort $(wildcard tests/fuzz/fuzz_*.c))
-FUZZ_BINS := $(FUZZ_SRCS:%.c=$(BUILD_ROOT)/fuzz/%)
+FUZZ_BINS := $(FUZZ_SRCS:%.c=$(B)/%)
 
 CHECK_CFLAGS := $(shell pkg-config --cflags check 2>/dev/null)
 CHECK_LIBS := $(shell pkg-config --libs check 2>/dev/null) -Wl,--wrap=_mark_point
 
 $(B)/obj/tests/unit/%.o: CPPFLAGS += $(CHECK_CFLAGS)
+# The tests' own code compiles in half the time so. The library that they test is the product's.
+$(UNIT_SRCS:%.c=$(B)/obj/%.o): CFLAGS_release += -Og -g1 -Wno-format-truncation
 
 $(B)/libunit.a: $(UNIT_HELPER_OBJS)
 	@rm -f $@
@@ -31,34 +33,33 @@ $(UNIT_BINS): $(B)/%: $(B)/obj/%.o $(B)/libunit.a $(B)/libferry.a
 	@mkdir -p $(@D)
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^) $(CHECK_LIBS) $(LDLIBS)
 
-unit: $(UNIT_BINS) $(addprefix $(B)/defects/tests/unit/,test_wal test_store)
+unit: $(UNIT_BINS)
 
-ifeq ($(FLAVOUR),fuzz)
-FUZZ_LINKED := $(FUZZ_SRCS:%.c=$(B)/%)
-$(FUZZ_LINKED): $(B)/%: $(B)/obj/%.o $(B)/libunit.a $(B)/libferry.a
+ifeq ($(FLAVOUR),asan)
+$(FUZZ_BINS): $(B)/%: $(B)/obj/%.o $(B)/libunit.a $(B)/libferry.a
 	@mkdir -p $(@D)
-	$(Q)$(CC) $(LDFLAGS_fuzz) -o $@ $^ $(LDLIBS)
-fuzz: $(FUZZ_LINKED)
+	$(Q)$(CC) $(LDFLAGS_asan) -fsanitize=fuzzer -o $@ $^ $(LDLIBS)
+fuzz: $(FUZZ_BINS)
 else
 fuzz:
-	@$(MAKE) $(PARALLEL) FLAVOUR=fuzz fuzz
+	@$(MAKE) $(PARALLEL) FLAVOUR=asan fuzz
 endif
 
 -include $(UNIT_HELPER_OBJS:.o=.d) $(UNIT_MIGRATE_FAKES:.o=.d)
 -include $(UNIT_SRCS:%.c=$(B)/obj/%.d) $(FUZZ_SRCS:%.c=$(B)/obj/%.d)
-# What scripts of tests/cli preload or run.
-CLI_TEST_PROGRAMS := $(B)/tests/cli/stop_before_run.so $(B)/tests/cli/fail_call.so $(B)/tests/cli/escape.so
+# What scripts of tests/machine/cli preload or run.
+CLI_TEST_PROGRAMS := $(B)/tests/machine/cli/stop_before_run.so $(B)/tests/machine/cli/fail_call.so $(B)/tests/machine/cli/escape.so
 $(CLI_TEST_PROGRAMS): $(B)/%.so: %.c
 	@mkdir -p $(@D)
 	@echo "CC   $< (shared)"
 	$(Q)$(CC) $(STD) $(WARN) -O1 -g -fPIC -shared -o $@ $< -ldl
-CLI_TEST_PROGRAMS += $(B)/tests/migrate/find_in_memory
-$(B)/tests/migrate/find_in_memory: tests/migrate/find_in_memory.c
+CLI_TEST_PROGRAMS += $(B)/tests/machine/migrate/find_in_memory
+$(B)/tests/machine/migrate/find_in_memory: tests/machine/migrate/find_in_memory.c
 	@mkdir -p $(@D)
 	@echo "CC   $<"
 	$(Q)$(CC) $(STD) $(WARN) -O2 -g -o $@ $<
 # Programs that use ferry's library.
-LIBRARY_TEST_PROGRAMS := $(B)/tests/migrate/registers $(B)/tests/devices/user_wire
+LIBRARY_TEST_PROGRAMS := $(B)/tests/machine/migrate/registers $(B)/tests/machine/devices/user_wire
 $(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
@@ -67,27 +68,26 @@ $(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/libferry.a
 
 cli-tests: $(CLI_TEST_PROGRAMS) $(LIBRARY_TEST_PROGRAMS)
 
-# What tests/run needs. It builds the flavours with sanitizers itself, while other jobs wait.
-test-programs: all linux unit lab-tests cluster-tests sim defects cli-tests page-if-possible
+# What the tier "quick" needs, and what the other tiers need.
+test-programs: all unit boot-tests cluster-tests sim defects cli-tests
+check-programs: test-programs linux lab-tests mutants page-if-possible
+	@$(MAKE) --no-print-directory FLAVOUR=asan all unit fuzz
+
+# Debian's Python has Debian's pytest. T holds more options for pytest, as in: make test T='-x -k migrate'
+PYTEST = /usr/bin/python3 -m pytest --junitxml=$(BUILD_ROOT)/junit-$@.xml
 
 test: setup-test
 	@$(MAKE) $(PARALLEL) test-programs
-	@tests/run
+	@if $(B)/ferry doctor --format json 2>/dev/null | jq -e .ring0_native | grep -q true; then scripts/linux-guest --without-lab; fi
+	@$(PYTEST) -m quick $(T)
+
+check: setup-check
+	@$(MAKE) $(PARALLEL) check-programs
+	@$(PYTEST) -m 'quick or check' $(T)
 
 soak: setup-soak
-	@$(MAKE) $(PARALLEL) test-programs
-	@tests/run --soak
+	@$(MAKE) $(PARALLEL) check-programs
+	@scripts/deb
+	@$(PYTEST) -m soak $(T)
 
-# What cases need besides ferry, by the beginning of their names. CASE is a name or a pattern, as store-*.
-BENCH_simulator := sim
-BENCH_placement := placement-sim
-BENCH_cluster := cluster-tests $(B)/tests/bench/store_load
-BENCH_store := cluster-tests $(B)/tests/bench/store_load
-BENCH_migrate := $(B)/tests/compare/libvirt_machine
-BENCH_image := linux
-BENCH_GROUPS := image simulator placement cluster store migrate
-bench: setup-bench
-	@$(MAKE) $(PARALLEL) all $(foreach group,$(BENCH_GROUPS),$(if $(or $(if $(CASE),,all),$(filter $(group)%,$(CASE))),$(BENCH_$(group))))
-	@tests/bench/run $(if $(CASE),--only '$(CASE)')
-
-.PHONY: unit fuzz cli-tests test-programs test soak bench
+.PHONY: unit fuzz cli-tests mutants test-programs check-programs test check soak

@@ -110,7 +110,8 @@ static bool transmit(int fd, const void *head, size_t head_length, const void *d
             return false;
         for (unsigned i = 0; i < 2; i++) {
             size_t part = (size_t)n < parts[i].iov_len ? (size_t)n : parts[i].iov_len;
-            parts[i].iov_base = (char *)parts[i].iov_base + part;
+            if (part) // a part without data has no address
+                parts[i].iov_base = (char *)parts[i].iov_base + part;
             parts[i].iov_len -= part;
             n -= (ssize_t)part;
         }

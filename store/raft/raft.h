@@ -21,7 +21,7 @@
 // ---------------------------------------------------------------------------------------------
 // THE RULES. They are those of the paper's Figure 2 and sections 5 to 8, with additions from the
 // dissertation and from later experience. Each rule has a unit test of the same name, and most have
-// a mutant (tests/defects/raft.edits).
+// a mutant (tests/lib/defects/raft.edits).
 //
 // State (Figure 2)
 //   durable   currentTerm and votedFor (struct raft_hard_state), log[]

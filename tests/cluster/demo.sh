@@ -1,14 +1,9 @@
 #!/bin/sh
+# test: none namespaces leases
 # What the cluster does, on one screen: three hosts in namespaces of their own, machines placed among
 # them, one migrated while it counts, a host lost and everything back. `make demo` runs it; on a terminal
 # with a table that follows. The status is 0 only when all of it was so.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-skip_all() {
-    echo "demo: this host can't: $1"
-    exit "${DEMO_SKIP:-1}"
-}
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 start=$(date +%s%N)
 : >"$work/story"
@@ -45,17 +40,15 @@ show() {
 
 demo_end() {
     [ -n "$painter" ] && kill "$painter" 2>/dev/null
-    hosts_cleanup
 }
-trap demo_end EXIT
+at_exit demo_end
 
 must() { # WHAT COMMAND...: or it ends here
     what=$1
     shift
-    wait_until "$@" && return
+    await "$@" && return
     say "FAILED: $what"
     [ -n "$painter" ] && { kill "$painter"; painter=; cat "$work/story"; }
-    show_logs
     exit 1
 }
 
@@ -122,3 +115,4 @@ must "no machine ran twice" check_traces
 say "each machine's own notes say that it never ran twice"
 [ -n "$painter" ] && { kill "$painter"; wait "$painter" 2>/dev/null; painter=; printf '\n'; cat "$work/story"; }
 echo "all of it in $(seconds_since "$start") s"
+finish

@@ -14,7 +14,8 @@ address, port, directory = sys.argv[1:]
 HOSTILE = "$(touch ran-here)\x1b]0;title\x07\x1b[2J\nsecond line\u009b2J"
 MACHINE = {"name": HOSTILE, "uuid": HOSTILE, "host": "h1", "state": HOSTILE, "desired": "running", "reason": HOSTILE,
            "tenant": "", "address": f"{address}:{port}", "description": {HOSTILE: HOSTILE}}
-RESULTS = {"vm.list": {"machines": [MACHINE], "tenant": "", "more": False}}
+ROW = f"  name running running h1 1 1 {HOSTILE}\n".replace("\nsecond", "\n  \x1b[2J \x07 \u009b2J \x1b 1 1 second")
+RESULTS = {"vm.list": {"machines": [MACHINE], "rows": ROW, "tenant": "", "more": False}}
 
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 context.load_cert_chain(f"{directory}/host.pem", f"{directory}/host.key")

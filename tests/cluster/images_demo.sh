@@ -1,16 +1,16 @@
 #!/bin/sh
+# test: none namespaces
 # images_demo.sh [HOSTS [MIB [RATE]]]: an image spreads from one host to all others, over links of a limited rate.
 # It first goes to one host alone, to compare the times. Needs root, and no KVM.
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
-. "$(dirname "$0")/images.sh"
+. tests/lib/hosts.sh
+. tests/lib/cluster_images.sh
 count=${1:-8} mib=${2:-24} rate=${3:-32mbit}
 
 echo "A cluster of $count hosts starts. Each one sends and receives $rate a second at most."
 echo "One more, h1, only has the store. Its link isn't limited, because the records don't shrink with the image."
 image_make "$work/disk" "$mib"
-image_swarm_start "$count" "$work/disk" "$rate" || { show_logs && exit 1; }
+image_swarm_start "$count" "$work/disk" "$rate" || exit 1
 count=$((count + 1))
 
 # Prints the milliseconds until the hosts have the image.
@@ -42,3 +42,4 @@ on 1 image peers demo
 copies=$(peers demo '([.peers[].sources[] | select(.host == "h2") | .bytes] | add) / (.pieces * .piece_size) * 10 | round / 10')
 printf '\nAll hosts had it after %s ms, which is %s times the time of one. Host h2 has sent %s copies.\n' \
     "$(cat "$work/time")" "$(jq -n "$(cat "$work/time") / $alone * 100 | round / 100")" "$copies"
+finish

@@ -21,7 +21,7 @@ cluster-tests: $(CLUSTER_TEST_PROGRAMS) $(B)/ferry $(B)/ferryd
 .PHONY: cluster-tests
 
 # Three hosts in namespaces, a machine that migrates, a host that is lost; ends by itself. In the lab where KVM is missing.
-demo: setup-test
+demo: setup-check
 	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd $(B)/guest/testguest.elf cluster-tests
 	@if [ -r /dev/kvm ] && [ -w /dev/kvm ]; then exec tests/cluster/demo.sh; fi; \
 	if [ -t 0 ] && [ -t 1 ]; then terminal=--shell; fi; \

@@ -1,4 +1,6 @@
 #!/usr/bin/env python3
+# test: check namespaces leases cpu
+# test[all]: soak namespaces leases cpu limit=2400 -- --all
 """move_states: migrations by the cluster that fail at each state of their record.
 
     tests/cluster/move_states.py [--all] [--only WORDS] [--clusters N]
@@ -23,6 +25,7 @@ import tempfile
 import threading
 import time
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from hosts import BUILD, LIMIT, SHORT_LEASE, HostError, Hosts, Skipped, end_properly, is_stopped, report, send_signal
 from tally import Tally, side_by_side
 

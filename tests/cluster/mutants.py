@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
+# test: soak namespaces leases cpu limit=1800
+# test[sound]: soak namespaces leases cpu limit=1800 -- --sound
 """mutants: hosts with real processes notice when one rule after another is broken.
 
     tests/cluster/mutants.py [--runs N] [--only NAME]... [--sound] [--random N]
 
 build/defects has a ferry and a ferryd that break one of the cluster's rules when FERRY_MUTANT names it
-(tests/defects/cluster.edits; `make defects`). For each there is a schedule of faults under which the rule matters: a
+(tests/lib/defects/cluster.edits; `make defects`). For each there is a schedule of faults under which the rule matters: a
 host that is cut off, an answer that comes late, a manager that sleeps before its fence. The schedule is played until the
 judge notices, N times (6) at most: execution traces, where machines run in the end, whether all hosts are back. A line of TAP
 each.
@@ -19,6 +21,7 @@ import signal
 import sys
 import time
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from hosts import HostError, Hosts, Skipped, end_properly, is_stopped, report, send_signal
 import random_runs
 

@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# test: soak namespaces leases cpu limit=1200 -- --seconds 600
 """random_operations: hours of what people do with a cluster, while what can break breaks.
 
     tests/cluster/random_operations.py [--seconds N] [--seed S]
@@ -17,11 +18,13 @@ Each such minute is one line of TAP.
 """
 
 import argparse
+import os
 import random
 import sys
 import threading
 import time
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from hosts import History, HostError, Hosts, Skipped, end_properly, report
 from random_runs import ENVIRONMENT, PULSE, Fault
 

@@ -1,4 +1,7 @@
 #!/usr/bin/env python3
+# test: check namespaces leases cpu -- --runs 24 --seed 1 --faults 3
+# test[long]: soak namespaces leases cpu limit=2400 -- --runs 200 --faults 4
+# test[etcd]: soak namespaces leases cpu limit=1800 FERRY_TEST_STORE=etcd -- --runs 60 --faults 4
 """random_runs: machines of a cluster while what a seed says goes wrong.
 
     tests/cluster/random_runs.py [--runs N] [--seed S] [--clusters N] [--runs-a-cluster N] [--faults N]
@@ -17,11 +20,13 @@ Run N has the seed S + N - 1: `--seed THAT --runs 1` plans the same again. What 
 """
 
 import argparse
+import os
 import random
 import signal
 import sys
 import time
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from hosts import History, HostError, Hosts, Skipped, end_properly, report, send_signal
 from tally import Tally, side_by_side
 

@@ -1,10 +1,9 @@
 #!/bin/sh
+# test: check namespaces
 # Machines migrate between two clusters, with their disks: berlin is host 1, and paris is host 2. Only the ports for
 # clients are open between them.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 ferryd=${FERRYD:-$build/defects/ferryd}
 lease_times="--lease 50s --deadline 45s --stop 1s --renew 1s" # nothing here waits for the end of a lease
@@ -15,13 +14,10 @@ paris_starts() {
     network_add 2
     members=2
     host_boot 2 --bootstrap
-    wait_until on 2 cluster init $lease_times >/dev/null 2>"$work/init" && wait_until hosts_alive_at 2 1
+    await on 2 cluster init $lease_times && await hosts_alive_at 2 1
 }
-if ! hosts_start 1 || ! paris_starts; then
-    echo "not ok - two clusters start"
-    show_logs
-    exit 1
-fi
+both_start() { hosts_start 1 && paris_starts; }
+require "two clusters start" both_start
 open_one_port() {
     heal
     for one in 1 2; do
@@ -34,18 +30,18 @@ create() { # NAME [OPTION]...
     new_name=$1
     shift
     on 1 vm create "$new_name" --wait --kernel "$guest" --append "test=blk mode=loop size=1M seconds=0" --memory 64M \
-        --disk near:16M "$@" >"$work/output" 2>&1 && wait_until works "$new_name" 1
+        --disk near:16M "$@" >"$work/output" 2>&1 && await works "$new_name" 1
 }
 console() { echo "$work/run$2/$(machine_field "$1" uuid "$2")/console.log"; }
 requests() { grep -sc 'blk loop requests=' "$(console "$@")"; }
 has_more_requests() { [ "$(requests "$1" "$2")" -gt "${3:-0}" ] 2>/dev/null; }
 # The guest compares all that it has written.
 works() { # NAME CLUSTER
-    machine_is "$1" running "$2" && wait_until has_more_requests "$1" "$2" "$(requests "$@")" &&
+    machine_is "$1" running "$2" && await has_more_requests "$1" "$2" "$(requests "$@")" &&
         ! grep 'result=fail\|error' "$(console "$@")"
 }
 migrates() { on "$2" vm migrate "$1" --to "$3" --wait >"$work/output" 2>&1; }
-is_refused() { says "$1" on 1 vm migrate "${2:-shop}" --to paris: --wait; }
+is_refused() { refuses "$1" on 1 vm migrate "${2:-shop}" --to paris: --wait; }
 is_empty() { # CLUSTER
     [ "$(on "$1" vm ls --all --format json | jq length)" = 0 ] && [ -z "$(ls "$work/pool$1")" ]
 }
@@ -62,29 +58,29 @@ in_berlin() { ip netns exec "$net-1" "$ferry" "$@" --cluster "$work/data1/cluste
 # ---- agreements ----
 
 head -c 64K /dev/urandom >"$work/seed"
-report "a machine runs in berlin, with three disks" create shop --disk near:1M --disk "$work/seed,ro"
-report "it doesn't migrate to a cluster that its host doesn't know" is_refused "doesn't know this cluster"
+check "a machine runs in berlin, with three disks" create shop --disk near:1M --disk "$work/seed,ro"
+check "it doesn't migrate to a cluster that its host doesn't know" is_refused "doesn't know this cluster"
 introduce 2 paris 1 berlin
-report "nor to one that hasn't agreed" is_refused "no agreement"
-report "which has that in its audit" sh -c "'$ferry' cluster audit --runtime-dir '$work/run2' | grep -q 'berlin.*arrival.offer.*refused'"
+check "nor to one that hasn't agreed" is_refused "no agreement"
+check "which has that in its audit" sh -c "'$ferry' cluster audit --runtime-dir '$work/run2' | grep -q 'berlin.*arrival.offer.*refused'"
 agree 2 berlin far
 on 2 cluster tenant set berlin --disk 8M >/dev/null
-report "nor beyond the limits of its tenant there" is_refused "limit of tenant 'berlin' for disk"
+check "nor beyond the limits of its tenant there" is_refused "limit of tenant 'berlin' for disk"
 on 2 cluster tenant set berlin --disk 1G --accept-pool other >/dev/null
-report "nor to a pool that no host has" is_refused "no host there has"
+check "nor to a pool that no host has" is_refused "no host there has"
 agree 2 berlin far
-report "it has run all the time" works shop 1
-report "and paris has nothing of it" is_empty 2
+check "it has run all the time" works shop 1
+check "and paris has nothing of it" is_empty 2
 
 offer() { # MEMBERS of a description
     in_berlin api arrival.offer name=evil uuid=00000000-0000-4000-8000-000000000001 epoch=1 order=1 restart=never \
         migration=00000000-0000-4000-8000-000000000002 "description={\"cpus\":1,\"memory\":67108864,$1}"
 }
-report "berlin can't name a tap of paris" says "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
-report "nor a socket" says "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
-report "nor a directory above that of the kernels" says "special characters" offer '"kernel":"/boot/.."'
+check "berlin can't name a tap of paris" refuses "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
+check "nor a socket" refuses "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
+check "nor a directory above that of the kernels" refuses "special characters" offer '"kernel":"/boot/.."'
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null
-report "rules of machines in paris bind one that arrives" says "no host there has" offer '"kernel":"/guest"'
+check "rules of machines in paris bind one that arrives" refuses "no host there has" offer '"kernel":"/guest"'
 on 2 vm delete berlin/shy --wait >/dev/null
 on 2 cluster tenant set berlin --accept-kernels /kernels >/dev/null # which no host offers, so no receiver waits
 offer '"kernel":"/etc/shadow","disks":[{"path":"/etc/passwd","base":"/etc/shadow","size":512}]' >"$work/output" 2>&1
@@ -92,66 +88,67 @@ paths_are_own() {
     on 2 vm show berlin/evil --format json | jq -e \
         '.description | .kernel == "/kernels/shadow" and (.disks[0] | (.path | test("^far:evil-.{8}/disk$")) and .base == null)' >/dev/null
 }
-report "paris chooses all paths itself" paths_are_own
-report "a decision needs the ticket" says "knows nothing" in_berlin api arrival.commit name=evil ticket=guess
-report "berlin's certificate changes nothing else" says "may not do this" in_berlin vm delete evil
-report "berlin withdraws its offer" quiet in_berlin api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
-check "which leaves nothing" is_empty 2
+check "paris chooses all paths itself" paths_are_own
+check "a decision needs the ticket" refuses "knows nothing" in_berlin api arrival.commit name=evil ticket=guess
+check "berlin's certificate changes nothing else" refuses "may not do this" in_berlin vm delete evil
+check "berlin withdraws its offer" quiet in_berlin api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
+check "which leaves nothing" await is_empty 2
 agree 2 berlin far
 
 # ---- there and back ----
 
-report "the machine migrates to paris" migrates shop 1 paris:
-check "where it finds all that it has written" works berlin/shop 2
-report "and its read-only disk" cmp -s "$work/seed" "$work"/pool2/shop-*/seed.iso
-check "berlin has nothing of it any more" is_empty 1
+check "the machine migrates to paris" migrates shop 1 paris:
+check "where it finds all that it has written" await works berlin/shop 2
+check "and its read-only disk" cmp -s "$work/seed" "$work"/pool2/shop-*/seed.iso
+check "berlin has nothing of it any more" await is_empty 1
 introduce 1 berlin 2 paris
 agree 1 paris near
-report "it migrates back" migrates berlin/shop 2 berlin:
-check "and works" works paris/shop 1
-check "paris has nothing of it any more" is_empty 2
-report "it was started only once" test "$(starts)" = 1
+check "it migrates back" migrates berlin/shop 2 berlin:
+check "and works" await works paris/shop 1
+check "paris has nothing of it any more" await is_empty 2
+check "it was started only once" test "$(starts)" = 1
 on 1 vm restart paris/shop --wait >"$work/output" 2>&1
-check "it can start again, from its copied disks" works paris/shop 1
+check "it can start again, from its copied disks" await works paris/shop 1
 on 1 vm delete paris/shop --wait >"$work/output" 2>&1
-check "and its deletion removes them" is_empty 1
+check "and its deletion removes them" await is_empty 1
 
 # ---- the link is cut at the switch ----
 
 # New machines stop their process when all is copied, just before they ask who has the machine.
 ferryd_kill 1
 FERRY_FAILURE_POINT=source-before-ask:stop ferryd_start 1
-wait_until hosts_alive 1
+await hosts_alive 1
 create goes && create stays && create forced
 stopped_processes() { ps -eo pid=,stat=,args= | awk -v run="$work/run1" '$2 ~ /^T/ && index($0, run) {print $1}'; }
 all_are_stopped() { [ "$(stopped_processes | wc -l)" = 3 ]; }
 for name in goes stays forced; do
     on 1 vm migrate "$name" --to paris: >/dev/null
 done
-check "three machines are copied" all_are_stopped
+check "three machines are copied" await all_are_stopped
 cut 1 2
 cut 2 1
+# shellcheck disable=SC2046 # several numbers
 kill -CONT $(stopped_processes)
 owners_are() { [ "$(machine_field "$1" host 1) $(machine_field "berlin/$1" host 2)" = "$2" ]; }
-check "without the link, each cluster leaves a machine to the other" owners_are goes "paris: berlin:"
-check "and the second one" owners_are stays "paris: berlin:"
-check "and the third" owners_are forced "paris: berlin:"
-report "berlin doesn't take it back by itself" says "may run in 'paris:' already" on 1 vm migrate goes --cancel
+check "without the link, each cluster leaves a machine to the other" await owners_are goes "paris: berlin:"
+check "and the second one" await owners_are stays "paris: berlin:"
+check "and the third" await owners_are forced "paris: berlin:"
+check "berlin doesn't take it back by itself" refuses "may run in 'paris:' already" on 1 vm migrate goes --cancel
 on 2 vm delete berlin/forced >/dev/null
-report "but an operator can" quiet on 1 vm migrate forced --cancel --force
+check "but an operator can" quiet on 1 vm migrate forced --cancel --force
 on 2 vm stop berlin/stays >/dev/null
 ferryd_kill 1
 ferryd_start 1
 open_one_port
-check "with the link, and after a restart of ferryd, paris takes one machine" works berlin/goes 2
-check "and refuses the one that was stopped there, which continues in berlin" works stays 1
-check "as does the one that the operator has taken back" works forced 1
+check "with the link, and after a restart of ferryd, paris takes one machine" await works berlin/goes 2
+check "and refuses the one that was stopped there, which continues in berlin" await works stays 1
+check "as does the one that the operator has taken back" await works forced 1
 on 1 vm delete forced >/dev/null
 has_only() { [ "$(on "$1" vm ls --all --format json | jq -r '.[].name')" = "$2" ] && [ "$(ls "$work/pool$1" | grep -vc "^$2-")" = 0 ]; }
-check "berlin has only that one" has_only 1 stays
-check "and paris only the other" has_only 2 goes
-report "all have kept their memory" test "$(starts)" = 5
+check "berlin has only that one" await has_only 1 stays
+check "and paris only the other" await has_only 2 goes
+check "all have kept their memory" test "$(starts)" = 5
 
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/output" "$work/trace_report"; show_logs; }
-exit 0
+check "no machine ran twice" check_traces
+passing || sed 's/^/# /' "$work/output" "$work/trace_report"
+finish

@@ -1,28 +1,15 @@
 #!/bin/sh
+# test: check namespaces leases
 # The demonstration does what it says.
-# needs: kvm
-here=$(dirname "$0")
-out=$(mktemp /tmp/ferry-demo.XXXXXX)
-trap 'rm -f "$out"' EXIT
+. tests/lib/test.sh
 # On a terminal, so that the table is drawn too.
-DEMO_SKIP=77 script -qec "$here/demo.sh" /dev/null </dev/null >"$out" 2>&1
-status=$?
-if [ "$status" = 77 ]; then
-    echo "ok - the demonstration # SKIP $(tail -n 1 "$out")"
-    exit 0
-fi
-check() { # NAME PATTERN
-    if [ "$status" = 0 ] && grep -q "$2" "$out"; then
-        echo "ok - $1"
-    else
-        echo "not ok - $1"
-        sed 's/^/# /' "$out"
-    fi
-}
-check "machines are placed" "four machines run"
-check "one migrates while it counts" "and counts on: [0-9]"
-check "a lost host's machines run elsewhere" "all four run on the two others"
-check "nothing ran twice" "never ran twice"
-check "the table follows" "^counter  *running  *running  *h3"
-check "it ends well" "^all of it in [0-9]"
-exit 0
+require "it succeeds" script -qec tests/cluster/demo.sh "$work/screen" </dev/null
+shows() { grep -q "$1" "$work/screen"; }
+! shows "# SKIP" || skip_all "the demonstration" "no right to make network namespaces"
+check "machines are placed" shows "four machines run"
+check "one migrates while it counts" shows "and counts on: [0-9]"
+check "a lost host's machines run elsewhere" shows "all four run on the two others"
+invariant "nothing ran twice" shows "never ran twice"
+check "the table follows" shows "^counter  *running  *running  *h3"
+check "it ends well" shows "^all of it in [0-9]"
+finish

@@ -1,11 +1,11 @@
 #!/bin/sh
+# test: check namespaces leases
+# test[3.5]: soak namespaces leases FERRY_TEST_ETCD=trixie
 # A cluster whose data is in etcd: login, lost members, compaction, a full store, a state from the past, and the
 # way from one store to the other and back.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
 FERRY_TEST_STORE=etcd
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 etcdctl_all() {
     hub env ETCDCTL_API=3 etcdctl --user root:secret --dial-timeout 20s --command-timeout 20s \
@@ -21,7 +21,7 @@ done
 hub_etcdctl_without_login() {
     hub env ETCDCTL_API=3 etcdctl --endpoints "$subnet.254:1379" "$@" 2>/dev/null
 }
-wait_until hub_etcdctl_without_login user add root:secret >/dev/null
+await hub_etcdctl_without_login user add root:secret >/dev/null
 hub_etcdctl_without_login role add root >/dev/null
 hub_etcdctl_without_login user grant-role root root >/dev/null
 hub_etcdctl_without_login auth enable >/dev/null
@@ -29,43 +29,43 @@ echo secret >"$work/password"
 echo wrong >"$work/wrong"
 
 host_boot 1
-check "a host waits" grep -qs "waiting for" "$work/log1"
+check "a host waits" await grep -qs "waiting for" "$work/log1"
 # shellcheck disable=SC2086
 init() {
     on 1 cluster init $lease_times --store "$(etcd_place)" "$@"
 }
-report "etcd doesn't let it in without a user" says "user name is empty" init
-report "nor with a wrong password" says "authentication failed" init --store-user root --store-password "$work/wrong"
-report "the prefix must be given" says "endpoints and a prefix" on 1 cluster init --store etcd://10.0.0.1:2379
+check "etcd doesn't let it in without a user" refuses "user name is empty" init
+check "nor with a wrong password" refuses "authentication failed" init --store-user root --store-password "$work/wrong"
+check "the prefix must be given" refuses "endpoints and a prefix" on 1 cluster init --store etcd://10.0.0.1:2379
 ready() {
     init --store-user root --store-password "$work/password" >/dev/null
 }
-report "with the right one it creates the cluster" ready
-report "its only member can't be removed" says "no member would be left" \
+check "with the right one it creates the cluster" ready
+check "its only member can't be removed" refuses "no member would be left" \
     "$ferry" store members remove h1 --store "unix:$work/run1/.store.sock"
 token=$(on 1 cluster token --quiet)
 count_tokens() { etcdctl_all get --prefix /ferry/ --keys-only | grep -ac token/; }
 tokens=$(count_tokens)
 host_boot 2 --join "$token@$(member_address 1)"
-check "another host joins, and gets the login from the first one" hosts_alive 2
+check "another host joins, and gets the login from the first one" await hosts_alive 2
 
 # Who has its token can't join in its name. It ends when the host is at work.
 token_has_ended() { [ "$(count_tokens)" -lt "$tokens" ]; }
-check "its token ends" token_has_ended
+check "its token ends" await token_has_ended
 network_add 3
 members=3
 mkdir "$work/data3"
 secret=$(printf %.32s "$token" | sha256sum | head -c 64)
 echo "$(jq -r .id "$work/data2/etcd.json") $secret" >"$work/data3/joining"
 host_boot 3
-check "a third host waits" grep -qs "waiting for" "$work/log3"
-report "the token isn't good for a second time" says "used already" on 3 cluster join "$token@$(member_address 1)"
-report "a witness is refused" says "a witness has nothing to do here" \
+check "a third host waits" await grep -qs "waiting for" "$work/log3"
+check "the token isn't good for a second time" refuses "used already" on 3 cluster join "$token@$(member_address 1)"
+check "a witness is refused" refuses "a witness has nothing to do here" \
     on 3 cluster join "$(on 1 cluster token --quiet)@$(member_address 1)" --role witness
 has_no_login() {
     ! [ -e "$work/data3/etcd.json" ]
 }
-report "and gets no login" has_no_login
+check "and gets no login" has_no_login
 power_off 3
 members=2
 ip netns del "$net-3"
@@ -74,18 +74,18 @@ status_says() { # TEXT
     on 1 cluster status >"$work/status" 2>&1
     grep -q "$1" "$work/status"
 }
-check "the status shows etcd's members" status_says "3 voters (http://.*:1379.*): any one may fail"
+check "the status shows etcd's members" await status_says "3 voters (http://.*:1379.*): any one may fail"
 on 1 vm create web --wait --kernel "$guest" --append "test=idle" --memory 16M --restart always >/dev/null
-report "a machine runs" machine_is web running
+check "a machine runs" machine_is web running
 
 etcd_kill 1
-check "the status shows that one is lost" status_says "1379 is down"
+check "the status shows that one is lost" await status_says "1379 is down"
 stops() {
     on 2 vm stop web >/dev/null 2>&1 && machine_is web stopped 2
 }
-check "a machine stops all the same" stops
+check "a machine stops all the same" await stops
 etcd_start 1
-check "the member is back" status_says "any one may fail"
+check "the member is back" await status_says "any one may fail"
 
 # One member of etcd alone answers reads that needn't be linearizable. ferry never asks for these.
 login=$(hub curl -s "http://$subnet.254:1379/v3/auth/authenticate" -d '{"name": "root", "password": "secret"}' |
@@ -96,19 +96,19 @@ old_reads() {
 }
 etcd_signal STOP 2
 etcd_signal STOP 3
-report "two of etcd's members sleep, and the third one still answers old reads" old_reads
-check "ferry doesn't ask for these" says "etcd, which has this cluster's data" on 1 vm show web
+check "two of etcd's members sleep, and the third one still answers old reads" old_reads
+check "ferry doesn't ask for these" await refuses "etcd, which has this cluster's data" on 1 vm show web
 etcd_signal CONT 2
 etcd_signal CONT 3
-check "it goes on when they are back" machine_is web stopped
+check "it goes on when they are back" await machine_is web stopped
 
 # Problems that an operator has to solve.
 fill() {
     head -c 1000000 /dev/urandom | etcdctl_all put /other/data >/dev/null
     etcdctl_all alarm list | grep -q NOSPACE
 }
-check "etcd's space is used up" fill
-check "the status says so" status_says "its space is used up, so it refuses changes"
+check "etcd's space is used up" await fill
+check "the status says so" await status_says "its space is used up, so it refuses changes"
 revision() {
     etcdctl_all endpoint status -w json | jq '.[1].Status.header.revision'
 }
@@ -118,52 +118,52 @@ etcdctl_all alarm disarm >/dev/null
 no_problem() {
     on 1 cluster status >"$work/status"
 }
-check "nothing is wrong when it has space again" no_problem
+check "nothing is wrong when it has space again" await no_problem
 change_password() { # OLD NEW
     echo "$2" | hub env ETCDCTL_API=3 etcdctl --user "root:$1" --dial-timeout 20s --command-timeout 20s --endpoints "$subnet.254:1379" \
         user passwd root --interactive=false >/dev/null 2>&1
 }
-check "the password is changed in etcd" change_password secret other
-check "the status says that the login is refused" status_says "etcd, which has .*authentication failed"
-check "the old password is back" change_password other secret
-check "and nothing is wrong" no_problem
+check "the password is changed in etcd" await change_password secret other
+check "the status says that the login is refused" await status_says "etcd, which has .*authentication failed"
+check "the old password is back" await change_password other secret
+check "and nothing is wrong" await no_problem
 ferryd_kill 2
 ferryd_start 2
-check "a host that starts after a compaction has everything" machine_is web stopped 2
-check "and knows which events are gone" says "has no events since that revision" on 2 vm events --once --since 1
+check "a host that starts after a compaction has everything" await machine_is web stopped 2
+check "and knows which events are gone" await refuses "has no events since that revision" on 2 vm events --once --since 1
 
 # From etcd to a store of the hosts' own, and back. The old cluster ends first.
-report "a backup is made" on 1 cluster backup "$work/saved"
+check "a backup is made" on 1 cluster backup "$work/saved"
 has_no_key() {
     ! grep -q "PRIVATE KEY" "$work/saved"
 }
-report "without the CA's key" has_no_key
+check "without the CA's key" has_no_key
 power_off 1
 power_off 2
 rm -rf "$work/data1" "$work/data2"
 host_boot 1
 waits() {
-    says "belongs to no cluster yet" on 1 cluster status
+    refuses "belongs to no cluster yet" on 1 cluster status
 }
-check "a host with an empty directory waits" waits
+check "a host with an empty directory waits" await waits
 restore() {
     on 1 cluster restore "$work/saved" "$@" >"$work/restored" 2>&1 || { cat "$work/restored" >&2 && false; }
 }
 into_etcd() {
     restore --store "$(etcd_place)" --store-user root --store-password "$work/password"
 }
-report "the old cluster's keys aren't overwritten" says "has data under" into_etcd
-report "it becomes a cluster with a store of its own" restore
-report "which has the machine" machine_is web stopped
-report "a backup of that is made" on 1 cluster backup "$work/saved2"
+check "the old cluster's keys aren't overwritten" refuses "has data under" into_etcd
+check "it becomes a cluster with a store of its own" restore
+check "which has the machine" machine_is web stopped
+check "a backup of that is made" on 1 cluster backup "$work/saved2"
 power_off 1
 rm -rf "$work/data1"
 mv "$work/saved2" "$work/saved"
 etcdctl_all del --prefix /ferry/ >/dev/null
 host_boot 1
-wait_until waits >/dev/null
-check "it becomes a cluster in etcd again" into_etcd
-report "which has the machine, too" machine_is web stopped
+await waits >/dev/null
+check "it becomes a cluster in etcd again" await into_etcd
+check "which has the machine, too" machine_is web stopped
 power_off 1
 
 # etcd is restored from an old backup.
@@ -178,11 +178,11 @@ host_boot 1
 changes() {
     on 1 vm set web --memory 32M >/dev/null
 }
-wait_until changes
+await changes
 seen() {
     [ "$(cat "$work/data1/etcd-revision" 2>/dev/null)" != "$1" ]
 }
-wait_until seen "$(cat "$work/data1/etcd-revision" 2>/dev/null)"
+await seen "$(cat "$work/data1/etcd-revision" 2>/dev/null)"
 power_off 1
 for one in 1 2 3; do
     etcd_kill "$one"
@@ -190,16 +190,16 @@ for one in 1 2 3; do
     mv "$work/past$one" "$work/etcd$one"
     etcd_start "$one"
 done
-refuses() {
+refuses_old_state() {
     grep -qs "etcd has lost changes" "$work/log1"
 }
 host_boot 1
-check "a host refuses a state that is older than what it has seen" refuses
+check "a host refuses a state that is older than what it has seen" await refuses_old_state
 power_off 1
 
 # Others, who haven't seen the lost changes, write as many new ones.
 read -r before mark noted <"$work/data1/etcd-revision"
-report "it has noted that" test "$noted" = lost
+check "it has noted that" test "$noted" = lost
 rm "$work/data1/etcd-revision"
 : >"$work/log1"
 host_boot 1
@@ -207,10 +207,9 @@ passes() {
     changes 2>/dev/null
     [ -s "$work/data1/etcd-revision" ] && read -r now _ <"$work/data1/etcd-revision" && [ "$now" -gt "$before" ]
 }
-check "a host that hasn't seen them goes on" passes
+check "a host that hasn't seen them goes on" await passes
 power_off 1
 echo "$before $mark" >"$work/data1/etcd-revision"
 host_boot 1
-check "one that has seen them notices that others are in their place" refuses
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "one that has seen them notices that others are in their place" await refuses_old_state
+finish

@@ -1,11 +1,10 @@
 #!/bin/sh
+# test: check namespaces leases
 # The failsafe mode: etcd is down, and machines continue while all hosts confirm each other. When one host is
 # silent, they stop in time.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
 FERRY_TEST_STORE=etcd
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 deadline_seconds=8 # the default, so that a slow test machine doesn't miss it
 
 mkdir -p "$work/traces"
@@ -18,18 +17,18 @@ host_boot 1
 creates() {
     on 1 cluster init --store "$(etcd_place)" >/dev/null 2>&1
 }
-check "a cluster is created in etcd" creates
+check "a cluster is created in etcd" await creates
 for one in 2 3; do
     host_boot "$one" --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 done
-check "three hosts are alive" hosts_alive 3
-report "it can be switched on" on 1 cluster set --failsafe on
+check "three hosts are alive" await hosts_alive 3
+check "it can be switched on" on 1 cluster set --failsafe on
 shows_mode() {
     on 2 cluster status | grep -q "^failsafe  on"
 }
-report "the status shows it" shows_mode
+check "the status shows it" shows_mode
 on 1 vm create web --wait --host h2 --kernel "$guest" --append "test=idle" --memory 16M --restart always >/dev/null
-check "a machine runs" machine_is web running
+check "a machine runs" await machine_is web running
 
 # Without the store its host answers for the machine.
 state_is() { # STATE
@@ -45,29 +44,29 @@ etcd_kill 1
 etcd_kill 2
 etcd_kill 3
 without_store=$(uptime_ms)
-check "h2 runs its machine on confirmations" grep -q "confirm it, so they continue" "$work/log2"
+check "h2 runs its machine on confirmations" await grep -q "confirm it, so they continue" "$work/log2"
 status_says_so() {
     on 2 cluster status >"$work/status"
     [ $? = 3 ] && grep -q "h2. run on confirmations of all other hosts" "$work/status" &&
         [ "$(on 2 cluster status --format json | jq "[.on_confirmations, .machines]" -c)" = "[true,1]" ]
 }
-check "and the status says so" status_says_so
-report "also about a machine" says "run on confirmations of all other hosts" on 2 vm explain web
-wait_until is_later $((without_store + 2500 * deadline_seconds))
-report "long after its deadline the machine runs" state_is running
+check "and the status says so" await status_says_so
+check "also about a machine" refuses "run on confirmations of all other hosts" on 2 vm explain web
+await is_later $((without_store + 2500 * deadline_seconds))
+check "long after its deadline the machine runs" state_is running
 
 ferryd_stop 3
-check "one host is silent, and the machine stops" state_is lease-lost
+check "one host is silent, and the machine stops" await state_is lease-lost
 ferryd_continue 3
 for one in 1 2 3; do
     etcd_start "$one"
 done
-check "the store is back, and so is the machine" machine_is web running
+check "the store is back, and so is the machine" await machine_is web running
 answers_again() {
     on 2 cluster status --format json | jq -e ".on_confirmations == false" >/dev/null
 }
-check "the status has it" answers_again
-report "the mode can be switched off" on 1 cluster set --failsafe off
+check "the status has it" await answers_again
+check "the mode can be switched off" on 1 cluster set --failsafe off
 
 # A copy of a host's data is used in the same boot, as by a second container on its computer.
 mkdir "$work/data4"
@@ -77,16 +76,16 @@ network_add 4
 members=4
 boot_of_both=boot-2-$(cat "$work/boot2")
 host_boot 4 --name h2 --boot-id "$boot_of_both"
-check "of two processes that are one host, the first is refused" grep -qs "another computer has run as host" "$work/log2"
+check "of two processes that are one host, the first is refused" await grep -qs "another computer has run as host" "$work/log2"
 names_copy() { on 1 cluster status 2>&1 | grep -q "h2 exists twice"; }
-check "the cluster names it" names_copy
+check "the cluster names it" await names_copy
 runs_at_copy() { grep -qs "machine web .*starting" "$work/log4" && machine_is web running; }
-check "the machine runs at the other one" runs_at_copy
+check "the machine runs at the other one" await runs_at_copy
 dd if=/dev/zero of="$work/data4/all" bs=4k 2>/dev/null
 ferryd_kill 4
 : >"$work/log4"
 ferryd_start 4 --name h2 --boot-id "$boot_of_both"
-check "a host with a full disk starts" grep -qs "this host is 'h2'" "$work/log4"
+check "a host with a full disk starts" await grep -qs "this host is 'h2'" "$work/log4"
 
 # A person decides that the first one is the host.
 power_off 4
@@ -94,8 +93,7 @@ ferryd_kill 2
 rm "$work/data2/computer"
 : >"$work/log2"
 ferryd_start 2
-check "a person decides which is the host" grep -qs "this host is 'h2'" "$work/log2"
-check "and the machine runs there" machine_is web running 2
-report "it never ran twice" check_traces
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "a person decides which is the host" await grep -qs "this host is 'h2'" "$work/log2"
+check "and the machine runs there" await machine_is web running 2
+check "it never ran twice" check_traces
+finish

@@ -1,9 +1,8 @@
 #!/bin/sh
+# test: check namespaces leases
 # A cluster is saved, loses its majority, and comes back out of the backup as another generation.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 lease_times="--lease 12s --deadline 8s --stop 1s --renew 1s" # a busy host must refuse `release` within one lease
 last_host() { # as host 1 has it in the store
@@ -13,16 +12,16 @@ last_host() { # as host 1 has it in the store
 }
 
 mkdir -p "$work/small"
-report "two hosts form a cluster" hosts_start 2 1
+check "two hosts form a cluster" hosts_start 2 1
 on 1 vm create a --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always >/dev/null
 on 1 vm create p --wait --host h1 --kernel "$guest" --append "test=idle" --memory 64M >/dev/null
 old=$(machine_field a epoch)
 home=$(machine_field a host)
-report "a backup is made" on 1 cluster backup "$work/saved"
-report "for its owner alone" test "$(stat -c %a "$work/saved")" = 600
+check "a backup is made" on 1 cluster backup "$work/saved"
+check "for its owner alone" test "$(stat -c %a "$work/saved")" = 600
 mount -t tmpfs -o size=4k none "$work/small" && {
-    report "a full disk is an error" says "No space left" on 2 cluster backup "$work/small/saved"
-    report "and nothing is left of it" test -z "$(ls "$work/small")"
+    check "a full disk is an error" refuses "No space left" on 2 cluster backup "$work/small/saved"
+    check "and nothing is left of it" test -z "$(ls "$work/small")"
     umount "$work/small"
 }
 since=$(on 1 cluster status --format json | jq .revision)
@@ -30,32 +29,31 @@ power_off 1
 power_off 2
 mv "$work/data1" "$work/old1"
 host_boot 1
-check "a host with an empty directory waits" grep -qs "waiting for" "$work/log1"
+check "a host with an empty directory waits" await grep -qs "waiting for" "$work/log1"
 head -c 5000 "$work/saved" >"$work/short"
 (head -c 3000 "$work/saved" && printf 'X' && tail -c +3002 "$work/saved") >"$work/rotten"
-report "a backup that was cut short is refused" says "damaged or cut short" on 1 cluster restore "$work/short"
-report "and one with a wrong byte" says "damaged or cut short" on 1 cluster restore "$work/rotten"
-report "and what is none" says "isn't a backup" on 1 cluster restore "$guest"
-report "the right one is taken" on 1 cluster restore "$work/saved"
-report "nothing is released before the old leases are over" says "leases of the old cluster" on 1 cluster release
+check "a backup that was cut short is refused" refuses "damaged or cut short" on 1 cluster restore "$work/short"
+check "and one with a wrong byte" refuses "damaged or cut short" on 1 cluster restore "$work/rotten"
+check "and what is none" refuses "isn't a backup" on 1 cluster restore "$guest"
+check "the right one is taken" on 1 cluster restore "$work/saved"
+check "nothing is released before the old leases are over" refuses "leases of the old cluster" on 1 cluster release
 host_boot 2
 sleep 4
-report "the host of the old cluster isn't let in" test "$(on 1 cluster hosts --format json | jq -c '[.[].state]')" = '["alive","unreported"]'
-report "it is missing, and the status shows that" test "$(on 1 cluster status --format json | jq -c .unreported)" = '["h2"]'
-report "a client that followed events learns that it missed some" says "has no events since that revision" on 1 vm events --once --since "$((since + 5))"
-report "a missing host isn't removed" says "hasn't joined since the restore" on 1 cluster remove h2
-check "what could run on the present host only starts by itself" machine_is p running
-report "the other machine waits for a person's word" test "$(machine_field a host)" = ""
-report "its last host is known, because its disks may be there" test "$(last_host a)" = "$home"
-report "which can be given now" on 1 cluster release
-check "then it runs" machine_is a running
-report "under an epoch of the new generation" test "$(machine_field a epoch)" -gt $((old + 4294967296))
+check "the host of the old cluster isn't let in" test "$(on 1 cluster hosts --format json | jq -c '[.[].state]')" = '["alive","unreported"]'
+check "it is missing, and the status shows that" test "$(on 1 cluster status --format json | jq -c .unreported)" = '["h2"]'
+check "a client that followed events learns that it missed some" refuses "has no events since that revision" on 1 vm events --once --since "$((since + 5))"
+check "a missing host isn't removed" refuses "hasn't joined since the restore" on 1 cluster remove h2
+check "what could run on the present host only starts by itself" await machine_is p running
+check "the other machine waits for a person's word" test "$(machine_field a host)" = ""
+check "its last host is known, because its disks may be there" test "$(last_host a)" = "$home"
+check "which can be given now" on 1 cluster release
+check "then it runs" await machine_is a running
+check "under an epoch of the new generation" test "$(machine_field a epoch)" -gt $((old + 4294967296))
 power_off 2
 rm -rf "$work/data2"
 host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
-check "the other host joins anew, under its name" hosts_alive 2
-check "and isn't missing any more" sh -c \
+check "the other host joins anew, under its name" await hosts_alive 2
+check "and isn't missing any more" await sh -c \
     "[ \"\$('$ferry' cluster status --runtime-dir '$work/run1' --format json | jq -c .unreported)\" = '[]' ]"
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report"; show_logs; }
-exit 0
+check "no machine ran twice" check_traces
+finish

@@ -1,10 +1,9 @@
 #!/bin/sh
+# test: check namespaces leases
 # A cluster with certificates of its own: created, joined by tokens, and what is tried at its door by
 # those who have none, or are killed on the way.
-# needs: nothing
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 is_waiting() {
     grep -qs "waiting for .ferry cluster init" "$work/log$1"
@@ -17,66 +16,66 @@ network_start 4
 members=3
 for i in 1 2 3; do
     host_boot "$i"
-    check "host $i waits for a command" is_waiting "$i"
+    check "host $i waits for a command" await is_waiting "$i"
 done
-report "it says so" says "belongs to no cluster yet" on 1 cluster status
+check "it says so" refuses "belongs to no cluster yet" on 1 cluster status
 for signal in HUP USR1 USR2; do
     : >"$work/log1"
     kill -"$signal" "$(ferryd_pid 1)"
     line="are ignored"
     [ "$signal" = HUP ] && line="are ignored\|options read again"
-    check "SIG$signal leaves a line in its log" grep -qs "$line" "$work/log1"
+    check "SIG$signal leaves a line in its log" await grep -qs "$line" "$work/log1"
 done
-report "and it runs on" says "belongs to no cluster yet" on 1 cluster status
-report "times that are unsafe make no cluster" says "lease" on 1 cluster init --lease 1s --deadline 2s
-report "nor do times with which hosts couldn't confirm each other" says "can be at most 2466 ms" \
+check "and it runs on" refuses "belongs to no cluster yet" on 1 cluster status
+check "times that are unsafe make no cluster" refuses "lease" on 1 cluster init --lease 1s --deadline 2s
+check "nor do times with which hosts couldn't confirm each other" refuses "can be at most 2466 ms" \
     on 1 cluster init --renew 3s
-report "and nothing is left of the try" test ! -e "$work/data1/tls"
+check "and nothing is left of the try" test ! -e "$work/data1/tls"
 # shellcheck disable=SC2086
-report "a cluster is created" on 1 cluster init $lease_times
+check "a cluster is created" on 1 cluster init $lease_times
 sees() { # WHO HOST...: who lists exactly these hosts, all alive, none as a witness
     asked=$1
     shift
     [ "$(on "$asked" cluster hosts --format json | jq -r '.[] | select(.state == "alive" and .role != "witness" and .memory > 0) | .name' | xargs)" = "$*" ] &&
         [ "$(on "$asked" cluster status --format json | jq .hosts_alive)" = $# ]
 }
-report "which has its host at once" sees 1 h1
-report "once" says "set up already" on 1 cluster init
-report "the key is its host's alone" test "$(stat -c %a "$work/data1/tls/host.key")" = 600
+check "which has its host at once" sees 1 h1
+check "once" refuses "set up already" on 1 cluster init
+check "the key is its host's alone" test "$(stat -c %a "$work/data1/tls/host.key")" = 600
 
 token=$(on 1 cluster token --quiet)
 wrong=$(echo "$token" | tr 0-9a-f 1-9a-f0)
 secret=${token%.*}
 # The token has the fingerprint of another CA: the host sends nothing to the member that answers.
-report "a token of another cluster goes nowhere" says "TLS: the other side's certificate is refused" \
+check "a token of another cluster goes nowhere" refuses "TLS: the other side's certificate is refused" \
     on 2 cluster join "$secret.${wrong#*.}@$(member_address 1)"
 for command in release clients "drain h1" "voter add h1"; do
     # shellcheck disable=SC2086
-    report "a host of no cluster says so ($command)" says "belongs to no cluster yet" on 3 cluster $command
+    check "a host of no cluster says so ($command)" refuses "belongs to no cluster yet" on 3 cluster $command
 done
-report "a wrong token is refused" says "token is wrong, used already, or expired" \
+check "a wrong token is refused" refuses "token is wrong, used already, or expired" \
     on 2 cluster join "${wrong%.*}.${token#*.}@$(member_address 1)"
-report "and so is what isn't one" says "not a token" on 2 cluster join "abc@$(member_address 1)"
-report "nor an address without one" says "the token is missing" on 2 cluster join 127.0.0.1:1
-report "or one without an address" says "where to join is missing" on 2 cluster join "$token"
-report "or one that names no CA" says "names no CA" on 2 cluster join "$secret@$(member_address 1)"
-report "an address without a member, as well" says "Connection refused" on 2 cluster join "$token@10.77.0.3:7001"
+check "and so is what isn't one" refuses "not a token" on 2 cluster join "abc@$(member_address 1)"
+check "nor an address without one" refuses "the token is missing" on 2 cluster join 127.0.0.1:1
+check "or one without an address" refuses "where to join is missing" on 2 cluster join "$token"
+check "or one that names no CA" refuses "names no CA" on 2 cluster join "$secret@$(member_address 1)"
+check "an address without a member, as well" refuses "Connection refused" on 2 cluster join "$token@10.77.0.3:7001"
 expired=$(on 1 cluster token --quiet --ttl 1s)
 sleep 2.1
-report "an expired one is refused" says "token is wrong, used already, or expired" \
+check "an expired one is refused" refuses "token is wrong, used already, or expired" \
     on 2 cluster join "$expired@$(member_address 1)"
-report "none of them has become a member" members_are 1
+check "none of them has become a member" members_are 1
 
 crowd_start "$(member_address 1)" 60 --tls --frame 15000000
-report "large frames of unauthenticated peers take no memory" memory_is_below "$(ferryd_pid 1)" 150
-report "and the host goes on" on 1 cluster hosts
+check "large frames of unauthenticated peers take no memory" memory_is_below "$(ferryd_pid 1)" 150
+check "and the host goes on" on 1 cluster hosts
 crowd_end
 
 # Whoever has no certificate gets nothing but that.
 if command -v openssl >/dev/null; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other \
         -keyout "$work/other.key" -out "$work/other.pem" 2>/dev/null
-    report "a certificate of another CA isn't let in" says "not allowed: the certificate" \
+    check "a certificate of another CA isn't let in" refuses "not allowed: the certificate" \
         ip netns exec "$net-4" "$ferry" store get a --store "$(member_address 1)" --timeout 3s --tls-cert \
         "$work/other.pem" --tls-key "$work/other.key" --tls-ca "$work/data1/tls/ca.pem"
 fi
@@ -84,11 +83,11 @@ as_host() {
     ip netns exec "$net-4" "$ferry" store "$@" --store "$(member_address 1)" --timeout 5s --tls-cert \
         "$work/data1/tls/host.pem" --tls-key "$work/data1/tls/host.key" --tls-ca "$work/data1/tls/ca.pem"
 }
-report "one of the cluster's is" as_host put from-afar yes
+check "one of the cluster's is" as_host put from-afar yes
 hidden() {
     [ "$(as_host get --prefix "" | grep -c 'PRIVATE KEY')" = 0 ]
 }
-report "which doesn't read the CA's key" hidden
+check "which doesn't read the CA's key" hidden
 garbage() { # to PORT
     ip netns exec "$net-4" timeout 5 bash -c "exec 3<>/dev/tcp/10.77.0.1/$1; head -c 100000 /dev/urandom >&3" 2>/dev/null
     ip netns exec "$net-4" timeout 5 bash -c \
@@ -97,12 +96,12 @@ garbage() { # to PORT
 }
 garbage 7001
 garbage 7000
-report "garbage at its ports does nothing" on 1 cluster status
+check "garbage at its ports does nothing" on 1 cluster status
 
-report "a host joins by its token" on 2 cluster join "$token@$(member_address 1)"
-report "and is alive at once" sees 2 h1 h2
-report "only once" says "a member of a cluster already" on 2 cluster join "$token@$(member_address 1)"
-report "the token is used up" says "token is wrong, used already, or expired" \
+check "a host joins by its token" on 2 cluster join "$token@$(member_address 1)"
+check "and is alive at once" sees 2 h1 h2
+check "only once" refuses "a member of a cluster already" on 2 cluster join "$token@$(member_address 1)"
+check "the token is used up" refuses "token is wrong, used already, or expired" \
     on 3 cluster join "$token@$(member_address 1)"
 
 # Killed in the middle of joining, at several points: the same token does, and makes one member.
@@ -116,19 +115,19 @@ for delay in 0 0.01 0.03 0.08; do
     wait "$asking" 2>/dev/null
     : >"$work/log3"
     ferryd_start 3
-    check "after a kill at $delay s it is there again" grep -q -e "waiting for" -e "member.*: peers at" "$work/log3"
+    check "after a kill at $delay s it is there again" await grep -q -e "waiting for" -e "member.*: peers at" "$work/log3"
 done
 joined_or_joins() {
     on 3 cluster join "$token@$(member_address 2)" >"$work/output" 2>&1 || grep -q "member of a cluster already" "$work/output"
 }
-report "the same token goes on, by another member's address" joined_or_joins
-check "then the host is alive" hosts_alive 3
-report "as one member" members_are 3
+check "the same token goes on, by another member's address" joined_or_joins
+check "then the host is alive" await hosts_alive 3
+check "as one member" members_are 3
 three() {
     [ "$(on 3 cluster status --format json | jq .voters)" = 3 ]
 }
-check "and a voter" three
-report "it got the CA's key" test -s "$work/data3/tls/ca.key"
+check "and a voter" await three
+check "it got the CA's key" test -s "$work/data3/tls/ca.key"
 
 for i in 1 2 3; do
     power_off "$i"
@@ -140,23 +139,23 @@ cp "$work/data1/tls/host.key" "$work/data2/tls/ca.key"
 for i in 1 2 3; do
     host_boot "$i"
 done
-check "all come back by the certificates that they have" hosts_alive 3
+check "all come back by the certificates that they have" await hosts_alive 3
 for i in 2 3; do
     check "a voter that lost the CA's key, or has a wrong one, gets it from another" \
-        cmp -s "$work/data1/tls/ca.key" "$work/data$i/tls/ca.key"
+        await cmp -s "$work/data1/tls/ca.key" "$work/data$i/tls/ca.key"
 done
-report "nothing of joining is left" test ! -e "$work/data3/joining"
+check "nothing of joining is left" test ! -e "$work/data3/joining"
 
 # All hosts get new addresses at once (docs/reference/cluster.md).
 members=4
 host_boot 4 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
-check "a client host joins" hosts_alive 4
+check "a client host joins" await hosts_alive 4
 addresses_are() { # SUBNET: of members and hosts, in the store
     [ "$(on 4 cluster status --format json 2>/dev/null | jq "[.members[] | select(.peer | startswith(\"$1.\"))] | length")" = 3 ] &&
         [ "$(on 4 cluster hosts --format json 2>/dev/null |
             jq "[.[] | select(.address | startswith(\"$1.\"))] | length")" = 4 ]
 }
-check "the store has the addresses of all" addresses_are 10.77.0
+check "the store has the addresses of all" await addresses_are 10.77.0
 restart_all() { # OPTION... for members
     for i in 1 2 3 4; do
         power_off "$i"
@@ -169,21 +168,21 @@ restart_all() { # OPTION... for members
     host_boot 4
 }
 restart_all --peer 10.77.1.1:7000 --peer 10.77.1.2:7000 --peer 10.77.1.3:7000
-check "members find each other at new addresses that they are given, and the store learns them" addresses_are 10.77.1
+check "members find each other at new addresses that they are given, and the store learns them" await addresses_are 10.77.1
 are_in_snapshots() { # those of the others: a member that starts knows nothing newer
     for i in 1 2 3; do
         [ "$(cat "$work/data$i"/snap* | grep -aoE '10\.77\.1\.[1-3]:7000' | grep -v "\.$i:" |
             sort -u | wc -l)" = 2 ] || return 1
     done
 }
-check "each member keeps them" are_in_snapshots
+check "each member keeps them" await are_in_snapshots
 restart_all
 writes() {
     on 1 cluster drain h4 >/dev/null 2>&1
 }
-check "after that they need no --peer" writes
+check "after that they need no --peer" await writes
 
-check "a host leaves its cluster" on 3 cluster leave
+check "a host leaves its cluster" await on 3 cluster leave
 has_left() { ! ferryd_runs 3 && [ -e "$work/data3/left" ]; }
 interrupt_leaving() {
     ferryd_kill 3
@@ -191,19 +190,18 @@ interrupt_leaving() {
     ferryd_start 3
 }
 interrupt_leaving # most likely before its member is removed
-check "it goes on with that after a kill, and its ferryd ends" has_left
+check "it goes on with that after a kill, and its ferryd ends" await has_left
 interrupt_leaving
-check "also if its member was removed already" has_left
+check "also if its member was removed already" await has_left
 left_two() { [ "$(on 1 cluster hosts --format json | jq -c '[.[].name]')" = '["h1","h2","h4"]' ]; }
-check "the others don't know it any more" left_two
+check "the others don't know it any more" await left_two
 ferryd_kill 3
 : >"$work/log3"
 mkdir -p "$work/data3/history" "$work/data3/history-copies" "$work/data3/lost+found"
 touch "$work/data3/history/host" "$work/data3/history-copies/machine" "$work/data3/lost+found/found"
 rm "$work/data3/tls/ca.pem" # as after a cluster with --insecure, which must not decide about the next one
 ferryd_start 3 --name other
-check "it can join a cluster again" is_waiting 3
-report "and has kept nothing" test ! -e "$work/data3/host-id" -a ! -e "$work/data3/history/host"
-report "but directories that aren't its own" test -e "$work/data3/lost+found/found"
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "it can join a cluster again" await is_waiting 3
+check "and has kept nothing" test ! -e "$work/data3/host-id" -a ! -e "$work/data3/history/host"
+check "but directories that aren't its own" test -e "$work/data3/lost+found/found"
+finish

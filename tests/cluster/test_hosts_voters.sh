@@ -1,8 +1,7 @@
 #!/bin/sh
+# test: check namespaces leases
 # Four hosts of which some are voters: who becomes one by itself, and who by a person's word.
-# needs: nothing
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 roles_are() { # the hosts that are voters, as "h1 h3", as host $ask sees it
     [ "$(on "$ask" cluster status --format json 2>/dev/null | jq -r '[.members[] |
@@ -18,29 +17,29 @@ network_start 4
 members=1
 host_boot 1 --bootstrap
 # shellcheck disable=SC2086
-wait_until on 1 cluster init $lease_times >/dev/null 2>&1
+await on 1 cluster init $lease_times >/dev/null 2>&1
 add_host() {
     token=$(on 1 cluster token --quiet)
     members=$1
     host_boot "$1" --join "$token@$(member_address 1)"
-    check "host $1 joins" hosts_alive "$1"
+    check "host $1 joins" await hosts_alive "$1"
 }
 add_host 2
-check "of two hosts one is a voter" status_says "1 voter (h1): its loss stops everything"
-check "and the other learns" status_says "h2: learner"
+check "of two hosts one is a voter" await status_says "1 voter (h1): its loss stops everything"
+check "and the other learns" await status_says "h2: learner"
 add_host 3
-check "of three all are" roles_are "h1 h2 h3"
+check "of three all are" await roles_are "h1 h2 h3"
 add_host 4
-check "a fourth learns" status_says "h4: learner"
-report "it isn't made a voter alone" says "that would make 4 voters" on 1 cluster voter add h4
-report "nor is an unknown one" says "there is no host 'h9'" on 1 cluster voter replace h1 h9
-report "nor are all dismissed" says "at least one host must stay" on 1 cluster voter remove h1 h2 h3
+check "a fourth learns" await status_says "h4: learner"
+check "it isn't made a voter alone" refuses "that would make 4 voters" on 1 cluster voter add h4
+check "nor is an unknown one" refuses "there is no host 'h9'" on 1 cluster voter replace h1 h9
+check "nor are all dismissed" refuses "at least one host must stay" on 1 cluster voter remove h1 h2 h3
 
-report "a voter is replaced" on 1 cluster voter replace h2 h4
-report "in one step" roles_are "h1 h3 h4"
+check "a voter is replaced" on 1 cluster voter replace h2 h4
+check "in one step" roles_are "h1 h3 h4"
 lead=$(on 1 cluster status --format json | jq -r '.members[] | select(.role == "leader") | .name')
-report "the leader is replaced" on 1 cluster voter replace "$lead" h2
-report "and isn't a voter any more" \
+check "the leader is replaced" on 1 cluster voter replace "$lead" h2
+check "and isn't a voter any more" \
     test "$(on 1 cluster status --format json | jq -r ".members[] | select(.name == \"$lead\") | .role")" = learner
 
 free=${lead#h}
@@ -51,16 +50,16 @@ power_off "$free"
 is_dead() {
     [ "$(on "$ask" cluster hosts --format json | jq -r ".[] | select(.name == \"h$free\") | .state")" = dead ]
 }
-check "a host is lost" is_dead
-report "one that is down can't take a place" says "isn't what was asked for yet" \
+check "a host is lost" await is_dead
+check "one that is down can't take a place" refuses "isn't what was asked for yet" \
     on "$ask" cluster voter replace "h$old" "h$free" --timeout 2s
-report "and whose place it is to take stays" sh -c \
+check "and whose place it is to take stays" sh -c \
     "'$ferry' cluster status --runtime-dir '$work/run$ask' | grep -q 'store     3 voters (.*h$old'"
 host_boot "$free"
 is_replaced() {
     status_says "h$old: learner" && status_says "store     3 voters (.*h$free"
 }
-check "it takes it when it is back" is_replaced
+check "it takes it when it is back" await is_replaced
 
 rest=
 for i in 1 2 3 4; do
@@ -68,35 +67,34 @@ for i in 1 2 3 4; do
     [ "$i" = "$ask" ] || rest="$rest h$i"
 done
 # shellcheck disable=SC2086
-report "two are dismissed at once" on "$ask" cluster voter remove $rest
-report "one is left" roles_are "h$ask"
+check "two are dismissed at once" on "$ask" cluster voter remove $rest
+check "one is left" roles_are "h$ask"
 # shellcheck disable=SC2086
-report "and they are voters again" on "$ask" cluster voter add $rest
-check "three of them" status_says "store     3 voters"
+check "and they are voters again" on "$ask" cluster voter add $rest
+check "three of them" await status_says "store     3 voters"
 
-report "a host can't be replaced by itself" says "can't be replaced by itself" on "$ask" cluster voter replace "h$ask" "h$ask"
-report "a host that isn't there can't be removed" says "there is no host 'h9'" on "$ask" cluster remove h9
-report "a cluster is restored elsewhere" says "this host belongs to a cluster" on "$ask" cluster restore "$0"
-report "a token is good for some time" says "'0s' is too short" on "$ask" cluster token --ttl 0s
-report "all of them are up" status_says "): any one may fail"
+check "a host can't be replaced by itself" refuses "can't be replaced by itself" on "$ask" cluster voter replace "h$ask" "h$ask"
+check "a host that isn't there can't be removed" refuses "there is no host 'h9'" on "$ask" cluster remove h9
+check "a cluster is restored elsewhere" refuses "this host belongs to a cluster" on "$ask" cluster restore "$0"
+check "a token is good for some time" refuses "'0s' is too short" on "$ask" cluster token --ttl 0s
+check "all of them are up" status_says "): any one may fail"
 # shellcheck disable=SC2086
 set -- $rest
 power_off "${1#h}"
 check "one is down, and the status says what that means" \
-    status_says "$1 is down.*): the loss of one more stops everything"
-report "it can't be left as the only voter" says "only 0 can be reached" on "$ask" cluster voter remove "h$ask" "$2"
-report "nor can the other one be removed" says "only 1 can be reached" on "$ask" cluster remove "$2"
-report "the store refuses it too, and not only after the client's timeout" says "too few of the remaining voters" \
+    await status_says "$1 is down.*): the loss of one more stops everything"
+check "it can't be left as the only voter" refuses "only 0 can be reached" on "$ask" cluster voter remove "h$ask" "$2"
+check "nor can the other one be removed" refuses "only 1 can be reached" on "$ask" cluster remove "$2"
+check "the store refuses it too, and not only after the client's timeout" refuses "too few of the remaining voters" \
     hub timeout 60 "$ferry" store members remove "$2" --store "$(addresses)" --timeout 10m
 degraded() {
     on "$ask" cluster status >/dev/null
     [ $? = 3 ]
 }
-report "and goes on, with an exit status for scripts" degraded
+check "and goes on, with an exit status for scripts" degraded
 power_off "${2#h}"
 no_majority() {
-    says "it doesn.t hear .*a majority of the voters is back" on "$ask" cluster status
+    refuses "it doesn.t hear .*a majority of the voters is back" on "$ask" cluster status
 }
-check "without a majority the error gives the reason" no_majority
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "without a majority the error gives the reason" await no_majority
+finish

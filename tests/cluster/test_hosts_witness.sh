@@ -1,31 +1,30 @@
 #!/bin/sh
+# test: check namespaces leases
 # Two hosts and a witness: the witness votes and runs no machines, and either host may fail.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-report "two hosts" hosts_start 2 1
+check "two hosts" hosts_start 2 1
 status_says() { # TEXT [ASKED]
     on "${2:-1}" cluster status >"$work/status" 2>&1
     grep -q "$1" "$work/status"
 }
-report "the loss of one stops everything" status_says "1 voter (.*): its loss stops everything"
+check "the loss of one stops everything" status_says "1 voter (.*): its loss stops everything"
 
 members=3
 network_add 3
 host_boot 3
-check "a host waits" grep -qs "waiting for" "$work/log3"
+check "a host waits" await grep -qs "waiting for" "$work/log3"
 token=$(on 1 cluster token --quiet)
 join_witness() {
     on 3 cluster join "$token@$(member_address 1)" --role witness >/dev/null
 }
-report "it joins as a witness" join_witness
-check "and makes three voters" status_says "3 voters (.*h3.*): any one may fail"
+check "it joins as a witness" join_witness
+check "and makes three voters" await status_says "3 voters (.*h3.*): any one may fail"
 witness_is() { # STATE ASKED
     [ "$(on "$2" cluster hosts --format json | jq -r '.[] | select(.role == "witness") | .name + " " + .state')" = "h3 $1" ]
 }
-report "the list of hosts has it" witness_is alive 3
+check "the list of hosts has it" witness_is alive 3
 
 on 1 vm create web --kernel "$guest" --append test=idle --cpus 1 --memory 16M --restart always --wait >/dev/null
 runs_on() { # HOST ASKED
@@ -34,30 +33,29 @@ runs_on() { # HOST ASKED
 runs() {
     runs_on h1 3 || runs_on h2 3
 }
-check "a machine runs on one of the hosts" runs
+check "a machine runs on one of the hosts" await runs
 ferryd_kill 3
 ferryd_start 3
-check "it is still a witness after a restart" witness_is alive 3
+check "it is still a witness after a restart" await witness_is alive 3
 
 where=$(machine_field web host)
 power_off "${where#h}"
 other=$((3 - ${where#h}))
-check "the machine starts on the other one when its host is lost" runs_on "h$other" "$other"
-report "nothing more may fail" status_says "the loss of one more stops everything" 3
+check "the machine starts on the other one when its host is lost" await runs_on "h$other" "$other"
+check "nothing more may fail" status_says "the loss of one more stops everything" 3
 host_boot "${where#h}"
-check "until the host is back" status_says "any one may fail" "$other"
+check "until the host is back" await status_says "any one may fail" "$other"
 power_off 3
-check "without the witness the hosts go on" witness_is dead 1
-report "with the machine" runs_on "h$other" 1
+check "without the witness the hosts go on" await witness_is dead 1
+check "with the machine" runs_on "h$other" 1
 
 host_boot 3
 on 1 vm delete web --wait >/dev/null
-check "one of the hosts leaves" quiet on 1 cluster leave
+check "one of the hosts leaves" await quiet on 1 cluster leave
 has_ended() { ! ferryd_runs 1; }
-check "and ends" has_ended
-report "a witness says how it is removed" says "ferry cluster remove h3" on 3 cluster leave
-report "the other one can't leave the witness alone" says "this is the last host.*join another host" on 2 cluster leave
-check "the witness is removed in that way" quiet on 2 cluster remove h3
+check "and ends" await has_ended
+check "a witness says how it is removed" refuses "ferry cluster remove h3" on 3 cluster leave
+check "the other one can't leave the witness alone" refuses "this is the last host.*join another host" on 2 cluster leave
+check "the witness is removed in that way" await quiet on 2 cluster remove h3
 
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

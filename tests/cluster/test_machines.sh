@@ -1,52 +1,43 @@
 #!/bin/sh
+# test: quick namespaces leases
+# test[etcd]: soak namespaces leases FERRY_TEST_STORE=etcd
 # Machines of a cluster of three hosts: made, found again, restarted, and started elsewhere when their
 # host is lost. Execution traces show whether any ran twice.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 create() {
     on 1 vm create "$@" --kernel "$guest" --append "test=idle" --memory 64M --restart always
 }
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
-echo "ok - three hosts form a cluster"
+require "three hosts form a cluster" hosts_start 3
 
 uuid=$(create a --wait)
 create b --wait >/dev/null
 create c --wait >/dev/null
-if [ -z "$uuid" ]; then
-    echo "not ok - a machine runs"
-    show_logs
-    exit 1
-fi
+require "a machine runs" test -n "$uuid"
 used=$(on 2 vm ls --format json | jq -r '[.[].host] | unique | length')
-report "three machines run, spread over three hosts" test "$used" = 3
+check "three machines run, spread over three hosts" test "$used" = 3
 
 again=$(create d --stopped --request r1)
-report "a request done twice makes one machine" test "$(create d --stopped --request r1)" = "$again"
-report "a name is taken once" sh -c \
+check "a request done twice makes one machine" test "$(create d --stopped --request r1)" = "$again"
+check "a name is taken once" sh -c \
     "! '$ferry' vm create d --kernel '$guest' --runtime-dir '$work/run1' >/dev/null 2>&1"
-check "one that isn't to start doesn't" machine_is d stopped
+check "one that isn't to start doesn't" await machine_is d stopped
 on 3 vm start d >/dev/null
-check "it starts when asked on another host" machine_is d running
+check "it starts when asked on another host" await machine_is d running
 on 2 vm stop d >/dev/null
-check "and stops" machine_is d stopped
+check "and stops" await machine_is d stopped
 on 2 vm delete d --wait >/dev/null
-check "and goes" sh -c "! '$ferry' vm show d --runtime-dir '$work/run1' 2>/dev/null"
+check "and goes" await sh -c "! '$ferry' vm show d --runtime-dir '$work/run1' 2>/dev/null"
 
 # The agent alone is lost: its machines run on, and are found again.
 home=$(machine_field a host | tr -d h)
 epoch=$(machine_field a epoch)
 ferryd_kill "$home"
 ferryd_start "$home" --name renamed
-wait_until machine_is a running "$home"
+await machine_is a running "$home"
 sleep 3 # longer than the deadline: it is renewed
-report "a machine outlives its ferryd, in the same epoch" \
+check "a machine outlives its ferryd, in the same epoch" \
     test "$(machine_field a epoch "$home") $(machine_field a state "$home")" = "$epoch running"
 
 pid=$(on "$home" ps --format json | jq -r ".. | objects | select(.name? == \"$uuid\") | .pid")
@@ -54,9 +45,9 @@ nsenter --target "$(cat "$work/init$home")" --pid kill -KILL "$pid"
 epoch_grew() {
     [ "$(machine_field a epoch)" -gt "$epoch" ] && machine_is a running
 }
-check "one whose process was killed is started again, in a later epoch" epoch_grew
+check "one whose process was killed is started again, in a later epoch" await epoch_grew
 
-report "a host keeps the name with which it has joined" test "$(on 1 cluster hosts --format json | jq -r '[.[].name] | join(" ")')" = "h1 h2 h3"
+check "a host keeps the name with which it has joined" test "$(on 1 cluster hosts --format json | jq -r '[.[].name] | join(" ")')" = "h1 h2 h3"
 
 # The manager's host loses its power, with the store's leader or without.
 lost=$(on 1 cluster status --format json | jq -r .manager | tr -d h)
@@ -64,37 +55,37 @@ other=$((lost % 3 + 1))
 name=$(on "$other" vm ls --format json | jq -r ".[] | select(.host == \"h$lost\") | .name" | head -1)
 create unwanted --host "h$lost" --wait >/dev/null
 create bound --host "h$lost" --wait >/dev/null
-says_set() { says "$1" on "$other" vm set bound "$2" "$3"; }
-report "a machine that runs isn't changed into one that no host can start" says_set "1 lacks memory" --memory 500G
-report "nor by its rules" says_set "1 lacks a label" --host-label nowhere
-report "nor by a rule against its own host" says_set "1 is excluded by a rule" --away "host:h$lost"
-report "nor against a machine there" says_set "1 is excluded by a rule" --away machine:unwanted
+says_set() { refuses "$1" on "$other" vm set bound "$2" "$3"; }
+check "a machine that runs isn't changed into one that no host can start" says_set "1 lacks memory" --memory 500G
+check "nor by its rules" says_set "1 lacks a label" --host-label nowhere
+check "nor by a rule against its own host" says_set "1 is excluded by a rule" --away "host:h$lost"
+check "nor against a machine there" says_set "1 is excluded by a rule" --away machine:unwanted
 began=$(date +%s%N)
 power_off "$lost"
 unwanted_stops() { on "$other" vm stop unwanted >/dev/null 2>&1; }
-wait_until unwanted_stops
-check "a lost host's machine runs elsewhere" machine_runs_off "$name" "h$lost" "$other"
+await unwanted_stops
+check "a lost host's machine runs elsewhere" await machine_runs_off "$name" "h$lost" "$other"
 echo "# after $((($(date +%s%N) - began) / 1000000)) ms, with a lease of 3 s"
-check "one that isn't wanted any more is shown as stopped" machine_is unwanted stopped "$other"
+check "one that isn't wanted any more is shown as stopped" await machine_is unwanted stopped "$other"
 on "$other" vm delete unwanted >/dev/null
-report "a lost host with a machine that is bound to it isn't removed" says "vm set bound --any-host" on "$other" cluster remove "h$lost"
+check "a lost host with a machine that is bound to it isn't removed" refuses "vm set bound --any-host" on "$other" cluster remove "h$lost"
 on "$other" vm set bound --any-host >/dev/null
-check "once it is free, it runs elsewhere" machine_runs_off bound "h$lost" "$other"
+check "once it is free, it runs elsewhere" await machine_runs_off bound "h$lost" "$other"
 on "$other" vm delete bound >/dev/null
 host_boot "$lost"
 host_is_alive() {
     [ "$(on "$other" cluster hosts --format json | jq -r ".[] | select(.name == \"h$lost\") | .state")" = alive ]
 }
-check "the host comes back" host_is_alive
+check "the host comes back" await host_is_alive
 
 # A host that is cut off: its machines stop by themselves before they start elsewhere.
 cutoff=$(machine_field a host "$other" | tr -d h)
 other=$((cutoff % 3 + 1))
 isolate "$cutoff"
-check "a machine of a host that is cut off runs elsewhere" machine_runs_off a "h$cutoff" "$other"
+check "a machine of a host that is cut off runs elsewhere" await machine_runs_off a "h$cutoff" "$other"
 heal
 lost=$cutoff
-check "that host comes back too" host_is_alive
+check "that host comes back too" await host_is_alive
 only_one() {
     count=0
     i=1
@@ -104,22 +95,22 @@ only_one() {
     done
     [ "$count" = 1 ]
 }
-check "and its old process is gone" only_one
+check "and its old process is gone" await only_one
 
 # ferryd is stopped for longer than the lease: the machine stops itself, and goes on somewhere.
 stopped=$(machine_field a host "$other" | tr -d h)
 other=$((stopped % 3 + 1))
 ferryd_stop "$stopped"
-check "a machine whose ferryd is stopped runs elsewhere" machine_runs_off a "h$stopped" "$other"
+check "a machine whose ferryd is stopped runs elsewhere" await machine_runs_off a "h$stopped" "$other"
 ferryd_continue "$stopped"
 lost=$stopped
-check "that ferryd finds its way back" host_is_alive
+check "that ferryd finds its way back" await host_is_alive
 
 # A host that is lost for good, with its data, is replaced by one with the same name.
 gone=$((other % 3 + 1))
 [ "$gone" = "$other" ] && gone=$((gone % 3 + 1))
 ask=$((gone % 3 + 1))
-report "a host that is alive isn't removed" sh -c \
+check "a host that is alive isn't removed" sh -c \
     "! '$ferry' cluster remove h$gone --runtime-dir '$work/run$ask' 2>/dev/null"
 power_off "$gone"
 rm -rf "$work/data$gone"
@@ -128,12 +119,12 @@ host_boot "$gone" --join "$token@$(member_address "$ask")"
 three_voters() {
     hosts_alive_at "$ask" 3 && [ "$(on "$ask" cluster status --format json | jq .voters)" = 3 ]
 }
-check "a new host takes the place of a dead one with its name, as a voter" three_voters
+check "a new host takes the place of a dead one with its name, as a voter" await three_voters
 one_member_each() { [ "$(on "$ask" cluster status --format json | jq '.members | length')" = 3 ]; }
-check "whose member is removed" one_member_each
+check "whose member is removed" await one_member_each
 
 # A host exists twice: its disk is copied to a fourth computer while it is cut off.
-wait_until machine_is a running "$ask"
+await machine_is a running "$ask"
 twice=$(machine_field a host "$ask" | tr -d h)
 ask=$((twice % 3 + 1))
 network_add 4
@@ -141,40 +132,34 @@ isolate "$twice"
 cp -a "$work/data$twice" "$work/data4"
 members=4
 host_boot 4 --name "h$twice" --peer "10.77.0.$ask:7000" --peer "10.77.0.$((6 - ask - twice)):7000"
-check "the machine of a host with a copy runs on" machine_is a running "$ask"
+check "the machine of a host with a copy runs on" await machine_is a running "$ask"
 copy_is_host() {
     [ "$(on "$ask" cluster hosts --format json | jq -r ".[] | select(.name == \"h$twice\") | .state + .address")" = "alive$(member_address 4)" ]
 }
-check "the copy is the host once the lease is over" copy_is_host
+check "the copy is the host once the lease is over" await copy_is_host
 heal
-check "when the first computer is back, it is refused" grep -qs "another computer .*copy of its disk" "$work/log$twice"
+check "when the first computer is back, it is refused" await grep -qs "another computer .*copy of its disk" "$work/log$twice"
 ends() { ! ferryd_runs "$twice"; }
-[ "$FERRY_TEST_STORE" = etcd ] || check "its ferryd ends" ends
+[ "$FERRY_TEST_STORE" = etcd ] || check "its ferryd ends" await ends
 ferryd_kill "$twice"
 ferryd_start "$twice"
 names_copy() { on "$1" cluster status 2>&1 | grep -q "copy of its disk"; }
-check "and a new one tells why it takes no part" names_copy "$twice"
-check "the other hosts name it, too" names_copy "$ask"
+check "and a new one tells why it takes no part" await names_copy "$twice"
+check "the other hosts name it, too" await names_copy "$ask"
 has_event() { on "$ask" vm events --since 1 --once | grep -q "h$twice exists twice"; }
-report "and there is an event" has_event
+check "and there is an event" has_event
 # A disk that was moved, or copied, to other hardware.
 ferryd_kill 4
 echo 0123456789abcdef0123456789abcdef >"$work/machine-id"
 nsenter --target "$(cat "$work/init4")" --mount mount --bind "$work/machine-id" /etc/machine-id
 ferryd_start 4 --name "h$twice"
 elsewhere() { on 4 cluster status 2>&1 | grep -q "belong to another computer"; }
-check "on other hardware the host doesn't start" elsewhere
+check "on other hardware the host doesn't start" await elsewhere
 ferryd_kill 4
 rm "$work/data4/computer"
 ferryd_start 4 --name "h$twice"
-check "until a person confirms that its disk was moved" copy_is_host
+check "until a person confirms that its disk was moved" await copy_is_host
 
-if check_traces; then
-    echo "ok - no machine ran twice"
-else
-    echo "not ok - no machine ran twice"
-    failed=1
-fi
+check "no machine ran twice" check_traces
 sed 's/^/# /' "$work/trace_report"
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

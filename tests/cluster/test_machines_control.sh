@@ -1,13 +1,11 @@
 #!/bin/sh
+# test: check namespaces leases
 # `ferry vm stats`, pause, snapshot, cpu and similar commands: from any host and from a client, while machines migrate and
 # hosts are lost.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-report "three hosts form a cluster" hosts_start 3
-[ "$failed" = 0 ] || { show_logs && exit 0; }
+require "three hosts form a cluster" hosts_start 3
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 far() { # CLIENT COMMAND...
@@ -27,120 +25,120 @@ answers() { # WORDS COMMAND...
     shift
     "$@" >"$work/output" 2>&1 && grep -q "$words" "$work/output" || { sed 's/^/# /' "$work/output" && return 1; }
 }
-report "a machine's counters are read on its host" answers " exits$" on "$here" vm stats web
-report "on another one" answers " exits$" on "$there" vm stats web
-report "by a client" answers " exits$" far alice vm stats web
-report "and by one that may only read" answers " exits$" far bob vm stats web
+check "a machine's counters are read on its host" answers " exits$" on "$here" vm stats web
+check "on another one" answers " exits$" on "$there" vm stats web
+check "by a client" answers " exits$" far alice vm stats web
+check "and by one that may only read" answers " exits$" far bob vm stats web
 
-report "without \`vm\` it is the same command" answers " exits$" on "$there" stats web
-report "also for a client" answers " exits$" far alice stats web
+check "without \`vm\` it is the same command" answers " exits$" on "$there" stats web
+check "also for a client" answers " exits$" far alice stats web
 
-report "a machine is paused from another host" answers "^web: paused" on "$there" pause web
-check "as all hosts see" machine_is web paused "$there"
-report "a client that may only read can't resume it" says "read-only certificate" far bob vm resume web
-report "nor force a machine to run" says "the cluster itself decides" on "$there" vm resume web --force
+check "a machine is paused from another host" answers "^web: paused" on "$there" pause web
+check "as all hosts see" await machine_is web paused "$there"
+check "a client that may only read can't resume it" refuses "read-only certificate" far bob vm resume web
+check "nor force a machine to run" refuses "the cluster itself decides" on "$there" vm resume web --force
 outlives_lease() {
     sleep "$((2 * lease_seconds))" && machine_is web paused
 }
-report "a paused machine keeps its lease" outlives_lease
-report "a client resumes it" answers "^web: running" far alice vm resume web
-check "and it runs" machine_is web running
+check "a paused machine keeps its lease" outlives_lease
+check "a client resumes it" answers "^web: running" far alice vm resume web
+check "and it runs" await machine_is web running
 
 # ---- CPU time, sizes, devices ----
 weight() { # of the running process
     on "$1" vm stats web --format json | jq -r '.vcpus[0].weight'
 }
-report "the CPU weight changes while it runs" answers "^web: CPU time: now" on "$there" vm set web --cpu-weight 300
-report "in its process" test "$(weight "$there")" = 300
-report "and another setting doesn't reset it" answers "weight *300" on "$there" vm cpu web --cpu-cap 150%
-report "a setting that the running machine refuses is an error" says "none of the CPUs 200" \
+check "the CPU weight changes while it runs" answers "^web: CPU time: now" on "$there" vm set web --cpu-weight 300
+check "in its process" test "$(weight "$there")" = 300
+check "and another setting doesn't reset it" answers "weight *300" on "$there" vm cpu web --cpu-cap 150%
+check "a setting that the running machine refuses is an error" refuses "none of the CPUs 200" \
     on "$there" vm cpu web --cpu-affinity 200
-report "and isn't stored" test "$(on 1 vm show web --format json | jq -r '.description.cpu_time.affinity')" = null
-report "memory changes with the next start" answers "^web: memory 96 MiB: at the next start" \
+check "and isn't stored" test "$(on 1 vm show web --format json | jq -r '.description.cpu_time.affinity')" = null
+check "memory changes with the next start" answers "^web: memory 96 MiB: at the next start" \
     on "$there" vm set web --memory 96M
 sizes() {
     on "$1" vm show web --format json | jq -r '"\(.memory / 1048576) \((.next.memory // 0) / 1048576)"'
 }
-report "and not before" test "$(sizes "$there")" = "64 96"
-report "a client that may only read changes nothing" says "may not do this" far bob vm set web --memory 32M
-report "impossible sizes are refused" says "16 MiB" on "$there" vm set web --memory 1M
-report "its devices are listed" answers "virtio" on "$there" device list web
+check "and not before" test "$(sizes "$there")" = "64 96"
+check "a client that may only read changes nothing" refuses "may not do this" far bob vm set web --memory 32M
+check "impossible sizes are refused" refuses "16 MiB" on "$there" vm set web --memory 1M
+check "its devices are listed" answers "virtio" on "$there" device list web
 
-report "a disk is added with the next start, too" answers "^web: disk added: at the next start" \
+check "a disk is added with the next start, too" answers "^web: disk added: at the next start" \
     on "$there" vm set web --disk "$work/extra.img,size=16M"
-report "a path of this host alone is refused" says "absolute paths" on "$there" vm set web --disk extra.img
+check "a path of this host alone is refused" refuses "absolute paths" on "$there" vm set web --disk extra.img
 
 # ---- devices while it runs ----
 disk=$work/hot.img
-report "a disk is added at once" answers "^disk1$" on "$there" device add web --disk "$disk,size=16M"
-report "and the running machine has it" answers "^disk1 .*hot.img" on "$there" vm device list web
-report "for its epoch" test -s "$disk.epoch"
-report "it is limited" answers "^disk1: .* operations a second 5000" on "$there" device set web disk1 iops=5000
-report "also after a migration or a new start" test "$(on 1 vm show web --format json |
+check "a disk is added at once" answers "^disk1$" on "$there" device add web --disk "$disk,size=16M"
+check "and the running machine has it" answers "^disk1 .*hot.img" on "$there" vm device list web
+check "for its epoch" test -s "$disk.epoch"
+check "it is limited" answers "^disk1: .* operations a second 5000" on "$there" device set web disk1 iops=5000
+check "also after a migration or a new start" test "$(on 1 vm show web --format json |
     jq -c '[.description, .next | .disks[] | select(.id == "disk1").limits.operations_per_second]')" = "[5000,5000]"
 # On its host the machine's UUID leads to its process, which now has a limit that the record hasn't.
 on "$here" device set "$(machine_field web uuid)" disk1 bps=1G >/dev/null
-report "the machine answers with all its limits" answers "^disk1: bytes a second 1 GiB" on "$there" device set web disk1 burst=1s
-report "but the record gets only those that were requested" test "$(on 1 vm show web --format json |
+check "the machine answers with all its limits" answers "^disk1: bytes a second 1 GiB" on "$there" device set web disk1 burst=1s
+check "but the record gets only those that were requested" test "$(on 1 vm show web --format json |
     jq -c '.description.disks[] | select(.id == "disk1").limits | [.bytes_per_second, .operations_per_second, .burst_ns]')" = "[0,5000,1000000000]"
 echo "{\"kernel\": \"$guest\", \"append\": \"test=idle\", \"memory\": \"64M\", \"balloon\": true}" >"$work/other.json"
 other=$(on 1 vm create other --file "$work/other.json" --host "h$there" --wait)
-report "another machine doesn't get it" says "hot.img" on "$there" vm device add other --disk "$disk"
-report "nor in its record" test "$(machine_field other next)" = null
-report "nor does a program of that host" says "a cluster manages this machine" \
+check "another machine doesn't get it" refuses "hot.img" on "$there" vm device add other --disk "$disk"
+check "nor in its record" test "$(machine_field other next)" = null
+check "nor does a program of that host" refuses "a cluster manages this machine" \
     on "$there" device add "$other" --disk "$work/third.img,size=1M"
-report "a client that may only read adds nothing" says "may not do this" far bob vm device add web --disk "$work/third.img,size=1M"
-report "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" api vm.balloon name=other size=33554432
-report "with the rights of the caller" says "may not do this" far bob api vm.balloon name=other size=1
-report "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
-report "but not change it" says "read-only certificate" far bob balloon other 64M
+check "a client that may only read adds nothing" refuses "may not do this" far bob vm device add web --disk "$work/third.img,size=1M"
+check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" api vm.balloon name=other size=33554432
+check "with the rights of the caller" refuses "may not do this" far bob api vm.balloon name=other size=1
+check "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
+check "but not change it" refuses "read-only certificate" far bob balloon other 64M
 on 1 vm delete other >/dev/null
 
 target=$((there % 3 + 1))
-report "it still migrates" quiet on 1 vm migrate web --to "h$target" --wait
-report "with its weight" test "$(weight "$here")" = 300
-report "and with its old size" test "$(sizes "$there")" = "64 96"
-report "and with its new disk" answers "^disk1 .*hot.img" on "$there" vm device list web
-report "which is removed at once" answers "^disk1: removed" on "$there" vm device remove web disk1 --force
+check "it still migrates" quiet on 1 vm migrate web --to "h$target" --wait
+check "with its weight" test "$(weight "$here")" = 300
+check "and with its old size" test "$(sizes "$there")" = "64 96"
+check "and with its new disk" answers "^disk1 .*hot.img" on "$there" vm device list web
+check "which is removed at once" answers "^disk1: removed" on "$there" vm device remove web disk1 --force
 without_disk() { # FILE
     on "$there" vm device list web >"$work/output" && ! grep -q "$1" "$work/output"
 }
-report "and gone" without_disk hot.img
-report "also from its record" test "$(on 1 vm show web --format json | grep -c hot.img)" = 0
+check "and gone" without_disk hot.img
+check "also from its record" test "$(on 1 vm show web --format json | grep -c hot.img)" = 0
 
 # ---- a paused machine migrates ----
 quiet on "$there" vm pause web
-report "a paused machine migrates, too" quiet on 1 vm migrate web --to "h$here" --wait
-report "and stays paused" test "$(machine_field web state) $(machine_field web host)" = "paused h$here"
+check "a paused machine migrates, too" quiet on 1 vm migrate web --to "h$here" --wait
+check "and stays paused" test "$(machine_field web state) $(machine_field web host)" = "paused h$here"
 quiet on "$there" vm resume web
 
 # ---- snapshots ----
-report "a snapshot comes from another host" answers "written" on "$there" vm snapshot web "$work/web.snap"
-report "which doesn't start a second copy" says "may still run there" \
+check "a snapshot comes from another host" answers "written" on "$there" vm snapshot web "$work/web.snap"
+check "which doesn't start a second copy" refuses "may still run there" \
     "$ferry" restore "$work/web.snap" copy --runtime-dir "$work/run$there"
-report "a client that may only read gets none" says "read-only certificate" far bob vm snapshot web "$work/none"
-report "and nothing is left of it" test ! -e "$work/none" -a ! -e "$work/none.partial"
-check "the machine runs on" machine_is web running
+check "a client that may only read gets none" refuses "read-only certificate" far bob vm snapshot web "$work/none"
+check "and nothing is left of it" test ! -e "$work/none" -a ! -e "$work/none.partial"
+check "the machine runs on" await machine_is web running
 
 on 1 vm create memory --kernel "$guest" --append "test=idle" --memory 64M --wait >/dev/null
 has_beats() { [ "$(on 1 vm logs memory | grep -c "beat=")" -gt 2 ]; }
-check "a machine has done something" has_beats
+check "a machine has done something" await has_beats
 quiet on 1 vm snapshot memory "$work/memory.snap"
-report "a running machine can't be restored" says "isn't stopped" on 1 vm restore memory "$work/memory.snap"
+check "a running machine can't be restored" refuses "isn't stopped" on 1 vm restore memory "$work/memory.snap"
 quiet on 1 vm stop memory --wait
-report "a stopped one continues from its snapshot" quiet on "$there" vm restore memory "$work/memory.snap" --wait
+check "a stopped one continues from its snapshot" quiet on "$there" vm restore memory "$work/memory.snap" --wait
 first_beat() { # since the restore; `vm logs` also has what came before
     restored=$(machine_field memory host)
     sed -n 's/.*beat=\([0-9]*\).*/\1/p' "$work/run${restored#h}/$(machine_field memory uuid)/console.log" | head -n 1
 }
 continues() { [ "$(first_beat)" -gt 2 ]; }
-check "where it was" continues
+check "where it was" await continues
 quiet on 1 vm stop memory --wait
 quiet on 1 vm restore memory "$guest"
 failed_to() { machine_is memory failed && on 1 vm show memory | grep -q "snapshot"; }
-check "what is no snapshot is reported" failed_to
-report "and the machine isn't started without it" test "$(machine_field memory desired)" = stopped
-report "until a user starts it without one" quiet on 1 vm start memory --wait
+check "what is no snapshot is reported" await failed_to
+check "and the machine isn't started without it" test "$(machine_field memory desired)" = stopped
+check "until a user starts it without one" quiet on 1 vm start memory --wait
 on 1 vm delete memory >/dev/null
 
 # ---- the audit ----
@@ -148,35 +146,35 @@ audited() { # WHO METHOD: whether the last entry of this method names them
     on 1 cluster audit --format json |
         jq -e "[.[] | select(.method == \"$2\" and .target == \"web\")] | last | (.who == \"$1\" and .result == \"done\")" >/dev/null
 }
-report "the audit names who has paused it" audited "host 'h$there'" vm.pause
-report "and resumed it" audited "host 'h$there'" vm.resume
+check "the audit names who has paused it" audited "host 'h$there'" vm.pause
+check "and resumed it" audited "host 'h$there'" vm.resume
 quiet on "$here" vm reset web
-report "also on its own host" audited "local user" vm.reset
+check "also on its own host" audited "local user" vm.reset
 quiet far alice vm snapshot web "$work/far.snap"
-check "and which client has a copy of its memory" audited "client 'alice'" vm.snapshot
+check "and which client has a copy of its memory" await audited "client 'alice'" vm.snapshot
 
 # ---- the next start ----
-report "it stops and starts by one command" answers "^web$" on 1 vm restart web --wait
-report "with its next start it has its new size" test "$(sizes "$there")" = "96 0"
-report "and still its weight" test "$(weight "$there")" = 300
-report "and its disk" answers "^disk0 .*extra.img" on "$there" vm device list web
-report "which a machine of the cluster has now" test -s "$work/extra.img.epoch"
+check "it stops and starts by one command" answers "^web$" on 1 vm restart web --wait
+check "with its next start it has its new size" test "$(sizes "$there")" = "96 0"
+check "and still its weight" test "$(weight "$there")" = 300
+check "and its disk" answers "^disk0 .*extra.img" on "$there" vm device list web
+check "which a machine of the cluster has now" test -s "$work/extra.img.epoch"
 on "$there" vm stop web --wait >/dev/null
 rm "$work/extra.img.epoch"
 on "$there" vm start web >/dev/null
 refuses_disk() {
     on "$there" vm explain web | grep -q "epoch"
 }
-check "only its first start makes what belongs to a disk" refuses_disk
+check "only its first start makes what belongs to a disk" await refuses_disk
 on "$there" vm stop web >/dev/null
 is_nowhere() {
     [ -z "$(machine_field web host)" ]
 }
-check "the machine stops trying" is_nowhere
-report "the wrong one isn't, and the others are named" says "it has no device 'disk5', only disk0" on "$there" vm set web --remove disk5
-report "a disk is removed" answers "^web: disk0 removed: at the next start" on "$there" vm set web --remove disk0
+check "the machine stops trying" await is_nowhere
+check "the wrong one isn't, and the others are named" refuses "it has no device 'disk5', only disk0" on "$there" vm set web --remove disk5
+check "a disk is removed" answers "^web: disk0 removed: at the next start" on "$there" vm set web --remove disk0
 on "$there" vm start web --wait >/dev/null
-report "then the machine starts without it" without_disk extra.img
+check "then the machine starts without it" without_disk extra.img
 
 # ---- the guest agent ----
 home=$(machine_field web host)
@@ -186,22 +184,22 @@ target=$((there % 3 + 1))
 # The test guest passes on what comes through the agent's port, and a program here is the agent.
 echo "{\"kernel\": \"$guest\", \"append\": \"test=agent\", \"memory\": \"64M\", \"guest_agent\": true}" >"$work/agent.json"
 on 1 vm create agent --file "$work/agent.json" --host "h$target" --wait >/dev/null
-check "a guest waits for its agent" sh -c "'$ferry' vm logs agent --runtime-dir '$work/run1' | grep -q 'agent ready'"
-python3 "$root/tests/cli/fake_agent.py" "$work/run$target/$(machine_field agent uuid)/console.sock" "$work/agent.log" \
+check "a guest waits for its agent" await sh -c "'$ferry' vm logs agent --runtime-dir '$work/run1' | grep -q 'agent ready'"
+python3 "$root/tests/machine/cli/fake_agent.py" "$work/run$target/$(machine_field agent uuid)/console.sock" "$work/agent.log" \
     >/dev/null 2>&1 &
 guest_exec() { # HOST COMMAND...
     one=$1
     shift
     FERRY_RUNTIME_DIR=$work/run$one "$ferry" vm exec agent -- "$@"
 }
-check "a command runs in a guest on another host" answers "^one two" guest_exec "$here" echo one two
-report "and by a client" answers "^three" far alice vm exec agent echo three
-report "with its exit status" test "$(guest_exec "$here" sh -c 'exit 7'; echo $?)" = 7
-report "but not by one that may only read" says "read-only certificate" far bob vm exec agent true
-report "who may only read sees its addresses, and nothing else that the guest calls so" \
+check "a command runs in a guest on another host" await answers "^one two" guest_exec "$here" echo one two
+check "and by a client" answers "^three" far alice vm exec agent echo three
+check "with its exit status" test "$(guest_exec "$here" sh -c 'exit 7'; echo $?)" = 7
+check "but not by one that may only read" refuses "read-only certificate" far bob vm exec agent true
+check "who may only read sees its addresses, and nothing else that the guest calls so" \
     test "$(far bob api vm.addresses name=agent --format json | jq -c .addresses)" = '["10.9.8.7","2001:db8::7"]'
-report "a snapshot freezes its file systems" quiet on "$here" vm snapshot agent "$work/agent.snap" --freeze on
-report "and thaws them" grep -q '^guest-fsfreeze-thaw' "$work/agent.log"
+check "a snapshot freezes its file systems" quiet on "$here" vm snapshot agent "$work/agent.snap" --freeze on
+check "and thaws them" grep -q '^guest-fsfreeze-thaw' "$work/agent.log"
 
 # ---- during an operation the machine migrates, or its host is lost ----
 on "$there" vm stats web --watch --format json >"$work/watched" 2>&1 &
@@ -212,33 +210,32 @@ samples() {
 more_than() {
     [ "$(samples)" -gt "$1" ]
 }
-check "counters are watched" more_than 1
+check "counters are watched" await more_than 1
 quiet on "$there" vm migrate web --to "h$target" --wait
 before=$(samples)
-check "also after the machine has migrated" more_than "$((before + 1))"
+check "also after the machine has migrated" await more_than "$((before + 1))"
 
 here=$target
 there=$((here % 3 + 1))
 guest_exec "$there" sh -c "echo \$\$ >'$work/command'; exec sleep 1000" >"$work/lost" 2>&1 &
 caller=$!
-check "a command has begun" test -s "$work/command"
+check "a command has begun" await test -s "$work/command"
 power_off "$here"
 wait "$caller"
-report "its caller gets an error when the host is lost" test "$?" = 125
+check "its caller gets an error when the host is lost" test "$?" = 125
 kill "$(cat "$work/command")"
-check "the machine starts on another host" machine_runs_off web "h$here" "$there"
-report "where it can be paused" answers "^web: paused" on "$there" vm pause web
+check "the machine starts on another host" await machine_runs_off web "h$here" "$there"
+check "where it can be paused" answers "^web: paused" on "$there" vm pause web
 home=$(machine_field web host "$there")
 here=${home#h}
 there=$((6 - here - target))
 host_boot "$target"
-check "the lost host returns" hosts_alive_at "$there" 3
+check "the lost host returns" await hosts_alive_at "$there" 3
 power_off "$here"
 check "if the host of a paused machine is lost, the machine runs on another one" \
-    machine_runs_off web "h$here" "$there"
+    await machine_runs_off web "h$here" "$there"
 on "$there" vm delete web agent --wait >/dev/null
 wait "$watcher"
-report "who watched its counters sees its end" test "$?" = 0
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report"; show_logs; }
-exit 0
+check "who watched its counters sees its end" test "$?" = 0
+check "no machine ran twice" check_traces
+finish

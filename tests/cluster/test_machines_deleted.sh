@@ -1,15 +1,10 @@
 #!/bin/sh
+# test: check namespaces leases
 # Machines that are deleted while a host with their memory is lost: the name is free at once, and the
 # tombstone stays until that host has ended what it had, or was removed from the cluster.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 create() { # NAME: its UUID is in $uuid
     uuid=$(on "${ask:-1}" vm create "$1" --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always)
@@ -29,7 +24,7 @@ has_none() { # HOST
 }
 
 is_unknown() { # NAME-OR-UUID
-    says "there is no machine" on "$ask" vm show "$1"
+    refuses "there is no machine" on "$ask" vm show "$1"
 }
 
 waits_for() { # UUID HOST-NAME: the list of all says so
@@ -47,27 +42,27 @@ find_home d 1
 first=$uuid lost=$home
 since=$(on "$ask" cluster status --format json | jq .revision)
 isolate "$lost"
-report "a machine whose host is cut off is deleted" sh -c \
+check "a machine whose host is cut off is deleted" sh -c \
     "'$ferry' vm delete d --wait --runtime-dir '$work/run$ask' >/dev/null"
-check "it is a machine no more" is_unknown d
-check "its tombstone waits for the host" waits_for "$first" "h$lost"
+check "it is a machine no more" await is_unknown d
+check "its tombstone waits for the host" await waits_for "$first" "h$lost"
 on "$ask" vm ls --all >"$work/output"
-report "the list of all says so to people" grep -q "^d .*deleted.*for host 'h$lost' to confirm" "$work/output"
-report "the usual list doesn't have it" test "$(on "$ask" vm ls --format json | jq length)" = 0
-report "what is left of it can be looked at by its UUID" test "$(machine_field "$first" pending_cleanup[0] "$ask")" = "h$lost"
-report "the status counts it" test "$(on "$ask" cluster status --format json | jq -r '"\(.machines) \(.machines_deleted)"')" = "0 1"
-check "its process is still there" has_process "$lost"
+check "the list of all says so to people" grep -q "^d .*deleted.*for host 'h$lost' to confirm" "$work/output"
+check "the usual list doesn't have it" test "$(on "$ask" vm ls --format json | jq length)" = 0
+check "what is left of it can be looked at by its UUID" test "$(machine_field "$first" pending_cleanup[0] "$ask")" = "h$lost"
+check "the status counts it" test "$(on "$ask" cluster status --format json | jq -r '"\(.machines) \(.machines_deleted)"')" = "0 1"
+check "its process is still there" await has_process "$lost"
 create d
-report "its name is another one's at once" test "$uuid" != "$first"
-check "which runs" machine_is d running "$ask"
+check "its name is another one's at once" test "$uuid" != "$first"
+check "which runs" await machine_is d running "$ask"
 uuid=$first
 heal
-check "when the host is back it ends what it had" has_none "$lost"
-check "and the tombstone goes" is_unknown "$first"
-check "with an event" tells "is cleaned up on all hosts"
-report "the host knew what it was" test "$(grep -c "has no record" "$work/log$lost")" = 0
-check "the new machine of that name runs on" machine_is d running "$ask"
-check "all hosts are alive" hosts_alive_at "$ask" 3
+check "when the host is back it ends what it had" await has_none "$lost"
+check "and the tombstone goes" await is_unknown "$first"
+check "with an event" await tells "is cleaned up on all hosts"
+check "the host knew what it was" test "$(grep -c "has no record" "$work/log$lost")" = 0
+check "the new machine of that name runs on" await machine_is d running "$ask"
+check "all hosts are alive" await hosts_alive_at "$ask" 3
 on "$ask" vm delete d --wait >/dev/null
 
 # Its disk is free for another machine, and its logs stay until then.
@@ -75,13 +70,13 @@ create_with_disk() {
     on "$ask" vm create "$1" --wait --timeout 30s --kernel "$guest" --append "test=idle" --memory 64M --restart always \
         --disk "$work/disk.img,size=1M" >/dev/null
 }
-report "a machine has a disk" create_with_disk f
+check "a machine has a disk" create_with_disk f
 find_home f "$ask"
 on "$ask" vm stop f --wait >/dev/null
 on "$home" rm --all >/dev/null
-report "ferry rm --all keeps its logs" test -s "$work/run$home/$(machine_field f uuid "$ask")/log"
+check "ferry rm --all keeps its logs" test -s "$work/run$home/$(machine_field f uuid "$ask")/log"
 on "$ask" vm delete f --wait >/dev/null
-report "when it is deleted, another one can have the disk" create_with_disk g
+check "when it is deleted, another one can have the disk" create_with_disk g
 on "$ask" vm delete g --wait >/dev/null
 
 # Taken elsewhere before it was deleted; and its first host never comes back.
@@ -90,13 +85,13 @@ find_home e "$ask"
 lost=$home
 since=$(on "$ask" cluster status --format json | jq .revision)
 power_off "$lost"
-check "a machine runs elsewhere when its host is lost" machine_runs_off e "h$lost" "$ask"
+check "a machine runs elsewhere when its host is lost" await machine_runs_off e "h$lost" "$ask"
 on "$ask" vm delete e --wait >/dev/null
-check "deleted there, it waits for its first host" waits_for "$uuid" "h$lost"
-check "that host is removed" on "$ask" cluster remove "h$lost"
-check "then nothing is waited for" is_unknown "$uuid"
-check "with an event that says why" tells "host 'h$lost' was removed from the cluster"
+check "deleted there, it waits for its first host" await waits_for "$uuid" "h$lost"
+check "that host is removed" await on "$ask" cluster remove "h$lost"
+check "then nothing is waited for" await is_unknown "$uuid"
+check "with an event that says why" await tells "host 'h$lost' was removed from the cluster"
 
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report" "$work/output"; show_logs; }
-exit 0
+check "no machine ran twice" check_traces
+passing || sed 's/^/# /' "$work/trace_report" "$work/output"
+finish

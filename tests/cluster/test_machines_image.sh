@@ -1,9 +1,8 @@
 #!/bin/sh
+# test: check namespaces leases
 # Machines from an image: the host that starts one downloads the image, and later ones need only the machine's disk.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 web=$work/web
 mkdir -p "$work/pool" "$web" "$work/config/ferry/images.d" "$work/home/.ssh"
@@ -13,21 +12,17 @@ for i in 1 2 3; do
     facts "$i" --host-pool "near=$work/near$i,local" --host-pool "disks=$work/pool" --host-pool far=nbd:10.77.0.200 --host-dir "operator=$(dirname "$guest")"
 done
 export XDG_CONFIG_HOME="$work/config" # where ferryd finds the catalogue for requests that only name an image
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 # An image with data that the test guest can check.
 truncate -s 16M "$work/raw"
 LD_PRELOAD=$stand_in "$ferry" run "$guest" --memory 64M --disk "$work/raw" --append "test=blk mode=write" \
     --runtime-dir "$work/run" >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
 qemu-img convert -q -f raw -O qcow2 "$work/raw" "$web/test.qcow2"
-LISTEN=10.77.0.254 ip netns exec "$net-hub" python3 "$root/tests/cli/image_server.py" "$web" &
+LISTEN=10.77.0.254 ip netns exec "$net-hub" python3 "$root/tests/machine/cli/image_server.py" "$web" &
 server=$!
-trap 'kill "$server" 2>/dev/null; hosts_cleanup' EXIT
-wait_until test -s "$web/.port"
+at_exit 'kill "$server"'
+await test -s "$web/.port"
 url=http://10.77.0.254:$(cat "$web/.port")
 publish() { (cd "$web" && sha512sum test.qcow2 >SUMS); }
 publish
@@ -51,55 +46,55 @@ directory() { echo "$work/pool/$1"-????????; }
 seed() { bsdtar -xOf "$(directory "$1")/seed.iso" "$2"; }
 
 refuses_far() { create x idle --pool far 2>&1 | grep -q "'far' has the type 'nbd', but .* needs a directory"; }
-check "its disk can't be in a pool that is no directory" refuses_far
+check "its disk can't be in a pool that is no directory" await refuses_far
 
 # ---- a slow download ----
 echo 1000000 >"$web/.cut"
 touch "$web/.hold"
 printf '#cloud-config\npassword: secret\n' >"$work/user-data"
-report "a machine is made at once" create data "blk mode=check" --restart never --user anna --user-data "$work/user-data"
-check "while the image is downloaded, it says so" why data "downloads the image test:1, [0-9]* %"
-report "it is starting" machine_is data starting
-report "another machine starts meanwhile" \
+check "a machine is made at once" create data "blk mode=check" --restart never --user anna --user-data "$work/user-data"
+check "while the image is downloaded, it says so" await why data "downloads the image test:1, [0-9]* %"
+check "it is starting" machine_is data starting
+check "another machine starts meanwhile" \
     on 1 vm create other --kernel "$guest" --append test=idle --memory 64M --wait
 on 1 vm stop data
-check "the download doesn't delay a stop" machine_is data stopped
+check "the download doesn't delay a stop" await machine_is data stopped
 on 1 vm start data
-check "it is continued" continued 1
+check "it is continued" await continued 1
 home=$(machine_field data host)
 home=${home#h}
 ferryd_kill "$home"
 ferryd_start "$home"
-check "also by another ferryd" continued 2
+check "also by another ferryd" await continued 2
 ask=$((home % 3 + 1))
 power_off "$home"
 moved() { [ "$(machine_field data host "$ask")" != "h$home" ] && why data "downloads the image" "$ask"; }
-check "another host does it when this one is lost" moved
+check "another host does it when this one is lost" await moved
 host_boot "$home"
-wait_until hosts_alive 3
+await hosts_alive 3
 rm "$web/.cut" "$web/.hold"
 disk_is_right() { grep -qs "test=blk .*result=pass" "$work"/run?/"$(machine_field data uuid)"/console.log; }
-check "the disk begins as the image" disk_is_right
-check "a machine that has ended is stopped" machine_is data stopped
+invariant "the disk begins as the image" await disk_is_right
+check "a machine that has ended is stopped" await machine_is data stopped
 
 # ---- the seed ----
-report "the guest gets its host name" test "$(seed data meta-data | jq -r '."local-hostname"')" = data
-report "and the user's key" test "$(seed data meta-data | jq -r '."public-keys"[0]')" = "$key"
-report "and the user's name" sh -c "bsdtar -xOf '$(directory data)/seed.iso' vendor-data | tail -n +2 |
+check "the guest gets its host name" test "$(seed data meta-data | jq -r '."local-hostname"')" = data
+check "and the user's key" test "$(seed data meta-data | jq -r '."public-keys"[0]')" = "$key"
+check "and the user's name" sh -c "bsdtar -xOf '$(directory data)/seed.iso' vendor-data | tail -n +2 |
     jq -r '.[0].content | fromjson | .user.name' | grep -qx anna"
-report "and the file for cloud-init" test "$(seed data user-data)" = "$(cat "$work/user-data")"
-report "which isn't shown to others" sh -c "! '$ferry' vm show data --runtime-dir '$work/run1' --format json | grep -q user_data"
+check "and the file for cloud-init" test "$(seed data user-data)" = "$(cat "$work/user-data")"
+check "which isn't shown to others" sh -c "! '$ferry' vm show data --runtime-dir '$work/run1' --format json | grep -q user_data"
 
 # ---- a wrong image ----
 echo more >>"$web/test.qcow2"
 rm -rf "$work"/images?
 create wrong idle >/dev/null
-check "a wrong checksum is reported" why wrong "checksum"
-report "as a failure" machine_is wrong failed
+check "a wrong checksum is reported" await why wrong "checksum"
+check "as a failure" machine_is wrong failed
 publish
-report "the next machine gets the new version" create web idle --wait --disk-size 32M
-report "with a disk of the size that was asked for" test "$(stat -c %s "$(directory web)/disk")" = 33554432
-report "on a host with a copy of the image" sh -c "ls '$work'/images?/images/*/disk >/dev/null"
+check "the next machine gets the new version" create web idle --wait --disk-size 32M
+check "with a disk of the size that was asked for" test "$(stat -c %s "$(directory web)/disk")" = 33554432
+check "on a host with a copy of the image" sh -c "ls '$work'/images?/images/*/disk >/dev/null"
 
 # ---- a request without the command line ----
 ask_ferryd() { # PARAMETERS
@@ -108,16 +103,16 @@ ask_ferryd() { # PARAMETERS
 }
 ask_ferryd "{\"name\": \"api\", \"image\": \"test:1\", \"ssh_keys\": [\"$key\"], \"disk_size\": 33554432,
     \"description\": {\"memory\": 67108864, \"kernel\": \"$guest\", \"append\": \"test=idle\", \"nets\": [{\"kind\": \"none\"}]}}"
-check "ferryd finds the image itself" machine_is api running
-report "and its user's key" test "$(seed api meta-data | jq -r '."public-keys"[0]')" = "$key"
-report "with the size that was asked for" test "$(stat -c %s "$(directory api)/disk")" = 33554432
+check "ferryd finds the image itself" await machine_is api running
+check "and its user's key" test "$(seed api meta-data | jq -r '."public-keys"[0]')" = "$key"
+check "with the size that was asked for" test "$(stat -c %s "$(directory api)/disk")" = 33554432
 ask_ferryd "{\"name\": \"curious\", \"image\": \"test:1\", \"start\": false,
     \"description\": {\"memory\": 67108864, \"disks\": [{\"path\": \"$web/test.qcow2\"}]}}"
-report "the answer doesn't say what a file of the host is" grep -q '"uuid"' "$work/output"
+check "the answer doesn't say what a file of the host is" grep -q '"uuid"' "$work/output"
 ask_ferryd '{"name": "bad", "image": "none:1"}'
-report "an unknown image is an error with the reason" grep -q "there is no image 'none:1'" "$work/output"
+check "an unknown image is an error with the reason" grep -q "there is no image 'none:1'" "$work/output"
 ask_ferryd '{"name": "bad", "description": {"cpus": 1, "memory": 67108864}, "user": "anna"}'
-report "users are for images" grep -q "is for machines from an" "$work/output"
+check "users are for images" grep -q "is for machines from an" "$work/output"
 on 1 vm delete api --wait >/dev/null
 
 # ---- many at once, while the server is silent ----
@@ -131,39 +126,39 @@ touch "$web/.silent"
 for i in 1 2 3 4 5 6 7 8; do
     request_image "$i" &
 done
-check "the server of an image doesn't answer" asked_for "$before"
-report "other requests don't wait for that" timeout 20 "$ferry" cluster hosts --runtime-dir "$work/run1" >/dev/null
+check "the server of an image doesn't answer" await asked_for "$before"
+check "other requests don't wait for that" timeout 20 "$ferry" cluster hosts --runtime-dir "$work/run1" >/dev/null
 rm "$web/.silent"
 all_answered() { [ "$(cat "$work"/many[1-8] | grep -c '"id": *1')" = 8 ]; }
-check "they all get an answer later" all_answered
+check "they all get an answer later" await all_answered
 
-report "another machine is made" create kept idle --wait
+check "another machine is made" create kept idle --wait
 
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 alice_creates() {
     hub env HOME="$work/home" XDG_CONFIG_HOME="$work/config" FERRY_IMAGE_DIR="$work/images" FERRY_CLUSTER="$work/alice" \
         "$ferry" vm create hers --image test:1 --kernel "$guest" --append test=idle --memory 64M --net none --wait
 }
-report "a client's machine gets its disk in a pool, too" quiet alice_creates
-report "which nobody else had to allow" test "$(machine_field hers origins)" = "{}"
+check "a client's machine gets its disk in a pool, too" quiet alice_creates
+check "which nobody else had to allow" test "$(machine_field hers origins)" = "{}"
 own=$(directory hers)
 on 1 vm delete hers --wait >/dev/null
-report "and loses it with its deletion" test ! -e "$own"
+check "and loses it with its deletion" test ! -e "$own"
 
 # ---- a drained host gives up a machine that never ran ----
 echo "no kernel" >"$work/pool/broken"
 create never idle --pool near --kernel disks:broken >/dev/null
 has_disks() { [ "$(find "$work"/near? -name disk | wc -l)" -ge "$1" ]; }
-check "a machine that can't start has got its disk" has_disks 1
+check "a machine that can't start has got its disk" await has_disks 1
 drained=$(machine_field never host)
 on 1 cluster drain "$drained" >/dev/null
-check "after a drain it gets one on another host" has_disks 2
+check "after a drain it gets one on another host" await has_disks 2
 on 1 cluster undrain "$drained"
 on 1 vm delete never --wait >/dev/null
 has_no_copies() { [ -z "$(find "$work"/near? -mindepth 1)" ]; }
-check "its deletion removes both" has_no_copies
+check "its deletion removes both" await has_no_copies
 
-report "a machine can have its disk in a local pool" quiet create shop idle --pool near --disk-size 32M --wait
+check "a machine can have its disk in a local pool" quiet create shop idle --pool near --disk-size 32M --wait
 
 # ---- other hosts ----
 kill "$server"
@@ -174,54 +169,48 @@ second=$(machine_field shop host)
 files_of() { cat "$work/near${1#h}"/shop-????????/disk "$work/near${1#h}"/shop-????????/seed.iso; }
 has_files() { machine_runs_off shop "$1" 1 && [ "$(files_of "$(machine_field shop host)" | cksum)" = "$files" ]; }
 files=$(files_of "$first" | cksum)
-report "it migrates with its disk and its seed" has_files "$first"
+invariant "it migrates with its disk and its seed" has_files "$first"
 truncate -s 0 "$work/near${first#h}"/shop-????????/seed.iso # as after a power failure during a copy
 on 1 vm migrate shop --to "$first" --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
-report "and back, whatever is left of its seed there" has_files "$second"
+invariant "and back, whatever is left of its seed there" has_files "$second"
 on 1 vm stop shop --wait >/dev/null
 on 1 cluster drain "$first" --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
 on 1 cluster undrain "$first"
 on 1 vm start shop --wait >/dev/null
-report "a drain takes them along while it is stopped" has_files "$first"
+invariant "a drain takes them along while it is stopped" has_files "$first"
 on 1 vm delete shop --wait >/dev/null
-check "its deletion removes all copies" has_no_copies
+check "its deletion removes all copies" await has_no_copies
 
 source=$(machine_field web host)
 on 1 vm migrate web --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
-report "it migrates to a host without the image" machine_runs_off web "$source" 1
+check "it migrates to a host without the image" machine_runs_off web "$source" 1
 lost=$(machine_field web host)
 ask=$((${lost#h} % 3 + 1))
 power_off "${lost#h}"
-check "and is started on another one when its host is lost" machine_runs_off web "$lost" "$ask"
+check "and is started on another one when its host is lost" await machine_runs_off web "$lost" "$ask"
 
 # ---- deletion ----
 own=$(directory web)
 touch "$own/notes"
 on "$ask" vm delete web --wait >/dev/null
 is_empty() { [ ! -e "$own/disk" ] && [ ! -e "$own/seed.iso" ]; }
-check "with a machine, its own disk is deleted" is_empty
-report "and nothing else" test "$(ls "$own")" = notes
+check "with a machine, its own disk is deleted" await is_empty
+check "and nothing else" test "$(ls "$own")" = notes
 own=$(directory data)
 on "$ask" vm delete data >/dev/null
 is_gone() { [ ! -e "$own" ]; }
-check "also of a machine that is stopped" is_gone
+check "also of a machine that is stopped" await is_gone
 # The drain may have migrated this machine from the lost host. Then its tombstone stays until that host confirms it.
 host_boot "${lost#h}"
 own=$(directory kept)
 on "$ask" vm delete kept --keep-disks --wait >/dev/null
 was_deleted() { ! on "$ask" vm ls --all --format json | grep -q '"kept"'; }
-check "it is deleted without its disk" was_deleted
-report "which stays" test -s "$own/disk"
+check "it is deleted without its disk" await was_deleted
+check "which stays" test -s "$own/disk"
 
 # ---- what can't work ----
-report "shared folders are refused" says "on one host only" on "$ask" vm create m --image test:1 --share /tmp
-report "options for images need an image" says "say --image" on "$ask" vm create m --kernel "$guest" --user anna
+check "shared folders are refused" refuses "on one host only" on "$ask" vm create m --image test:1 --share /tmp
+check "options for images need an image" refuses "say --image" on "$ask" vm create m --kernel "$guest" --user anna
 
-if check_traces; then
-    echo "ok - no machine ran twice"
-else
-    echo "not ok - no machine ran twice"
-    failed=1
-fi
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "no machine ran twice" check_traces
+finish

@@ -1,14 +1,13 @@
 #!/bin/sh
+# test: check namespaces
 # `ferry vm ssh` and `ferry vm cp`: to a machine on any host, from a host and from a client that is none. An SSH server on
 # the machine's host stands in for the guest's.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-sshd=$("$root/scripts/debian-package" openssh-server 2>/dev/null)/usr/sbin/sshd || skip_all "needs openssh-server's files"
-command -v passt >/dev/null || skip_all "needs passt"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
+sshd=$("$root/scripts/debian-package" openssh-server 2>/dev/null)/usr/sbin/sshd || skip_all "logging in" "needs openssh-server's files"
+command -v passt >/dev/null || skip_all "logging in" "needs passt"
 
-report "two hosts form a cluster" hosts_start 2 1
+check "two hosts form a cluster" hosts_start 2 1
 ip netns exec "$net-2" ip route add default via 10.77.0.254 # passt wants one
 on 1 vm create web --kernel "$guest" --append test=idle --memory 64M --net user --host h2 --wait >/dev/null || exit 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
@@ -17,7 +16,7 @@ on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 # Whoever logs in is the user of the test, with a key in an agent.
 user=$(id -un)
 eval "$(ssh-agent)" >/dev/null
-trap 'pkill -P "$server"; kill "$server" "$SSH_AGENT_PID" 2>/dev/null; hosts_cleanup' EXIT
+at_exit 'pkill -P "$server"; kill "$server" "$SSH_AGENT_PID"'
 ssh-keygen -q -t ed25519 -N '' -f "$work/key"
 ssh-add -q "$work/key"
 ssh-keygen -q -t ed25519 -N '' -f "$work/host_key"
@@ -47,7 +46,7 @@ serve() { # HOST
     start_server "$1"
     passt=$(ip netns exec "$net-$1" ss -ltnpH "sport = :$port" | sed -n 's/.*pid=\([0-9]*\).*/\1/p')
     kill "$passt"
-    check "a server takes its place" grep -q "listening" "$work/sshd.log"
+    check "a server takes its place" await grep -q "listening" "$work/sshd.log"
 }
 copy() { # SOURCE TARGET
     "$ferry" vm cp --runtime-dir "$work/run1" --user "$user" "$@" >/dev/null
@@ -61,27 +60,27 @@ log_in() { # COMMAND...
     FERRY_RUNTIME_DIR=$work/run1 "$ferry" vm ssh --user "$user" web "$@"
 }
 
-check "its host forwards a port to its SSH server" test -n "$(ssh_port 2)"
+check "its host forwards a port to its SSH server" await test -n "$(ssh_port 2)"
 serve 2
-report "a command runs in a machine on another host" prints "one two" log_in echo one two
-report "with its exit status" test "$(log_in exit 7 2>/dev/null; echo $?)" = 7
+check "a command runs in a machine on another host" prints "one two" log_in echo one two
+check "with its exit status" test "$(log_in exit 7 2>/dev/null; echo $?)" = 7
 mkdir "$work/site" && echo hello >"$work/site/a file"
-report "a directory is copied to it" copy "$work/site" "web:$work/there"
-report "and a file from it" copy "web:$work/there/a file" "$work/back"
-report "as it was" cmp "$work/site/a file" "$work/back"
+check "a directory is copied to it" copy "$work/site" "web:$work/there"
+check "and a file from it" copy "web:$work/there/a file" "$work/back"
+check "as it was" cmp "$work/site/a file" "$work/back"
 by_client() { # CLIENT COMMAND...
     client=$1
     shift
     FERRY_CLUSTER=$work/$client hub "$ferry" vm ssh --user "$user" web "$@"
 }
-report "a client that is no host logs in" prints "three" by_client alice echo three
-report "but not one that may only read" says "read-only certificate" by_client bob true
+check "a client that is no host logs in" prints "three" by_client alice echo three
+check "but not one that may only read" refuses "read-only certificate" by_client bob true
 ssh-keygen -q -t ed25519 -N '' -f "$work/other"
 known=$work/ferry/ssh/cluster_known_hosts
 awk 'NR == FNR { name = $1; next } { print name, $1, $2 }' "$known" "$work/other.pub" >"$work/known" && mv "$work/known" "$known"
-report "another server than at the first login isn't trusted" says "HOST IDENTIFICATION HAS CHANGED" log_in true
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/sshd.log" && show_logs; }
+check "another server than at the first login isn't trusted" refuses "HOST IDENTIFICATION HAS CHANGED" log_in true
+passing || sed 's/^/# /' "$work/sshd.log"
 on 1 vm stop web --wait >/dev/null
-report "a machine that is stopped says how to start it" says "ferry vm start web" log_in true
-report "an unknown one is unknown" says "no machine 'other'" "$ferry" vm ssh --runtime-dir "$work/run1" other
-exit 0
+check "a machine that is stopped says how to start it" refuses "ferry vm start web" log_in true
+check "an unknown one is unknown" refuses "no machine 'other'" "$ferry" vm ssh --runtime-dir "$work/run1" other
+finish

@@ -1,25 +1,21 @@
 #!/bin/sh
+# test: check namespaces leases
+# test[etcd]: soak namespaces leases FERRY_TEST_STORE=etcd
 # Machines that the cluster migrates while they run: there and back, with a disk, and with a side that dies.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 # The hosts have the firewall that the documentation recommends, so migrations keep to their ports.
 awk '/^```nft/ { inside = 1; next } /^```/ { inside = 0 } inside' docs/reference/ports.md |
     sed "s,10\.0\.0\.0/24,$subnet.0/24," >"$work/nftables.conf"
 for i in 1 2 3; do
-    report "host $i has its firewall" ip netns exec "$net-$i" nft -f "$work/nftables.conf"
+    check "host $i has its firewall" ip netns exec "$net-$i" nft -f "$work/nftables.conf"
 done
 truncate -s 8M "$work/disk.img"
 uuid=$(on 1 vm create disk --kernel "$guest" --append "test=blk mode=loop seconds=0" --memory 64M \
     --disk "$work/disk.img" --restart always --wait)
 on 1 vm create idle --kernel "$guest" --append "test=idle" --memory 64M --restart always --wait >/dev/null
-report "two machines run" test -n "$uuid"
+check "two machines run" test -n "$uuid"
 
 next_host() { # after the one it is on
     here=$(machine_field "$1" host "${2:-1}" | tr -d h)
@@ -40,41 +36,41 @@ move() { # NAME: to the next host
 on 1 vm create writer --kernel "$guest" --append "test=dirty size=2M rate=20 bytes=512 seconds=0" --memory 64M --wait >/dev/null
 there=$(machine_field writer host | tr -d h)
 writes() { on "$there" vm logs writer | grep -q 'dirty ms='; }
-wait_until writes
+await writes
 move_writer() { on 1 migrate writer "h$(next_host writer)" --timeout 3m "$@" >"$work/writer" 2>&1; }
 for option in "--downtime 500us" "--downtime 2m" "--bandwidth 1"; do
     # shellcheck disable=SC2086 # two words
     move_writer $option
-    report "$option is refused" grep -q "must be from" "$work/writer"
+    check "$option is refused" grep -q "must be from" "$work/writer"
 done
 move_writer --bandwidth 3M --downtime 1ms --throttle 0 &
 hopeless=$!
 
 sleep 2
 before=$(beat) epoch=$(machine_field idle epoch)
-report "a machine migrates" move idle
-report "and on" move idle
-report "and back" move idle
+check "a machine migrates" move idle
+check "and on" move idle
+check "and back" move idle
 counts_on() { [ "$(beat)" -gt "$before" ]; }
-report "it counted on, and wasn't started anew" wait_until counts_on
-report "in the epochs of its migrations" test "$(machine_field idle epoch)" = $((epoch + 3))
-report "a machine with a disk migrates while it writes" move disk
-report "and on" move disk
-report "a migration to an unknown host is refused" sh -c \
+check "it counted on, and wasn't started anew" await counts_on
+check "in the epochs of its migrations" test "$(machine_field idle epoch)" = $((epoch + 3))
+check "a machine with a disk migrates while it writes" move disk
+check "and on" move disk
+check "a migration to an unknown host is refused" sh -c \
     "! '$ferry' vm migrate idle --to h9 --runtime-dir '$work/run1' 2>/dev/null"
 
 wait "$hopeless"
-report "a migration that can't end fails, and says why" \
+check "a migration that can't end fails, and says why" \
     grep -q "writes faster than --bandwidth allows.*--downtime); 'writer' runs on" "$work/writer"
 throttle() { on "$there" migrate writer --status --format json | jq .throttle; }
-report "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
+check "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
 move_writer --bandwidth 3M --downtime 1ms &
 hopeless=$!
 is_slowed() { [ "$(throttle)" -gt 0 ]; }
-report "without that option, the guest is slowed" wait_until is_slowed
+check "without that option, the guest is slowed" await is_slowed
 on 1 migrate writer --cancel >/dev/null
 wait "$hopeless"
-report "it migrates with a longer --downtime" move_writer --bandwidth 3M --downtime 30s --throttle 0
+check "it migrates with a longer --downtime" move_writer --bandwidth 3M --downtime 30s --throttle 0
 on 1 vm delete writer --wait >/dev/null
 
 # A migration is cancelled: its target's ferryd is stopped, so that it can't begin. That must be done before the target
@@ -88,19 +84,19 @@ ferryd_stop "$target"
 on "$ask" vm migrate idle --to "h$target" --wait >"$work/waited" 2>&1 &
 waiter=$!
 reserved() { [ "$(machine_field idle migration.stage "$ask")" = reserved ]; }
-report "a migration waits for its target" wait_until reserved
+check "a migration waits for its target" await reserved
 call_off() { on "$ask" vm migrate idle --cancel >/dev/null; }
-report "it can be called off" call_off
+check "it can be called off" call_off
 called_off() { [ "$(machine_field idle migration.stage "$ask")" = aborted ] && machine_is idle running "$ask"; }
-report "and is" wait_until called_off
+check "and is" await called_off
 wait "$waiter"
-report "who waits for it gets an error" test $? = 1
-report "with the reason" grep -q "its migration to 'h$target' failed: .*cancelled.* 'idle' runs on" "$work/waited"
-[ "$failed" = 0 ] || sed 's/^/# /' "$work/waited"
+check "who waits for it gets an error" test $? = 1
+check "with the reason" grep -q "its migration to 'h$target' failed: .*cancelled.* 'idle' runs on" "$work/waited"
+passing || sed 's/^/# /' "$work/waited"
 ferryd_continue "$target"
-wait_until hosts_alive_at "$ask" 3
+await hosts_alive_at "$ask" 3
 on "$ask" vm migrate idle --cancel >"$work/output" 2>&1
-report "one that isn't migrating gets that error" grep -q "isn't migrating" "$work/output"
+check "one that isn't migrating gets that error" grep -q "isn't migrating" "$work/output"
 
 # A drained host is empty in the end, and nothing goes there.
 drained=$(machine_field disk host)
@@ -108,17 +104,17 @@ on 1 cluster drain "$drained"
 is_empty() {
     [ "$(on 1 cluster hosts --format json | jq -r ".[] | select(.name == \"$drained\") | .machines")" = 0 ]
 }
-report "a drained host's machines migrate away" wait_until is_empty
-report "and run elsewhere" wait_until machine_is disk running
+check "a drained host's machines migrate away" await is_empty
+check "and run elsewhere" await machine_is disk running
 on 1 vm explain disk >"$work/output"
-report "explain says why a host is none to go to" grep -q "^$drained .*drain" "$work/output"
-report "a migration there is refused" sh -c \
+check "explain says why a host is none to go to" grep -q "^$drained .*drain" "$work/output"
+check "a migration there is refused" sh -c \
     "! '$ferry' vm migrate disk --to '$drained' --runtime-dir '$work/run1' 2>/dev/null"
 on 1 vm create big --kernel "$guest" --memory 2G >/dev/null
 is_pending() {
     machine_is big pending && machine_field big reason | grep -q memory
 }
-report "a machine that fits nowhere waits, and says why" wait_until is_pending
+check "a machine that fits nowhere waits, and says why" await is_pending
 on 1 vm delete big --wait >/dev/null
 on 1 cluster undrain "$drained"
 
@@ -131,7 +127,7 @@ settled() {
     machine_is idle running "$1" &&
         case $(machine_field idle migration.stage "$1") in null | aborted) ;; *) false ;; esac
 }
-report "it runs although the target's ferryd died" wait_until settled "$((target % 3 + 1))"
+check "it runs although the target's ferryd died" await settled "$((target % 3 + 1))"
 
 # Each host of a migration loses its power during it.
 for side in target source; do
@@ -142,17 +138,11 @@ for side in target source; do
     on "$ask" vm migrate idle --to "h$to" >/dev/null
     sleep 0.5
     power_off "$victim"
-    report "it runs although the $side lost its power" wait_until settled "$ask"
+    check "it runs although the $side lost its power" await settled "$ask"
     host_boot "$victim"
-    wait_until hosts_alive 3
+    await hosts_alive 3
 done
 
-if check_traces; then
-    echo "ok - no machine ran twice, no disk had two writers"
-else
-    echo "not ok - no machine ran twice, no disk had two writers"
-    failed=1
-fi
+check "no machine ran twice, no disk had two writers" check_traces
 sed 's/^/# /' "$work/trace_report"
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

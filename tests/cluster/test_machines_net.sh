@@ -1,16 +1,10 @@
 #!/bin/sh
+# test: quick namespaces
 # A named network of two hosts: the cluster's machines run only where it is, and reach each other by name wherever they are.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-command -v dnsmasq >/dev/null || skip_all "needs dnsmasq"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 chmod 711 "$work" # for dnsmasq's user
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 net() { # HOST COMMAND...
     one=$1
     shift
@@ -28,21 +22,20 @@ prints_there() { # HOST NAME WORDS: its log on that host, also after its end
 waits_for_net() { on 1 vm explain web | grep -q "lan"; }
 
 guest web mode=echo
-check "without the network no host takes the machine" waits_for_net
-report "one host has the network, and gives the addresses" net 1 create lan --vxlan 7 --peers 10.77.0.2
-report "another one joins it" net 2 create lan --vxlan 7 --peers 10.77.0.1 --no-dhcp
-check "the machine starts" machine_is web running
+check "without the network no host takes the machine" await waits_for_net
+check "one host has the network, and gives the addresses" net 1 create lan --vxlan 7 --peers 10.77.0.2
+check "another one joins it" net 2 create lan --vxlan 7 --peers 10.77.0.1 --no-dhcp
+check "the machine starts" await machine_is web running
 # The other hosts learn after some seconds that this one has the network.
 migrates() { on 1 vm migrate web --to h2 --wait >/dev/null 2>&1; }
-check "it migrates to the host that gives no addresses" migrates
-report "and runs there" test "$(machine_field web host)" = h2
-report "it can't go where the network isn't" says "lan" on 1 vm migrate web --to h3
+check "it migrates to the host that gives no addresses" await migrates
+check "and runs there" test "$(machine_field web host)" = h2
+check "it can't go where the network isn't" refuses "lan" on 1 vm migrate web --to h3
 guest client "mode=rtt peer=web seconds=1 lost=1000" --host h1
-check "a machine of the other host reaches it by name" prints_there 1 client "test=net .*result=pass"
+check "a machine of the other host reaches it by name" await prints_there 1 client "test=net .*result=pass"
 guest near "mode=rtt peer=web seconds=1 lost=1000" --host h2
-check "and one of the same host" prints_there 2 near "test=net .*result=pass"
+check "and one of the same host" await prints_there 2 near "test=net .*result=pass"
 on 1 vm delete web near client --wait >/dev/null
 is_removed() { net 1 rm lan 2>/dev/null; }
-check "without machines, the network is removed" is_removed
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "without machines, the network is removed" await is_removed
+finish

@@ -1,18 +1,13 @@
 #!/bin/sh
+# test: check namespaces leases
 # Machines without a deadline (--no-ha): they run on when their host doesn't answer, are taken up
 # again when it does, and start elsewhere only after a person has declared them or it dead.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 # ferryd searches all processes for a machine that has lost its directory. On a busy computer, the machine's deadline
 # could pass meanwhile, and then it starts again.
 lease_times="--lease 8s --deadline 6s --stop 500ms --renew 400ms"
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 # Where it is, and another host to ask.
 find_home() {
@@ -44,33 +39,33 @@ quietly() {
 uuid=$(on 1 vm create n --no-ha --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always)
 on 1 vm create a --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always >/dev/null
 find_home 1
-report "a machine without a deadline runs" test "$(machine_field n ha) $(machine_field a ha)" = "false true"
-report "one whose host is alive can't be declared dead" says "is alive" on "$ask" vm declare-dead n --yes
-report "nor can the host" says "is alive" on "$ask" cluster declare-dead "h$home" --yes
-report "one that isn't there can't either" says "there is no machine" on "$ask" vm declare-dead nobody --yes
-report "nor a host that isn't" says "there is no host" on "$ask" cluster declare-dead nobody --yes
+check "a machine without a deadline runs" test "$(machine_field n ha) $(machine_field a ha)" = "false true"
+check "one whose host is alive can't be declared dead" refuses "is alive" on "$ask" vm declare-dead n --yes
+check "nor can the host" refuses "is alive" on "$ask" cluster declare-dead "h$home" --yes
+check "one that isn't there can't either" refuses "there is no machine" on "$ask" vm declare-dead nobody --yes
+check "nor a host that isn't" refuses "there is no host" on "$ask" cluster declare-dead nobody --yes
 
 epoch=$(machine_field n epoch "$ask")
 isolate "$home"
-check "a host that is cut off counts as dead" host_state_is "$home" dead
-check "its machine is lost, with the reason" sh -c \
+check "a host that is cut off counts as dead" await host_state_is "$home" dead
+check "its machine is lost, with the reason" await sh -c \
     "'$ferry' vm show n --runtime-dir '$work/run$ask' | grep -q 'reason.*has no deadline'"
-report "and runs on there" process_runs "$home"
-report "without a terminal there is no question" says "say --yes" on "$ask" vm declare-dead n </dev/null
-report "nothing has changed by that" machine_is n lost "$ask"
+check "and runs on there" process_runs "$home"
+check "without a terminal there is no question" refuses "say --yes" on "$ask" vm declare-dead n </dev/null
+check "nothing has changed by that" machine_is n lost "$ask"
 heal
-check "when the host is back it goes on, in the same epoch" is_again "$epoch"
-check "the host is alive again" host_state_is "$home" alive
+check "when the host is back it goes on, in the same epoch" await is_again "$epoch"
+check "the host is alive again" await host_state_is "$home" alive
 
 on "$ask" vm migrate n --wait >/dev/null
-report "it migrates to another host" test "$(machine_field n host "$ask")" != "h$home"
+check "it migrates to another host" test "$(machine_field n host "$ask")" != "h$home"
 find_home "$ask"
 epoch=$(machine_field n epoch "$ask")
 ferryd_kill "$home"
-check "its new host counts as dead without ferryd" host_state_is "$home" dead
-report "it runs on there too" process_runs "$home"
+check "its new host counts as dead without ferryd" await host_state_is "$home" dead
+check "it runs on there too" process_runs "$home"
 ferryd_start "$home"
-check "and is found again" is_again "$epoch"
+check "and is found again" await is_again "$epoch"
 
 # A host forgets its machines: their directories are gone, or ferryd has another runtime directory.
 # A missing file is no proof that a process has ended.
@@ -85,26 +80,26 @@ same_epochs() {
 on "$ask" vm create b --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always --host "h$home" >/dev/null
 epochs="$(machine_field n epoch "$ask") $(machine_field b epoch "$ask")"
 mkdir -m 700 "$work/other"
-report "a second ferryd can't be the same host" says "another .* uses" timeout 30 \
+check "a second ferryd can't be the same host" refuses "another .* uses" timeout 30 \
     nsenter --target "$(cat "$work/init$home")" --net "$ferryd" --data "$work/data$home" --name "h$home" --runtime-dir "$work/other" \
     --listen-peer "$subnet.$home:7998" --listen-client "$subnet.$home:7999" --insecure
 rm "$work/run$home"/????????-*/control.sock
-check "machines whose sockets were removed are found" finds_both 1
+check "machines whose sockets were removed are found" await finds_both 1
 rm -rf "$work/run$home"/????????-*
-report "their directories, too: they aren't started again" same_epochs
+check "their directories, too: they aren't started again" same_epochs
 ferryd_kill "$home"
 ferryd_start "$home" --runtime-dir "$work/other"
-check "another runtime directory: they are found again" finds_both 2
-report "and aren't started again either" same_epochs
-report "the reason is shown" sh -c "'$ferry' vm show b --runtime-dir '$work/run$ask' | grep -q 'reason.*no directory'"
+check "another runtime directory: they are found again" await finds_both 2
+check "and aren't started again either" same_epochs
+check "the reason is shown" sh -c "'$ferry' vm show b --runtime-dir '$work/run$ask' | grep -q 'reason.*no directory'"
 quietly on "$ask" vm stop b --wait
-report "one can be stopped" machine_is b stopped "$ask"
+check "one can be stopped" machine_is b stopped "$ask"
 quietly on "$ask" vm start b --wait
-report "and started, with a directory" test -n "$(ls -d "$work/other"/????????-*)"
+check "and started, with a directory" test -n "$(ls -d "$work/other"/????????-*)"
 on "$ask" vm delete b --wait >/dev/null
 ferryd_kill "$home"
 ferryd_start "$home"
-check "the first runtime directory is back" is_again "${epochs% *}"
+check "the first runtime directory is back" await is_again "${epochs% *}"
 
 # ferryd in a container doesn't see the process that it has started outside.
 cat >"$work/contained" <<EOF
@@ -118,56 +113,50 @@ ferryd_kill "$home"
 ferryd=$work/contained
 ferryd_start "$home" --runtime-dir "$work/other"
 ferryd=$outside
-check "a machine that ferryd can't see is lost" machine_is n lost "$ask"
-report "the missing proof is named" sh -c "'$ferry' vm show n --runtime-dir '$work/run$ask' | grep -q 'reason.*another PID namespace'"
+check "a machine that ferryd can't see is lost" await machine_is n lost "$ask"
+check "the missing proof is named" sh -c "'$ferry' vm show n --runtime-dir '$work/run$ask' | grep -q 'reason.*another PID namespace'"
 pkill -KILL -f "ferry-machine .*--lease uuid=$uuid"
-report "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
+check "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
 runs_anew() {
     machine_runs_with n ".epoch > $epoch" "$ask"
 }
-check "then it starts anew" runs_anew
+check "then it starts anew" await runs_anew
 ferryd_kill "$home"
 ferryd_start "$home"
-check "and runs also when ferryd is back outside" runs_anew
+check "and runs also when ferryd is back outside" await runs_anew
 find_home "$ask"
 
 power_off "$home"
-check "a host without power counts as dead" host_state_is "$home" dead
-check "its machine is lost" machine_is n lost "$ask"
+check "a host without power counts as dead" await host_state_is "$home" dead
+check "its machine is lost" await machine_is n lost "$ask"
 since=$(on "$ask" cluster status --format json | jq .revision)
-report "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
-check "then it runs elsewhere" is_elsewhere "$home"
-report "the event is kept" sh -c \
+check "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
+check "then it runs elsewhere" await is_elsewhere "$home"
+check "the event is kept" sh -c \
     "'$ferry' vm events n --once --since $since --runtime-dir '$work/run$ask' | grep -q 'declared dead by an operator'"
-report "it isn't declared a second time" says "alive\|nothing to declare" on "$ask" vm declare-dead n --yes
-report "one with a deadline starts by itself, says the error" says "by itself\|is alive\|on no host" on "$ask" vm declare-dead a --yes
+check "it isn't declared a second time" refuses "alive\|nothing to declare" on "$ask" vm declare-dead n --yes
+check "one with a deadline starts by itself, says the error" refuses "by itself\|is alive\|on no host" on "$ask" vm declare-dead a --yes
 host_boot "$home"
-check "the host comes back" host_state_is "$home" alive
+check "the host comes back" await host_state_is "$home" alive
 
 find_home "$ask"
 power_off "$home"
-check "its next host is lost as well" machine_is n lost "$ask"
+check "its next host is lost as well" await machine_is n lost "$ask"
 since=$(on "$ask" cluster status --format json | jq .revision)
-report "a person declares that host dead" quietly on "$ask" cluster declare-dead "h$home" --yes
-check "and it runs elsewhere" is_elsewhere "$home"
-report "that event is kept too" sh -c \
+check "a person declares that host dead" quietly on "$ask" cluster declare-dead "h$home" --yes
+check "and it runs elsewhere" await is_elsewhere "$home"
+check "that event is kept too" sh -c \
     "'$ferry' vm events --once --since $since --format json --runtime-dir '$work/run$ask' | grep -q declared-dead"
 host_boot "$home"
-check "that host comes back too" host_state_is "$home" alive
+check "that host comes back too" await host_state_is "$home" alive
 
 # A boot ends all processes: who comes back by one knows that they are gone.
 find_home "$ask"
 epoch=$(machine_field n epoch "$ask")
 power_off "$home"
 host_boot "$home"
-check "a machine whose host was booted starts there anew" runs_anew
+check "a machine whose host was booted starts there anew" await runs_anew
 
-if check_traces; then
-    echo "ok - no machine ran twice"
-else
-    echo "not ok - no machine ran twice"
-    failed=1
-fi
+check "no machine ran twice" check_traces
 sed 's/^/# /' "$work/trace_report"
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

@@ -1,8 +1,7 @@
 #!/bin/sh
+# test: quick namespaces
 # What machines ask of their hosts: labels, pools, nets, CPU models, rules; and what explain says.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 mkdir "$work/pool1" "$work/pool2"
 cp "$guest" "$work/pool1/guest.elf"
@@ -10,11 +9,7 @@ cp "$guest" "$work/pool2/guest.elf"
 facts 1 --host-label rack=a --host-net lan --host-pool "images=$work/pool1,local"
 facts 2 --host-label rack=b --host-net lan --host-pool "images=$work/pool2,local" --host-cpu-ratio 1
 facts 3 --host-label rack=b --host-label fast
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 make() { # NAME OPTION...: returns where it is
     made=$1
@@ -27,42 +22,42 @@ pending_for() { # NAME WORD
     machine_is "$1" pending && machine_field "$1" reason | grep -q "$2"
 }
 
-report "hosts report what they have" sh -c "'$ferry' cluster hosts --wide --runtime-dir '$work/run1' |
+check "hosts report what they have" sh -c "'$ferry' cluster hosts --wide --runtime-dir '$work/run1' |
     grep -q '^h1 .*cpu=x86-64-v[1-4] labels=rack=a pools=images.* nets=lan$'"
-report "a machine goes where the label is" test "$(make fast --host-label fast)" = h3
-report "and where its net is" sh -c "case '$(make net --need-net lan --away host:h1)' in h2) ;; *) false ;; esac"
-report "it keeps away from another by a label" test "$(make one --label db --host h1)" = h1
-report "strictly" sh -c "case '$(make two --label db --away label:db --host-label rack=b)' in h[23]) ;; *) false ;; esac"
-report "one goes to be with another" test "$(make beside --with machine:fast)" = h3
-report "a soft rule can be broken" test "$(make soft --away host:h2,soft=5 --host h2)" = h2
+check "a machine goes where the label is" test "$(make fast --host-label fast)" = h3
+check "and where its net is" sh -c "case '$(make net --need-net lan --away host:h1)' in h2) ;; *) false ;; esac"
+check "it keeps away from another by a label" test "$(make one --label db --host h1)" = h1
+check "strictly" sh -c "case '$(make two --label db --away label:db --host-label rack=b)' in h[23]) ;; *) false ;; esac"
+check "one goes to be with another" test "$(make beside --with machine:fast)" = h3
+check "a soft rule can be broken" test "$(make soft --away host:h2,soft=5 --host h2)" = h2
 
 on 1 vm create nowhere --kernel "$guest" --memory 64M --host-label moon >/dev/null
-report "one that no host suits waits, and says why" wait_until pending_for nowhere label
+check "one that no host suits waits, and says why" await pending_for nowhere label
 on 1 vm explain nowhere >"$work/output"
-report "explain says it of each host" test "$(grep -c "^h[123] .*label.*moon" "$work/output")" = 3
+check "explain says it of each host" test "$(grep -c "^h[123] .*label.*moon" "$work/output")" = 3
 # Only processors of AMD from before 2017 have it.
 on 1 vm create model --kernel "$guest" --memory 64M --cpu x86-64-v2,+tbm >/dev/null
-report "one whose CPU feature no host has waits too" wait_until pending_for model CPU
-report "a host that isn't there is an error" says "there is no host 'h9'" on 1 vm create lost --kernel "$guest" --host h9
+check "one whose CPU feature no host has waits too" await pending_for model CPU
+check "a host that isn't there is an error" refuses "there is no host 'h9'" on 1 vm create lost --kernel "$guest" --host h9
 on 1 vm create wide --kernel "$guest" --memory 64M --cpus 4 --host h2 >/dev/null
-report "a host's own overcommit ratio counts" wait_until pending_for wide CPU
+check "a host's own overcommit ratio counts" await pending_for wide CPU
 on 1 vm delete wide --wait >/dev/null
 
 create_x() {
     on 1 vm create x --kernel "$guest" --memory 64M "$@"
 }
-report "an unknown CPU model is refused" says "CPU model 'x86-64-v9': unknown" create_x --cpu x86-64-v9
-report "a feature that is none is too" says "write +FEATURE or -FEATURE" create_x --cpu x86-64-v2,gfni
+check "an unknown CPU model is refused" refuses "CPU model 'x86-64-v9': unknown" create_x --cpu x86-64-v9
+check "a feature that is none is too" refuses "write +FEATURE or -FEATURE" create_x --cpu x86-64-v2,gfni
 on 1 vm create torn --kernel "$guest" --memory 64M --with machine:one --away machine:two --host h2 >/dev/null
 on 1 vm explain torn >"$work/output"
-report "explain names machines by their names" grep -q "^h2 .*be [a-z]* *[a-z]* 'one'\|^h2 .*'two'" "$work/output"
+check "explain names machines by their names" grep -q "^h2 .*be [a-z]* *[a-z]* 'one'\|^h2 .*'two'" "$work/output"
 on 1 vm stop nowhere --wait >/dev/null
-report "one that is stopped waits for nothing" test "$(machine_field nowhere 'reason')" = ""
-report "no machine migrates to a host without a name" says '"to" must have 1 to 40' on 1 vm migrate nowhere --to ""
-report "an unknown name has no events" says "there is no machine 'ghost'" on 1 vm events ghost --once --since 1
+check "one that is stopped waits for nothing" test "$(machine_field nowhere 'reason')" = ""
+check "no machine migrates to a host without a name" refuses '"to" must have 1 to 40' on 1 vm migrate nowhere --to ""
+check "an unknown name has no events" refuses "there is no machine 'ghost'" on 1 vm events ghost --once --since 1
 once=$(create_x --stopped --request once)
-report "a request done twice makes one machine" test "$(create_x --stopped --request once)" = "$once"
-report "but not one of another name" says "vm.create of 'x'" \
+check "a request done twice makes one machine" test "$(create_x --stopped --request once)" = "$once"
+check "but not one of another name" refuses "vm.create of 'x'" \
     on 1 vm create y --kernel "$guest" --memory 64M --request once
 on 1 vm delete torn x --wait >/dev/null
 
@@ -72,25 +67,24 @@ cat >"$work/f.json" <<JSON
  "placement": {"labels": ["web"], "host_labels": ["rack=b"], "rules": [{"away": "machine:one", "strict": true}]}}
 JSON
 on 1 vm create file -f "$work/f.json" --wait >/dev/null 2>"$work/output"
-report "a file says it too, and names its kernel by a pool" test "$(machine_field file host)" = h2
-report "show has what was requested" test "$(machine_field file 'placement.rules[0].away')" = machine:one
-report "a file of a local pool doesn't leave its host" sh -c \
+check "a file says it too, and names its kernel by a pool" test "$(machine_field file host)" = h2
+check "show has what was requested" test "$(machine_field file 'placement.rules[0].away')" = machine:one
+check "a file of a local pool doesn't leave its host" sh -c \
     "! '$ferry' vm migrate file --runtime-dir '$work/run1' >'$work/output' 2>&1"
-report "a path out of the pool is refused" sh -c \
+check "a path out of the pool is refused" sh -c \
     "! '$ferry' vm create x --kernel images:../guest.elf --runtime-dir '$work/run1' 2>/dev/null"
-report "a migration against a label is refused, with the reason" sh -c \
+check "a migration against a label is refused, with the reason" sh -c \
     "! '$ferry' vm migrate fast --to h1 --runtime-dir '$work/run1' 2>'$work/output' && grep -q label '$work/output'"
-report "one that must stay with another doesn't migrate alone" sh -c \
+check "one that must stay with another doesn't migrate alone" sh -c \
     "! '$ferry' vm migrate beside --runtime-dir '$work/run1' >/dev/null 2>&1"
 moves() { on 1 vm migrate two --wait >"$work/output" 2>&1 || { sed 's/^/# /' "$work/output"; false; }; }
 before=$(machine_field two host)
-report "a migration finds its target itself" moves
-report "which is another host that suits" test "$before $(machine_field two host)" = \
+check "a migration finds its target itself" moves
+check "which is another host that suits" test "$before $(machine_field two host)" = \
     "$(echo "$before" | sed 's/h2/h2 h3/; t; s/h3/h3 h2/')"
 bad='{"rules": [{"near": "label:x"}]}'
 echo "{\"kernel\": \"$guest\", \"placement\": $bad}" >"$work/bad.json"
 on 1 vm create bad -f "$work/bad.json" 2>"$work/output"
-report "a rule that is none is refused" grep -q '"with" or "away"' "$work/output"
+check "a rule that is none is refused" grep -q '"with" or "away"' "$work/output"
 
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

@@ -1,34 +1,28 @@
 #!/bin/sh
+# test: check namespaces leases
 # Machines get new disks in the hosts' storage pools, and their deletion removes them: in a directory, and in a volume group
-# of LVM that only one host has. The group is one of tests/cli/lvm_stand_in.sh.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+# of LVM that only one host has. The group is one of tests/machine/cli/lvm_stand_in.sh.
+. tests/lib/hosts.sh
 
 group=ferrytest$$ LVM_STAND_IN=$work/lvm
 mkdir -p "$work/pool" "$work/bin" "$LVM_STAND_IN/$group"
 for program in lvs vgs lvcreate lvextend lvremove lvchange; do
-    ln -s "$root/tests/cli/lvm_stand_in.sh" "$work/bin/$program"
+    ln -s "$root/tests/machine/cli/lvm_stand_in.sh" "$work/bin/$program"
 done
 echo $((64 << 20)) >"$LVM_STAND_IN/$group/total"
 PATH=$work/bin:$PATH
 export PATH LVM_STAND_IN
 pools_cleanup() {
-    hosts_cleanup
     for volume in /dev/"$group"/*; do
         losetup -d "$(readlink "$volume")" 2>/dev/null
     done
     rm -rf "/dev/${group:?}"
 }
-trap pools_cleanup EXIT
+at_exit pools_cleanup
 mkdir "$work/near1" "$work/near2" # a directory that each host has for itself
 facts 1 --host-pool "data=$work/pool" --host-pool "fast=lvm:$group,local" --host-pool "near=$work/near1,local"
 facts 2 --host-pool "data=dir:$work/pool" --host-pool "near=$work/near2,local"
-if ! hosts_start 2 1; then
-    echo "not ok - two hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "two hosts form a cluster" hosts_start 2 1
 
 create() { # NAME DISK [OPTION]...
     new_name=$1 new_disk=$2
@@ -40,50 +34,50 @@ shows_space() { on 1 cluster hosts --wide | grep -q '^h1 .*pools=data ([0-9.]* .
 volumes() { find "$1" -name "$2-????????" | wc -l; }
 has_volumes() { [ "$(volumes "$1" "$2")" = "$3" ]; }
 
-check "the hosts say how much space their pools have" shows_space
-report "a machine with a new disk in a directory" create web data:2M
-report "the disk is there" has_volumes "$work/pool" web 1
-report "it gets another one while it runs" on 1 vm device add web --disk data:1M
-report "which is there, too" has_volumes "$work/pool" web 2
+check "the hosts say how much space their pools have" await shows_space
+check "a machine with a new disk in a directory" create web data:2M
+check "the disk is there" has_volumes "$work/pool" web 1
+check "it gets another one while it runs" on 1 vm device add web --disk data:1M
+check "which is there, too" has_volumes "$work/pool" web 2
 touch "$work/pool/ferry-lockspace" # so the pool has leases of sanlock
-report "a disk with a lease waits for the next start" says "ferry vm set .*ferry vm restart" on 1 vm device add web --disk data:1M
-report "so none is made now" has_volumes "$work/pool" web 2
+check "a disk with a lease waits for the next start" refuses "ferry vm set .*ferry vm restart" on 1 vm device add web --disk data:1M
+check "so none is made now" has_volumes "$work/pool" web 2
 rm "$work/pool/ferry-lockspace"
-report "it is deleted" on 1 vm delete web --wait
-check "and so are its disks" sh -c "[ -z \"\$(ls '$work/pool')\" ]"
+check "it is deleted" on 1 vm delete web --wait
+check "and so are its disks" await sh -c "[ -z \"\$(ls '$work/pool')\" ]"
 
 # A machine takes its disks along, while it writes to them and compares all that it has written.
 console() { echo "$work/run${1#h}/$(machine_field roams uuid)/console.log"; }
 works_on() { # HOST
     requests=$(grep -c 'blk loop requests=' "$(console "$1")")
-    [ "$(machine_field roams host)" = "$1" ] && wait_until more_requests "$1" && ! grep 'result=fail\|error' "$(console "$1")"
+    [ "$(machine_field roams host)" = "$1" ] && await more_requests "$1" && ! grep 'result=fail\|error' "$(console "$1")"
 }
 more_requests() { [ "$(grep -c 'blk loop requests=' "$(console "$1")")" -gt "$requests" ]; }
 moves_to() { on 1 vm migrate roams --to "$1" --wait >"$work/output" 2>&1; }
 copies() { (cd "$work" && echo near?/roams-????????); }
 create roams near:16M --host h2
 on 1 vm set roams --any-host
-report "a machine with a disk that only its host has" works_on h2
-report "migrates with the disk" moves_to h1
-report "and finds all that it has written" works_on h1
-report "drained, its host loses it" sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
-report "and says how much there is to copy" grep -q "disks along: up to 16 MiB, which takes up to 1 minute" "$work/output"
+invariant "a machine with a disk that only its host has" works_on h2
+check "migrates with the disk" moves_to h1
+invariant "and finds all that it has written" works_on h1
+check "drained, its host loses it" sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
+check "and says how much there is to copy" grep -q "disks along: up to 16 MiB, which takes up to 1 minute" "$work/output"
 on 1 cluster undrain h1
-report "to one where an old copy was" works_on h2
-report "and the other host still has one, too" test "$(copies | wc -w)" = 2
+invariant "to one where an old copy was" works_on h2
+check "and the other host still has one, too" test "$(copies | wc -w)" = 2
 power_off 2
 waits_for_disks() { on 1 vm ls | grep -q "^roams .*lost .*no host fits" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
-report "without its host, the machine waits for that, and doesn't use the old copy" wait_until waits_for_disks
+check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
-report "nor is that host removed, although the machine is stopped" says "has the only disks of 'roams'" on 1 cluster remove h2
+check "nor is that host removed, although the machine is stopped" refuses "has the only disks of 'roams'" on 1 cluster remove h2
 on 1 vm start roams >"$work/output" 2>&1
 host_boot 2
-report "it continues with its own disk" wait_until machine_is roams running
-report "where it was" works_on h2
-report "it doesn't migrate offline while it runs" says "isn't stopped" on 1 vm migrate roams --offline
+check "it continues with its own disk" await machine_is roams running
+invariant "where it was" works_on h2
+check "it doesn't migrate offline while it runs" refuses "isn't stopped" on 1 vm migrate roams --offline
 on 1 vm delete roams --wait >"$work/output" 2>&1
 has_no_copies() { [ "$(copies)" = 'near?/roams-????????' ]; }
-check "its deletion removes both copies" has_no_copies
+check "its deletion removes both copies" await has_no_copies
 
 # Machines that are stopped, and disks with a base. The guest writes the first MiB of the disk, and the base has the rest.
 head -c 4M /dev/urandom >"$work/near2/base"
@@ -94,57 +88,57 @@ ends() { machine_is "$1" stopped && [ "$(machine_field "$1" last_host)" = "$2" ]
 disk_of() { echo "$work/near${1#h}/still.img"; }
 has_contents() { cmp -n 1M "$work/raw" "$(disk_of "$1")" && cmp -i 1M "$work/near2/base" "$(disk_of "$1")"; }
 finds_data_on() { # HOST
-    on 1 vm start still >"$work/output" 2>&1 && wait_until ends still "$1" &&
+    on 1 vm start still >"$work/output" 2>&1 && await ends still "$1" &&
         grep -q "result=pass" "$work/run${1#h}/$(machine_field still uuid)/console.log"
 }
 # The process of the last migration ends a moment after its outcome is known.
 is_at_rest() { [ -z "$(machine_field still leaves)" ]; }
-offline_to() { wait_until is_at_rest && on 1 vm migrate still --offline --to "$1" --wait >"$work/output" 2>&1; }
+offline_to() { await is_at_rest && on 1 vm migrate still --offline --to "$1" --wait >"$work/output" 2>&1; }
 on 1 vm create still --kernel "$guest" --append "test=blk mode=write size=1M" --memory 64M --restart never --host h2 \
     --disk near:still.img,base=near:base >"$work/output" 2>&1
-check "a machine has written to a disk with a base, and has ended" ends still h2
+check "a machine has written to a disk with a base, and has ended" await ends still h2
 on 1 vm set still --any-host >"$work/output" 2>&1
 on 1 api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
-report "it needs --offline to migrate" says "doesn't run (--offline" on 1 vm migrate still --to h1
+check "it needs --offline to migrate" refuses "doesn't run (--offline" on 1 vm migrate still --to h1
 touch "$(disk_of h1)"
-report "which fails if a file is in the way" says "near1/still.*'still' is on 'h2' as before" \
+check "which fails if a file is in the way" refuses "near1/still.*'still' is on 'h2' as before" \
     on 1 vm migrate still --offline --to h1 --wait
 rm "$(disk_of h1)"
 cp "$work/near2/base" "$work/near1/base"
-report "and succeeds otherwise" offline_to h1
-report "the machine is stopped there" ends still h1
-report "its guest hasn't run" test ! -s "$work/run1/$(machine_field still uuid)/console.log"
+check "and succeeds otherwise" offline_to h1
+check "the machine is stopped there" ends still h1
+check "its guest hasn't run" test ! -s "$work/run1/$(machine_field still uuid)/console.log"
 cp --reflink=always "$work/raw" "$work/clone" 2>/dev/null || # there the disk shares the blocks of its base
-    report "what the base has wasn't copied" test "$(du -k "$(disk_of h1)" | awk '{print $1}')" -lt 3072
-report "it starts with its data" finds_data_on h1
-report "a drain takes the disks of a stopped machine along" \
+    check "what the base has wasn't copied" test "$(du -k "$(disk_of h1)" | awk '{print $1}')" -lt 3072
+check "it starts with its data" finds_data_on h1
+check "a drain takes the disks of a stopped machine along" \
     sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
-report "before it ends" ends still h2
+check "before it ends" ends still h2
 on 1 cluster undrain h1
 rm "$work/near1/base"
-report "it also migrates to a host without the base" offline_to h1
-report "where the disk has all its contents" has_contents h1
-report "and needs no base" finds_data_on h1
+check "it also migrates to a host without the base" offline_to h1
+invariant "where the disk has all its contents" has_contents h1
+check "and needs no base" finds_data_on h1
 on 1 vm set still --host h1 >"$work/output" 2>&1
-report "a drain says if such a machine can't leave" says "still: it can't leave 'h1'" on 1 cluster drain h1 --wait
+check "a drain says if such a machine can't leave" refuses "still: it can't leave 'h1'" on 1 cluster drain h1 --wait
 on 1 cluster undrain h1
 on 1 vm delete still --wait >"$work/output" 2>&1
 
 if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$group/probe"; then
-    report "a machine with a volume of LVM" create db fast:8M
-    report "runs on the host that has the group" test "$(machine_field db host)" = h1
-    report "the volume is there" has_volumes "/dev/$group" db 1
-    report "with its epoch on that host" test -s "$(ls "$work"/ferry1/epochs/dev."$group".db-*.epoch)"
+    check "a machine with a volume of LVM" create db fast:8M
+    check "runs on the host that has the group" test "$(machine_field db host)" = h1
+    check "the volume is there" has_volumes "/dev/$group" db 1
+    check "with its epoch on that host" test -s "$(ls "$work"/ferry1/epochs/dev."$group".db-*.epoch)"
     on 1 vm stop db
-    check "it stops" machine_is db stopped
+    check "it stops" await machine_is db stopped
     on 1 vm start db
-    check "and starts again" machine_is db running
-    report "a second disk of the machine" on 1 vm device add db --disk fast:4M
-    report "is a volume, too" has_volumes "/dev/$group" db 2
-    report "it is deleted with its volumes" on 1 vm delete db --wait
-    check "which frees their space" has_volumes "/dev/$group" db 0
+    check "and starts again" await machine_is db running
+    check "a second disk of the machine" on 1 vm device add db --disk fast:4M
+    check "is a volume, too" has_volumes "/dev/$group" db 2
+    check "it is deleted with its volumes" on 1 vm delete db --wait
+    check "which frees their space" await has_volumes "/dev/$group" db 0
 fi
 
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/output" "$LVM_STAND_IN/log"; show_logs; }
-exit 0
+check "no machine ran twice" check_traces
+passing || sed 's/^/# /' "$work/output" "$LVM_STAND_IN/log"
+finish

@@ -1,15 +1,10 @@
 #!/bin/sh
+# test: quick namespaces
 # Migrations beyond the limit wait, say why, and can be called off; a drain that
 # can't empty its host says why and ends.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 create() {
     on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle" --memory 32M >/dev/null
@@ -39,8 +34,8 @@ on 1 vm create second --kernel "$guest" --append "test=idle" --memory 32M --disk
 says_why() { # COMMAND...
     on 1 "$@" | grep -q "shared.img' is in use"
 }
-check "a machine that waits for its disk says so in the list" says_why vm ls
-report "and when it is explained" says_why vm explain second
+check "a machine that waits for its disk says so in the list" await says_why vm ls
+check "and when it is explained" says_why vm explain second
 on 1 vm delete second --wait >/dev/null
 on 1 vm delete holder --wait >/dev/null
 
@@ -66,14 +61,14 @@ if command -v passt >/dev/null; then # ferryd has that port
     cannot_run no-port "TCP port 7001 of this host is already in use" --net user,tcp=7001:80
 fi
 for name in $reasons; do
-    check "the list says why a machine doesn't run: $name" lists_reason "$name"
+    check "the list says why a machine doesn't run: $name" await lists_reason "$name"
 done
 for name in $reasons with-tap; do
     on 1 vm delete "$name" --wait >/dev/null
 done
 
-check "a host is drained" on 1 cluster drain h2
-check "another one is" on 1 cluster drain h3
+check "a host is drained" await on 1 cluster drain h2
+check "another one is" await on 1 cluster drain h3
 create a --no-ha
 create b --no-ha
 create c
@@ -81,7 +76,7 @@ create d
 create pinned --host h1
 on 1 cluster undrain h2
 on 1 cluster undrain h3
-report "five machines run on one host" test "$(on 1 vm ls --format json | jq -r '[.[].host] | unique | join(" ")')" = h1
+check "five machines run on one host" test "$(on 1 vm ls --format json | jq -r '[.[].host] | unique | join(" ")')" = h1
 
 in_pages() { # LIMIT: all names, one page after the other
     python3 - "$work/run1/.ferryd.sock" "$1" <<'EOF'
@@ -99,59 +94,59 @@ while more:
 print(pages, *sorted(names))
 EOF
 }
-report "the list comes in pages" test "$(in_pages 2)" = "3 a b c d pinned"
-report "or in one" test "$(in_pages 5)" = "1 a b c d pinned"
+check "the list comes in pages" test "$(in_pages 2)" = "3 a b c d pinned"
+check "or in one" test "$(in_pages 5)" = "1 a b c d pinned"
 
 # Two that don't answer: their migrations continue when they do, and not before.
 a=$(process_of a) b=$(process_of b) # who is stopped isn't listed
 signal STOP "$a"
 signal STOP "$b"
 ask() { # NAME
-    on 1 vm migrate "$1" --to h2 >/dev/null || report "a migration is requested" false
+    on 1 vm migrate "$1" --to h2 >/dev/null || check "a migration is requested" false
 }
 # Whoever waits asks a host that has nothing to do with it; that one's ferryd comes and goes meanwhile.
 on 3 vm migrate a --to h2 --wait >"$work/waited" 2>&1 &
 waiter=$!
 ask b
-check "a migration begins" has_begun a
-check "a second one as well" has_begun b
-report "a client that gives up waiting gets the reason" says "'c' is still migrating to 'h2': it is running on 'h1', and waits" \
+check "a migration begins" await has_begun a
+check "a second one as well" await has_begun b
+check "a client that gives up waiting gets the reason" refuses "'c' is still migrating to 'h2': it is running on 'h1', and waits" \
     on 1 vm migrate c --to h2 --wait --timeout 1s
-check "the third waits for its turn" waits c "2 migrations from or to host 'h.' are under way"
+check "the third waits for its turn" await waits c "2 migrations from or to host 'h.' are under way"
 on 1 vm migrate d --to h3 >/dev/null
-check "the fourth is behind it" waits d "to migrate to 'h3' (2 of 2 that wait): 2 migrations"
+check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 that wait): 2 migrations"
 on 1 vm migrate c --to h2 >/dev/null # once more: it keeps its place
-report "who was first stays it" waits c "to migrate to 'h2' (1 of 2 that wait)"
-report "a page has the places too" sh -c "'$ferry' vm ls --runtime-dir '$work/run1' | grep -q '^d .*2 of 2 that wait'"
-report "the status counts them" test "$(on 1 cluster status --format json | jq -r '"\(.migrations) \(.migrations_waiting)"')" = "2 2"
+check "who was first stays it" waits c "to migrate to 'h2' (1 of 2 that wait)"
+check "a page has the places too" sh -c "'$ferry' vm ls --runtime-dir '$work/run1' | grep -q '^d .*2 of 2 that wait'"
+check "the status counts them" test "$(on 1 cluster status --format json | jq -r '"\(.migrations) \(.migrations_waiting)"')" = "2 2"
 on 1 vm migrate d --to h1 >/dev/null # where it is
-report "one that is to stay waits no more" waits d '^$'
+check "one that is to stay waits no more" waits d '^$'
 on 1 vm ls >"$work/output"
-report "the list says so" grep -q "^c .*to migrate to 'h2': 2 migrations" "$work/output"
+check "the list says so" grep -q "^c .*to migrate to 'h2': 2 migrations" "$work/output"
 on 1 vm explain c >"$work/output"
-report "explain does as well" grep -q "^it waits: to migrate to 'h2'" "$work/output"
-report "it can be called off" sh -c "'$ferry' vm migrate c --cancel --runtime-dir '$work/run1' >/dev/null"
-report "then it waits for nothing" waits c '^$'
-report "one that waits for nothing has nothing to call off" says "isn't migrating" on 1 vm migrate c --cancel
+check "explain does as well" grep -q "^it waits: to migrate to 'h2'" "$work/output"
+check "it can be called off" sh -c "'$ferry' vm migrate c --cancel --runtime-dir '$work/run1' >/dev/null"
+check "then it waits for nothing" waits c '^$'
+check "one that waits for nothing has nothing to call off" refuses "isn't migrating" on 1 vm migrate c --cancel
 ferryd_kill 3
 ferryd_start 3
-check "a ferryd comes back" hosts_alive_at 3 3
+check "a ferryd comes back" await hosts_alive_at 3 3
 signal CONT "$a"
 signal CONT "$b"
 moves_have_ended() {
     ! has_begun a && ! has_begun b && machine_is a running && machine_is b running
 }
-check "the migrations end when they answer" moves_have_ended
+check "the migrations end when they answer" await moves_have_ended
 wait "$waiter"
-report "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|its migration to .* failed" "$work/waited"
+check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|its migration to .* failed" "$work/waited"
 
 on 1 cluster drain h1 --wait >"$work/drained" 2>&1
-report "a drain that can't empty its host ends with an error" test $? = 1
-report "which says who can't leave" grep -q "pinned: it can't leave 'h1'" "$work/drained"
-report "and that it was given up" grep -q "1 machine is still on 'h1' and can't leave" "$work/drained"
-report "the others have left" test "$(on 1 vm ls --format json | jq -r '[.[] | select(.host == "h1") | .name] | join(" ")')" = pinned
-report "the machine that stays runs" machine_is pinned running
-report "a drain ends when its host is empty" on 1 cluster drain h3 --wait --timeout 60s
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report" "$work/drained" "$work/waited"; show_logs; }
-exit 0
+check "a drain that can't empty its host ends with an error" test $? = 1
+check "which says who can't leave" grep -q "pinned: it can't leave 'h1'" "$work/drained"
+check "and that it was given up" grep -q "1 machine is still on 'h1' and can't leave" "$work/drained"
+check "the others have left" test "$(on 1 vm ls --format json | jq -r '[.[] | select(.host == "h1") | .name] | join(" ")')" = pinned
+check "the machine that stays runs" machine_is pinned running
+check "a drain ends when its host is empty" on 1 cluster drain h3 --wait --timeout 60s
+check "no machine ran twice" check_traces
+passing || sed 's/^/# /' "$work/trace_report" "$work/drained" "$work/waited"
+finish

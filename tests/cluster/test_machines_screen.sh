@@ -1,14 +1,12 @@
 #!/bin/sh
+# test: quick namespaces
 # The screen of a cluster's machine, from other hosts and from clients: rights, the audit, and a migration. The test guest
-# draws nothing and takes no keys. tests/devices/screen.sh has a guest that does.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
+# draws nothing and takes no keys. tests/machine/devices/screen.sh has a guest that does.
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 facts 2 --listen-web 10.77.0.2:8443
-report "two hosts form a cluster" hosts_start 2 1
-[ "$failed" = 0 ] || { show_logs && exit 0; }
+require "two hosts form a cluster" hosts_start 2 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 far() { # CLIENT COMMAND...
@@ -22,41 +20,40 @@ audited() { # WHO METHOD
 is_black() { # FILE
     { printf 'P6\n640 480\n255\n' && head -c $((640 * 480 * 3)) /dev/zero; } | cmp -s - "$1" && rm "$1"
 }
-views() { "$(dirname "$0")/../devices/vnc_viewer.py" "$work/vnc" picture="$work/vnc.ppm" >/dev/null && is_black "$work/vnc.ppm"; }
+views() { "tests/machine/devices/vnc_viewer.py" "$work/vnc" picture="$work/vnc.ppm" >/dev/null && is_black "$work/vnc.ppm"; }
 
-report "a machine with a screen" quiet on 1 vm create web --kernel "$guest" --append test=idle --memory 32M --screen --wait
+check "a machine with a screen" quiet on 1 vm create web --kernel "$guest" --append test=idle --memory 32M --screen --wait
 other=$((3 - $(machine_field web host | tr -d h)))
-report "a screenshot on another host" quiet on $other vm screenshot web "$work/host.ppm"
-report "is complete" is_black "$work/host.ppm"
-report "also that of a client" quiet far alice screenshot web "$work/client.ppm"
-report "is complete" is_black "$work/client.ppm"
-report "keys reach the machine" says "takes no keys, after 0" far alice type web secret --timeout 1
-report "also by the API" test "$(far alice api vm.type name=web text=secret --format json | jq -r .rest)" = secret
+check "a screenshot on another host" quiet on $other vm screenshot web "$work/host.ppm"
+check "is complete" is_black "$work/host.ppm"
+check "also that of a client" quiet far alice screenshot web "$work/client.ppm"
+check "is complete" is_black "$work/client.ppm"
+check "keys reach the machine" refuses "takes no keys, after 0" far alice type web secret --timeout 1
+check "also by the API" test "$(far alice api vm.type name=web text=secret --format json | jq -r .rest)" = secret
 
-report "a client that may only read gets no screenshot" says "read-only certificate" far bob screenshot web "$work/bob.ppm"
-report "no screen" says "read-only certificate" far bob screen web --socket "$work/bob.vnc"
-report "and no keyboard" says "read-only certificate" far bob type web a
+check "a client that may only read gets no screenshot" refuses "read-only certificate" far bob screenshot web "$work/bob.ppm"
+check "no screen" refuses "read-only certificate" far bob screen web --socket "$work/bob.vnc"
+check "and no keyboard" refuses "read-only certificate" far bob type web a
 
 web_screen() { # CLIENT
-    hub timeout 60 "$(dirname "$0")/web_console.py" h2 10.77.0.2:8443 web "$work/$1" "RFB 003.008" --what screen >"$work/socket" 2>&1
+    hub timeout 60 "tests/cluster/web_console.py" h2 10.77.0.2:8443 web "$work/$1" "RFB 003.008" --what screen >"$work/socket" 2>&1
 }
-report "the web server connects a VNC server" web_screen alice
+check "the web server connects a VNC server" web_screen alice
 web_screen bob
-report "but not for a client that may only read" grep -q "^403" "$work/socket"
+check "but not for a client that may only read" grep -q "^403" "$work/socket"
 
 FERRY_CLUSTER=$work/alice hub sh -c 'echo $$ >"$0.pid"; exec "$1" screen web --socket "$0"' "$work/vnc" "$ferry" >"$work/screen.log" 2>&1 &
-check "a client waits for viewers" grep -q "is at" "$work/screen.log"
-report "a viewer gets the picture" views
-report "the machine migrates" quiet on 1 vm migrate web --to "h$other" --wait
-check "a viewer finds it at the same socket" views
+check "a client waits for viewers" await grep -q "is at" "$work/screen.log"
+check "a viewer gets the picture" views
+check "the machine migrates" quiet on 1 vm migrate web --to "h$other" --wait
+check "a viewer finds it at the same socket" await views
 kill "$(cat "$work/vnc.pid")"
 
-report "ferry set takes the screen away" quiet on 1 vm set web --no-screen
-report "for the next start" test "$(on 1 api vm.show name=web --format json | jq -c '[.description.screen, .next.cpus, .next.screen]')" = '[true,1,null]'
+check "ferry set takes the screen away" quiet on 1 vm set web --no-screen
+check "for the next start" test "$(on 1 api vm.show name=web --format json | jq -c '[.description.screen, .next.cpus, .next.screen]')" = '[true,1,null]'
 
 for method in screenshot type screen.connect; do
-    check "the audit has vm.$method" audited "client 'alice'" vm.$method
+    check "the audit has vm.$method" await audited "client 'alice'" vm.$method
 done
-report "but not the text" test "$(on 1 cluster audit --format json | grep -c secret)" = 0
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "but not the text" test "$(on 1 cluster audit --format json | grep -c secret)" = 0
+finish

@@ -1,18 +1,13 @@
 #!/bin/sh
+# test: check namespaces leases
 # What the cluster counts for its machines: all the time in which one ran, once, over a migration, a
 # lost host and a deletion; exact hours of past months; and nothing after the deletion.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 for i in 1 2 3; do
     facts $i --usage-months 3
 done
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 used() { # MACHINE FIELD [OPTION...]
     machine=$1
@@ -34,11 +29,11 @@ uuid=$(on 1 vm create web --kernel "$guest" --append "test=blk mode=loop seconds
 home=$(machine_field web host)
 to=h$((${home#h} % 3 + 1))
 on 1 vm migrate web --to "$to" --wait >/dev/null
-report "a machine migrates" test "$(machine_field web host)" = "$to"
+check "a machine migrates" test "$(machine_field web host)" = "$to"
 lost=$(machine_field web host | tr -d h)
 ask=$((lost % 3 + 1))
 power_off "$lost"
-check "and runs elsewhere when its host is lost" machine_runs_off web "h$lost" "$ask"
+check "and runs elsewhere when its host is lost" await machine_runs_off web "h$lost" "$ask"
 on "$ask" vm delete web --wait >/dev/null
 ended=$(now)
 hours=$(used web machine_hours)
@@ -47,13 +42,14 @@ disk=$(used web disk_gib_hours)
 ran=$("$build/tests/cluster/trace_check" "$work/traces/$uuid.trace" | awk '$5 == "ran" { sum += $8 - $6 } END { printf "%d", sum / 1e6 }')
 echo "# it ran for $ran ms of $((ended - began)), and $hours hours are counted, $(used web vcpu_hours) of vCPUs, and $disk of its disk"
 holds() { jq -en "$*" >/dev/null; }
-report "all the time in which it ran is counted" holds "$hours * 3600000 + 600 >= $ran and $ran > 0"
-report "and none twice" holds "$hours * 3600000 <= $ended - $began"
-report "the vCPUs are counted" holds "($(used web vcpu_hours) - 2 * $hours) | fabs < 0.00001"
-report "so is the disk" holds "$disk > $hours and $disk * 3600000 <= $ended - $began"
-check "ended intervals are added to their month" all_are_summed_up
-report "which changes nothing" test "$(used web machine_hours) $(used web disk_gib_hours)" = "$hours $disk"
-report "there is nothing left in the store that could still be counted" test \
+check "all the time in which it ran is counted" holds "$hours * 3600000 + 600 >= $ran and $ran > 0"
+check "and none twice" holds "$hours * 3600000 <= $ended - $began"
+check "the vCPUs are counted" holds "($(used web vcpu_hours) - 2 * $hours) | fabs < 0.00001"
+# The disk counts only once a start has succeeded.
+check "so is the disk" holds "$disk * 3600000 + 600 >= $ran and $disk * 3600000 <= $ended - $began"
+check "ended intervals are added to their month" await all_are_summed_up
+check "which changes nothing" test "$(used web machine_hours) $(used web disk_gib_hours)" = "$hours $disk"
+check "there is nothing left in the store that could still be counted" test \
     "$(store get "ferry/owners/$uuid" --count) $(store get "ferry/months/" --prefix --count)" = "0 1"
 
 # ---- past months ----
@@ -70,18 +66,17 @@ shows_past() {
     [ "$(used old machine_hours --month "$(month 2 %Y-%m)") $(used old machine_hours --month "$(month 1 %Y-%m)")" = \
         "$whole $(($(hours_of 1) - 10))" ]
 }
-report "a month of $whole hours has $whole hours" shows_past
-report "the table for people says so too" sh -c "on() { '$ferry' \"\$@\" --runtime-dir '$work/run$ask'; }
+check "a month of $whole hours has $whole hours" shows_past
+check "the table for people says so too" sh -c "on() { '$ferry' \"\$@\" --runtime-dir '$work/run$ask'; }
     on usage --month $(month 2 %Y-%m) | grep -Eq '^old +$whole.00 +$((3 * whole)).00 +$((2 * whole)).00 +$((2 * whole)).00\$'"
-report "and the one for programs" test "$(on "$ask" usage --month "$(month 2 %Y-%m)" --format csv | awk -F, -v OFS=, '{ print $1, $2, $3, $5, $6, $7, $8 }')" = \
+check "and the one for programs" test "$(on "$ask" usage --month "$(month 2 %Y-%m)" --format csv | awk -F, -v OFS=, '{ print $1, $2, $3, $5, $6, $7, $8 }')" = \
     "month,tenant,machine,machine_hours,vcpu_hours,memory_gib_hours,disk_gib_hours
 $(month 2 %Y-%m),,old,$whole.0000,$((3 * whole)).0000,$((2 * whole)).0000,$((2 * whole)).0000"
 on "$ask" vm delete old --wait >/dev/null
-check "when it is deleted, all its months are summed up" all_are_summed_up
-report "with the same hours" shows_past
-report "older months than asked for are gone" test \
+check "when it is deleted, all its months are summed up" await all_are_summed_up
+check "with the same hours" shows_past
+check "older months than asked for are gone" test \
     "$(store get "ferry/months/$(month 3 %Y-%m)" --prefix --count) $(store get "ferry/months/$(month 2 %Y-%m)" --prefix --count)" = "0 1"
-report "a wrong month is refused" says "'2026-13' is not a month such as 2026-11" on "$ask" usage --month 2026-13
+check "a wrong month is refused" refuses "'2026-13' is not a month such as 2026-11" on "$ask" usage --month 2026-13
 
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

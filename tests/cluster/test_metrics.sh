@@ -1,19 +1,14 @@
 #!/bin/sh
+# test: check namespaces leases
 # The port for monitors: its text is Prometheus' (promtool has a word, too), says
 # what is true, and does so without a majority; what it isn't for is refused.
-# needs: kvm
 security=
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 facts 1 --metrics 10.77.0.1:9100
 facts 2 --metrics 10.77.0.2:9100
 facts 3 --metrics 10.77.0.3:9100
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 get() { # HOST [PATH [OPTION...]]
     where=$1
     path=${2:-metrics}
@@ -25,40 +20,40 @@ shows() { # LINE [HOST]
     get "${2:-1}" >"$work/text" && grep -qxF "$1" "$work/text"
 }
 well_formed() {
-    python3 "$(dirname "$0")/metrics_check.py" <"$work/text" | sed 's/^/# /' | (! grep .)
+    python3 "tests/cluster/metrics_check.py" <"$work/text" | sed 's/^/# /' | (! grep .)
 }
 
 on 1 vm create web --kernel "$guest" --append "test=idle" --memory 64M --with host:h2,soft=1000 --wait >/dev/null
 on 1 vm create off --kernel "$guest" --memory 64M --stopped >/dev/null
-report "a machine is shown where it runs" wait_until shows 'ferry_machine_running{machine="web",host="h2"} 1'
-report "the text is well formed" well_formed
-report "machines are counted by state" test "$(grep '^ferry_machines{' "$work/text" | grep -v ' 0$' | sort)" = \
+check "a machine is shown where it runs" await shows 'ferry_machine_running{machine="web",host="h2"} 1'
+check "the text is well formed" well_formed
+check "machines are counted by state" test "$(grep '^ferry_machines{' "$work/text" | grep -v ' 0$' | sort)" = \
     'ferry_machines{state="running"} 1
 ferry_machines{state="stopped"} 1'
-report "hosts are shown" grep -qxF 'ferry_host_promised_memory_bytes{host="h2"} 67108864' "$work/text"
+check "hosts are shown" grep -qxF 'ferry_host_promised_memory_bytes{host="h2"} 67108864' "$work/text"
 # On a busy host its first start may have come too late for its deadline.
 counted() { get 2 | awk '$1 == "ferry_machine_starts_total" && $2 >= 1 { found = 1 } END { exit !found }'; }
-report "who started it has counted it" counted
+check "who started it has counted it" counted
 one_leads() { [ "$(for i in 1 2 3; do get $i; done | grep -c '^ferry_raft_is_leader 1$')" = 1 ]; }
-report "one member leads" wait_until one_leads
+check "one member leads" await one_leads
 if promtool=$(scripts/debian-package prometheus); then
-    report "promtool accepts it" sh -c "$promtool/usr/bin/promtool check metrics <'$work/text'"
+    check "promtool accepts it" sh -c "$promtool/usr/bin/promtool check metrics <'$work/text'"
 else
-    echo "ok - promtool accepts it # SKIP promtool (Debian: prometheus) is neither in the cache nor to be had"
+    skip "promtool accepts it" "promtool (Debian: prometheus) is neither in the cache nor to be had"
 fi
 get 1 >"$work/text"
-tests/share/check.py "$work/text"
+tests/repo/monitoring.py "$work/text"
 on 1 vm migrate web --to h3 --wait >"$work/output" 2>&1 || sed "s/^/# /" "$work/output"
-report "a migration is counted where it was decided" shows 'ferry_migrations_total{result="done"} 1' 2
+check "a migration is counted where it was decided" shows 'ferry_migrations_total{result="done"} 1' 2
 
-report "another path is 404" test "$(get 1 other -o /dev/null -w '%{http_code}')" = 404
-report "another method is 405" test "$(get 1 metrics -o /dev/null -w '%{http_code}' -X POST)" = 405
+check "another path is 404" test "$(get 1 other -o /dev/null -w '%{http_code}')" = 404
+check "another method is 405" test "$(get 1 metrics -o /dev/null -w '%{http_code}' -X POST)" = 405
 head -c 20000 /dev/zero | tr '\0' a >"$work/long"
-report "a request without an end is refused" sh -c "! ip netns exec '$net-hub' curl -sSf --max-time 20 \
+check "a request without an end is refused" sh -c "! ip netns exec '$net-hub' curl -sSf --max-time 20 \
     -H @'$work/long' -H \"X: \$(cat '$work/long')\" http://10.77.0.1:9100/metrics 2>/dev/null"
 # Those who say nothing take the places there are, until their time is up.
 crowd_start 10.77.0.1:9100 100
-report "idle clients keep no others out" shows 'ferry_store_reachable 1'
+check "idle clients keep no others out" shows 'ferry_store_reachable 1'
 crowd_end
 
 # ---- parts that machines don't need ----
@@ -74,7 +69,7 @@ cp "$work/first.pem" "$work/own.pem"
 on 1 vm create stays --kernel "$guest" --append "test=idle" --memory 64M --host h2 --wait >/dev/null
 ip netns exec "$net-2" socat TCP-LISTEN:9101,bind=10.77.0.2,fork,reuseaddr EXEC:true 2>/dev/null &
 taker=$!
-wait_until ip netns exec "$net-2" socat -u /dev/null TCP:10.77.0.2:9101 2>/dev/null
+await ip netns exec "$net-2" socat -u /dev/null TCP:10.77.0.2:9101 2>/dev/null
 epoch=$(machine_field stays epoch)
 ferryd_kill 2 # its machines run on until their deadline, so the next one must follow at once
 ferryd_start 2
@@ -82,18 +77,18 @@ has_problems() { # JQ-CONDITION
     on 1 cluster status --format json | jq -e ".warnings | map(select(startswith(\"h2: \"))) | join(\"\") | $1" >/dev/null
 }
 check "a port in use and a wrong key are reported by the cluster" \
-    wait_until has_problems 'test("metrics doesn.t run.*in use") and test("web server doesn.t run.*doesn.t belong")'
-report "while the host's machine runs on" test "$(machine_field stays state) $(machine_field stays epoch)" = "running $epoch"
+    await has_problems 'test("metrics doesn.t run.*in use") and test("web server doesn.t run.*doesn.t belong")'
+check "while the host's machine runs on" test "$(machine_field stays state) $(machine_field stays epoch)" = "running $epoch"
 kill "$taker"
 own_key third
-check "both parts run once they can" wait_until has_problems '. == ""'
-report "for metrics" wait_until hub curl -sf --max-time 20 -o /dev/null http://10.77.0.2:9101/metrics
-report "and the page" hub curl -sSk -o /dev/null https://10.77.0.2:8443/
+check "both parts run once they can" await has_problems '. == ""'
+check "for metrics" await hub curl -sf --max-time 20 -o /dev/null http://10.77.0.2:9101/metrics
+check "and the page" hub curl -sSk -o /dev/null https://10.77.0.2:8443/
 
 power_off 2
 power_off 3
-report "without a majority it says so, and shows what the member knows" \
-    wait_until shows 'ferry_store_reachable 0'
-report "which is well formed too" well_formed
-report "with Raft's numbers" grep -q '^ferry_raft_term [0-9]' "$work/text"
-exit 0
+check "without a majority it says so, and shows what the member knows" \
+    await shows 'ferry_store_reachable 0'
+check "which is well formed too" well_formed
+check "with Raft's numbers" grep -q '^ferry_raft_term [0-9]' "$work/text"
+finish

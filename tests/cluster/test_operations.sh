@@ -1,15 +1,10 @@
 #!/bin/bash
+# test: check namespaces leases
 # Operations: every host knows what has become of a change, also after the loss of the one that began it, and a
 # repeated request has no further effect.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 
 # call HOST METHOD [PARAMS]: the line with the answer
 call() {
@@ -30,39 +25,39 @@ begin() { # HOST METHOD PARAMS: prints the ID
 
 on 1 vm create web --wait --kernel "$guest" --append "test=idle" --memory 32M >/dev/null
 check "a change returns an operation with the ID of the request" \
-    answers '.result.operation == "stop-1"' call 2 vm.stop '{"name": "web", "request": "stop-1"}'
-check "another host knows when it is done" operation_is 3 stop-1 done
+    await answers '.result.operation == "stop-1"' call 2 vm.stop '{"name": "web", "request": "stop-1"}'
+check "another host knows when it is done" await operation_is 3 stop-1 done
 id=$(begin 1 vm.start '{"name": "web"}')
-check "a start is done when the machine runs" operation_is 2 "$id" done
-report "which it does" machine_is web running
-report "a repeated request has the same answer on another host" \
+check "a start is done when the machine runs" await operation_is 2 "$id" done
+check "which it does" machine_is web running
+check "a repeated request has the same answer on another host" \
     answers '.result.operation == "stop-1"' call 3 vm.stop '{"name": "web", "request": "stop-1"}'
-report "and no further effect" test "$(machine_field web desired)" = running
-report "its operation is still done, whatever the machine does now" operation_is 1 stop-1 done
-report "the ID can't be used for another change" \
+check "and no further effect" test "$(machine_field web desired)" = running
+check "its operation is still done, whatever the machine does now" operation_is 1 stop-1 done
+check "the ID can't be used for another change" \
     answers '.error.code == "exists"' call 1 vm.delete '{"name": "web", "request": "stop-1"}'
-report "nor for another machine" \
+check "nor for another machine" \
     answers '.error.code == "exists"' call 1 vm.stop '{"name": "db", "request": "stop-1"}'
-report "an unknown operation" answers '.error.code == "not-found"' call 1 operation.show '{"id": "none"}'
-report "one that has ended can't be cancelled" \
+check "an unknown operation" answers '.error.code == "not-found"' call 1 operation.show '{"id": "none"}'
+check "one that has ended can't be cancelled" \
     answers '.error.code == "wrong-state"' call 1 operation.cancel '{"id": "stop-1"}'
-report "a change without an operation can be repeated as well" \
+check "a change without an operation can be repeated as well" \
     answers '.result == {}' call 1 cluster.undrain '{"host": "h2", "request": "undrain-1"}'
 
 call 1 cluster.voter '{"add": ["h2"], "request": "voters-1"}' >"$work/first"
-report "so can one that doesn't change records" \
+check "so can one that doesn't change records" \
     answers ".result == $(jq .result "$work/first")" call 2 cluster.voter '{"add": ["h2"], "request": "voters-1"}'
-report "and it is listed" answers '.result.method == "cluster.voter"' call 3 operation.show '{"id": "voters-1"}'
+check "and it is listed" answers '.result.method == "cluster.voter"' call 3 operation.show '{"id": "voters-1"}'
 revision=$(machine_field web revision)
-report "a change of another revision is refused" \
+check "a change of another revision is refused" \
     answers '.error.code == "changed"' call 1 vm.stop "{\"name\": \"web\", \"revision\": $((revision - 1))}"
 names() { # PARAMS
     call 2 vm.list "$1" | jq -r '[.result.machines[].name] | join(" ")'
 }
 on 1 vm create db --stopped --kernel "$guest" --memory 32M >/dev/null
-report "lists can be filtered by state" test "$(names '{"state": "running"}')" = web
-report "by the beginning of names" test "$(names '{"prefix": "d"}')" = db
-report "and have pages" test "$(names '{"prefix": "", "limit": 1}' | wc -w)" = 1
+check "lists can be filtered by state" test "$(names '{"state": "running"}')" = web
+check "by the beginning of names" test "$(names '{"prefix": "d"}')" = db
+check "and have pages" test "$(names '{"prefix": "", "limit": 1}' | wc -w)" = 1
 
 # A machine that can't leave keeps the drain open.
 on 1 vm create pinned --host h1 --wait --kernel "$guest" --append "test=idle" --memory 32M >/dev/null
@@ -70,21 +65,21 @@ id=$(begin 2 cluster.drain '{"host": "h1"}')
 left() {
     answers '.result.state == "running" and (.result.message | test("1 of . machine"))' call 3 operation.show "{\"id\": \"$id\"}"
 }
-check "a drain says how many machines are left" left
-report "the list has it" answers "[.result.operations[].id] == [\"$id\"]" call 1 operation.list '{"state": "running"}'
-"$build/tests/docs/methods_page" openapi >"$work/openapi.json"
-report "answers are as ferryd describes them" tests/cluster/check_answers.py "$work/run1/.ferryd.sock" "$work/openapi.json" \
+check "a drain says how many machines are left" await left
+check "the list has it" answers "[.result.operations[].id] == [\"$id\"]" call 1 operation.list '{"state": "running"}'
+"$build/tests/repo/methods_page" openapi >"$work/openapi.json"
+check "answers are as ferryd describes them" tests/cluster/check_answers.py "$work/run1/.ferryd.sock" "$work/openapi.json" \
     cluster.status cluster.hosts vm.list 'vm.list={"all": true, "limit": 1}' 'vm.show={"name": "web"}' \
     'vm.explain={"name": "web"}' 'vm.events={"since": 1}' operation.list "operation.show={\"id\": \"$id\"}" \
     cluster.tenants image.list 'vm.start={"name": "web"}' 'vm.migrate={"name": "pinned", "to": "h1"}'
-check "it can be cancelled" answers '.result == {}' call 3 operation.cancel "{\"id\": \"$id\"}"
-check "and is" operation_is 2 "$id" cancelled
-report "the host isn't drained any more" answers '[.result.hosts[].state] == ["alive", "alive", "alive"]' call 1 cluster.hosts
+check "it can be cancelled" await answers '.result == {}' call 3 operation.cancel "{\"id\": \"$id\"}"
+check "and is" await operation_is 2 "$id" cancelled
+check "the host isn't drained any more" answers '[.result.hosts[].state] == ["alive", "alive", "alive"]' call 1 cluster.hosts
 on 1 vm create broken --restart always --kernel "$work/no-kernel" --memory 32M >/dev/null
-check "a machine fails again and again" answers '.result.restarts > 1' call 1 vm.show '{"name": "broken"}'
+check "a machine fails again and again" await answers '.result.restarts > 1' call 1 vm.show '{"name": "broken"}'
 failing_host=$(machine_field broken host)
 on 1 cluster drain "$failing_host" >/dev/null
-check "it doesn't hold up a drain" answers ".result.host != \"$failing_host\"" call 1 vm.show '{"name": "broken"}'
+check "it doesn't hold up a drain" await answers ".result.host != \"$failing_host\"" call 1 vm.show '{"name": "broken"}'
 on 1 cluster undrain "$failing_host" >/dev/null
 on 1 vm delete broken --wait >/dev/null
 on 1 cluster drain h3 # so that h3's loss doesn't affect the machine
@@ -92,10 +87,9 @@ target=h2
 [ "$(machine_field web host)" = h2 ] && target=h1
 id=$(begin 3 vm.migrate "{\"name\": \"web\", \"to\": \"$target\"}")
 power_off 3
-check "a migration that a lost host has begun" operation_is 1 "$id" done
-report "has taken place" test "$(machine_field web host)" = "$target"
+check "a migration that a lost host has begun" await operation_is 1 "$id" done
+check "has taken place" test "$(machine_field web host)" = "$target"
 id=$(begin 1 vm.delete '{"name": "web"}')
-check "a deletion is done when the machine is gone" operation_is 2 "$id" done
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report"; show_logs; }
-exit 0
+check "a deletion is done when the machine is gone" await operation_is 2 "$id" done
+check "no machine ran twice" check_traces
+finish

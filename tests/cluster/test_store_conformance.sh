@@ -1,14 +1,16 @@
 #!/bin/sh
+# test: quick namespaces
+# test[etcd]: check namespaces FERRY_TEST_STORE=etcd
+# test[etcd-3.5]: soak namespaces short FERRY_TEST_STORE=etcd FERRY_TEST_ETCD=trixie
 # What the store promises, by the same tests for each place where a cluster can have its data: its hosts, or etcd
 # (FERRY_TEST_STORE=etcd).
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 for one in 1 2 3; do
     facts "$one" --history 3000
 done
-report "a cluster of three hosts" hosts_start 3
-hub "$build/tests/cluster/store_conformance" "$(addresses)" || failed=1
+check "a cluster of three hosts" hosts_start 3
+subtests hub "$build/tests/cluster/store_conformance" "$(addresses)"
 
 # The member of the store that leads is lost, and comes back.
 if [ "$FERRY_TEST_STORE" = etcd ]; then
@@ -24,7 +26,7 @@ has_leader() {
     [ -n "$one" ]
 }
 history_start 6 1 20 # so slow that no change is compacted
-report "one member leads" wait_until has_leader
+check "one member leads" await has_leader
 $lose "$one"
 sleep 2 # clients go on meanwhile
 $restore "$one"
@@ -34,6 +36,5 @@ etcd_agrees() { # its members have the same data as of the last revision
         --rev "$(store status --format json | jq .revision)" 2>/dev/null | sed 's/.*, //')
     [ "$(echo "$hashes" | wc -l)" = 3 ] && [ "$(echo "$hashes" | sort -u | wc -l)" = 1 ]
 }
-[ "$FERRY_TEST_STORE" != etcd ] || check "all members of etcd have the same data" etcd_agrees
-[ "$failed" = 0 ] || show_logs
-exit 0
+[ "$FERRY_TEST_STORE" != etcd ] || check "all members of etcd have the same data" await etcd_agrees
+finish

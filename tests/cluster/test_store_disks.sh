@@ -1,18 +1,14 @@
 #!/bin/sh
+# test: check namespaces
 # Three members whose disks are full, hang, fail and are lost.
-. "$(dirname "$0")/lib.sh"
+. tests/lib/members.sh
 ferryd=$build/tests/cluster/faulty_disk
 
 mkdir -p "$work/data3"
 if ! mount -t tmpfs -o size=40m tmpfs "$work/data3" 2>/dev/null; then
-    skip_all "no right to mount a small tmpfs"
+    skip_all "the whole script" "no right to mount a small tmpfs"
 fi
-if ! cluster_start 3; then
-    echo "not ok - a cluster of three comes up"
-    tail -n 5 "$work"/log* | sed 's/^/# /'
-    exit 1
-fi
-echo "ok - a cluster of three comes up"
+require "a cluster of three comes up" cluster_start 3
 
 alive() {
     kill -0 "$(member_pid "$1")" 2>/dev/null
@@ -32,7 +28,7 @@ history_start 14 1
 sleep 1
 one=$(leader)
 echo stall >"$work/disk$one"
-report "a leader whose disk hangs is replaced" wait_until leads_not "$one"
+check "a leader whose disk hangs is replaced" await leads_not "$one"
 sleep 2
 rm "$work/disk$one"
 history_end "a hung disk"
@@ -41,11 +37,11 @@ history_end "a hung disk"
 one=$(leader)
 echo fail >"$work/disk$one"
 store_works 1
-report "a member whose disk fails stops" wait_until gone "$one"
+check "a member whose disk fails stops" await gone "$one"
 rm "$work/disk$one"
-report "the others go on" wait_until store_works 2
+check "the others go on" await store_works 2
 member_start "$one"
-report "it comes back" wait_until store_works 3
+check "it comes back" await store_works 3
 
 # A full disk: an error to clients where it is the leader's, no damage, and it continues when there is free space.
 leads() {
@@ -55,16 +51,16 @@ leads() {
 is_full() {
     hub "$ferry" store status --store "$(member_address 3)" --format json | jq -e .disk_full >/dev/null
 }
-wait_until leads 3
+await leads 3
 dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
 # The member notices it when its log has used up the segments that it has. On a busy host, the clients need long for that.
 history_start 300 2
-report "a member says that its disk is full" wait_until is_full
+check "a member says that its disk is full" await is_full
 sleep 4
-report "a member with a full disk lives" alive 3
+check "a member with a full disk lives" alive 3
 rm "$work/data3/filler"
 mount -o remount,size=200m "$work/data3" # fast clients would fill it again
-report "and works when there is free space again" wait_until store_works 4
+check "and works when there is free space again" await store_works 4
 sleep 2
 kill -TERM "$history_pid"
 history_end "a full disk"
@@ -85,36 +81,36 @@ member_kill "$one"
 mkdir "$work/older"
 cp -a "$work/data$one/." "$work/older"
 member_start "$one"
-wait_until voters_are 3
+await voters_are 3
 for i in 1 2 3 4 5; do
     store put "acknowledged$i" yes >/dev/null
 done
-wait_until has_all
+await has_all
 member_kill "$one"
 find "$work/data$one" -type f -delete
 cp -a "$work/older/." "$work/data$one"
-wait_until leads "$other"
+await leads "$other"
 member_start "$one"
-report "a member with an older copy of its disk stops" wait_until gone "$one"
-report "and says what to do" grep -q "forgotten entries.*ferry store members remove $id.*join again" "$work/log$one"
+check "a member with an older copy of its disk stops" await gone "$one"
+check "and says what to do" grep -q "forgotten entries.*ferry store members remove $id.*join again" "$work/log$one"
 member_start "$one"
-report "it doesn't start again" wait_until gone "$one"
-report "and says why" grep -q "must not start again" "$work/log$one"
+check "it doesn't start again" await gone "$one"
+check "and says why" grep -q "must not start again" "$work/log$one"
 
 # A lost disk: nothing comes back under the old id, a new member takes its place.
 find "$work/data$one" -type f -delete
 member_start "$one"
-report "an empty directory doesn't become the old member" wait_until gone "$one"
+check "an empty directory doesn't become the old member" await gone "$one"
 store members remove "$id"
 cluster_join "$one"
-report "a new one joins in its place" wait_until voters_are 3
+check "a new one joins in its place" await voters_are 3
 same_id() {
     store members --format json | jq -e ".[] | select(.id == \"$id\")" >/dev/null
 }
 if same_id; then
-    echo "not ok - with another id"
+    not_ok "with another id"
 else
-    echo "ok - with another id"
+    ok "with another id"
 fi
 history_start 4 3
 history_end "after the replacement"
@@ -134,7 +130,7 @@ alone_works() {
     [ "$(alone_store put one "$1" >/dev/null 2>&1 && alone_store get one)" = "$1" ]
 }
 alone_start
-wait_until alone_works before
+await alone_works before
 dd if=/dev/zero of="$work/alone/filler" bs=1M 2>/dev/null
 big=$(head -c 100000 /dev/zero | tr '\0' x)
 fill() {
@@ -144,18 +140,18 @@ fill() {
     done
     grep -q "the disk of the leader is full" "$work/output" || { sed 's/^/# /' "$work/output" && return 1; }
 }
-report "a client gets the error that the disk is full" fill
+check "a client gets the error that the disk is full" fill
 still_reads() {
     [ "$(alone_store get one)" = before ]
 }
-report "it can still be read" still_reads
+check "it can still be read" still_reads
 kill -KILL "$alone"
 wait "$alone" 2>/dev/null
 alone_start
-report "also after a crash of the member" wait_until still_reads
+check "also after a crash of the member" await still_reads
 rm "$work/alone/filler"
-report "and written when there is free space" wait_until alone_works after
+check "and written when there is free space" await alone_works after
 kill -KILL "$alone"
 wait "$alone" 2>/dev/null
 umount "$work/alone"
-exit 0
+finish

@@ -1,14 +1,10 @@
 #!/bin/sh
+# test: check namespaces
 # Five members while they are killed, stopped and cut off from each other; the clients' histories are
 # judged at the end of each round.
-. "$(dirname "$0")/lib.sh"
+. tests/lib/members.sh
 
-if ! cluster_start 5; then
-    echo "not ok - a cluster of five comes up"
-    tail -n 5 "$work"/log* | sed 's/^/# /'
-    exit 1
-fi
-echo "ok - a cluster of five comes up"
+require "a cluster of five comes up" cluster_start 5
 
 history_start 20 1
 sleep 1
@@ -73,4 +69,4 @@ store move-leader "m$(follower)" >/dev/null 2>&1
 sleep 4
 heal
 history_end "a fifth of all packets lost, leadership transferred"
-exit 0
+finish

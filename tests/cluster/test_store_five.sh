@@ -1,18 +1,14 @@
 #!/bin/sh
+# test: quick namespaces
 # Five members behind the proxy, for as long as a regular run has: words that are late, lost, and held
 # back until others lead. Clients' histories are judged. test_store_proxy.sh has the long way, also
 # for five.
-. "$(dirname "$0")/lib.sh"
+. tests/lib/members.sh
 size=5
 
 network_start "$size"
 proxy_start "$size"
-if ! cluster_found "$size"; then
-    echo "not ok - five members come up through a proxy"
-    tail -n 5 "$work"/log* "$work/proxy" | sed 's/^/# /'
-    exit 1
-fi
-echo "ok - five members come up through a proxy"
+require "five members come up through a proxy" cluster_found "$size"
 
 history_start 8 1
 rules "0 0 1 30 3 pass"
@@ -31,5 +27,5 @@ for i in 1 2 3 4 5; do
     kill -0 "$(member_pid "$i")" 2>/dev/null || member_start "$i"
 done
 history_end "late, lost and held back words, and a death"
-report "all five are there in the end" wait_until voters_are "$size"
-exit 0
+check "all five are there in the end" await voters_are "$size"
+finish

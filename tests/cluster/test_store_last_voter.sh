@@ -1,32 +1,32 @@
 #!/bin/sh
+# test: check namespaces leases
 # Voters give up their votes before they are removed, so no removal stops the store.
-. "$(dirname "$0")/lib.sh"
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
-report "a cluster of one host" hosts_start 1
+check "a cluster of one host" hosts_start 1
 is_alive() { on "$2" cluster hosts --format json | jq -e ".[] | select(.name == \"h$1\") | .state == \"alive\"" >/dev/null; }
 join() { # HOST ROLE ASKED
     members=$1
     network_add "$1"
     host_boot "$1" --join "$(on "$3" cluster token --quiet)@$(member_address "$3")" --role "$2"
-    check "host $1 joins as $2" is_alive "$1" "$3"
+    check "host $1 joins as $2" await is_alive "$1" "$3"
 }
 join 2 learner 1
-report "the voter stays, because a learner never votes" \
-    says "removing 'h1': no voter would be left" store members remove h1
-report "nor can its host leave" says "'h1' can't leave: no voter would be left" on 1 cluster leave
-report "which changes nothing" test "$(grep -c "this host is 'h1'" "$work/log1")" = 1
-check "the store goes on" store put after refusal
+check "the voter stays, because a learner never votes" \
+    refuses "removing 'h1': no voter would be left" store members remove h1
+check "nor can its host leave" refuses "'h1' can't leave: no voter would be left" on 1 cluster leave
+check "which changes nothing" test "$(grep -c "this host is 'h1'" "$work/log1")" = 1
+check "the store goes on" await store put after refusal
 join 3 member 1
-check "it leaves when a member can take over" on 1 cluster leave
+check "it leaves when a member can take over" await on 1 cluster leave
 has_ended() { ! ferryd_runs "$1"; }
-check "its ferryd ends" has_ended 1
+check "its ferryd ends" await has_ended 1
 leads() { [ "$(store members --format json 2>/dev/null | jq -r '.[] | select(.role == "leader") | .name')" = "$1" ]; }
-check "that member leads" leads h3
-report "and has all changes" test "$(store get after)" = refusal
+check "that member leads" await leads h3
+check "and has all changes" test "$(store get after)" = refusal
 join 4 member 3
 join 5 member 3
-check "three hosts vote" voters_are 3
+check "three hosts vote" await voters_are 3
 remove_at_leader() { hub "$ferry" store members remove "$1" --store "$(member_address 3)" --timeout 20s; }
 # Neither removal can be committed before the leader has both requests.
 remove_separately() {
@@ -42,28 +42,27 @@ remove_separately() {
     ferryd_continue 5
     wait "$first" && wait "$second"
 }
-report "two of them are removed at the same moment" remove_separately
-check "one ends" has_ended 4
-check "and the second" has_ended 5
-check "the other one goes on" store put after removal
+check "two of them are removed at the same moment" remove_separately
+check "one ends" await has_ended 4
+check "and the second" await has_ended 5
+check "the other one goes on" await store put after removal
 
 join 6 member 3
 join 7 learner 3
 power_off 7
 on 3 cluster voter add h6 h7 >/dev/null 2>&1 & # it waits for host 7
 adding=$!
-check "a second voter is added, and a third one is dead" voters_are 2
+check "a second voter is added, and a third one is dead" await voters_are 2
 pkill -P "$adding"
 on 3 cluster leave >"$work/leave3" 2>&1 &
 first=$!
 on 6 cluster leave >"$work/leave6" 2>&1
 wait "$first"
-report "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "has left")" = 1
-report "and the other one is refused" grep -q "can't leave: too few of the remaining voters" "$work"/leave?
+check "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "has left")" = 1
+check "and the other one is refused" grep -q "can't leave: too few of the remaining voters" "$work"/leave?
 grep -q "has left" "$work/leave3" && gone=3 stays=6 || gone=6 stays=3
-check "the dead one doesn't delay that" has_ended "$gone"
-check "the last voter stays in the cluster" is_alive "$stays" "$stays"
+check "the dead one doesn't delay that" await has_ended "$gone"
+check "the last voter stays in the cluster" await is_alive "$stays" "$stays"
 desires_vote() { store members --format json | jq -e ".[] | select(.name == \"h$stays\") | .desired_role != \"learner\"" >/dev/null; }
-report "and keeps its role" desires_vote
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "and keeps its role" desires_vote
+finish

@@ -1,18 +1,15 @@
 #!/bin/sh
+# test: quick namespaces
+# test[five]: soak namespaces short -- 5
 # Members that talk through a proxy which delays, stalls, holes and resets their connections: what the
 # packet filter can't do. The clients' histories are judged.
 #   test_store_proxy.sh [MEMBERS]
-. "$(dirname "$0")/lib.sh"
+. tests/lib/members.sh
 size=${1:-3}
 
 network_start "$size"
 proxy_start "$size"
-if ! cluster_found "$size"; then
-    echo "not ok - $size members come up through a proxy"
-    tail -n 5 "$work"/log* "$work/proxy" | sed 's/^/# /'
-    exit 1
-fi
-echo "ok - $size members come up through a proxy"
+require "$size members come up through a proxy" cluster_found "$size"
 
 history_start 9 1
 rules "0 0 1 40 0 pass"
@@ -56,13 +53,13 @@ sees() {
     store put watched "$1" >/dev/null 2>&1
     grep -q "$1" "$work/watched"
 }
-report "a watch sees changes" wait_until sees first
+check "a watch sees changes" await sees first
 rules "$one 0 0 0 0 hole" "0 $one 0 0 0 hole"
-report "and goes on where the cluster does when its member is cut off" wait_until sees second
+check "and goes on where the cluster does when its member is cut off" await sees second
 rules
 kill "$watch_pid"
 wait "$watch_pid" 2>/dev/null
 
 history_start 5 3
 history_end "all is well again"
-exit 0
+finish

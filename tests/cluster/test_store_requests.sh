@@ -1,18 +1,14 @@
 #!/bin/sh
+# test: check namespaces
 # Requests in numbers, sizes and at moments that our own clients avoid.
-. "$(dirname "$0")/lib.sh"
+. tests/lib/members.sh
 election=1s-1500ms # a leader that is cut off takes requests for that long
 
 requests() {
     hub python3 "$root/tests/cluster/store_requests.py" "$@"
 }
 
-if ! cluster_start 3; then
-    echo "not ok - a cluster of three comes up"
-    tail -n 5 "$work"/log* | sed 's/^/# /'
-    exit 1
-fi
-echo "ok - a cluster of three comes up"
+require "a cluster of three comes up" cluster_start 3
 
 # Leaves writes outstanding at a leader that is cut off, and makes it lead again. Their places in its
 # log, and beyond, are others' by then.
@@ -28,25 +24,25 @@ strand_writes() {
     one=$(leader)
     requests outstanding "$(member_address "$one")" "$work/go" 40 >"$work/outstanding" &
     asker=$!
-    wait_until grep -q connected "$work/outstanding"
+    await grep -q connected "$work/outstanding"
     isolate "$one"
     echo >"$work/go"
-    wait_until another_leads
+    await another_leads
     heal
     wait "$asker"
     # On a busy machine it may have given up its leadership before they came: then once more.
     ! grep -q "no leader" "$work/outstanding"
 }
-report "writes are outstanding at a leader that is cut off" wait_until strand_writes
-report "all are answered: they were not done" grep -qx "40 not leader" "$work/outstanding"
-report "it leads again" wait_until leads_again
+check "writes are outstanding at a leader that is cut off" await strand_writes
+check "all are answered: they were not done" grep -qx "40 not leader" "$work/outstanding"
+check "it leads again" await leads_again
 answered() {
     for i in 1 2 3 4 5; do
         hub "$ferry" store put "again$i" yes --store "$(member_address "$one")" --timeout 20s >/dev/null ||
             return 1
     done
 }
-report "and what it commits is answered" answered
+check "and what it commits is answered" answered
 
 # Large answers that the client doesn't read.
 one=$(leader)
@@ -56,33 +52,33 @@ term() {
 before=$(term)
 requests unread "$(member_address "$one")" "$work/go" 400 >"$work/unread" &
 asker=$!
-wait_until grep -q unread "$work/unread"
+await grep -q unread "$work/unread"
 others_write() {
     for i in 1 2 3 4 5 6 7 8; do
         store put "beside$i" yes >/dev/null || return 1
     done
 }
-report "others write while 400 large answers are left unread" others_write
+check "others write while 400 large answers are left unread" others_write
 memory_is_bounded() { # the most that it ever had
     peak=$(awk '/^VmHWM/ { print int($2 / 1024) }' "/proc/$(member_pid "$one")/status")
     [ "$peak" -lt 160 ] || { echo "# $peak MiB" && return 1; }
 }
-report "which costs the leader little memory" memory_is_bounded
+check "which costs the leader little memory" memory_is_bounded
 echo >"$work/go"
 wait "$asker"
-report "all come when they are read" grep -qx "400 done" "$work/unread"
+check "all come when they are read" grep -qx "400 done" "$work/unread"
 requests large "$(member_address "$one")" >"$work/large"
-report "a transaction that reads too much is refused" grep -qx "reads alone: too large" "$work/large"
-report "one that also writes is answered" grep -qx "beside a write: done" "$work/large"
+check "a transaction that reads too much is refused" grep -qx "reads alone: too large" "$work/large"
+check "one that also writes is answered" grep -qx "beside a write: done" "$work/large"
 # The events of one revision are sent together, and these don't fit into a frame.
 removed=$(requests remove "$(member_address "$one")")
-report "a watch isn't stuck at a revision that is too large" says "compacted" \
+check "a watch isn't stuck at a revision that is too large" refuses "compacted" \
     timeout 60 ip netns exec "$net-hub" "$ferry" store watch many --prefix --revision "$removed" \
     --store "$(member_address "$one")"
 same_term() {
     [ "$(term)" = "$before" ]
 }
-report "and it led all the time" same_term
+check "and it led all the time" same_term
 
 # A cluster of its own, in which the next heartbeat is far enough.
 network_add 4
@@ -91,10 +87,10 @@ member_start 4 --bootstrap --heartbeat 2s --election 4s-4s
 alone() {
     hub "$ferry" store put ready yes --store "$(member_address 4)" --timeout 20s >/dev/null
 }
-report "a member alone takes writes" alone
-report "a patch only fits the request before it, and stays within that" \
+check "a member alone takes writes" alone
+check "a patch only fits the request before it, and stays within that" \
     test "$(requests patches "$(member_address 4)")" = "invalid invalid invalid invalid invalid done done"
-report "and is that request with other bytes" \
+check "and is that request with other bytes" \
     test "$(hub "$ferry" store get patched --store "$(member_address 4)")" = c
-report "a host's renewal waits for the next write" wait_until requests renewal "$(member_address 4)"
-exit $failed
+check "a host's renewal waits for the next write" await requests renewal "$(member_address 4)"
+finish

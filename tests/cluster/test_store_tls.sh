@@ -1,8 +1,8 @@
 #!/bin/sh
+# test: quick namespaces
 # Members and clients by TLS: certificates of the cluster's CA are let in, others and plain text aren't.
-. "$(dirname "$0")/lib.sh"
+. tests/lib/members.sh
 
-command -v openssl >/dev/null || skip_all "no openssl to make certificates with"
 key="ec -pkeyopt ec_paramgen_curve:P-256"
 make_ca() {
     # shellcheck disable=SC2086
@@ -58,63 +58,63 @@ member_start 1 --bootstrap $(tls member)
 member_in() {
     as member put key value >/dev/null 2>&1
 }
-report "a certificate of the CA is let in" wait_until member_in
+check "a certificate of the CA is let in" await member_in
 client_in() {
     as client get key >/dev/null
 }
 for kind in "ec -pkeyopt ec_paramgen_curve:P-384" rsa:2048 ed25519; do
     make_certificate client ca "$kind"
-    report "and so is one with a key of the kind $kind" client_in
+    check "and so is one with a key of the kind $kind" client_in
 done
 make_certificate client ca rsa:1024
 weak_out() {
     ! client_in 2>/dev/null
 }
-report "a key that is too short isn't" weak_out
-report "one of another CA isn't, and gets that error" says "TLS: the other side refused" as unknown get key
-report "nor is plain text, which gets the reason" says "the member speaks TLS: give --tls-cert" \
+check "a key that is too short isn't" weak_out
+check "one of another CA isn't, and gets that error" refuses "TLS: the other side refused" as unknown get key
+check "nor is plain text, which gets the reason" refuses "the member speaks TLS: give --tls-cert" \
     hub "$ferry" store get key --store "$(member_address 1)" --timeout 2s
-report "also if its length looks like a header of SSL 2" says "the member speaks TLS: give --tls-cert" \
+check "also if its length looks like a header of SSL 2" refuses "the member speaks TLS: give --tls-cert" \
     hub "$ferry" store put key "$(printf '%120s' x)" --store "$(member_address 1)" --timeout 10s
 # A member may refer to an address that leads to another program from the client's network.
 hub timeout 60 python3 -c 'import socket
 client, _ = socket.create_server(("10.77.0.254", 7001)).accept()
 client.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 while client.recv(4096): pass' 2>/dev/null &
-report "an answer of another program is reported with its address" says "10.77.0.254:7001 .*check that a member" \
+check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*check that a member" \
     hub "$ferry" store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
-report "nor one that has expired" says "TLS: the other side refused" as expired get key
+check "nor one that has expired" refuses "TLS: the other side refused" as expired get key
 with_ca() { # CA file that the client trusts
     hub "$ferry" store get key --store "$(member_address 1)" --timeout 2s --tls-cert \
         "$work/member.pem" --tls-key "$work/member.key" --tls-ca "$work/$1.pem"
 }
-report "a client refuses a member of another CA" says "another CA has signed it" with_ca other
-report "a client that asks for a name refuses another one" says "it is for another host" \
+check "a client refuses a member of another CA" refuses "another CA has signed it" with_ca other
+check "a client that asks for a name refuses another one" refuses "it is for another host" \
     as member get key --tls-name somebody.else
 right_name() {
     [ "$(as member get key --tls-name store.example)" = value ]
 }
-report "and takes the right one" right_name
+check "and takes the right one" right_name
 plain_member() { # a client with TLS at a member without
     ip netns exec "$net-2" "$ferryd" --store-only --data "$work/plain" --name plain --listen-peer \
         127.0.0.1:7800 --listen-client 127.0.0.1:7801 --insecure --bootstrap >"$work/plain.log" 2>&1 &
     plain=$!
-    wait_until grep -q "clients at" "$work/plain.log"
+    await grep -q "clients at" "$work/plain.log"
     # shellcheck disable=SC2046
-    says "TLS" ip netns exec "$net-2" "$ferry" store get key --store 127.0.0.1:7801 --timeout 2s \
+    refuses "TLS" ip netns exec "$net-2" "$ferry" store get key --store 127.0.0.1:7801 --timeout 2s \
         $(tls member)
     said=$?
     kill "$plain"
     wait "$plain" 2>/dev/null
     return "$said"
 }
-report "a client with TLS says so at a member without" plain_member
-report "the member's log says who was turned away" grep -q "a client at .* was turned away: TLS" "$work/log1"
+check "a client with TLS says so at a member without" plain_member
+check "the member's log says who was turned away" grep -q "a client at .* was turned away: TLS" "$work/log1"
 still_there() {
     [ "$(as member get key)" = value ]
 }
-report "the member goes on" still_there
+check "the member goes on" still_there
 
 token=$(as member members token)
 wrong_ca() {
@@ -123,16 +123,17 @@ wrong_ca() {
         10.77.0.2:7800 --listen-client 10.77.0.2:7801 --join "$token@$(member_address 1)" \
         --tls-cert "$work/unknown.pem" --tls-key "$work/unknown.key" --tls-ca "$work/other.pem"
 }
-report "joining with another CA's files is refused by the token" \
-    says "isn't that of the cluster which made the token" wrong_ca
+check "joining with another CA's files is refused by the token" \
+    refuses "isn't that of the cluster which made the token" wrong_ca
 # shellcheck disable=SC2046
 member_start 2 --join "$token@$(member_address 1)" $(tls member)
 joined() {
     [ "$(as member members --format json | jq '[.[] | select(.role == "voter")] | length')" = 1 ]
 }
-report "members talk by TLS" wait_until joined
+check "members talk by TLS" await joined
 caught_up() {
+    # shellcheck disable=SC2046 # several options
     [ "$(hub "$ferry" store get key --stale --store "$(member_address 2)" $(tls member))" = value ]
 }
-report "and copy what there is" wait_until caught_up
-exit 0
+check "and copy what there is" await caught_up
+finish

@@ -1,9 +1,8 @@
 #!/bin/sh
+# test: quick namespaces
 # Tenants: names of their own, limits that simultaneous requests can't exceed, tokens, certificates, and the audit.
-# needs: nothing
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 mkdir "$work/pool"
 truncate -s 16M "$work/raw"
@@ -11,8 +10,7 @@ for i in 1 2; do
     facts "$i" --host-pool "disks=$work/pool" --listen-web "10.77.0.$i:8443"
     "$ferry" image import "$work/raw" --name own --image-dir "$work/images$i" --quiet >/dev/null
 done
-report "two hosts form a cluster" hosts_start 2 1
-[ "$failed" = 0 ] || { show_logs && exit 0; }
+require "two hosts form a cluster" hosts_start 2 1
 answers() { # WORDS COMMAND...
     words=$1
     shift
@@ -25,48 +23,48 @@ stopped() { # NAME [OPTION...]: a machine that needs no guest
 }
 
 # ---- names ----
-report "a machine needs a tenant that exists" says "no tenant 'acme'" stopped web --tenant acme
-report "a tenant is created" quiet on 1 cluster tenant set acme
-report "and another one" quiet on 2 cluster tenant set zeta --machines 5
-report "both can have a machine of the same name" quiet stopped web --tenant acme
-report "each its own" quiet stopped web --tenant zeta
-report "and a machine without a tenant, too" quiet stopped web
-report "but once" says "there is a machine named 'web'" stopped web --tenant acme
+check "a machine needs a tenant that exists" refuses "no tenant 'acme'" stopped web --tenant acme
+check "a tenant is created" quiet on 1 cluster tenant set acme
+check "and another one" quiet on 2 cluster tenant set zeta --machines 5
+check "both can have a machine of the same name" quiet stopped web --tenant acme
+check "each its own" quiet stopped web --tenant zeta
+check "and a machine without a tenant, too" quiet stopped web
+check "but once" refuses "there is a machine named 'web'" stopped web --tenant acme
 names() {
     [ "$(on 2 vm ls | awk 'NR > 1 {print $1}' | sort | tr '\n' ' ')" = "acme/web web zeta/web " ]
 }
-report "the list has their full names" names
-report "a wide one has their UUIDs" test "$(on 2 vm ls --wide | awk '$1 == "acme/web" {print $2, $NF}')" = \
+check "the list has their full names" names
+check "a wide one has their UUIDs" test "$(on 2 vm ls --wide | awk '$1 == "acme/web" {print $2, $NF}')" = \
     "stopped $(machine_field acme/web uuid)"
-report "by which they are found" test "$(machine_field acme/web tenant)" = acme
+check "by which they are found" test "$(machine_field acme/web tenant)" = acme
 quiet "$ferry" store put --store "unix:$work/run1/.store.sock" "ferry/states/$(machine_field zeta/web uuid)" \
     '{"v":1,"state":"stopped","host":"","reason":"zwölf lines\nin one","since_ms":1,"restarts":0}'
 has_row() { on 1 vm ls | grep -q "^zeta/web .* zwölf lines?in one$"; }
-report "a reason makes no row of its own" has_row
-report "a name without a tenant is that of a machine without one" test "$(machine_field web tenant)" = ""
-report "a tenant with machines stays" says "still has machines" on 1 cluster tenant remove acme
+check "a reason makes no row of its own" has_row
+check "a name without a tenant is that of a machine without one" test "$(machine_field web tenant)" = ""
+check "a tenant with machines stays" refuses "still has machines" on 1 cluster tenant remove acme
 quiet on 1 vm delete acme/web zeta/web --wait
-report "a deleted machine frees only the name of its own tenant" test "$(machine_field web state)" = stopped
-check "and then its tenant can go" quiet on 1 cluster tenant remove acme
+check "a deleted machine frees only the name of its own tenant" test "$(machine_field web state)" = stopped
+check "and then its tenant can go" await quiet on 1 cluster tenant remove acme
 
 # ---- what guests reach ----
 if command -v passt >/dev/null; then
     on 1 cluster tenant set apart --networks internet,10.1.0.0/16 >/dev/null
-    report "its machine starts" quiet on 1 vm create reach --kernel "$guest" --append test=idle --memory 32M --tenant apart \
+    check "its machine starts" quiet on 1 vm create reach --kernel "$guest" --append test=idle --memory 32M --tenant apart \
         --net user --wait
     reaches() { # NUMBER: the rule of this card
         "$ferry" inspect "$(machine_field apart/reach uuid)" >"$work/output" \
             --runtime-dir "$work/run$(machine_field apart/reach host | tr -d h)" &&
             [ "$(jq -c ".nets[$1].allow" "$work/output")" = '["internet","10.1.0.0/16"]' ]
     }
-    report "and obeys, also if its description says nothing" reaches 0
-    report "it gets another card" quiet on 1 vm device add apart/reach --net user
-    report "which obeys, too" reaches 1
+    check "and obeys, also if its description says nothing" reaches 0
+    check "it gets another card" quiet on 1 vm device add apart/reach --net user
+    check "which obeys, too" reaches 1
     on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
     too_large() {
-        says "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+        refuses "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
     }
-    report "a tenant doesn't learn what hosts lack for its machine" too_large
+    check "a tenant doesn't learn what hosts lack for its machine" too_large
     quiet on 1 vm delete apart/reach --wait
     quiet on 1 cluster client-revoke tess
     quiet on 1 cluster tenant remove apart
@@ -74,13 +72,13 @@ fi
 
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null
-report "a machine can't have more vCPUs than its tenant" says "limit of tenant 'acme' for vCPUs is 4" \
+check "a machine can't have more vCPUs than its tenant" refuses "limit of tenant 'acme' for vCPUs is 4" \
     on 1 vm create big --kernel /nowhere --tenant acme --cpus 5
-report "which counts only while it runs" quiet stopped big --tenant acme --cpus 5
-report "so it can't start" says "limit of tenant 'acme' for vCPUs" on 1 vm start acme/big
-report "until it is smaller" quiet on 1 vm set acme/big --cpus 3
-report "disks need a size" says "the size of each disk must be known" stopped d --tenant acme --disk /nowhere
-report "and have to fit" says "limit of tenant 'acme' for disk is 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
+check "which counts only while it runs" quiet stopped big --tenant acme --cpus 5
+check "so it can't start" refuses "limit of tenant 'acme' for vCPUs" on 1 vm start acme/big
+check "until it is smaller" quiet on 1 vm set acme/big --cpus 3
+check "disks need a size" refuses "the size of each disk must be known" stopped d --tenant acme --disk /nowhere
+check "and have to fit" refuses "limit of tenant 'acme' for disk is 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
 
 # Many at once want the last vCPUs, from both hosts.
 race() { # NUMBER
@@ -98,90 +96,90 @@ race() { # NUMBER
 }
 on 1 cluster tenant set race --cpus 7 >/dev/null
 race 12
-report "of many simultaneous requests as many succeed as fit" test "$won" = 3
-report "and the others get the reason" test "$(grep -l "limit of tenant 'race' for vCPUs" "$work"/race* | wc -l)" = 9
-report "the use is shown" answers "race *cpus *6 *7" on 2 cluster tenant show race
+check "of many simultaneous requests as many succeed as fit" test "$won" = 3
+check "and the others get the reason" test "$(grep -l "limit of tenant 'race' for vCPUs" "$work"/race* | wc -l)" = 9
+check "the use is shown" answers "race *cpus *6 *7" on 2 cluster tenant show race
 
-report "a licence counts for machines that run" quiet on 1 vm create sql1 --kernel /nowhere --tenant acme --label license:sql
-report "so another one can't" says "for license:sql is 1" on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
+check "a licence counts for machines that run" quiet on 1 vm create sql1 --kernel /nowhere --tenant acme --label license:sql
+check "so another one can't" refuses "for license:sql is 1" on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
 quiet on 1 vm stop acme/sql1 --wait
-report "until that is free" quiet on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
-report "and the first one waits now" says "for license:sql is 1" on 1 vm start acme/sql1
-report "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
-report "and then it starts" quiet on 1 vm start acme/sql1
+check "until that is free" quiet on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
+check "and the first one waits now" refuses "for license:sql is 1" on 1 vm start acme/sql1
+check "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
+check "and then it starts" quiet on 1 vm start acme/sql1
 
 # ---- networks ----
-report "a tenant's rule must name networks" says "'lan' is no network" on 1 cluster tenant set acme --networks lan
-report "an administrator says what its machines reach" quiet on 1 cluster tenant set acme --networks internet,10.1.0.0/16
-report "which is shown" answers "acme *networks *internet,10.1.0.0/16" on 2 cluster tenant show acme
+check "a tenant's rule must name networks" refuses "'lan' is no network" on 1 cluster tenant set acme --networks lan
+check "an administrator says what its machines reach" quiet on 1 cluster tenant set acme --networks internet,10.1.0.0/16
+check "which is shown" answers "acme *networks *internet,10.1.0.0/16" on 2 cluster tenant show acme
 
 # ---- tokens ----
 web() { # TOKEN VERB PATH [BODY]: the answer, and then its status
     hub curl -sk --max-time 20 -X "$2" -H "Authorization: Bearer $1" ${4:+-H "Content-Type: application/json" -d "$4"} \
         -w '%{http_code}' "https://10.77.0.1:8443$3"
 }
-report "a token needs a role" says "role viewer.operator.admin is missing" on 1 cluster token create
-report "a token for hosts is still made without a subcommand" answers "^ferry cluster join " on 1 cluster token
+check "a token needs a role" refuses "role viewer.operator.admin is missing" on 1 cluster token create
+check "a token for hosts is still made without a subcommand" answers "^ferry cluster join " on 1 cluster token
 viewer=$(on 1 cluster token create --role viewer --tenant acme --name eva)
 operator=$(on 2 cluster token create --role operator --tenant acme --name otto)
 everyone=$(on 1 cluster token create --role admin --name root)
-report "tokens begin with a prefix that scanners know" test "${viewer%%_*}" = ferry
-report "and are listed without their secret" answers "^eva .*viewer .*acme" on 2 cluster token ls
+check "tokens begin with a prefix that scanners know" test "${viewer%%_*}" = ferry
+check "and are listed without their secret" answers "^eva .*viewer .*acme" on 2 cluster token ls
 stored() { # the store has only its digest
     grep -arq "${viewer##*_}" "$work/data1" "$work/data2"
 }
-report "which isn't stored anywhere" test "$(stored && echo yes)" = ""
+check "which isn't stored anywhere" test "$(stored && echo yes)" = ""
 stopped web --tenant acme >/dev/null
 stopped secret --tenant zeta >/dev/null
 sees() { # TOKEN NAMES
     [ "$(web "$1" GET /v1/machines | sed 's/...$//' | jq -r '.machines[].name' | sort | tr '\n' ' ')" = "$2" ]
 }
-report "a tenant's token sees the tenant's machines" sees "$viewer" "big sql1 sql2 web "
-report "by their short names" answers '"tenant":"acme".*200$' web "$viewer" GET /v1/machines/web
+check "a tenant's token sees the tenant's machines" sees "$viewer" "big sql1 sql2 web "
+check "by their short names" answers '"tenant":"acme".*200$' web "$viewer" GET /v1/machines/web
 same_answer() { # a machine of another tenant looks like one that doesn't exist
     a=$(web "$operator" GET "/v1/machines/$1" | sed "s/${1##*%2F}/X/g")
     b=$(web "$operator" GET "/v1/machines/$2" | sed "s/${2##*%2F}/X/g")
     [ "$a" = "$b" ] || { echo "# $a" && echo "# $b" && return 1; }
 }
-report "another tenant's machine is like one that doesn't exist" same_answer secret nothing
-report "by its full name, too" same_answer zeta%2Fsecret zeta%2Fnothing
-report "and by its UUID" same_answer "$(machine_field zeta/secret uuid)" 11111111-2222-4333-8444-555555555555
-report "a viewer changes nothing" answers "403$" web "$viewer" POST /v1/machines/web/start
-report "an operator does" answers "20[02]$" web "$operator" POST /v1/machines/sql1/stop
-report "but not to hosts" answers "belongs to the tenant 'acme'.*403$" web "$operator" POST /v1/hosts/h1/drain
-report "of which a tenant sees only the names" test "$(web "$operator" GET /v1/hosts | sed 's/...$//' | jq -c '.hosts[0] | keys')" = '["name","pools","state"]'
-report "files of hosts aren't for tenants" answers 'creates machines from an .*403$' \
+check "another tenant's machine is like one that doesn't exist" same_answer secret nothing
+check "by its full name, too" same_answer zeta%2Fsecret zeta%2Fnothing
+check "and by its UUID" same_answer "$(machine_field zeta/secret uuid)" 11111111-2222-4333-8444-555555555555
+check "a viewer changes nothing" answers "403$" web "$viewer" POST /v1/machines/web/start
+check "an operator does" answers "20[02]$" web "$operator" POST /v1/machines/sql1/stop
+check "but not to hosts" answers "belongs to the tenant 'acme'.*403$" web "$operator" POST /v1/hosts/h1/drain
+check "of which a tenant sees only the names" test "$(web "$operator" GET /v1/hosts | sed 's/...$//' | jq -c '.hosts[0] | keys')" = '["name","pools","state"]'
+check "files of hosts aren't for tenants" answers 'creates machines from an .*403$' \
     web "$operator" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/etc/shadow"}}'
-report "nor later" answers "a tenant can't choose .*403$" \
+check "nor later" answers "a tenant can't choose .*403$" \
     web "$operator" PATCH /v1/machines/web '{"revision": 1, "next": {"disks": [{"path": "/etc/shadow"}]}}'
-report "nor in a machine from an image" answers "a tenant can't choose .*403$" \
+check "nor in a machine from an image" answers "a tenant can't choose .*403$" \
     web "$operator" POST /v1/machines '{"name": "x", "image": "debian:12", "description": {"nets": [{"kind": "tap", "interface": "eth0"}]}}'
-report "its share of CPU time isn't its own choice" answers "403$" \
+check "its share of CPU time isn't its own choice" answers "403$" \
     web "$operator" POST /v1/machines/web/cpu '{"cpu_time": {"weight": 1000}}'
 head -c 1M /dev/zero >"$work/unnamed"
 "$ferry" image import "$work/unnamed" --image-dir "$work/images1" --quiet >/dev/null
 unnamed=$(sha256sum <"$work/unnamed" | awk '{print $1}')
 for digits in "$unnamed" "$(printf %.8s "$unnamed")" 00000000; do
-    report "a tenant can't name an image by ${#digits} digits" answers "only use images that have a name.*403$" \
+    check "a tenant can't name an image by ${#digits} digits" answers "only use images that have a name.*403$" \
         web "$operator" POST /v1/machines "{\"name\": \"x\", \"image\": \"$digits\", \"disk_size\": 1073741824}"
 done
-report "nor import one" answers "403$" web "$operator" POST /v1/images/x/import \
+check "nor import one" answers "403$" web "$operator" POST /v1/images/x/import \
     "{\"url\": \"http://10.77.0.1/x\", \"checksum\": \"sha256:$unnamed\"}"
-report "a tenant creates a machine from an image" answers '"tenant":"acme".*20[012]$' \
+check "a tenant creates a machine from an image" answers '"tenant":"acme".*20[012]$' \
     web "$operator" POST /v1/machines '{"name": "new", "image": "own", "disk_size": 1073741824, "start": false,
         "description": {"cpus": 1, "memory": 67108864, "nets": [{"kind": "user"}]}}'
-report "whose disk counts" answers "acme *disk *1 GiB *3 GiB" on 1 cluster tenant show acme
-report "and can't stay without the machine" answers "403$" web "$operator" DELETE "/v1/machines/new?keep_disks=true"
-report "so it goes with it" answers "20[02]$" web "$operator" DELETE /v1/machines/new
+check "whose disk counts" answers "acme *disk *1 GiB *3 GiB" on 1 cluster tenant show acme
+check "and can't stay without the machine" answers "403$" web "$operator" DELETE "/v1/machines/new?keep_disks=true"
+check "so it goes with it" answers "20[02]$" web "$operator" DELETE /v1/machines/new
 new_is_gone() {
     web "$operator" GET /v1/machines/new | grep -q "404$"
 }
-check "soon" new_is_gone
+check "soon" await new_is_gone
 helper=$(on 1 cluster token create --role operator --name helper)
-report "an operator can't open the hosts to a guest" answers "only an administrator.*403$" \
+check "an operator can't open the hosts to a guest" answers "only an administrator.*403$" \
     web "$helper" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/x", "nets": [{"kind": "user", "allow": ["169.254.169.254"]}]}}'
-report "a token for all tenants sees everything" answers '"secret"' web "$everyone" GET /v1/machines
-report "a tenant's events are its own" test "$(web "$viewer" GET "/v1/machines/$(machine_field zeta/secret uuid)/events?since_ms=1" |
+check "a token for all tenants sees everything" answers '"secret"' web "$everyone" GET /v1/machines
+check "a tenant's events are its own" test "$(web "$viewer" GET "/v1/machines/$(machine_field zeta/secret uuid)/events?since_ms=1" |
     sed 's/...$//' | jq '.events | length')" = 0
 tenants_in_usage() { # TOKEN [QUERY]
     web "$1" GET "/v1/usage$2" | sed 's/...$//' | jq -r '[.machines[].tenant] | unique | join(" ")'
@@ -191,63 +189,62 @@ for machine in $(on 1 vm ls --format json | jq -r '.[] | select(.desired == "run
 done
 on 1 vm create small --tenant zeta --kernel "$guest" --append "test=idle" --memory 16M --wait >/dev/null
 zoe=$(on 1 cluster token create --role viewer --tenant zeta --name zoe)
-report "usage has all tenants whose machines ran" answers "race zeta" tenants_in_usage "$everyone"
-report "but a tenant sees only its own" test "$(tenants_in_usage "$zoe") $(tenants_in_usage "$zoe" "?tenant=race")" = "zeta zeta"
+check "usage has all tenants whose machines ran" answers "race zeta" tenants_in_usage "$everyone"
+check "but a tenant sees only its own" test "$(tenants_in_usage "$zoe") $(tenants_in_usage "$zoe" "?tenant=race")" = "zeta zeta"
 
 last_in_usage() { # a page ends with a machine of the tenant, or with none
     last=$(web "$zoe" GET "/v1/usage?limit=1" | sed 's/...$//' | jq -r .last)
     [ -z "$last" ] || [ "$last" = "$(machine_field zeta/small uuid)" ]
 }
-report "also where a page ends" last_in_usage
+check "also where a page ends" last_in_usage
 
 # An event stream ends when its token is revoked.
 hub curl -skN -H "Authorization: Bearer $viewer" https://10.77.0.1:8443/v1/events >/dev/null 2>&1 &
 follower=$!
-report "a token is revoked" answers "^eva" on 2 cluster token revoke eva
+check "a token is revoked" answers "^eva" on 2 cluster token revoke eva
 refused() {
     web "$viewer" GET /v1/machines | grep -q "401$"
 }
-check "and soon refused on all hosts" refused
+check "and soon refused on all hosts" await refused
 ended() {
     ! kill -0 "$follower" 2>/dev/null
 }
-check "its open streams end, too" ended
-report "an unknown token is refused" answers "401$" web "ferry_0123456789abcdef_$(printf '%064d' 0)" GET /v1/machines
+check "its open streams end, too" await ended
+check "an unknown token is refused" answers "401$" web "ferry_0123456789abcdef_$(printf '%064d' 0)" GET /v1/machines
 
 # ---- certificates ----
 on 1 cluster client-certificate ada --out "$work/ada" --tenant acme >/dev/null
 far() {
     FERRY_CLUSTER=$work/ada hub "$ferry" "$@"
 }
-report "a certificate can be a tenant's, too" test "$(far vm ls --format json | jq -r '.[].name' | sort | tr '\n' ' ')" = "big sql1 sql2 web "
-report "it creates machines from images" quiet far vm create mine --image own --disk-size 1G --memory 64M --stopped
-report "which belong to the tenant" test "$(on 1 vm show acme/mine --format json | jq -r '"\(.tenant) \(.memory)"')" = "acme 67108864"
-report "and from nothing else" says "say --image" far vm create other --kernel /etc/shadow
-report "without files of the hosts" says "a tenant can't choose \"kernel\"" far vm create other --image own --kernel /etc/shadow
-report "it deletes them" quiet far vm delete mine
-report "and not more" says "may not do this" far cluster drain h1
-report "a tenant with a certificate stays" says "still has" on 1 cluster tenant remove acme
+check "a certificate can be a tenant's, too" test "$(far vm ls --format json | jq -r '.[].name' | sort | tr '\n' ' ')" = "big sql1 sql2 web "
+check "it creates machines from images" quiet far vm create mine --image own --disk-size 1G --memory 64M --stopped
+check "which belong to the tenant" test "$(on 1 vm show acme/mine --format json | jq -r '"\(.tenant) \(.memory)"')" = "acme 67108864"
+check "and from nothing else" refuses "say --image" far vm create other --kernel /etc/shadow
+check "without files of the hosts" refuses "a tenant can't choose \"kernel\"" far vm create other --image own --kernel /etc/shadow
+check "it deletes them" quiet far vm delete mine
+check "and not more" refuses "may not do this" far cluster drain h1
+check "a tenant with a certificate stays" refuses "still has" on 1 cluster tenant remove acme
 
 # ---- the audit ----
 entries() { # FILTER: how many there are
     on 2 cluster audit --format json | jq "[.[] | select($1)] | length"
 }
-report "the audit names who has changed what" test "$(entries '.who == "local user" and .method == "vm.create" and .target == "big" and .result == "done"')" = 1
-report "once for each request" test "$(entries '.method == "vm.create" and .target == "r1"')" = 1
-report "also over HTTPS, with the address" \
+check "the audit names who has changed what" test "$(entries '.who == "local user" and .method == "vm.create" and .target == "big" and .result == "done"')" = 1
+check "once for each request" test "$(entries '.method == "vm.create" and .target == "r1"')" = 1
+check "also over HTTPS, with the address" \
     test "$(entries '.who == "token '"'otto'"'" and .method == "vm.stop" and .target == "sql1" and (.origin | startswith("10.77.0.254"))')" = 1
-report "also refused attempts" test "$(entries '.who == "token '"'eva'"'" and .method == "vm.start" and .result == "refused"')" = 1
-report "and those that a limit has refused" test "$(entries '.result == "failed" and (.reason | test("limit of tenant .race."))')" = 9
-report "what has several steps is there once, too" test "$(entries '.method == "cluster.token_create" and .target == "eva"')" = 1
-report "reading isn't" test "$(entries '.method == "cluster.tokens" or .method == "vm.list"')" = 0
-report "it is printed as a table" answers "otto.*vm.stop *sql1 *done" on 1 cluster audit --since 1h
+check "also refused attempts" test "$(entries '.who == "token '"'eva'"'" and .method == "vm.start" and .result == "refused"')" = 1
+check "and those that a limit has refused" test "$(entries '.result == "failed" and (.reason | test("limit of tenant .race."))')" = 9
+check "what has several steps is there once, too" test "$(entries '.method == "cluster.token_create" and .target == "eva"')" = 1
+check "reading isn't" test "$(entries '.method == "cluster.tokens" or .method == "vm.list"')" = 0
+check "it is printed as a table" answers "otto.*vm.stop *sql1 *done" on 1 cluster audit --since 1h
 admin=$(on 1 cluster token create --role admin --tenant zeta)
 quiet web "$admin" POST /v1/tokens '{"role": "viewer"}'
-report "a tenant's admin sees what the tenant has done" \
+check "a tenant's admin sees what the tenant has done" \
     test "$(web "$admin" GET /v1/audit | sed 's/...$//' | jq -c '[.entries[] | .method]')" = '["cluster.token_create"]'
-report "and only its tokens" test "$(web "$admin" GET /v1/tokens | sed 's/...$//' | jq -r '[.tokens[].tenant] | unique[]')" = zeta
-report "it can't make one for others" answers "you belong to the tenant 'zeta'.*403$" \
+check "and only its tokens" test "$(web "$admin" GET /v1/tokens | sed 's/...$//' | jq -r '[.tokens[].tenant] | unique[]')" = zeta
+check "it can't make one for others" answers "you belong to the tenant 'zeta'.*403$" \
     web "$admin" POST /v1/tokens '{"role": "viewer", "tenant": "acme"}'
 
-[ "$failed" = 0 ] || show_logs
-exit 0
+finish

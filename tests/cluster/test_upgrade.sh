@@ -1,28 +1,26 @@
 #!/bin/sh
+# test: check namespaces
 # A cluster of the previous release is upgraded host by host, while machines run, migrate, start and end. Hosts and
 # machines of both versions work together, in both directions.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
+security=
+. tests/lib/hosts.sh
 old=$("$root/scripts/previous-release" 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
 new_ferry=$ferry new_ferryd=$ferryd
 ferry=$old/ferry ferryd=$old/ferryd
-security=
-. "$(dirname "$0")/hosts.sh"
 lease_times="--lease 20s --deadline 15s --renew 400ms" # machines outlive a restart of ferryd on a busy host
-trap 'kill "$load" 2>/dev/null; hosts_cleanup' EXIT
+at_exit 'kill "$load"'
 
-report "three hosts of the previous release form a cluster" hosts_start 3
-[ "$failed" = 0 ] || { show_logs && exit 0; }
+require "three hosts of the previous release form a cluster" hosts_start 3
 create() { # NAME [OPTION]...
     create_name=$1
     shift
     on 1 vm create "$create_name" --kernel "$guest" --append "test=idle" --memory 64M --wait "$@" >/dev/null
 }
 for i in 1 2 3; do
-    report "a machine stays on host $i" create "still$i" --host "h$i" --disk "$work/still$i.img,size=16M"
+    check "a machine stays on host $i" create "still$i" --host "h$i" --disk "$work/still$i.img,size=16M"
 done
-report "another one migrates" create mover --disk "$work/mover.img,size=16M"
-report "and one migrates only after the upgrade" create late --disk "$work/late.img,size=16M"
+check "another one migrates" create mover --disk "$work/mover.img,size=16M"
+check "and one migrates only after the upgrade" create late --disk "$work/late.img,size=16M"
 versions_are() { # FERRY...: the hosts have the versions of these programs
     [ "$(on 1 cluster hosts --format json | jq -r '.[].version' | sort -u)" = \
         "$(for program; do "$program" --version | awk '{ print $2; exit }'; done | sort)" ]
@@ -34,9 +32,9 @@ members=4
 network_add 4
 ferryd=$new_ferryd
 host_boot 4 --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
-check "a client host of the new version joins them" hosts_alive 4
-report "and runs a machine" create still4 --host h4
-check "the cluster has two versions" versions_are "$old/ferry" "$new_ferry"
+check "a client host of the new version joins them" await hosts_alive 4
+check "and runs a machine" create still4 --host h4
+check "the cluster has two versions" await versions_are "$old/ferry" "$new_ferry"
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
 }
@@ -65,12 +63,12 @@ done_so_far() {
 more_than() { # WHAT NUMBER
     [ "$(done_so_far "$1")" -gt "$2" ]
 }
-check "machines migrate meanwhile" more_than migrated 0
+check "machines migrate meanwhile" await more_than migrated 0
 
 # ---- host by host ----
 upgrade() { # HOST: as the package does it: the machines run on
     kill "$(ferryd_pid "$1")"
-    wait_until ferryd_has_ended "$1"
+    await ferryd_has_ended "$1"
     ferryd_start "$1"
 }
 ferryd_has_ended() {
@@ -80,29 +78,29 @@ for i in 3 2 1; do
     migrated=$(done_so_far migrated)
     created=$(done_so_far created)
     upgrade "$i"
-    check "host $i is back" hosts_alive_at $((i % 3 + 1)) 4
-    check "with host $i upgraded, machines migrate" more_than migrated $((migrated + 2))
-    check "and new ones start" more_than created $((created + 2))
+    check "host $i is back" await hosts_alive_at $((i % 3 + 1)) 4
+    check "with host $i upgraded, machines migrate" await more_than migrated $((migrated + 2))
+    check "and new ones start" await more_than created $((created + 2))
 done
 ferry=$new_ferry
 touch "$work/enough"
 wait "$load"
-report "the machines that stayed have run through all of it" test "$(epochs)" = "$before"
-check "the one that migrated runs" machine_is mover running
-check "all hosts vote as before" hosts_vote 3
-check "and have the new version" versions_are "$new_ferry"
+check "the machines that stayed have run through all of it" test "$(epochs)" = "$before"
+check "the one that migrated runs" await machine_is mover running
+check "all hosts vote as before" await hosts_vote 3
+check "and have the new version" await versions_are "$new_ferry"
 
 # ---- machines of the old version meet the new one ----
-report "a machine still runs with the old version" runs_with late "$old/ferry"
-report "the new ferryd migrates it" quiet on 1 vm migrate late --wait
-check "then it runs with the new version" runs_with late "$new_ferry"
+check "a machine still runs with the old version" runs_with late "$old/ferry"
+check "the new ferryd migrates it" quiet on 1 vm migrate late --wait
+check "then it runs with the new version" await runs_with late "$new_ferry"
 for i in 1 2 3; do
-    report "a machine of the old version on host $i can be asked" test -n "$(on $((i % 3 + 1)) vm stats "still$i" --format json)"
+    check "a machine of the old version on host $i can be asked" test -n "$(on $((i % 3 + 1)) vm stats "still$i" --format json)"
     on 1 vm set "still$i" --memory 80M >/dev/null
-    report "is stopped" quiet on 1 vm stop "still$i" --wait
-    report "and starts with the new one" quiet on 1 vm start "still$i" --wait
+    check "is stopped" quiet on 1 vm stop "still$i" --wait
+    check "and starts with the new one" quiet on 1 vm start "still$i" --wait
 done
-report "with its new size" test "$(machine_field still1 memory)" = 83886080
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || { sed 's/^/# /' "$work/trace_report"; sort "$work/load_errors" | uniq -c | sort -n | tail -n 20 | sed 's/^/# /'; show_logs; }
-exit 0
+check "with its new size" test "$(machine_field still1 memory)" = 83886080
+check "no machine ran twice" check_traces
+passing || sort "$work/load_errors" | uniq -c | sort -n | tail -n 20 | sed 's/^/# /'
+finish

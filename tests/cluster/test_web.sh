@@ -1,15 +1,13 @@
 #!/bin/sh
+# test: check namespaces leases
 # The API over HTTPS: who gets in, what requests and answers look like, the files of the page, a new
 # certificate, and clients that are slow or too many.
-# needs: nothing
-. "$(dirname "$0")/lib.sh"
-command -v openssl >/dev/null || skip_all "no openssl to make certificates with"
+security=
+. tests/lib/hosts.sh
 # ferryd finds the page beside itself.
 mkdir -p "$work/bin/page/assets"
 cp "$build/ferry" "$build/ferry-machine" "$build/ferryd" "$work/bin"
 ferryd=$work/bin/ferryd
-security=
-. "$(dirname "$0")/hosts.sh"
 
 page=$work/bin/page
 echo '<!doctype html>the page' >"$page/index.html"
@@ -27,7 +25,7 @@ own_certificate() { # NAME
     mv "$work/new.pem" "$work/own.pem"
 }
 own_certificate web.example
-report "two hosts form a cluster" hosts_start 2 1
+check "two hosts form a cluster" hosts_start 2 1
 
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 on 1 cluster client-certificate viewer --read-only --out "$work/viewer" >/dev/null
@@ -62,58 +60,58 @@ field() { # NAME: of the last answer's body
 
 # ---- who gets in ----
 
-report "without a certificate there is no access" answers 401 none /v1/cluster
-report "which the answer explains" test "$(field detail)" = "this needs a token (Authorization: Bearer TOKEN) \
+check "without a certificate there is no access" answers 401 none /v1/cluster
+check "which the answer explains" test "$(field detail)" = "this needs a token (Authorization: Bearer TOKEN) \
 or a client's certificate of this cluster"
-report "as RFC 9457 wants" test "$(header content-type) $(field status)" = "application/problem+json 401"
-report "a wrong token is refused" answers 401 none /v1/cluster -H "Authorization: Bearer abc"
-report "a certificate of the cluster gives access" answers 200 alice /v1/hosts
-report "to all hosts" test "$(field 'hosts | length')" = 2
-report "a read-only one as well" answers 200 viewer /v1/cluster
-report "but not to changes" answers 403 viewer /v1/hosts/h2/drain -X POST
+check "as RFC 9457 wants" test "$(header content-type) $(field status)" = "application/problem+json 401"
+check "a wrong token is refused" answers 401 none /v1/cluster -H "Authorization: Bearer abc"
+check "a certificate of the cluster gives access" answers 200 alice /v1/hosts
+check "to all hosts" test "$(field 'hosts | length')" = 2
+check "a read-only one as well" answers 200 viewer /v1/cluster
+check "but not to changes" answers 403 viewer /v1/hosts/h2/drain -X POST
 mkdir "$work/stranger"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=alice \
     -keyout "$work/stranger/key.pem" -out "$work/stranger/cert.pem" 2>/dev/null
-report "a certificate of another CA gives none" answers 401 stranger /v1/cluster
-report "and learns why" test "$(field detail)" = \
+check "a certificate of another CA gives none" answers 401 stranger /v1/cluster
+check "and learns why" test "$(field detail)" = \
     "the certificate of 'alice' isn't accepted: another CA has signed it than this side trusts"
-report "the metrics are there" answers 200 alice /metrics
-report "for those with access" answers 401 none /metrics
-report "a page of another server can't use the browser's certificate" \
+check "the metrics are there" answers 200 alice /metrics
+check "for those with access" answers 401 none /metrics
+check "a page of another server can't use the browser's certificate" \
     answers 403 alice /v1/hosts/h2/drain -X POST -H "Origin: https://evil.example"
-report "whatever it says" \
+check "whatever it says" \
     answers 403 alice /v1/hosts/h2/drain -X POST -H "Origin: https://h1:8443" -H "Sec-Fetch-Site: same-site"
 
 # Host 2 refers to the leader, which speaks TLS.
-report "the local store says which options are missing" says "the member speaks TLS: give --tls-cert" \
+check "the local store says which options are missing" refuses "the member speaks TLS: give --tls-cert" \
     ip netns exec "$net-2" "$ferry" store members --store "unix:$work/run2/.store.sock"
 
 # ---- machines ----
 
 machine='{"name": "web", "description": {"kernel": "/nowhere", "cpus": 1, "memory": 67108864}, "start": false}'
-report "a machine is created" answers 202 alice /v1/machines -d "$machine" -H "Idempotency-Key: one"
+check "a machine is created" answers 202 alice /v1/machines -d "$machine" -H "Idempotency-Key: one"
 uuid=$(field uuid)
-report "by an operation" answers 200 alice "$(header location)"
-report "once for a key" answers 202 alice /v1/machines -d "$machine" -H "Idempotency-Key: one"
-report "which gives the same machine" test "$(field uuid)" = "$uuid"
-report "no machine can be named like another one's UUID" answers 400 alice /v1/machines -d "{\"name\": \"$uuid\", ${machine#*, }"
-report "another with this name is a conflict" answers 409 alice /v1/machines -d "$machine"
-report "it is there" answers 200 alice /v1/machines/web
+check "by an operation" answers 200 alice "$(header location)"
+check "once for a key" answers 202 alice /v1/machines -d "$machine" -H "Idempotency-Key: one"
+check "which gives the same machine" test "$(field uuid)" = "$uuid"
+check "no machine can be named like another one's UUID" answers 400 alice /v1/machines -d "{\"name\": \"$uuid\", ${machine#*, }"
+check "another with this name is a conflict" answers 409 alice /v1/machines -d "$machine"
+check "it is there" answers 200 alice /v1/machines/web
 tag=$(header etag)
-report "it changes if it is as the client saw it" \
+check "it changes if it is as the client saw it" \
     answers 200 alice /v1/machines/web -X PATCH -H "If-Match: $tag" -d '{"next": {"cpus": 2}}'
-report "and else not" answers 412 alice /v1/machines/web -X PATCH -H "If-Match: $tag" -d '{"next": {"cpus": 3}}'
-report "which the log tells" grep -q "client 'alice' at 10.77.0.254:.*vm.set web" "$work/log1"
-report "a machine that isn't there is 404" answers 404 alice /v1/machines/other
-report "with the words of the command line" grep -q "there is no machine 'other'" "$work/body"
-report "a path that isn't there, too" answers 404 alice /v1/nothing
-report "other verbs are named" answers 405 alice /v1/machines/web -X PUT
-report "as RFC 9110 wants" test "$(header allow)" = "GET, DELETE, PATCH"
-report "a body that isn't JSON is refused" answers 400 alice /v1/machines -d '{'
-report "a parameter that isn't there, too" answers 400 alice "/v1/machines?colour=red"
+check "and else not" answers 412 alice /v1/machines/web -X PATCH -H "If-Match: $tag" -d '{"next": {"cpus": 3}}'
+check "which the log tells" grep -q "client 'alice' at 10.77.0.254:.*vm.set web" "$work/log1"
+check "a machine that isn't there is 404" answers 404 alice /v1/machines/other
+check "with the words of the command line" grep -q "there is no machine 'other'" "$work/body"
+check "a path that isn't there, too" answers 404 alice /v1/nothing
+check "other verbs are named" answers 405 alice /v1/machines/web -X PUT
+check "as RFC 9110 wants" test "$(header allow)" = "GET, DELETE, PATCH"
+check "a body that isn't JSON is refused" answers 400 alice /v1/machines -d '{'
+check "a parameter that isn't there, too" answers 400 alice "/v1/machines?colour=red"
 head -c 1100000 /dev/zero | tr '\0' ' ' >"$work/long"
-report "a body that is too long, too" answers 413 alice /v1/machines --data-binary "@$work/long"
-report "without access, its length doesn't matter" answers 401 none /v1/machines --data-binary "@$work/long"
+check "a body that is too long, too" answers 413 alice /v1/machines --data-binary "@$work/long"
+check "without access, its length doesn't matter" answers 401 none /v1/machines --data-binary "@$work/long"
 
 # What common linters for OpenAPI demand, such as Redocly's.
 is_described() {
@@ -121,54 +119,54 @@ is_described() {
         .value[] | (.summary // "") != "" and
             [$path | scan("{([^}]+)}")[0]] == [.parameters[]? | select(.in == "path") | .name]; .)' "$work/body" >/dev/null
 }
-report "each operation has a summary, and all parameters in its path" is_described
+check "each operation has a summary, and all parameters in its path" is_described
 
 # ---- tokens, and the cookie of the page ----
 
 on 1 cluster tenant set acme >/dev/null
 token=$(on 1 cluster token create --role operator --name bob)
-report "a token gives access" answers 200 none /v1/session -H "Authorization: Bearer $token"
-report "as its owner" test "$(field role)" = operator
+check "a token gives access" answers 200 none /v1/session -H "Authorization: Bearer $token"
+check "as its owner" test "$(field role)" = operator
 guest_token=$(on 1 cluster token create --role operator --tenant acme --name otto)
-report "a machine is created for a tenant" answers 202 alice /v1/machines -d "${machine%\}}, \"tenant\": \"acme\"}"
-report "it is there by its whole name" answers 200 alice /v1/machines/acme%2Fweb
-report "and for its tenant" answers 200 none /v1/machines/web -H "Authorization: Bearer $guest_token"
-report "which doesn't see others'" test "$(field tenant)" = acme
-report "it doesn't see the cluster's metrics" answers 403 none /metrics -H "Authorization: Bearer $guest_token"
-report "a page's user logs in with a token" answers 200 none /v1/session -d "{\"token\": \"$token\"}"
+check "a machine is created for a tenant" answers 202 alice /v1/machines -d "${machine%\}}, \"tenant\": \"acme\"}"
+check "it is there by its whole name" answers 200 alice /v1/machines/acme%2Fweb
+check "and for its tenant" answers 200 none /v1/machines/web -H "Authorization: Bearer $guest_token"
+check "which doesn't see others'" test "$(field tenant)" = acme
+check "it doesn't see the cluster's metrics" answers 403 none /metrics -H "Authorization: Bearer $guest_token"
+check "a page's user logs in with a token" answers 200 none /v1/session -d "{\"token\": \"$token\"}"
 cookie=$(header set-cookie)
-report "and gets a cookie that scripts and other pages can't use" test "${cookie#*; }" = \
+check "and gets a cookie that scripts and other pages can't use" test "${cookie#*; }" = \
     "Path=/; Secure; HttpOnly; SameSite=Strict"
 cookie=${cookie%%;*}
-report "which gives access" answers 200 none /v1/session -H "Cookie: $cookie"
-report "also to changes by the page" answers 202 none "/v1/machines/$uuid" -X DELETE -H "Cookie: $cookie" \
+check "which gives access" answers 200 none /v1/session -H "Cookie: $cookie"
+check "also to changes by the page" answers 202 none "/v1/machines/$uuid" -X DELETE -H "Cookie: $cookie" \
     -H "Origin: https://h1:8443"
 names_deleted() {
     on 1 cluster audit --format json | jq -e 'any(.method == "vm.delete" and .target == "web")' >/dev/null
 }
-report "whose subject the audit names, although it is gone" names_deleted
-report "but not by another one" answers 403 none /v1/machines/web -X DELETE -H "Cookie: $cookie" \
+check "whose subject the audit names, although it is gone" names_deleted
+check "but not by another one" answers 403 none /v1/machines/web -X DELETE -H "Cookie: $cookie" \
     -H "Origin: https://evil.example"
-report "a wrong token is no login" answers 401 none /v1/session -d '{"token": "ferry_x"}'
-report "the cookie goes with the session" answers 200 none /v1/session -X DELETE -H "Cookie: $cookie"
-report "at once" sh -c "grep -qi '^set-cookie: __Host-ferry=;.*Max-Age=0' '$work/headers'"
+check "a wrong token is no login" answers 401 none /v1/session -d '{"token": "ferry_x"}'
+check "the cookie goes with the session" answers 200 none /v1/session -X DELETE -H "Cookie: $cookie"
+check "at once" sh -c "grep -qi '^set-cookie: __Host-ferry=;.*Max-Age=0' '$work/headers'"
 on 1 cluster token revoke bob >/dev/null
-check "a token that was revoked gives no access" answers 401 none /v1/session -H "Cookie: $cookie"
+check "a token that was revoked gives no access" await answers 401 none /v1/session -H "Cookie: $cookie"
 
 # ---- the page ----
 
-report "the page is for everyone" answers 200 none /
-report "it may only load its own files" grep -qi "^content-security-policy: default-src 'none'" "$work/headers"
-report "files are sent compressed" answers 200 none /assets/page.js -H "Accept-Encoding: gzip"
-report "to those who accept it" cmp -s "$work/body" "$page/assets/page.js.gz"
-report "with their type" test "$(header content-type) $(header content-encoding)" = \
+check "the page is for everyone" answers 200 none /
+check "it may only load its own files" grep -qi "^content-security-policy: default-src 'none'" "$work/headers"
+check "files are sent compressed" answers 200 none /assets/page.js -H "Accept-Encoding: gzip"
+invariant "to those who accept it" cmp -s "$work/body" "$page/assets/page.js.gz"
+check "with their type" test "$(header content-type) $(header content-encoding)" = \
     "text/javascript; charset=utf-8 gzip"
-report "and once" answers 304 none /assets/page.js -H "Accept-Encoding: gzip" -H "If-None-Match: $(header etag)"
+check "and once" answers 304 none /assets/page.js -H "Accept-Encoding: gzip" -H "If-None-Match: $(header etag)"
 answers 200 none /assets/page.js
-report "to others as they are" cmp -s "$work/body" "$page/assets/page.js"
+invariant "to others as they are" cmp -s "$work/body" "$page/assets/page.js"
 for path in /../ferryd /assets/../../ferryd /%2e%2e/ferryd /..%2fferryd /.hidden /link.txt //etc/passwd /assets \
     /assets/ /assets%00.js; do
-    report "no other file: $path" answers 404 none "$path"
+    check "no other file: $path" answers 404 none "$path"
 done
 
 # ---- requests that no client would send ----
@@ -177,8 +175,8 @@ hostile() { # [CLIENT]
     set -- ${1:+"$work/$1/cert.pem" "$work/$1/key.pem"}
     hub "$root/tests/cluster/web_requests.py" 10.77.0.1:8443 "$work/data1/tls/ca.pem" "$@"
 }
-report "wrong requests do no harm" hostile
-report "nor do those of a client with access" hostile alice
+check "wrong requests do no harm" hostile
+check "nor do those of a client with access" hostile alice
 
 # ---- certificates ----
 
@@ -187,15 +185,15 @@ shown() {
     hub openssl s_client -connect 10.77.0.2:8443 -servername web.example </dev/null 2>/dev/null |
         openssl x509 -noout -subject 2>/dev/null | grep -q "$1"
 }
-report "a host can have another certificate for browsers" shown web.example
+check "a host can have another certificate for browsers" shown web.example
 own_certificate new.example
-check "a new one is taken over" shown new.example
+check "a new one is taken over" await shown new.example
 cp "$work/own.key" "$work/good.key"
 openssl genpkey -algorithm ed25519 -out "$work/own.key" 2>/dev/null
-check "a wrong key is reported" grep -q "the key '$work/own.key' doesn't belong to the certificate" "$work/log2"
-report "and the good one stays" shown new.example
+check "a wrong key is reported" await grep -q "the key '$work/own.key' doesn't belong to the certificate" "$work/log2"
+check "and the good one stays" shown new.example
 on 1 cluster client-revoke alice >/dev/null
-check "a certificate that was taken back gives no access" answers 401 alice /v1/cluster
+check "a certificate that was taken back gives no access" await answers 401 alice /v1/cluster
 
 # ---- slow and many clients ----
 
@@ -222,14 +220,14 @@ silent.settimeout(300)
 sys.exit(time.monotonic() >= end or silent.recv(1) != b"")
 END
 }
-report "a slow client is disconnected" slow
+check "a slow client is disconnected" slow
 crowd_start 10.77.0.1:8443 400 --tls
 from_host_2() {
     ip netns exec "$net-2" curl -sS --max-time 60 --cacert "$work/data1/tls/ca.pem" --resolve h1:8443:10.77.0.1 \
         https://h1:8443/ >/dev/null
 }
-report "many clients without access keep no others out" from_host_2
-report "nor do they cost much memory" memory_is_below "$(ferryd_pid 1)" 200
+check "many clients without access keep no others out" from_host_2
+check "nor do they cost much memory" memory_is_below "$(ferryd_pid 1)" 200
 crowd_end
 
 # ---- what one party can't use up ----
@@ -242,12 +240,12 @@ on 1 cluster token create --role viewer --tenant acme --name idle >"$work/idle"
 on 1 cluster token create --role operator --tenant acme --name busy >"$work/busy"
 bearer="Authorization: Bearer"
 crowd_start 10.77.0.1:8443 640 --from 10.77.0.100 --from 10.77.0.101 --from 10.77.0.102 --from 10.77.0.103 --from 10.77.0.104
-report "silent connections from five addresses keep no others out" answers 200 viewer /v1/machines
+check "silent connections from five addresses keep no others out" answers 200 viewer /v1/machines
 crowd_end
 head="POST /v1/machines HTTP/1.1
 Host: h1
 Content-Length: 1000000"
-report "who may only read is refused before the body arrives" answers 403 none /v1/machines --max-time 20 \
+check "who may only read is refused before the body arrives" answers 403 none /v1/machines --max-time 20 \
     -H "$bearer $(cat "$work/idle")" -H "Content-Length: 1000000" -d "{"
 crowd_start 10.77.0.1:8443 250 --tls --head "$head
 $bearer $(cat "$work/busy")" --body 900000
@@ -255,7 +253,7 @@ long_body() { # needs 1 MiB of the buffers
     head -c 1000000 /dev/zero | tr '\0' ' ' >"$work/long"
     answers 400 operator /v1/machines --data-binary "@$work/long"
 }
-report "unfinished bodies of a tenant leave buffers for others" long_body
+check "unfinished bodies of a tenant leave buffers for others" long_body
 crowd_end
 # One more guess is allowed each second, so no single request is sure to be refused.
 guesses() {
@@ -265,15 +263,15 @@ guesses() {
     return 1
 }
 unknown=ferry_$(printf '%016d_%064d' 0 0)
-report "an address with many wrong tokens has to wait" guesses
-report "but right ones work from there" answers 200 none /v1/session -H "$bearer $(cat "$work/busy")"
+check "an address with many wrong tokens has to wait" guesses
+check "but right ones work from there" answers 200 none /v1/session -H "$bearer $(cat "$work/busy")"
 crowd_start "$(member_address 1)" 200 --endless
 lists_machines() {
     for _ in $(seq 20); do
         quiet hub "$ferry" vm ls --cluster "tls://$(member_address 1)" --certificates "$work/operator" || return 1
     done
 }
-report "endless new connections at the port for clients keep none with a certificate out" lists_machines
+check "endless new connections at the port for clients keep none with a certificate out" lists_machines
 crowd_end
 
 # Handshakes are the most expensive thing that everyone can ask for. The limit counts for each address, so the
@@ -304,45 +302,45 @@ flood
 kept_lease() {
     [ "$(on 2 cluster hosts --format json | jq '.[] | select(.name == "h1") | .state, .incarnation' | xargs)" = "alive 1" ]
 }
-report "a flood of handshakes doesn't cost the host its lease" kept_lease
+check "a flood of handshakes doesn't cost the host its lease" kept_lease
 
 # ---- without a majority ----
 
 # Host 1 is the only voter. While it stands still, host 2 answers.
 server=https://10.77.0.2:8443
 known=$(on 1 cluster token create --role viewer --name known)
-check "a token works on another host" wait_until answers 200 none /v1/session -k -H "Authorization: Bearer $known"
+check "a token works on another host" await answers 200 none /v1/session -k -H "Authorization: Bearer $known"
 ferryd_stop 1
 can_not_check() {
     answers 503 none /v1/session -k -H "Authorization: Bearer $unknown" >/dev/null
 }
-check "without a majority, unknown tokens can't be checked" wait_until can_not_check
-report "which the answer says" grep -q "can't be checked now" "$work/body"
+check "without a majority, unknown tokens can't be checked" await can_not_check
+check "which the answer says" grep -q "can't be checked now" "$work/body"
 # If each had to wait for the store, they would take minutes.
 for one in $(seq 40); do
     request none /v1/session -k -H "Authorization: Bearer $unknown" -o /dev/null -w '%{http_code}\n' >"$work/unknown$one" 2>&1 &
 done
-report "a token that was known still works" answers 200 none /v1/session -k -H "Authorization: Bearer $known"
+check "a token that was known still works" answers 200 none /v1/session -k -H "Authorization: Bearer $known"
 all_answered() {
     [ "$(cat "$work"/unknown* | grep -c 503)" = 40 ]
 }
-check "many requests with others are answered, too" wait_until all_answered
+check "many requests with others are answered, too" await all_answered
 ferryd_continue 1
 is_refused() {
     answers 401 none /v1/session -k -H "Authorization: Bearer $unknown" >/dev/null
 }
-check "and refused when there is a majority" wait_until is_refused
+check "and refused when there is a majority" await is_refused
 server=https://h1:8443
 
 # ---- the end ----
 
 # An open stream must not keep ferryd from ending.
 request viewer /v1/events -N >"$work/events" 2>/dev/null &
-check "a client follows the events" grep -q "^id: " "$work/events"
+check "a client follows the events" await grep -q "^id: " "$work/events"
 
 kill -TERM "$(ferryd_pid 1)"
 ended() {
     ! ferryd_runs 1
 }
-check "ferryd ends with its clients" ended
-exit "$failed"
+check "ferryd ends with its clients" await ended
+finish

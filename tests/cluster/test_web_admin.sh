@@ -1,15 +1,14 @@
 #!/bin/sh
+# test: check namespaces
 # What the web page does for administrators, over HTTPS: devices, the numbers of the last week, tokens for new
 # hosts, and backups.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 mkdir "$work/pool"
 facts 1 --listen-web 10.77.0.1:8443 --host-pool "disks=$work/pool"
 facts 2 --listen-web 10.77.0.2:8443 --host-pool "disks=$work/pool" --admins-add-hosts
-report "two hosts form a cluster" hosts_start 2 1
+check "two hosts form a cluster" hosts_start 2 1
 on 1 cluster tenant set shop >/dev/null
 for role in viewer operator admin; do
     on 1 cluster token create --role "$role" --name "$role" --format json | jq -r .token >"$work/$role"
@@ -32,55 +31,55 @@ audit_has() { # JQ-CONDITION
 # ---- devices ----
 uuid=$(on 1 vm create web --kernel "$guest" --append test=idle --memory 64M --net none --host h1 --wait)
 disk='{"disk": {"path": "disks:8M"}}'
-report "a viewer adds no disk" gives '.status == 403' viewer 2 machines/web/devices "$disk"
-report "an operator does, through another host" gives '.id == "disk0" and .running' operator 2 "machines/$uuid/devices" "$disk"
-report "the machine has it" gives '.devices | any(.id == "disk0" and .size_bytes == 8388608)' viewer 2 machines/web/devices
-report "and so has its record" gives '(.description.disks | length) == 1 and .next == null' viewer 2 machines/web
-report "the audit has the operator and the machine's name" \
+check "a viewer adds no disk" gives '.status == 403' viewer 2 machines/web/devices "$disk"
+check "an operator does, through another host" gives '.id == "disk0" and .running' operator 2 "machines/$uuid/devices" "$disk"
+check "the machine has it" gives '.devices | any(.id == "disk0" and .size_bytes == 8388608)' viewer 2 machines/web/devices
+check "and so has its record" gives '(.description.disks | length) == 1 and .next == null' viewer 2 machines/web
+check "the audit has the operator and the machine's name" \
     audit_has '.method == "vm.device.add" and .target == "web" and .result == "done" and (.who | test("operator"))'
 echo secret >"$work/secret"
-report "a file that the host doesn't offer is refused" gives '.status >= 400' operator 2 machines/web/devices \
+check "a file that the host doesn't offer is refused" gives '.status >= 400' operator 2 machines/web/devices \
     "{\"disk\": {\"path\": \"$work/secret\", \"read_only\": true}}"
-report "and isn't left for the next start" gives '.next == null' viewer 2 machines/web
-report "a disk and a card at once are refused" gives '.status == 400' operator 2 machines/web/devices '{"disk": {}, "net": {}}'
-report "the test guest releases no disk" gives '.detail | test("loses disk0 at its next start")' operator 2 machines/web/remove-device \
+check "and isn't left for the next start" gives '.next == null' viewer 2 machines/web
+check "a disk and a card at once are refused" gives '.status == 400' operator 2 machines/web/devices '{"disk": {}, "net": {}}'
+check "the test guest releases no disk" gives '.detail | test("loses disk0 at its next start")' operator 2 machines/web/remove-device \
     '{"id": "disk0", "timeout_ns": 1000000}'
-report "a second try with force removes it" gives '. == {}' operator 2 machines/web/remove-device '{"id": "disk0", "force": true}'
-report "also from its record" gives '(.description.disks | length) == 0 and .next == null' viewer 2 machines/web
+check "a second try with force removes it" gives '. == {}' operator 2 machines/web/remove-device '{"id": "disk0", "force": true}'
+check "also from its record" gives '(.description.disks | length) == 0 and .next == null' viewer 2 machines/web
 on 1 vm create off --kernel "$guest" --memory 64M --net none --stopped >/dev/null
-report "a machine without a network gets a card" gives '.id == "net0" and (.running | not)' operator 1 machines/off/devices '{"net": {"kind": "user"}}'
+check "a machine without a network gets a card" gives '.id == "net0" and (.running | not)' operator 1 machines/off/devices '{"net": {"kind": "user"}}'
 
 # ---- the last week ----
 has_numbers() { # PATH
     gives '.samples | (.time_ms | length) > 0 and .memory_used[-1] > 0' viewer 2 "$1"
 }
 web viewer 1 hosts/h1/stats >/dev/null # live numbers also bring the history up to date
-check "a machine has numbers of the week" has_numbers "machines/web/history?period=week"
-check "and a host of the day" has_numbers "hosts/h1/history?period=day"
-report "a tenant doesn't see them" gives '.status == 404' tenant 2 "machines/$uuid/history?period=day"
+check "a machine has numbers of the week" await has_numbers "machines/web/history?period=week"
+check "and a host of the day" await has_numbers "hosts/h1/history?period=day"
+check "a tenant doesn't see them" gives '.status == 404' tenant 2 "machines/$uuid/history?period=day"
 on 1 vm set web --any-host >/dev/null
 on 1 vm migrate web h2 --wait >/dev/null
 on 1 vm stop web --wait --timeout 60s >/dev/null
 ferryd_kill 1
 ferryd_start 1
 rm -f "$work"/data2/history*/"$uuid"
-report "the last host of a machine may have none" wait_until gives '.samples.time_ms == []' viewer 2 "machines/web/history?period=week&here=true"
-check "but its earlier host does, also after a restart of ferryd" has_numbers "machines/web/history?period=week"
+check "the last host of a machine may have none" await gives '.samples.time_ms == []' viewer 2 "machines/web/history?period=week&here=true"
+check "but its earlier host does, also after a restart of ferryd" await has_numbers "machines/web/history?period=week"
 
 # ---- new hosts, backups ----
-report "an admin can't make a token for a host" wait_until gives '.status == 403 and (.detail | test("admins-add-hosts"))' admin 1 cluster/join-tokens '{}'
-report "unless ferryd allows it" gives '(.token | length) > 20' admin 2 cluster/join-tokens '{}'
+check "an admin can't make a token for a host" await gives '.status == 403 and (.detail | test("admins-add-hosts"))' admin 1 cluster/join-tokens '{}'
+check "unless ferryd allows it" gives '(.token | length) > 20' admin 2 cluster/join-tokens '{}'
 for who in operator tenant; do
-    report "the $who never can" gives '.status == 403' "$who" 2 cluster/join-tokens '{}'
-    report "and gets no backup" gives '.status == 403' "$who" 2 cluster/backup '{}'
+    check "the $who never can" gives '.status == 403' "$who" 2 cluster/join-tokens '{}'
+    check "and gets no backup" gives '.status == 403' "$who" 2 cluster/backup '{}'
 done
 web admin 2 cluster/backup '{}' | jq -r .backup | base64 -d >"$work/backup"
-report "the audit has the token" audit_has '.method == "cluster.token" and .result == "done" and (.who | test("admin"))'
-report "and the backup" audit_has '.method == "cluster.backup" and .result == "done"'
+check "the audit has the token" audit_has '.method == "cluster.token" and .result == "done" and (.who | test("admin"))'
+check "and the backup" audit_has '.method == "cluster.backup" and .result == "done"'
 power_off 1
 power_off 2
 mv "$work/data1" "$work/old1"
 host_boot 1
-report "an empty host restores it" wait_until quiet on 1 cluster restore "$work/backup"
-check "with the machines" quiet on 1 vm show web
-exit 0
+check "an empty host restores it" await quiet on 1 cluster restore "$work/backup"
+check "with the machines" await quiet on 1 vm show web
+finish

@@ -1,14 +1,13 @@
 #!/bin/sh
+# test: check namespaces
 # What lasts or changes all the time, over HTTPS: events from any host without gaps, and live
 # numbers of machines on other hosts.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 facts 1 --listen-web 10.77.0.1:8443
 facts 2 --listen-web 10.77.0.2:8443
-report "two hosts form a cluster" hosts_start 2 1
+check "two hosts form a cluster" hosts_start 2 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 for name in bob carol; do
     on 1 cluster client-certificate "$name" --out "$work/$name" --read-only >/dev/null
@@ -18,9 +17,8 @@ stop_followers() {
     for one in $followers; do
         kill "$one" 2>/dev/null
     done
-    hosts_cleanup
 }
-trap stop_followers EXIT
+at_exit stop_followers
 
 web() { # HOST PATH [CURL-ARGUMENT...]
     one=$1 path=$2
@@ -44,45 +42,45 @@ last_id() {
 # ---- events ----
 follow all 1 "/v1/events?since=1"
 follow one 2 "/v1/events?name=web"
-check "a stream begins with the revision that it continues from" wait_until grep -q "^id: [0-9]" "$work/one"
+check "a stream begins with the revision that it continues from" await grep -q "^id: [0-9]" "$work/one"
 on 1 vm create web --kernel "$guest" --append "test=idle" --memory 64M --host h1 --wait >/dev/null
 on 1 vm create other --kernel "$guest" --memory 64M --stopped >/dev/null
-check "events of machines arrive" wait_until has_event all '.event == "state" and .name == "web" and .state == "running"'
-check "also through another host" wait_until has_event one '.event == "state" and .state == "running"'
-check "those of hosts are older" has_event all '.event == "host-joined" and .host == "h2"'
-report "a filter leaves one machine" test "$(sed -n 's/^data: //p' "$work/one" | jq -r .name | sort -u)" = web
+check "events of machines arrive" await has_event all '.event == "state" and .name == "web" and .state == "running"'
+check "also through another host" await has_event one '.event == "state" and .state == "running"'
+check "those of hosts are older" await has_event all '.event == "host-joined" and .host == "h2"'
+check "a filter leaves one machine" test "$(sed -n 's/^data: //p' "$work/one" | jq -r .name | sort -u)" = web
 from=$(last_id all)
 follow resumed 2 "/v1/events?since=1" --header "Last-Event-ID: $from"
 on 1 vm stop web --wait >/dev/null
 stopped='.event == "state" and .name == "web" and .state == "stopped"'
-check "a client continues on another host" wait_until has_event resumed "$stopped"
-wait_until has_event all "$stopped"
+check "a client continues on another host" await has_event resumed "$stopped"
+await has_event all "$stopped"
 data_since() { # FILE REVISION
     sed -n 's/^data: //p' "$work/$1" | jq -c "select(.revision > $2)"
 }
 same_events() {
     [ "$(data_since all "$from")" = "$(data_since resumed 0)" ]
 }
-report "and gets every event once" wait_until same_events
+check "and gets every event once" await same_events
 numbered_last() { # each number follows all events of its revision
     awk '/^data: / { match($0, /"revision":[0-9]+/); now = substr($0, RSTART + 11, RLENGTH - 11) + 0; if (now <= id) bad = 1 }
         /^id: / { id = $2 + 0 } END { exit bad }' "$work/all"
 }
-report "a number comes with the last event of its revision" numbered_last
+check "a number comes with the last event of its revision" numbered_last
 says_status() { # STATUS WORDS HOST PATH
     [ "$(web "$3" "$4" --output "$work/answer" --write-out '%{http_code}' --max-time 20 2>/dev/null)" = "$1" ] && grep -q "$2" "$work/answer"
 }
-report "a revision of the future is an error" says_status 400 "has no revision 99999999 yet" 1 "/v1/events?since=99999999"
-report "so is a word" says_status 400 "is no revision" 1 "/v1/events?since=now"
+check "a revision of the future is an error" says_status 400 "has no revision 99999999 yet" 1 "/v1/events?since=99999999"
+check "so is a word" says_status 400 "is no revision" 1 "/v1/events?since=now"
 "$ferry" store compact "$from" --store "unix:$work/run1/.store.sock" >/dev/null
 ferryd_kill 2
 ferryd_start 2
 is_compacted() {
     says_status 410 "aren't available any more" 2 "/v1/events?since=$((from - 1))"
 }
-report "a revision that is compacted gets a clear answer" wait_until is_compacted
+check "a revision that is compacted gets a clear answer" await is_compacted
 follow rest 2 "/v1/events?since=$from"
-check "one that isn't still works after a restart of ferryd" wait_until has_event rest "$stopped"
+check "one that isn't still works after a restart of ferryd" await has_event rest "$stopped"
 
 # ---- live numbers ----
 on 1 vm start web --wait >/dev/null
@@ -90,20 +88,20 @@ runs_at() { # HOST: its numbers show the machine
     web "$1" /v1/hosts/h1/stats | jq -e '.cpus > 0 and .memory > 0 and (.samples.cpu_idle | length) > 0 and
         (.machines[] | .name == "web" and .state == "running" and .memory_used > 0)' >/dev/null
 }
-check "live numbers of a host" wait_until runs_at 1
-check "from any host" wait_until runs_at 2
+check "live numbers of a host" await runs_at 1
+check "from any host" await runs_at 2
 grows() {
     web 2 /v1/machines/web/stats | jq -e '.samples | (.time_ms | length) > 1 and (.cpu | length) == (.time_ms | length)' >/dev/null
 }
-check "a machine has a history" wait_until grows
+check "a machine has a history" await grows
 last=$(web 2 /v1/machines/web/stats | jq '.samples.time_ms[-1]')
-report "of which later calls get the rest" test "$(web 2 "/v1/machines/web/stats?since_ms=$last" | jq ".samples.time_ms | all(. > $last)")" = true
-report "an unknown host has none" says_status 404 "no host 'h9'" 1 /v1/hosts/h9/stats
+check "of which later calls get the rest" test "$(web 2 "/v1/machines/web/stats?since_ms=$last" | jq ".samples.time_ms | all(. > $last)")" = true
+check "an unknown host has none" says_status 404 "no host 'h9'" 1 /v1/hosts/h9/stats
 beats() {
     web 2 "/v1/machines/web/log?tail=1" | jq -e '.text | test("beat=.*\n$") and (split("\n") | length) == 2' >/dev/null
 }
-check "the log of a machine on another host" wait_until beats
-report "what slows it down" sh -c "echo '$(web 2 "/v1/machines/web/why?interval_ns=100000000")' | jq -e '.name == \"web\" and (.findings | length) > 0' >/dev/null"
+check "the log of a machine on another host" await beats
+check "what slows it down" sh -c "echo '$(web 2 "/v1/machines/web/why?interval_ns=100000000")' | jq -e '.name == \"web\" and (.findings | length) > 0' >/dev/null"
 # Each takes ten seconds. ferryd has twelve workers.
 client=carol
 for _ in $(seq 24); do
@@ -114,42 +112,42 @@ client=alice
 slow_begins() {
     [ "$(pgrep -P "$(ferryd_pid 1)" -fc " why ")" -ge 2 ]
 }
-check "many slow requests of one client" wait_until slow_begins
-report "leave workers for others" test "$(web 1 /v1/machines | jq '.machines | length')" = 2
-report "also for slow ones" test "$(web 1 "/v1/machines/web/why?interval_ns=1000000" | jq -r .name)" = web
-report "which don't wait for them" test "$(grep -c answered "$work/slow")" -lt 12
+check "many slow requests of one client" await slow_begins
+check "leave workers for others" test "$(web 1 /v1/machines | jq '.machines | length')" = 2
+check "also for slow ones" test "$(web 1 "/v1/machines/web/why?interval_ns=1000000" | jq -r .name)" = web
+check "which don't wait for them" test "$(grep -c answered "$work/slow")" -lt 12
 # The control protocol has four threads for other hosts. Each request takes ten seconds.
 for i in $(seq 12); do
     echo "{\"id\": $i, \"method\": \"vm.why\", \"params\": {\"name\": \"web\", \"interval_ns\": 9900000000}}"
-done | hub "$(dirname "$0")/tls_lines.py" "$(member_address 1)" ferry-control/1 "$work/carol" --lines 13 >"$work/lines" 2>&1 &
+done | hub "tests/cluster/tls_lines.py" "$(member_address 1)" ferry-control/1 "$work/carol" --lines 13 >"$work/lines" 2>&1 &
 followers="$followers $!"
 slow_lines_begin() {
     [ "$(pgrep -P "$(ferryd_pid 1)" -fc ":9900000000,")" -ge 2 ]
 }
-check "slow requests over the control protocol" slow_lines_begin
-report "leave threads for others" quiet hub "$ferry" vm ls --cluster "tls://$(member_address 1)" --certificates "$work/alice"
-report "which don't wait for them either" test "$(grep -c '"result"' "$work/lines")" -lt 9
-report "no migration is no error of the server" says_status 404 "not been migrated" 2 /v1/machines/web/migration
+check "slow requests over the control protocol" await slow_lines_begin
+check "leave threads for others" quiet hub "$ferry" vm ls --cluster "tls://$(member_address 1)" --certificates "$work/alice"
+check "which don't wait for them either" test "$(grep -c '"result"' "$work/lines")" -lt 9
+check "no migration is no error of the server" says_status 404 "not been migrated" 2 /v1/machines/web/migration
 web 1 /v1/machines/web/cpu --data '{"cpu_time": {"weight": 300}}' >/dev/null
-report "the CPU time changes in the process" test "$(on 1 vm stats web --format json | jq -r '.vcpus[0].weight')" = 300
-report "and in the record" test "$(web 2 /v1/machines/web | jq -c .description.cpu_time)" = '{"weight":300}'
+check "the CPU time changes in the process" test "$(on 1 vm stats web --format json | jq -r '.vcpus[0].weight')" = 300
+check "and in the record" test "$(web 2 /v1/machines/web | jq -c .description.cpu_time)" = '{"weight":300}'
 for action in pause resume reset; do
     state=running
     [ "$action" = pause ] && state=paused
-    report "$action works from another host" test "$(web 2 "/v1/machines/web/$action" --request POST | jq -r .state)" = "$state"
+    check "$action works from another host" test "$(web 2 "/v1/machines/web/$action" --request POST | jq -r .state)" = "$state"
 done
 
 # ---- the console ----
 console() { # HOST MACHINE UNTIL [OPTION...]
     host=$1 machine=$2 until=$3
     shift 3
-    hub timeout 60 "$(dirname "$0")/web_console.py" "h$host" "10.77.0.$host:8443" "$machine" "$work/${client:-alice}" \
+    hub timeout 60 "tests/cluster/web_console.py" "h$host" "10.77.0.$host:8443" "$machine" "$work/${client:-alice}" \
         "$until" "$@" >"$work/console" 2>&1
 }
 on 1 vm create talk --kernel "$guest" --append "test=input" --memory 64M --host h1 --wait >/dev/null
 for host in 1 2; do
-    report "the console through host $host begins with the last output" console "$host" talk "input ready"
-    report "and takes input" console "$host" talk "line=\"hello $host\"" --send "hello $host
+    check "the console through host $host begins with the last output" console "$host" talk "input ready"
+    check "and takes input" console "$host" talk "line=\"hello $host\"" --send "hello $host
 "
 done
 not_opened() { # STATUS [OPTION...]
@@ -157,41 +155,41 @@ not_opened() { # STATUS [OPTION...]
     shift
     ! console 1 talk "" "$@" && grep -q "^$status" "$work/console"
 }
-report "a page of another server can't open it" not_opened 403 --origin https://elsewhere.example
-report "but one of this server can" console 1 talk "input ready" --origin https://h1:8443
+check "a page of another server can't open it" not_opened 403 --origin https://elsewhere.example
+check "but one of this server can" console 1 talk "input ready" --origin https://h1:8443
 client=bob
-report "nor can a client that may only read" not_opened 403
+check "nor can a client that may only read" not_opened 403
 client=alice
 relays_of() { # MACHINE
     pgrep -P "$(ferryd_pid 1)" -f "__stream control $(machine_field "$1" uuid)" >/dev/null
 }
-report "a guest needn't take input" console 1 web "" --fill
+check "a guest needn't take input" console 1 web "" --fill
 left() {
     ! relays_of web
 }
-check "whose console ends when its client leaves" left
+check "whose console ends when its client leaves" await left
 console 2 talk "" --stay &
 stays=$!
-wait_until grep -q "input ready" "$work/console"
-report "a process serves it" relays_of talk
+await grep -q "input ready" "$work/console"
+check "a process serves it" relays_of talk
 main=$(ferryd_pid 1)
 if [ -e "/proc/$main/task/$main/children" ]; then # the kernel has CONFIG_PROC_CHILDREN
-    report "which ferryd's main thread, that of the leases, hasn't started" test -z "$(cat "/proc/$main/task/$main/children")"
+    check "which ferryd's main thread, that of the leases, hasn't started" test -z "$(cat "/proc/$main/task/$main/children")"
 fi
 on 1 vm stop talk --wait >/dev/null
 wait "$stays"
-report "it ends with the machine" grep -q "closed: 1001" "$work/console"
+check "it ends with the machine" grep -q "closed: 1001" "$work/console"
 web 2 /v1/machines/talk/log >"$work/short"
-report "which says who has ended it" test "$(machine_field talk reason | sed 's/shut down/switched off/')" = "it was switched off on request"
-report "whose log stays" test "$(jq '.text | test("hello 2")' "$work/short")" = true
+check "which says who has ended it" test "$(machine_field talk reason | sed 's/shut down/switched off/')" = "it was switched off on request"
+check "whose log stays" test "$(jq '.text | test("hello 2")' "$work/short")" = true
 seq 200000 >>"$work/run1/$(machine_field talk uuid)/console.log"
 web 2 "/v1/machines/talk/log?tail=100000" >"$work/long"
-report "of a long one, the last lines" test "$(jq '.text | endswith("\n200000\n")' "$work/long")" = true
-report "as far as there is space" test "$(jq '.text | length <= 524288 and test("^1[0-9]{5}\n")' "$work/long")" = true
-report "a machine that never ran has none" says_status 409 "hasn't run yet" 2 /v1/machines/other/log
+check "of a long one, the last lines" test "$(jq '.text | endswith("\n200000\n")' "$work/long")" = true
+check "as far as there is space" test "$(jq '.text | length <= 524288 and test("^1[0-9]{5}\n")' "$work/long")" = true
+check "a machine that never ran has none" says_status 409 "hasn't run yet" 2 /v1/machines/other/log
 
 client=bob
-report "who may only read can't pause" test "$(web 2 /v1/machines/web/pause --request POST | jq -r .status)" = 403
-check "but sees the log" wait_until beats
+check "who may only read can't pause" test "$(web 2 /v1/machines/web/pause --request POST | jq -r .status)" = 403
+check "but sees the log" await beats
 client=alice
-exit 0
+finish

@@ -1,14 +1,11 @@
 #!/bin/sh
+# test: check namespaces
 # The page and the API behind nginx, HAProxy and Apache, with the configurations of docs/guide/web.md.
-# needs: kvm
-. "$(dirname "$0")/lib.sh"
-command -v openssl >/dev/null || skip_all "no openssl to make certificates with"
-PATH=$PATH:/usr/sbin
 security=
-. "$(dirname "$0")/hosts.sh"
+. tests/lib/hosts.sh
 
 facts 1 --listen-web 10.77.0.1:8443
-report "a cluster of one host" hosts_start 1
+check "a cluster of one host" hosts_start 1
 on 1 cluster tenant set acme >/dev/null
 token=$(on 1 cluster token create --role operator --name alice)
 reader=$(on 1 cluster token create --role viewer --name bob)
@@ -96,36 +93,36 @@ head -c 1100000 /dev/zero | tr '\0' ' ' >"$work/long"
 head -c 200000 /dev/zero | tr '\0' ' ' >"$work/allowed"
 
 try_proxy() { # NAME
-    report "$1: the page" wait_until is_up
-    report "$1: requests" answers 200 /v1/hosts
+    check "$1: the page" await is_up
+    check "$1: requests" answers 200 /v1/hosts
     as=
     cookie=
-    report "$1: the login of the page" answers 200 /v1/session -d "{\"token\": \"$token\"}"
+    check "$1: the login of the page" answers 200 /v1/session -d "{\"token\": \"$token\"}"
     cookie=$(header set-cookie)
     cookie=${cookie%%;*}
-    report "$1: its cookie, and changes" answers 202 /v1/machines -H "Origin: https://ferry.example.org" \
+    check "$1: its cookie, and changes" answers 202 /v1/machines -H "Origin: https://ferry.example.org" \
         -d "${machine%\}}, \"tenant\": \"acme\"}"
-    report "$1: another page can't change anything" answers 403 /v1/machines -H "Origin: https://evil.example" -d "$machine"
+    check "$1: another page can't change anything" answers 403 /v1/machines -H "Origin: https://evil.example" -d "$machine"
     as=$token
-    report "$1: names with a slash" answers 200 /v1/machines/acme%2Fweb --compressed
-    report "$1: changes of what the client has seen" answers 200 /v1/machines/acme%2Fweb -X PATCH \
+    check "$1: names with a slash" answers 200 /v1/machines/acme%2Fweb --compressed
+    check "$1: changes of what the client has seen" answers 200 /v1/machines/acme%2Fweb -X PATCH \
         -H "If-Match: $(header etag)" -d '{"next": {"cpus": 2}}'
-    report "$1: and the end of it" answers 202 /v1/machines/acme%2Fweb -X DELETE
-    report "$1: long bodies" answers 400 /v1/machines --data-binary "@$work/allowed"
-    report "$1: without a length" answers 400 /v1/machines --data-binary "@$work/allowed" -H "Transfer-Encoding: chunked"
-    report "$1: too long ones" answers 413 /v1/machines --data-binary "@$work/long"
+    check "$1: and the end of it" answers 202 /v1/machines/acme%2Fweb -X DELETE
+    check "$1: long bodies" answers 400 /v1/machines --data-binary "@$work/allowed"
+    check "$1: without a length" answers 400 /v1/machines --data-binary "@$work/allowed" -H "Transfer-Encoding: chunked"
+    check "$1: too long ones" answers 413 /v1/machines --data-binary "@$work/long"
     as=$reader
-    report "$1: bodies that are refused before they arrive" answers 403 /v1/machines --data-binary "@$work/allowed"
+    check "$1: bodies that are refused before they arrive" answers 403 /v1/machines --data-binary "@$work/allowed"
     as=$token
-    report "$1: long headers" answers 200 /v1/hosts -H "X-Long: $(head -c 6000 /dev/zero | tr '\0' a)"
+    check "$1: long headers" answers 200 /v1/hosts -H "X-Long: $(head -c 6000 /dev/zero | tr '\0' a)"
     # A file for each proxy. The check could read the last one's events before the new job empties the file.
     web /v1/events --no-buffer >"$work/events-$1" 2>/dev/null &
     events=$!
-    report "$1: a stream of events begins at once" wait_until grep -qs "^id: " "$work/events-$1"
+    check "$1: a stream of events begins at once" await grep -qs "^id: " "$work/events-$1"
     on 1 vm create "seen-$1" --kernel "$guest" --memory 64M --stopped >/dev/null
-    report "$1: and events come when they happen" wait_until grep -q "seen-$1" "$work/events-$1"
+    check "$1: and events come when they happen" await grep -q "seen-$1" "$work/events-$1"
     kill $events
-    report "$1: the console" hub timeout 60 "$(dirname "$0")/web_console.py" ferry.example.org 127.0.0.1:443 talk \
+    check "$1: the console" hub timeout 60 "tests/cluster/web_console.py" ferry.example.org 127.0.0.1:443 talk \
         "$work/client" "line=\"hello $1\"" --token "$token" --send "hello $1
 "
 }
@@ -134,7 +131,7 @@ for proxy in ${PROXIES:-nginx haproxy apache2}; do
     # The packages of nginx and HAProxy would start a service, so they are only unpacked.
     command -v $proxy >/dev/null || PATH=$PATH:$("$root/scripts/debian-package" $proxy 2>/dev/null)/usr/sbin
     if ! $proxy -v >/dev/null 2>&1; then
-        echo "ok - behind $proxy # SKIP $proxy isn't installed, and can't be downloaded"
+        skip "behind $proxy" "$proxy isn't installed, and can't be downloaded"
         continue
     fi
     start_$proxy >>"$work/proxy-log" 2>&1 &
@@ -143,5 +140,5 @@ for proxy in ${PROXIES:-nginx haproxy apache2}; do
     pkill -TERM -P "$started"
     wait "$started"
 done
-[ "$failed" = 0 ] || sed 's/^/# /' "$work/proxy-log"
-exit "$failed"
+passing || sed 's/^/# /' "$work/proxy-log"
+finish

@@ -97,7 +97,7 @@ await check('the clipboard is typed, as far as the guest takes it', async () => 
     await button('Type the clipboard').click();
     await page.getByText('The guest takes no keys.').waitFor();
 });
-// tests/devices/screen_access.sh has a guest with an agent. Here the page's own socket plays that part.
+// tests/machine/devices/screen_access.sh has a guest with an agent. Here the page's own socket plays that part.
 await check('the clipboard is shared in UTF-8', async () => {
     await page.evaluate(() => {
         const send = WebSocket.prototype.send;

@@ -1,11 +1,9 @@
 #!/bin/sh
+# test: check namespaces leases cpu
 # The web page in Chromium with a real cluster: a machine is created, used, migrated, and survives the loss of its host.
-cd "$(dirname "$0")/../.." || exit 1
-. tests/page/lib.sh
-page_needs
-. tests/cluster/lib.sh
 security= # with certificates
-. tests/cluster/hosts.sh
+. tests/lib/hosts.sh
+. tests/lib/page.sh
 
 # An image that the page offers. The machine's kernel is the test guest, so the disk may be empty.
 web=$work/web
@@ -14,28 +12,22 @@ chmod 755 "$work" # downloads run as a user of their own
 truncate -s 16M "$work/raw"
 qemu-img convert -q -f raw -O qcow2 "$work/raw" "$web/test.qcow2"
 (cd "$web" && sha512sum test.qcow2 >SUMS)
-LISTEN=10.77.0.254 ip netns exec "$net-hub" python3 tests/cli/image_server.py "$web" &
+LISTEN=10.77.0.254 ip netns exec "$net-hub" python3 tests/machine/cli/image_server.py "$web" &
 server=$!
 browser=
 page_cleanup() {
     [ -n "$browser" ] && kill "$browser" 2>/dev/null
     kill "$server" 2>/dev/null
-    hosts_cleanup
 }
-trap page_cleanup EXIT
-wait_until test -s "$web/.port"
+at_exit page_cleanup
+await test -s "$web/.port"
 echo "{\"images\": {\"test:1\": {\"url\": \"http://10.77.0.254:$(cat "$web/.port")/test.qcow2\", \"checksums\": \"SUMS\",
     \"http\": true, \"firmware\": [\"bios\"]}}}" >"$work/config/ferry/images.d/test.json"
-export XDG_CONFIG_HOME="$work/config" # of ferryd, which looks up the version of the image
 
 for i in 1 2 3; do
     facts "$i" --host-pool "disks=$work/pool" --host-dir "operator=$(dirname "$guest")" --listen-web "10.77.0.$i:8443"
 done
-if ! hosts_start 3; then
-    echo "not ok - three hosts form a cluster"
-    show_logs
-    exit 1
-fi
+require "three hosts form a cluster" hosts_start 3
 token=$(on 1 cluster token create --role admin --name tester --format json | jq -r .token)
 
 # The browser does the work, and names the host that should lose its power.
@@ -46,8 +38,7 @@ browser=$!
 while read -r host; do
     power_off "${host#h}"
 done <"$work/lose"
-wait "$browser" || failed=1
+subtests wait "$browser"
 browser=
-report "no machine ran twice" check_traces
-[ "$failed" = 0 ] || show_logs
-exit 0
+check "no machine ran twice" check_traces
+finish

@@ -20,7 +20,7 @@ const ELSEWHERE = {
 };
 
 const { FERRY_SCREENSHOTS } = process.env;
-const routes = Object.entries(JSON.parse(execFileSync('build/tests/docs/methods_page', ['openapi'])).paths).flatMap(([path, verbs]) =>
+const routes = Object.entries(JSON.parse(execFileSync('build/tests/repo/methods_page', ['openapi'])).paths).flatMap(([path, verbs]) =>
     Object.entries(verbs).map(([verb, route]) => ({ ...route, verb: verb.toUpperCase(), pattern: new RegExp(`^${path.replace(/\{\w+\}/, '[^/]+')}$`) })),
 );
 

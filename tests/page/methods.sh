@@ -1,6 +1,7 @@
 #!/bin/sh
+# test: check cpu
 # Each method of the API has a place on the web page, and each dialog shows a command that ferry takes.
-cd "$(dirname "$0")/../.." || exit 1
-. tests/page/lib.sh
-page_needs
-exec node tests/page/methods.mjs
+. tests/lib/test.sh
+. tests/lib/page.sh
+subtests node tests/page/methods.mjs
+finish

@@ -1,6 +1,7 @@
 #!/bin/sh
+# test: check cpu
 # The web page in Chromium, with an invented cluster (mock.mjs).
-cd "$(dirname "$0")/../.." || exit 1
-. tests/page/lib.sh
-page_needs
-exec node tests/page/views.mjs
+. tests/lib/test.sh
+. tests/lib/page.sh
+subtests node tests/page/views.mjs
+finish

@@ -12,7 +12,7 @@
 #include "linearize.h"
 #include "machine.h"
 #include "plan.h"
-#include "tests/defects/mutant.h"
+#include "tests/lib/defects/mutant.h"
 
 #define SIM_MEMBERS     16
 #define SIM_CLIENTS     8

@@ -1,3 +1,5 @@
+// test: quick background
+
 // The judge is judged: histories known to be good and bad, and small random ones compared with
 // trying all orders.
 #include "linearize.h"

@@ -1,3 +1,5 @@
+// test: quick background
+
 // Compares ways to find the host that has an image, and ways to choose its pieces. It prints the
 // tables of docs/internals/finding-peers.md, and checks what that page concludes from them.
 //

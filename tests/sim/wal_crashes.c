@@ -1,3 +1,6 @@
+// test: quick background -- --suite --seeds 1000
+// test[long]: soak background -- --suite --from 1000000 --seeds 100000
+
 // The product's write-ahead log on the simulated disk: it is written, snapshotted, recycled, and
 // crashed between any two operations of the disk, over and over; what each crash leaves is opened
 // and compared with what was acknowledged.

@@ -1,5 +1,5 @@
 // What an agent does about one machine (cluster/agent/agent.h), where the time that a deadline
-// leaves decides. The rules as a whole are the simulator's: tests/never_twice.
+// leaves decides. The rules as a whole are the simulator's: tests/sim/never_twice.
 #include <check.h>
 #include <fcntl.h>
 #include <pthread.h>

@@ -1,4 +1,4 @@
-// base/net/byte_relay.h, without TLS: tests/devices/nbd_tls.sh and tests/cluster/test_web_live.sh
+// base/net/byte_relay.h, without TLS: tests/machine/devices/nbd_tls.sh and tests/cluster/test_web_live.sh
 // have that.
 #include <check.h>
 #include <fcntl.h>

@@ -1,5 +1,5 @@
 // Failure points, with which other tests make processes fail.
-#include "tests/defects/failure_point.h"
+#include "tests/lib/defects/failure_point.h"
 
 #include <check.h>
 #include <signal.h>

@@ -1,5 +1,5 @@
 // Images of Ceph: their addresses, who gets the lock, and what is written for whom. A small fake of
-// librbd takes the place of the cluster; tests/devices/rbd_soak.sh has a real one.
+// librbd takes the place of the cluster; tests/machine/devices/rbd_soak.sh has a real one.
 #include <check.h>
 #include <endian.h>
 #include <errno.h>

@@ -150,9 +150,9 @@ START_TEST(turns_by_weight)
         heavy = atomic_load(&m->spinners[1].used);
         ck_assert_msg(clock_monotonic_ns() < limit, "%llu and %llu ns", (unsigned long long)light,
                       (unsigned long long)heavy);
-    } while (heavy * 10 < light * 27 || heavy * 10 > light * 33); // weights of 1 to 3
-    slicer_numbers(m->slicer, 0, &n);
-    ck_assert_uint_gt(n.runs, 10);
+        slicer_numbers(m->slicer, 0, &n);
+    } while (n.runs <= 10 || heavy * 10 < light * 27 ||
+             heavy * 10 > light * 33); // weights of 1 to 3
     ck_assert_uint_eq(n.share, 250);
     ck_assert_uint_gt(atomic_load(&m->spinners[0].steal), 0);
     finish(m);

@@ -1,4 +1,4 @@
-// The state of a machine as bytes: what was saved loads, also what version 1 saved (tests/golden);
+// The state of a machine as bytes: what was saved loads, also what version 1 saved (tests/unit/golden);
 // what was damaged or is newer is refused with words; a field that one side doesn't know may be
 // optional.
 //
@@ -261,7 +261,7 @@ START_TEST(test_golden)
     char path[64];
     static uint8_t bytes[1 << 20];
     void *object = save_filled(codec, &w), *loaded = calloc(1, OBJECT_SIZE);
-    snprintf(path, sizeof(path), "tests/golden/%s.1", codec->name);
+    snprintf(path, sizeof(path), "tests/unit/golden/%s.1", codec->name);
     FILE *file = fopen(path, "rb");
     if (!file && writes_golden_files) {
         file = fopen(path, "wb");
@@ -434,7 +434,7 @@ END_TEST
 
 int main(void)
 {
-    const char *mode = getenv("FERRY_GOLDEN"); // run_suite() clears it
+    const char *mode = getenv("FERRY_GOLDEN");
     writes_golden_files = mode && strcmp(mode, "write") == 0;
     Suite *suite = suite_create("state");
     TCase *tc = tcase_create("state");

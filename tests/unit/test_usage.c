@@ -1,4 +1,4 @@
-// What the cluster counts for each machine (cluster/records/usage.h). tests/never_twice checks the
+// What the cluster counts for each machine (cluster/records/usage.h). tests/sim/never_twice checks the
 // same with random faults.
 #include <check.h>
 #include <stdio.h>

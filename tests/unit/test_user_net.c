@@ -1,4 +1,4 @@
-// What a guest may reach through `--net user`: the rule, and the frames. tests/devices/user_net.sh
+// What a guest may reach through `--net user`: the rule, and the frames. tests/machine/devices/user_net.sh
 // tries the same with passt.
 #include <arpa/inet.h>
 #include <check.h>

@@ -17,7 +17,7 @@ static int vcpu_ioctl(int fd, unsigned long request, const void *argument)
 }
 
 // MSRs that KVM keeps but does not list. A newer KVM may list some of them. They are then saved
-// twice with the same value. tests/migrate/registers.c finds what is missing here.
+// twice with the same value. tests/machine/migrate/registers.c finds what is missing here.
 static const struct {
     uint32_t first, last;
 } unlisted[] = {

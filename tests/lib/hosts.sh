@@ -1,0 +1,231 @@
+# shellcheck shell=dash
+# Whole hosts of a cluster: members of members.sh that also have processes and mounts of their own, and run machines. Each
+# has an image store, $work/imagesI, and a data directory, $work/ferryI.
+# With security= (empty) the cluster makes certificates of its own.
+#
+#   hosts_start N [V]    a cluster of N hosts, set up, V of them voters (all); of two hosts, one votes
+#   host_boot I          powers host I on; power_off I: all its processes die at once
+#   ferryd_kill I, ferryd_stop I, ferryd_continue I, ferryd_runs I
+#   on I COMMAND...      `ferry COMMAND` with host I's ferryd
+#   facts I OPTION...   options that describe host I to its ferryd at each start
+#   FERRY_TEST_STORE=etcd  the cluster keeps its data in three members of etcd, at the hub (etcd_start, etcd_kill I,
+#                        etcd_signal NAME I); etcd_leader is the number of the leading one
+#   FERRY_TEST_ETCD=SUITE  they are of the version in this suite of Debian, instead of the installed one
+#   failure_points=yes   ferryd of host I reads its failure point from $work/pointI (docs/internals/cluster-tests.md), and
+#                        is that of build/defects
+#   machine_field NAME FIELD [I]   what host I's ferryd says of it
+
+. tests/lib/members.sh
+[ -z "$failure_points" ] || ferryd=${FERRYD:-$build/defects/ferryd}
+guest=$build/guest/testguest.elf
+
+# A computer that stalls for longer than the deadline stops all machines. So only tests that wait for the end of a lease
+# have a short one. They say "leases" in their head, and fewer of them run at once.
+lease_seconds=70
+lease_times="--lease 70s --deadline 60s --stop 500ms --renew 400ms"
+election_times="--heartbeat 100ms --election 1s-2s"
+if test_needs leases; then
+    lease_seconds=3
+    lease_times="--lease 3s --deadline 2s --stop 500ms --renew 400ms"
+    election_times="--heartbeat 50ms --election 250ms-500ms"
+fi
+if [ -n "$LAB_HOST" ]; then # an emulated host is slow, and stops for a moment at times
+    lease_seconds=10
+    lease_times=
+    election_times="--heartbeat 200ms --election 1s-2s"
+fi
+
+if [ "$FERRY_TEST_STORE" = etcd ]; then # from Debian's packages, without a service that runs
+    for package in etcd-server etcd-client; do
+        if [ -n "$FERRY_TEST_ETCD" ]; then
+            files=$("$root/scripts/debian-package" $package --from "$FERRY_TEST_ETCD") ||
+                skip_all "a cluster in etcd" "no $package in $FERRY_TEST_ETCD"
+            PATH=$files/usr/bin:$PATH
+        else
+            PATH=$PATH:$("$root/scripts/debian-package" $package 2>/dev/null)/usr/bin
+        fi
+    done
+    command -v etcd >/dev/null && command -v etcdctl >/dev/null || skip_all "a cluster in etcd" "no etcd"
+fi
+
+etcd_start() { # I
+    one=$1
+    at=http://$subnet.254
+    ip netns exec "$net-hub" etcd --name "e$one" --data-dir "$work/etcd$one" --heartbeat-interval 50 --election-timeout 500 \
+        --listen-client-urls "$at:${one}379" --advertise-client-urls "$at:${one}379" \
+        --listen-peer-urls "$at:${one}380" --initial-advertise-peer-urls "$at:${one}380" \
+        --initial-cluster "e1=$at:1380,e2=$at:2380,e3=$at:3380" ${etcd_options:-} >>"$work/etcd-log$one" 2>&1 &
+    echo $! >"$work/etcd-pid$one"
+}
+
+etcd_kill() { # I
+    ended=$(cat "$work/etcd-pid$1" 2>/dev/null) || return 0
+    kill -KILL "$ended" 2>/dev/null
+    wait "$ended" 2>/dev/null # until its ports are free
+    rm -f "$work/etcd-pid$1"
+}
+
+etcd_signal() { # NAME I
+    kill "-$1" "$(cat "$work/etcd-pid$2")"
+}
+
+etcd_endpoints() {
+    echo "$subnet.254:1379,$subnet.254:2379,$subnet.254:3379"
+}
+
+etcd_leader() {
+    hub env ETCDCTL_API=3 etcdctl --endpoints "$(etcd_endpoints)" endpoint status -w json 2>/dev/null |
+        jq -r '.[] | select(.Status.leader == .Status.header.member_id) | .Endpoint' | sed 's/.*:\(.\)379/\1/' | head -n 1
+}
+
+etcd_place() {
+    echo "etcd://$(etcd_endpoints)/ferry"
+}
+
+hosts_end() {
+    local i
+    for i in 1 2 3; do
+        etcd_kill "$i"
+    done
+    for i in $(seq "$members"); do
+        power_off "$i"
+    done
+}
+at_exit hosts_end
+
+facts() {
+    one=$1
+    shift
+    echo "$*" >"$work/facts$one"
+}
+
+ferryd_start() {
+    one=$1
+    shift
+    # shellcheck disable=SC2046 # several options
+    [ -f "$work/facts$one" ] && set -- $(cat "$work/facts$one") "$@"
+    [ -n "$failure_points" ] && export FERRY_FAILURE_POINT="@$work/point$one"
+    FERRY_IMAGE_DIR=$work/images$one FERRY_DATA_DIR=$work/ferry$one LD_PRELOAD=$stand_in nsenter --target "$(cat "$work/init$one")" --pid --mount --net "$ferryd" \
+        --data "$work/data$one" --name "h$one" --runtime-dir "$work/run$one" \
+        --listen-peer "$subnet.$one:7000" --listen-client "$(member_address "$one")" ${security---insecure} \
+        $election_times --host-cpus 4 --host-memory 512M \
+        --boot-id "boot-$one-$(cat "$work/boot$one")" --execution-trace "$work/traces" \
+        --stop-timeout 2s "$@" >>"$work/log$one" 2>&1 &
+    echo $! >"$work/nsenter$one"
+}
+
+ferryd_pid() {
+    pgrep -P "$(cat "$work/nsenter$1" 2>/dev/null)"
+}
+
+# With nsenter, which may only be about to start it, and stops with it, perhaps only now.
+ferryd_kill() {
+    ended=$(cat "$work/nsenter$1" 2>/dev/null) || return 0
+    while ferryd_runs "$1"; do
+        pkill -KILL -P "$ended"
+        kill -CONT "$ended" 2>/dev/null
+        sleep 0.02
+    done
+    wait "$ended" 2>/dev/null
+    rm -f "$work/nsenter$1"
+}
+
+# Or is about to.
+ferryd_runs() {
+    grep -qs '^State:.[^ZX]' "/proc/$(cat "$work/nsenter$1" 2>/dev/null)/status"
+}
+
+ferryd_stop() {
+    kill -STOP "$(ferryd_pid "$1")"
+}
+
+# nsenter stops with what it started.
+ferryd_continue() {
+    kill -CONT "$(cat "$work/nsenter$1")" "$(ferryd_pid "$1")"
+}
+
+host_boot() {
+    one=$1
+    shift
+    boot=$(cat "$work/boot$one" 2>/dev/null || echo 0)
+    echo $((boot + 1)) >"$work/boot$one"
+    host_processes "$one" || return
+    ferryd_start "$one" "$@"
+}
+
+power_off() {
+    kill -KILL "$(cat "$work/init$1")"
+    rm -f "$work/init$1"
+    ferryd_kill "$1"
+}
+
+on() {
+    one=$1
+    shift
+    "$ferry" "$@" --runtime-dir "$work/run$one"
+}
+
+hosts_start() {
+    mkdir -p "$work/traces"
+    network_start "$1"
+    members=1
+    if [ "$FERRY_TEST_STORE" = etcd ]; then
+        for one in 1 2 3; do
+            etcd_start "$one"
+        done
+        host_boot 1
+        lease_times="$lease_times --store $(etcd_place)"
+    else
+        host_boot 1 --bootstrap
+    fi
+    await on 1 cluster init $lease_times || return 1
+    while [ "$members" -lt "$1" ]; do
+        token=$(on 1 cluster token --quiet) || return 1
+        members=$((members + 1))
+        host_boot "$members" --join "$token@$(member_address 1)"
+        await hosts_alive "$members" || return 1
+    done
+    [ "$FERRY_TEST_STORE" = etcd ] || await hosts_vote "${2:-$1}"
+}
+
+hosts_vote() { # NUMBER
+    [ "$(on 1 cluster hosts --format json 2>/dev/null |
+        jq '[.[] | select(.role == "voter" or .role == "leader")] | length')" = "$1" ] || return 1
+    # With certificates of its own, each voter also gets the CA's key.
+    [ -n "${security-x}" ] || [ "$(cat "$work"/data*/tls/ca.key | grep -c BEGIN)" = "$1" ]
+}
+
+hosts_alive() {
+    hosts_alive_at 1 "$1"
+}
+
+hosts_alive_at() { # ASKED-HOST NUMBER
+    [ "$(on "$1" cluster hosts --format json 2>/dev/null |
+        jq '[.[] | select(.state == "alive")] | length')" = "$2" ]
+}
+
+machine_field() { # NAME FIELD [HOST]
+    on "${3:-1}" vm show "$1" --format json 2>/dev/null | jq -r ".$2"
+}
+
+machine_is() { # NAME STATE [HOST]
+    [ "$(machine_field "$1" state "$3")" = "$2" ]
+}
+
+# Asks once. Two answers could have the state of the old start, and the host of the new one.
+machine_runs_with() { # NAME JQ-CONDITION [HOST]
+    [ "$(machine_field "$1" "state == \"running\" and $2" "$3")" = true ]
+}
+
+# It runs, and on another host than before.
+machine_runs_off() { # NAME HOST-NAME ASKED-HOST
+    machine_runs_with "$1" ".host != \"$2\"" "$3"
+}
+
+# Whether no machine ran twice, and no disk had two writers.
+check_traces() {
+    "$build/tests/cluster/trace_check" "$work"/traces/*.trace >"$work/trace_report" 2>&1 && return
+    cat "$work/trace_report"
+    invariant_is_broken
+    return 1
+}

@@ -1,0 +1,43 @@
+# shellcheck shell=dash
+# For tests of machines on one host. They have a runtime directory of their own, and are killed at the script's end.
+#
+# GUEST is the test guest; `run NAME TEST [OPTION]...` starts it detached.
+. tests/lib/test.sh
+# Its ferry has the failure points (docs/internals/testing.md).
+DEFECTS=$build/defects
+GUEST=build/guest/testguest.elf
+export FERRY_RUNTIME_DIR="$work/run"
+[ -z "$stand_in" ] || ! test_needs kvm || export LD_PRELOAD="$stand_in"
+
+# In all runtime directories: some tests have several.
+kill_machines() {
+    local lock machine
+    for lock in "$work"/*/*/lock; do
+        [ -e "$lock" ] || continue
+        machine=${lock%/lock}
+        command ferry kill --runtime-dir "${machine%/*}" "${machine##*/}" >/dev/null 2>&1
+    done
+}
+at_exit kill_machines
+
+# on_terminal_of COLUMNS COMMAND...: prints what the command writes to a terminal of this width.
+on_terminal_of() {
+    terminal_width=$1
+    shift
+    {
+        echo "stty cols $terminal_width <&1"
+        printf "'%s' " "$@"
+    } >"$work/terminal.sh"
+    TERM=xterm socat -u "EXEC:sh $work/terminal.sh,pty,setsid,ctty,stderr" STDOUT | tr -d '\r'
+}
+
+run() {
+    run_name=$1 run_test=$2
+    shift 2
+    ferry run --name "$run_name" --detach --kernel "$GUEST" --append "test=$run_test" --memory 32M "$@"
+}
+
+# One request to a machine's control socket: prints the answer without the hello before it.
+ask() { printf '%s\n' "$2" | socat -t 20 - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/control.sock" | tail -n +2; }
+state() { ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .state'; }
+is_state() { [ "$(state "$1")" = "$2" ]; }

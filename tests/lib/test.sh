@@ -1,0 +1,196 @@
+# shellcheck shell=dash
+# What all test scripts share: checks that print TAP, waits, a work directory, and the cleanup. Scripts run in the root
+# of the checkout, and source this file or another one of this folder. docs/internals/testing.md describes the line
+# "# test:" in a script's head.
+#
+#   check NAME COMMAND...                  the command succeeds
+#   require NAME COMMAND...                the same, and the script ends if the command fails
+#   invariant NAME COMMAND...              the same as check, for what no slow computer can excuse
+#   says NAME STATUS PATTERN COMMAND...    the command ends with this status, and its output matches the shell pattern
+#   subtests COMMAND...                    the command, which prints TAP itself, succeeds
+#   await COMMAND...                       repeats the command until it succeeds. A timeout fails the script
+#   ok NAME, not_ok NAME [DETAIL]..., skip NAME REASON, skip_all NAME REASON
+#   not COMMAND...                         the command fails
+#   passing                                whether nothing has failed so far
+#   at_exit CODE                           runs the code at the script's end, before the code that was registered earlier
+#   finish                                 ends the script. A script that ends in another way has failed
+
+# Whether the script's head has this word.
+test_needs() { grep -qsE "^# test(\[[^]]*\])?:.* $1( |\$)" "$0"; }
+
+# Starts the script again in the namespaces that it needs. Other users than root get a user namespace, too.
+if [ -z "${FERRY_TEST_UNSHARED:-}" ]; then
+    test_namespaces=
+    ! test_needs network || test_namespaces="--net --mount"
+    if [ "$(id -u)" != 0 ] && { test_needs network || test_needs namespaces; }; then
+        test_namespaces="--user --map-root-user --mount $test_namespaces"
+    fi
+    if [ -n "$test_namespaces" ]; then
+        # shellcheck disable=SC2086 # several options
+        exec tests/lib/unshared "$test_namespaces" "$0" "$@"
+    fi
+fi
+
+unset FERRY_RUNTIME_DIR FERRY_DATA_DIR FERRY_CLUSTER FERRY_CERTIFICATES FERRY_FAILURE_POINT
+root=$PWD
+build=${FERRY_BUILD:-$root/build}
+# The tests' jq is gojq. Debian 12's jq 1.6 takes ten times as long to start, and its -e succeeds without input, so that
+# `ferry ... | jq -e` would pass when ferry fails. gojq sorts the keys of objects.
+PATH=$build:$root/tests/lib/bin:$PATH:/usr/sbin:/sbin
+work=$(mktemp -d "${TMPDIR:-/tmp}/ferry-test.XXXXXX") || exit 1
+export FERRY_IMAGE_DIR="$work/images" XDG_CONFIG_HOME="$work/config" XDG_DATA_HOME="$work/data"
+# The library of the stand-in for KVM, if this computer needs it.
+stand_in=
+{ [ -r /dev/kvm ] && [ -w /dev/kvm ]; } || stand_in=$root/build/tests/kvm/stand_in.so
+
+# Failures are kept in files, so that those in subshells count, too.
+test_state=$(mktemp -d "$work-state.XXXXXX") || exit 1
+test_count=0
+test_finished=
+test_cleanup=
+
+# ---- results ----
+
+ok() { echo "ok - $1"; }
+skip() { echo "ok - $1 # SKIP $2"; }
+
+not_ok() {
+    local detail
+    echo "not ok - $1"
+    echo "$1" >>"$test_state/failed"
+    shift
+    for detail in "$@"; do
+        [ -z "$detail" ] || printf '%s\n' "$detail" | tail -n 40 | sed 's/^/# /'
+    done
+}
+
+passing() { [ ! -e "$test_state/failed" ] && [ ! -e "$test_state/timeouts" ]; }
+
+# Tells the runner that the script must not be repeated, even if the computer has stalled.
+invariant_is_broken() { : >"$test_state/invariant"; }
+
+# Prints the waits that have timed out since the last call. Fails if there are none.
+test_take_timeouts() {
+    [ -e "$test_state/timeouts" ] || return 1
+    cat "$test_state/timeouts"
+    rm "$test_state/timeouts"
+}
+
+test_report_timeouts() {
+    [ ! -e "$test_state/timeouts" ] || not_ok "a wait has timed out" "$(test_take_timeouts)"
+}
+
+# ---- checks ----
+
+# The command runs in the script's own shell, so it can set variables and start background jobs.
+check() {
+    local check_name="$1" check_status=0 check_output
+    shift
+    test_report_timeouts
+    test_count=$((test_count + 1))
+    check_output=$test_state/output$test_count
+    "$@" >"$check_output" 2>&1 || check_status=$?
+    if [ $check_status = 0 ] && [ ! -e "$test_state/timeouts" ]; then
+        ok "$check_name"
+        return 0
+    fi
+    not_ok "$check_name" "$* ended with status $check_status" "$(cat "$check_output")" "$(test_take_timeouts)"
+    return 1
+}
+
+# A command that is missing is no success.
+not() {
+    "$@"
+    case $? in 0 | 126 | 127) return 1 ;; esac
+}
+
+require() { check "$@" || finish; }
+
+invariant() { check "$@" || { invariant_is_broken && return 1; }; }
+
+# For a command that prints TAP itself.
+subtests() { "$@" || not_ok "$1 succeeds" "$* ended with status $?"; }
+
+# The output is that of both streams. It stays in says_output.
+says() {
+    local says_name="$1" says_wanted="$2" says_pattern="$3" says_status=0
+    shift 3
+    test_report_timeouts
+    says_output=$("$@" 2>&1 </dev/null) || says_status=$?
+    # shellcheck disable=SC2254 # the pattern is meant as one
+    case $says_output in
+    $says_pattern)
+        if [ "$says_status" = "$says_wanted" ] && [ ! -e "$test_state/timeouts" ]; then
+            ok "$says_name"
+            return 0
+        fi
+        ;;
+    esac
+    not_ok "$says_name" "$* ended with status $says_status; expected were $says_wanted and the output $says_pattern" \
+        "$says_output" "$(test_take_timeouts)"
+    return 1
+}
+
+# ---- waits ----
+
+# How long await waits, in seconds. A script may raise the limit.
+await_seconds=60
+[ -z "${LAB_HOST:-}" ] || await_seconds=300
+
+# Sets test_now to the seconds since the computer's boot.
+test_read_clock() { IFS=. read -r test_now _ </proc/uptime; }
+
+await() {
+    local await_limit="$await_seconds" await_start await_output await_pause=0.03
+    # After a failure, more waits usually fail. They shouldn't take long.
+    passing || await_limit=$((await_limit / 10))
+    test_count=$((test_count + 1))
+    await_output=$test_state/output$test_count
+    test_read_clock
+    await_start=$test_now
+    until "$@" >"$await_output" 2>&1; do
+        test_read_clock
+        if [ $((test_now - await_start)) -ge "$await_limit" ]; then
+            { echo "not so within $await_limit s: $*" && tail -n 10 "$await_output"; } >>"$test_state/timeouts"
+            return 1
+        fi
+        sleep $await_pause
+        case $await_pause in
+        0.03) await_pause=0.1 ;;
+        0.1) await_pause=0.2 ;;
+        *) await_pause=0.3 ;;
+        esac
+    done
+}
+
+# ---- the end ----
+
+at_exit() { test_cleanup="$1
+$test_cleanup"; }
+
+finish() {
+    test_finished=yes
+    exit 0
+}
+
+skip_all() {
+    skip "$1" "$2"
+    finish
+}
+
+# KEEP=yes keeps the work directory.
+test_end() {
+    local end_status=$?
+    trap '' INT TERM HUP
+    test_report_timeouts
+    [ -n "$test_finished" ] || not_ok "the script reaches its end" "it ended with status $end_status"
+    end_status=0
+    passing || end_status=1
+    [ ! -e "$test_state/invariant" ] || echo "# an invariant is broken"
+    eval "$test_cleanup" 2>/dev/null
+    rm -rf "$test_state"
+    [ -n "${KEEP:-}" ] || rm -rf "$work"
+    exit $end_status
+}
+trap test_end EXIT
+trap 'exit 1' INT TERM HUP

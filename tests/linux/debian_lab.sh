@@ -1,0 +1,19 @@
+#!/bin/sh
+# test[12]: soak lab limit=2400 -- login bookworm
+# test[13]: soak lab limit=2400 -- login trixie direct
+# test[migrates-while-it-boots]: soak lab limit=2400 -- phases bookworm
+# debian_lab.sh TEST SUITE [direct]: puts an image of this Debian into a store on a disk (tests/linux/debian_store), and runs
+# tests/linux/debian_TEST.sh with it in the lab.
+. tests/lib/test.sh
+disk=$work/disk
+test=$1 suite=$2
+shift
+tests/linux/debian_store "$disk" "$@" || exit 1
+set --
+for program in ssh scp ssh-keygen passt; do
+    set -- "$@" --file "$(command -v $program)"
+done
+subtests scripts/lab ${LAB_VERBOSE:+--verbose --env VERBOSE=1} --timeout 5000 --memory 5G --qemu=-drive --qemu="file=$disk,format=raw,if=virtio,snapshot=on" \
+    --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin --file /etc/passwd "$@" -- \
+    "tests/linux/debian_$test.sh" "debian:$suite"
+finish

@@ -1,0 +1,20 @@
+#!/bin/sh
+# test[backup]: soak lab -- docs/guide/backup.md
+# test[cluster]: soak lab -- docs/guide/cluster.md
+# test[cpu-time]: soak lab -- docs/guide/cpu-time.md
+# test[disks]: soak lab -- docs/guide/disks.md
+# test[first-machine]: soak lab -- docs/guide/first-machine.md
+# test[images]: soak lab -- docs/guide/images.md
+# test[migration]: soak lab -- docs/guide/migration.md
+# test[networks]: soak lab -- docs/guide/networks.md
+# test[troubleshooting]: soak lab -- docs/guide/troubleshooting.md
+# test[web]: soak lab -- docs/guide/web.md
+# test[scheduling]: soak lab -- docs/internals/scheduling.md
+# guide_lab.sh PAGE.md: runs the commands of this page in the lab.
+set -- "$1" --file "$1"
+for program in cp curl passt dnsmasq; do
+    set -- "$@" --file "$(command -v $program)"
+done
+page=$1
+shift
+exec scripts/lab --cpus 1 --memory 4G "$@" -- tests/linux/guide.sh "$page"

@@ -1,0 +1,114 @@
+#!/bin/sh
+# test: quick kvm
+# Machines of other systems: OVA archives, OVF, and domains of libvirt.
+. tests/lib/image.sh
+mkdir "$work/vm"
+for disk in 1 2; do
+    disk "$work/disk$disk.qcow2" $disk
+    qemu-img convert -O vmdk -o subformat=streamOptimized "$work/disk$disk.qcow2" "$work/vm/disk$disk.vmdk"
+done
+item() { # RESOURCE-TYPE ELEMENT...
+    echo "<Item>"
+    printf '<rasd:%s</rasd:%s>\n' "$2" "${2%%>*}" "$3" "${3%%>*}" "ResourceType>$1" ResourceType
+    echo "</Item>"
+}
+{
+    echo '<?xml version="1.0"?><Envelope xmlns:ovf="a" xmlns:rasd="b"><References>
+<File ovf:href="disk1.vmdk" ovf:id="file1"/><File ovf:href="disk2.vmdk" ovf:id="file2"/></References><DiskSection>
+<Disk ovf:diskId="d1" ovf:fileRef="file1"/><Disk ovf:diskId="d2" ovf:fileRef="file2"/></DiskSection>
+<VirtualSystem ovf:id="shop"><VirtualHardwareSection>'
+    item 3 "VirtualQuantity>2" "ElementName>CPUs"
+    item 4 "VirtualQuantity>96" "AllocationUnits>byte * 2^20"
+    item 10 "ElementName>card" "Address>1"
+    item 10 "ElementName>card" "Address>2"
+    item 35 "ElementName>sound card" "Address>3"
+    item 17 "HostResource>ovf:/disk/d2" "ElementName>disk"
+    item 17 "HostResource>ovf:/disk/d1" "ElementName>disk"
+    echo '</VirtualHardwareSection></VirtualSystem></Envelope>'
+} >"$work/vm/vm.ovf"
+tar -C "$work/vm" -cf "$work/vm.ova" vm.ovf disk1.vmdk disk2.vmdk
+
+says "what ferry doesn't have is named" 0 "*'*vm.ova' also had what ferry doesn't have: sound card*" \
+    ferry image import -q "$work/vm.ova" --name shop
+check "its first disk is the image" is_image shop "$work/disk2.qcow2"
+ferry image inspect shop >"$work/shop"
+check "the other one is an image, too" [ "$(images)" = 2 ]
+check "its size is kept" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576 and .nets == 2' "$work/shop"
+check "a description beside its disks" ferry image import -q "$work/vm/vm.ovf" --name beside
+check "takes no further space" [ "$(images)" = 2 ]
+
+ferry run "$work/vm.ova" --name web --kernel "$GUEST" --append test=idle --net none --no-wait >/dev/null 2>&1
+ferry inspect web >"$work/web.json"
+check "a machine of that size, with both disks" \
+    jq -e '.cpus == 2 and .memory == 96 * 1048576 and ([.disks[] | select(.base)] | length) == 2' "$work/web.json"
+ferry run shop --name small --kernel "$GUEST" --append test=idle --memory 64M --cpus 1 --net none --no-wait >/dev/null 2>&1
+ferry inspect small >"$work/small.json"
+check "options come first" jq -e '.cpus == 1 and .memory == 64 * 1048576' "$work/small.json"
+ferry kill web small >/dev/null
+
+# An appliance with several sizes, as VirtualBox writes its firmware and the names of devices.
+{
+    sed -n '1,/<.DiskSection>/p' "$work/vm/vm.ovf"
+    echo '<Configuration ovf:id="s"/><Configuration ovf:id="m" ovf:default="true"/><Configuration ovf:id="medium-rare"/>
+<VirtualSystem ovf:id="sizes"><Property ovf:key="password"/><Firmware type="EFI"/>'
+    item 3 "VirtualQuantity>1" "ElementName>CPUs"
+    item 3 "VirtualQuantity>2" "ElementName>CPUs" | sed 's/<Item/& ovf:configuration="s m"/'
+    item 3 "VirtualQuantity>8" "ElementName>CPUs" | sed 's/<Item/& ovf:configuration="medium-rare"/'
+    item 4 "VirtualQuantity>96" "ElementName>memory"
+    item 4 "VirtualQuantity>999" "ElementName>memory" | sed 's/<Item/& ovf:bound="max"/'
+    item 23 "Caption>usb" "Address>0"
+    item 17 "HostResource>ovf:/disk/d1" "ElementName>disk"
+    echo '</VirtualSystem></Envelope>'
+} >"$work/vm/sizes.ovf"
+says "settings that ferry doesn't have are named" 0 "*doesn't have: settings for the guest (OVF properties), usb*" \
+    ferry image import -q "$work/vm/sizes.ovf" --name sizes
+ferry image inspect sizes >"$work/sizes"
+check "of several sizes, it has the default one" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576' "$work/sizes"
+check "and its firmware" grep -i uefi "$work/sizes"
+
+# Disks without a file: one that ferry makes, one whose size is a property, and one that no host could have.
+{
+    sed -n '1,/<.References>/p' "$work/vm/vm.ovf"
+    # shellcheck disable=SC2016 # a property of OVF
+    echo '<Disk ovf:diskId="d1" ovf:fileRef="file1"/>
+<Disk ovf:diskId="data" ovf:capacity="5" ovf:capacityAllocationUnits="byte * 2^30"/>
+<Disk ovf:diskId="asked" ovf:capacity="${size}"/><Disk ovf:diskId="huge" ovf:capacity="18446744073709551615"/>
+</DiskSection><VirtualSystem ovf:id="empty">'
+    for id in d1 data asked huge data; do
+        item 17 "HostResource>ovf:/disk/$id" "ElementName>disk"
+    done
+    echo '</VirtualSystem></Envelope>'
+} >"$work/vm/empty.ovf"
+says "empty disks that ferry can't make are named" 0 "*an empty disk above the limit*doesn't have: an empty disk*" \
+    ferry image import -q "$work/vm/empty.ovf" --name empty
+ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
+says "the others have their size" 0 "5368709120 5368709120" \
+    sh -c 'ferry inspect roomy | jq -r ".disks[] | select(.read_only | not) | .path" | tail -n +2 | xargs stat -c %s | xargs'
+ferry kill roomy >/dev/null
+
+domain() { # PATH
+    echo "<domain><name>old</name><memory unit='KiB'>131072</memory><vcpu>3</vcpu><devices>
+<disk type='file' device='disk'><source file='$1'/></disk><interface><mac/></interface><hostdev/></devices>
+<os><kernel>/boot/linux</kernel></os></domain>"
+}
+domain "$work/vm/disk1.vmdk" >"$work/vm/old.xml"
+says "a domain of libvirt" 0 "*ferry doesn't have: its MAC addresses, hostdev, a kernel outside its disks*" ferry image import -q "$work/vm/old.xml" --name old
+says "its size" 0 "3 134217728" sh -c 'ferry image inspect old | jq -r "\"\(.machine.cpus) \(.machine.memory)\""'
+
+# ---- hostile ones ----
+domain /etc/passwd >"$work/vm/far.xml"
+says "a disk elsewhere on the host" 1 "*'/etc/passwd' is neither in the folder of the description nor in*" \
+    ferry image import -q "$work/vm/far.xml"
+ln -s /etc/passwd "$work/vm/link"
+domain "$work/vm/link" >"$work/vm/link.xml"
+says "a link that leads there" 1 "*'/etc/passwd' is neither in the folder*" ferry image import -q "$work/vm/link.xml"
+sed 's/disk1.vmdk/--to-command=id/' "$work/vm/vm.ovf" >"$work/option.ovf"
+tar -C "$work" -cf "$work/option.ova" option.ovf
+says "a disk that looks like an option" 1 "*tar reports: *" ferry image import -q "$work/option.ova"
+echo '<?xml version="1.0"?><a/>' >"$work/other.xml"
+says "other XML" 1 "*it is XML, but neither OVF nor a domain of libvirt" ferry image import -q "$work/other.xml"
+echo '<?xml version="1.0"?><domain><a>' >"$work/half.xml"
+says "XML that ends early" 1 "*line * of its description: *" ferry image import -q "$work/half.xml"
+python3 -c 'print("<?xml version=\"1.0\"?><domain>" + "<a>" * 100 + "</a>" * 100 + "</domain>")' >"$work/deep.xml"
+says "XML with many levels" 1 "*it has too many levels" ferry image import -q "$work/deep.xml"
+finish

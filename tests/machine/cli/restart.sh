@@ -1,0 +1,154 @@
+#!/bin/sh
+# test: quick kvm
+# What happens after a machine's end: --rm, --restart, ferry restart and ferry start --at-boot.
+. tests/lib/machine.sh
+machines=$FERRY_RUNTIME_DIR/.machines
+
+pid_of() { ferry ps --format json | jq --arg name "$1" '.[] | select(.name == $name) | .pid // empty'; }
+# runs_again NAME PID: the machine runs in another process.
+runs_again() { new=$(pid_of "$1") && [ -n "$new" ] && [ "$new" != "$2" ]; }
+no_trace() { ! ferry ps -a --format json | grep -q "\"$1\"" && [ ! -e "$machines/$1" ]; }
+
+# keepers: the processes that would start machines again.
+keepers() {
+    for process in /proc/[0-9]*; do
+        [ "$(cat "$process/comm" 2>/dev/null)" = ferry-keeper ] && grep -qsz "^FERRY_RUNTIME_DIR=$work/" "$process/environ" &&
+            echo "${process#/proc/}"
+    done
+}
+no_keeper() { [ -z "$(keepers)" ]; }
+
+# ---- ferry run --rm ----
+says "a temporary machine runs" 0 "*result=pass*" ferry run --rm --name brief --kernel "$GUEST" --append test=hello --memory 32M --disk "$work/disk,size=1M"
+check "and leaves nothing" no_trace brief
+check "except a disk elsewhere" [ -e "$work/disk" ]
+check "one in the background" run brief idle --rm
+check "is shown" [ "$(state brief)" = running ]
+ferry kill brief >/dev/null
+check "and leaves nothing either" no_trace brief
+run brief idle --rm >/dev/null
+kill -9 "$(pid_of brief)"
+check "nor does one whose process was killed" await no_trace brief
+says "a temporary machine isn't started again" 2 "*--rm removes the machine*" run brief idle --rm --restart always
+
+# ---- ferry restart ----
+check "a machine" run web idle
+pid=$(pid_of web)
+says "is restarted" 0 web ferry restart web --timeout 1s
+check "in a new process" runs_again web "$pid"
+ferry kill web >/dev/null
+says "restart starts an ended machine" 0 web ferry restart web
+says "a machine without a description stays" 1 "*no description of 'nobody'*" ferry restart nobody
+ferry kill web >/dev/null && ferry rm web
+
+# ---- the program that starts a machine again ----
+mkdir "$work/bin"
+cp "$(command -v ferry)" "$(command -v ferry-machine)" "$work/bin"
+comes_back() { pid=$(pid_of kept) && kill -9 "$pid" && await runs_again kept "$pid"; }
+FERRY_CLUSTER=$work/elsewhere "$work/bin/ferry" run --detach --name kept --kernel "$GUEST" --append test=idle --memory 32M \
+    --restart always >/dev/null 2>&1
+check "a machine is a program of its own" grep -q "^$work/bin/ferry-machine" "/proc/$(pid_of kept)/cmdline"
+check "a machine starts again on its host, also if its user works with a cluster" comes_back
+check "with the usual name of its process" [ "$(cat "/proc/$(pid_of kept)/comm")" = ferry ]
+rm "$work/bin/ferry-machine"
+printf '#!/bin/sh\ntouch "%s"\nexec "%s" "$@"\n' "$work/updated" "$(command -v ferry-machine)" >"$work/bin/ferry-machine"
+chmod +x "$work/bin/ferry-machine"
+check "and after an update" comes_back
+check "by the new version" test -e "$work/updated"
+ferry kill kept >/dev/null && await is_state kept ended && ferry rm kept >/dev/null
+
+# ---- --restart ----
+says "a policy needs a name" 2 "*--restart needs a machine with a name*" ferry run --kernel "$GUEST" --detach --restart always
+says "and a machine in the background" 2 "*--restart needs --detach*" ferry run --kernel "$GUEST" --name web --restart always
+run away idle --restart always >/dev/null
+FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+check "a machine with a policy migrates" ferry migrate away "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
+far() { FERRY_DATA_DIR=$work/far FERRY_RUNTIME_DIR=$work/other "$@"; }
+far_pid() { far ferry ps --format json | jq '.[] | .pid // empty'; }
+pid=$(far_pid)
+kill -9 "$pid"
+runs_far() { new=$(far_pid) && [ -n "$new" ] && [ "$new" != "$pid" ]; }
+check "and keeps it on the other host" await runs_far
+check "so it doesn't run twice" [ "$(state away)" = ended ]
+far ferry kill away >/dev/null
+check "its keepers leave it alone" await no_keeper
+if [ -e /etc/systemd/system/multi-user.target.wants/ferry-machines.service ] || [ "$(id -u)" != 0 ]; then
+    skip "it says if nothing starts the machine after a reboot" "needs root, and a host without ferry's services"
+else
+    says "it says if nothing starts the machine after a reboot" 0 "*systemctl enable ferry-machines*" \
+        run always idle --restart always
+    ferry kill always >/dev/null && await is_state always ended && ferry rm always >/dev/null
+fi
+check "always" run always idle --restart always
+pid=$(pid_of always)
+kill -9 "$pid"
+check "it is started again" await runs_again always "$pid"
+pid=$(pid_of always)
+kill -9 "$pid"
+check "also the second time" await runs_again always "$pid"
+kill -STOP "$(pid_of always)"
+says "kill ends it although it doesn't answer" 0 "*always: killed*" ferry kill always
+check "its keeper gives up" await no_keeper
+check "so it has ended for good" [ "$(state always)" = ended ]
+ferry start always >/dev/null
+says "stop ends it for good" 0 "*always: *" ferry stop always --timeout 1s
+check "on-failure" run failure idle --restart on-failure
+check "unless-stopped" run unless idle --restart unless-stopped
+pid=$(pid_of unless)
+ferry kill unless >/dev/null
+ferry kill failure >/dev/null
+# A machine that always ends at once, until it is stopped while it has ended.
+check "a machine that fails" run crash "crash mode=triple" --restart on-failure
+crash_restarts() { grep -q "restart 2" "$FERRY_RUNTIME_DIR/crash/log"; }
+check "is started again and again" await crash_restarts
+restarting() { ferry ps --format json | grep -q '"restarting"'; }
+check "which ferry ps shows" await restarting
+check "until it is stopped" await ferry stop crash --timeout 1s
+run loop "crash mode=triple" --restart always >/dev/null
+await restarting
+check "one that waits for its next start can be removed" await ferry rm loop
+loop_is_gone() { [ ! -e "$FERRY_RUNTIME_DIR/loop" ] && no_keeper; }
+check "then nothing is left of it" await loop_is_gone
+check "one that may fail once more" run twice "crash mode=triple" --restart on-failure:1
+twice_ended() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_keeper; }
+check "is started once more" await twice_ended
+check "and no more" sh -c '! grep -q "restart 2" "$1"' - "$FERRY_RUNTIME_DIR/twice/log"
+says "no number makes no sense" 2 "*on-failure:N*" run never idle --restart on-failure:x
+says "a machine that ends well" 0 off run off hello --restart on-failure
+check "stays ended" await is_state off ended
+check "all have stayed ended" [ "$(state always) $(state failure) $(state unless) $(state crash) $(state off)" = "ended ended ended ended ended" ]
+
+# ---- at boot ----
+says "at boot, only 'always' starts a machine that was stopped" 0 always ferry start --at-boot
+says "once" 0 "" ferry start --at-boot
+ferry start unless >/dev/null
+run brief idle --rm >/dev/null
+three_keepers() { [ "$(keepers | wc -l)" = 3 ]; } # that of 'crash' has noticed its end by then
+check "machines with a policy have keepers" await three_keepers
+# The host crashes.
+# shellcheck disable=SC2046 # several
+kill -9 $(keepers) && kill -9 "$(pid_of always)" "$(pid_of unless)" "$(pid_of brief)"
+host_is_down() { [ "$(ferry ps --format json | jq length)" = 0 ]; }
+check "the host is down" await host_is_down
+says "after a crash of the host both start" 0 "always
+unless" ferry start --at-boot
+check "and a temporary machine is removed" no_trace brief
+says "a name doesn't fit" 2 "*give names, or only --at-boot*" ferry start --at-boot always
+
+# ---- at shutdown ----
+run stopped idle --restart unless-stopped >/dev/null
+ferry stop stopped --timeout 1s >/dev/null
+says "a name doesn't fit there either" 2 "*give names, or only --at-shutdown*" ferry stop --at-shutdown always
+says "at shutdown all end" 0 "*always*unless*" ferry stop --at-shutdown --timeout 1s
+check "and are not started again by their policies" [ "$(ferry ps --format json | jq length)" = 0 ]
+says "at boot, all come back but those that a user had stopped" 0 "always
+unless" ferry start --at-boot
+ferry stop always unless --timeout 1s >/dev/null
+check "no keeper is left" await no_keeper
+
+# ---- a start that fails ----
+says "a kernel that is none" 1 "*kernel*" run bad hello --disk "$work/new.img,size=1M" --kernel tests/lib/machine.sh
+check "leaves no new disk" [ ! -e "$work/new.img" ]
+says "memory that no host has" 1 "*" run bad hello --disk "$work/new.img,size=1M" --memory 60T
+check "leaves none either" [ ! -e "$work/new.img" ]
+finish

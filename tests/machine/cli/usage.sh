@@ -1,0 +1,226 @@
+#!/bin/sh
+# test: quick
+# What ferry says to wrong usage, and what works without KVM.
+. tests/lib/machine.sh
+
+says "no command" 2 "*Usage: ferry*run*doctor*" ferry
+says "unknown command" 2 "ferry: 'frobnicate' is not a command*" ferry frobnicate
+says "the command of a similar tool" 2 "ferry: 'launch' is not a command: use \`ferry run\`*" ferry launch
+says "is run if it means the same" 0 "NAME *STATE*" ferry list
+says "also if ours has two words" 0 "Usage: ferry image ls*" ferry images --help
+says "advice where ferry has no such command" 2 "ferry: 'build' is not a command: ferry builds no images*" ferry build .
+says "a disk as virt-install writes it" 1 "*disk image '*nowhere' can't be opened*" ferry run --kernel x --disk path=nowhere
+says "without a path" 2 "*disk 'size=20G': no path given*--disk-size*" ferry run debian --disk size=20G
+says "an option of a similar tool" 2 "*unknown option --vcpus: use --cpus N*" ferry run --vcpus 2
+says "with one dash" 2 "*-smp: use --cpus N*" ferry run -smp 2
+says "a number of CPUs as their model" 2 "*'2' is no CPU model: use --cpus N*" ferry run --cpu 2
+says "a typing error" 2 "ferry: 'strat' is not a command: did you mean \`ferry start\`?*" ferry strat
+says "the beginning of a command" 2 "*did you mean \`ferry stats\`?*" ferry stat
+says "the command of a similar tool in a group" 2 "ferry: vm: there is no command 'launch': use \`ferry vm create\`*" ferry vm launch web
+says "a typing error in a group" 2 "*did you mean \`ferry cluster token\`?*" ferry cluster tokne
+says "two words for one" 2 "*use \`ferry image import\`*" ferry import disk.img
+says "the option of a similar tool" 2 "ferry: run: unknown option --volume: use --share*" ferry run --volume=/a:/b x
+says "its short form" 2 "ferry: rm: unknown option -f: end the machine*" ferry rm -f web
+# Each command would take twice as long with GnuTLS, and each machine 500 KiB more.
+check "GnuTLS is loaded only when it is needed" sh -c '
+    LD_TRACE_LOADED_OBJECTS=1 ferry >"$1" && grep -q libuv "$1" && ! grep gnutls "$1"' - "$work/libraries"
+says "help" 0 "Usage: ferry*inspect*" ferry help
+says "version" 0 "ferry 0.*" ferry --version
+for command in run ps inspect stats why balloon device console logs events wait stop kill pause resume reset rm doctor version; do
+    says "$command --help" 0 "Usage: ferry $command*--help*" ferry $command --help
+    says "help $command" 0 "Usage: ferry $command*--help*" ferry help $command
+    says "$command: unknown option" 2 "ferry: $command: unknown option --frobnicate*" ferry $command --frobnicate
+done
+# Prints the lines of all help texts that don't fit a terminal.
+long_lines() {
+    for command in $(ferry help | sed -n 's/^  \([a-z][a-z-]*\) .*/\1/p'); do
+        ferry help "$command"
+        for sub in $(ferry help "$command" | sed -n 's/^  \([a-z][a-z-]*\)  .*/\1/p'); do
+            ferry "$command" "$sub" --help
+        done
+    done | awk 'length > 80'
+}
+check "help fits 80 columns" [ -z "$(long_lines)" ]
+says "the methods of the API are listed" 0 "*vm.pause *Pauses a machine*" ferry api
+says "and their parameters checked" 2 "ferry: api: \"name\" is missing*" ferry api vm.pause
+says "an option for all machines" 2 "*use \`ferry stop \$(ferry ps -q)\`*" ferry stop --all
+says "missing value" 2 "ferry: run: option --kernel needs a value*" ferry run --kernel
+says "value where none belongs" 2 "ferry: run: option --detach takes no value*" ferry run --detach=yes
+says "too many arguments" 2 "ferry: run: unexpected argument 'b'*" ferry run a b
+says "missing argument" 2 "ferry: pause: an argument is missing*" ferry pause
+says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 3x
+says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
+
+says "no kernel" 2 "ferry: run: no kernel given*" ferry run --name web
+says "neither a file nor an image" 1 "ferry: run: there is no file './nowhere'*" ferry run ./nowhere
+says "bad name" 2 "ferry: run: 'Web!' is not a machine name*" ferry run --name 'Web!' --kernel x
+says "which is explained in words" 2 "*a name has 1 to 40 lower-case letters*" ferry run --name 'Web!' --kernel x
+says "QEMU's single dash" 2 "ferry: run: -name: write --name, with two dashes*" ferry run -name web
+says "docker's -it" 2 "ferry: run: -it: leave it out*" ferry run -it debian
+says "an image that is mistyped" 1 "*did you mean 'debian'?*" ferry run debain
+says "a timeout without a unit is in seconds" 1 "*no machine named 'nobody'*" ferry stop --timeout 10 nobody
+says "bad size" 2 "ferry: run: --memory: '12Q' is not a size*" ferry run --kernel x --memory 12Q
+says "too little memory" 2 "ferry: run: 1 MiB of memory*" ferry run --kernel x --memory 1M
+says "odd memory" 2 "ferry: run: *not whole pages*" ferry run --kernel x --memory 16777217
+says "bad CPU count" 2 "ferry: run: --cpus: '65' is not a number from 1 to 64*" ferry run --kernel x --cpus 65
+says "bad choice" 2 "ferry: run: --on-reboot: 'x' isn't one of: restart, exit*" ferry run --kernel x --on-reboot x
+says "bad choice of four" 2 "ferry: run: --on-panic: 'x' isn't one of: crash, reset, pause, ignore*" ferry run --kernel x --on-panic x
+says "bad disk option" 2 "ferry: run: --disk: disk 'a,rw'*" ferry run --kernel x --disk a,rw
+says "network that isn't known" 2 "ferry: run: --net: net 'bridge=br0': not a network*" ferry run --kernel x --net bridge=br0
+says "missing kernel" 1 "ferry: run: kernel '*/nowhere': No such file or directory" ferry run --kernel nowhere
+says "missing kernel, detached" 1 "ferry: run: kernel '*/nowhere': No such file*" ferry run --detach --kernel nowhere
+says "missing disk" 1 "ferry: run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
+printf 'QFI\373\0\0\0\3' >"$work/disk.qcow2"
+truncate -s 512 "$work/disk.qcow2"
+says "a disk image that isn't raw" 2 "ferry: run: disk image '*/disk.qcow2' is a qcow2 image*qemu-img convert*" \
+    ferry run --kernel nowhere --disk "$work/disk.qcow2"
+says "unless the user says so" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/disk.qcow2,format=raw"
+echo "# A text" >"$work/README.md"
+says "a text is nothing that runs" 2 "ferry: run: '*/README.md' is neither a disk, an installer nor a kernel*" \
+    ferry run "$work/README.md"
+python3 -m zipfile -c "$work/disk.zip" "$work/README.md"
+says "nor is an archive" 2 "ferry: run: '*/disk.zip': it is a ZIP archive*" ferry run "$work/disk.zip"
+says "nor is it a disk" 2 "ferry: run: disk image '*/README.md' is no disk*" ferry run --kernel nowhere --disk "$work/README.md"
+says "nor is the archive" 2 "ferry: run: disk image '*/disk.zip'*: it is a ZIP archive*" ferry run --kernel nowhere --disk "$work/disk.zip"
+# A partition table that counts in sectors of 4096 bytes: the protective entry of its MBR, and the header of its GPT.
+truncate -s 1M "$work/4k.img"
+printf '\0\0\2\0\356\377\377\377\1\0\0\0\377' | dd of="$work/4k.img" bs=1 seek=446 conv=notrunc 2>/dev/null
+printf '\125\252' | dd of="$work/4k.img" bs=1 seek=510 conv=notrunc 2>/dev/null
+printf 'EFI PART\0\0\1\0%012d\1%047d\2\0\0\0\0\0\0\0\200\0\0\0\200\0\0\0' 0 0 | tr 0 '\0' |
+    dd of="$work/4k.img" bs=4096 seek=1 conv=notrunc 2>/dev/null
+says "the guest gets the sectors of the partition table" 0 "*\"sector_size\": 4096*" \
+    ferry vm create web --disk "$work/4k.img" --dry-run
+says "unless the user chooses others" 0 "*\"sector_size\": 512*" ferry vm create web --disk "$work/4k.img,sector=512" --dry-run
+echo "{\"disks\": [{\"path\": \"$work/disk.qcow2\"}]}" >"$work/known.json"
+says "or it is the disk of a known machine" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --config "$work/known.json"
+# The beginning of a Linux kernel.
+{ head -c 514 /dev/zero && printf HdrS; } >"$work/linux"
+says "Linux without a console" 1 "ferry: run: note: Linux will print nothing*--append has no console=ttyS0*" \
+    ferry run --kernel "$work/linux" --append quiet
+says "missing kernel with --debug-exit" 2 "ferry: run: kernel '*" ferry run --debug-exit --kernel nowhere
+check "failed starts leave no machine" [ -z "$(ls "$FERRY_RUNTIME_DIR")" ]
+
+echo '{"kernel": "/k", "cpuz": 1}' >"$work/unknown.json"
+echo '{"kernel": ' >"$work/broken.json"
+says "config: unknown key is named" 2 "*unknown.json: 'cpuz' is not a key*" ferry run --config "$work/unknown.json"
+says "config: broken JSON" 2 "*broken.json, line*" ferry run --config "$work/broken.json"
+says "config: missing file" 2 "*none.json*No such file*" ferry run --config "$work/none.json"
+
+says "help of a group of commands" 0 "*ferry vm COMMAND*create*" ferry help vm
+says "a group without a command" 2 "Usage: ferry cluster COMMAND*" ferry cluster
+says "a command that a group hasn't" 2 "ferry: vm: there is no command 'nonsense'*" ferry vm nonsense
+says "no ferryd" 1 "ferry: vm ls: no ferryd runs for *" ferry vm ls
+says "a choice that has no default" 2 "*'boss' isn't one of: viewer, operator, admin*" \
+    ferry cluster token create --role boss
+says "options come from the table of methods" 0 "*--ttl TIME*--read-only *--tenant TENANT*--out DIR*" \
+    ferry cluster client-certificate --help
+says "and so do their limits" 2 "*--ttl: '4000d' is too long*" ferry cluster token create --role admin --ttl 4000d
+says "and which ones are needed" 2 "*--failsafe on|off is missing*" ferry cluster set
+says "a method for users of a host has no --cluster" 2 "*unknown option --cluster*" ferry cluster release --cluster x
+says "a name that isn't UTF-8" 2 "*isn't valid UTF-8*" ferry cluster tenant show "$(printf '\377')"
+check "a cluster's machine takes the --restart of ferry run" sh -c \
+    '[ "$(ferry vm create m --kernel /x --restart no --dry-run | jq -r .restart)" = never ]'
+says "a tenant's machine" 1 "*'acme/m': to create a tenant's machine, use \`m --tenant acme\`" \
+    ferry vm create acme/m --kernel /x
+says "a relative path for all hosts" 1 "*'x': hosts find files by absolute paths*" ferry vm create m --kernel x
+says "ps of nothing" 0 "NAME *" ferry ps -a
+check "ps as JSON" sh -c '[ "$(ferry ps --format json | jq -c .)" = "[]" ]'
+for command in pause resume reset stop kill inspect stats events console logs wait rm; do
+    says "$command: no such machine" 1 "ferry: $command: there is no machine named 'nobody'*" ferry $command nobody
+done
+says "rm without names" 2 "ferry: rm: give names, or --all*" ferry rm
+says "bad time" 2 "ferry: stop: --timeout: '5x' is not a time*" ferry stop --timeout 5x x
+
+# ---- what is printed, and where ----
+says "help of help" 0 "Usage: ferry*inspect*" ferry help --help
+for command in "ps" "ps --format json" "version" "run --help" "doctor --format json"; do
+    # shellcheck disable=SC2086,SC2016
+    says "$command to a full disk" 1 "ferry: the output can't be written: *" \
+        sh -c 'ferry "$@" >/dev/full' - $command
+done
+# shellcheck disable=SC2016
+says "to a closed output" 1 "ferry: the output can't be written: Bad file descriptor" sh -c 'ferry ps >&-'
+
+# ---- addresses ----
+says "receive: a port that is none" 2 "*with a port from 0 to 65535*" ferry receive --listen tcp://127.0.0.1:65536
+says "store: a port that is none" 1 "*127.0.0.1:65536*" ferry store get a --store 127.0.0.1:65536
+
+# ---- ferryd ----
+says "ferryd --version" 0 "ferryd 0.*" ferryd --version
+says "ferryd --help" 0 "Usage: ferryd*--version*" ferryd --help
+says "ferryd: nothing said" 2 "ferryd: --data DIR is missing*--help*" ferryd
+says "ferryd: unknown option" 2 "ferryd: unknown option --nonsense (see \`ferryd --help\`)" ferryd --nonsense
+says "ferryd: a missing value" 2 "ferryd: option --data needs a value*" ferryd --data
+says "ferryd: an argument" 2 "ferryd: unexpected argument 'x'*" ferryd x
+says "ferryd: a wrong value" 2 "ferryd: --segment: '1' is not a size from 8 MiB*" ferryd --segment 1
+says "ferryd: wrong timeouts" 2 "ferryd: --election: '5' is not two times*" ferryd --election 5
+says "ferryd: a store without memory" 2 "ferryd: --memory: '0' is not a size*" ferryd --memory 0
+says "ferryd: a wrong pool" 2 "ferryd: --host-pool: 'x': a pool is NAME=*" ferryd --host-pool x
+# ferryd refuses to wait for `ferry cluster init` or `join` where neither could ever succeed.
+# ferryd_refuses NAME PATTERN DATA PEER CLIENT [OPTION]...
+ferryd_refuses() {
+    refuses=$1 pattern=$2 data=$3 peer=$4 client=$5
+    shift 5
+    says "ferryd: $refuses" 1 "$pattern" timeout 60 ferryd --data "$data" --name a --listen-peer "$peer" \
+        --listen-client "$client" "$@"
+}
+ferryd_refuses "no port to listen at" "ferryd: 'foo': not an address*" "$work/d" foo 127.0.0.1:7001
+ferryd_refuses "too large a port" "ferryd: '127.0.0.1:65536': not an address*" "$work/d" 127.0.0.1:7000 127.0.0.1:65536
+ferryd_refuses "no address for monitors" "ferryd: --metrics: 'foo': not an*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 --metrics foo
+ferryd_refuses "data in a file" "ferryd: --data: '*/unknown.json' is not a directory" "$work/unknown.json" 127.0.0.1:7000 127.0.0.1:7001
+ferryd_refuses "data nowhere" "ferryd: directory '/proc/x' can't be made: *" /proc/x 127.0.0.1:7000 127.0.0.1:7001
+ferryd_refuses "certificates that aren't there" "ferryd: TLS: *none.pem*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 \
+    --tls-cert none.pem --tls-key none.pem --tls-ca none.pem
+
+mkdir "$work/open" && chmod 777 "$work/open"
+says "open runtime directory" 1 "ferry: ps: runtime directory '*/open' can be written to by others*" \
+    ferry ps --runtime-dir "$work/open"
+long=$work/$(printf 'x%.0s' 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 \
+    31 32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63 64 65 \
+    66 67 68 69 70 71 72 73 74 75 76 77 78 79 80)
+says "long runtime directory" 1 "ferry: run: *choose a shorter runtime directory*" \
+    ferry run --name web --kernel "$GUEST" --runtime-dir "$long"
+
+# The manual page knows every command and option.
+missing=
+sed 's/\\-/-/g' docs/man/ferry.1 >"$work/manual"
+for command in cluster vm run ps inspect stats why balloon device console logs events wait stop kill pause resume reset rm doctor version \
+    cpu top receive migrate snapshot restore store image; do
+    grep -Eq "^\.SS (.*\| )?$command\b" "$work/manual" || missing="$missing $command"
+    for option in $(ferry help $command | grep -oE '^ +(-., )?--[a-z-]+' | grep -oE -- '--[a-z-]+'); do
+        grep -q -- "$option" "$work/manual" || missing="$missing $command:$option"
+    done
+done
+[ -z "$missing" ] && ok "ferry(1) has all of it" || not_ok "ferry(1) has all of it" "$missing"
+missing=
+sed 's/\\-/-/g' docs/man/ferryd.1 >"$work/manual"
+for option in $(ferryd --help | grep -oE -- '--[a-z-]+'); do
+    grep -q -- "$option" "$work/manual" || missing="$missing $option"
+done
+[ -z "$missing" ] && ok "ferryd(1) has all of it" || not_ok "ferryd(1) has all of it" "$missing"
+
+# shellcheck disable=SC2016 # the inner shell's
+check "doctor names missing programs" sh -c 'PATH=$(dirname "$(command -v ferry)") ferry doctor >"$1"
+    grep -q "qemu-img isn.t installed (Debian: apt-get install qemu-utils)" "$1"' - "$work/doctor"
+
+# without_kvm COMMAND...: in a mount namespace whose /dev has no kvm.
+without_kvm() {
+    [ -e /dev/kvm ] || { "$@"; return; }
+    mkdir -p "$work/dev"
+    # shellcheck disable=SC2016 # the inner shell's
+    unshare --map-root-user --mount sh -c 'mount -t tmpfs dev "$0" || exit
+        for node in null zero full urandom; do : >"$0/$node" && mount --bind "/dev/$node" "$0/$node" || exit; done
+        mount --rbind "$0" /dev && exec "$@"' "$work/dev" "$@"
+}
+if without_kvm true 2>/dev/null; then
+    says "doctor without KVM" 1 "*bad * kvm * no machine can run*" without_kvm ferry doctor
+    # shellcheck disable=SC2016
+    check "doctor without KVM as JSON" sh -c \
+        'echo "$1" | jq -e ".kvm_usable == false and .ring0_native == null and (.findings | length > 3)"' - \
+        "$(without_kvm ferry doctor --format json)"
+    says "run without KVM" 1 "ferry: run: /dev/kvm: this host offers no KVM*" without_kvm ferry run --name web --kernel "$GUEST"
+else
+    skip "doctor without KVM" "this host has /dev/kvm, and no mount namespace without it can be made"
+    skip "run without KVM" "this host has /dev/kvm, and no mount namespace without it can be made"
+fi
+finish

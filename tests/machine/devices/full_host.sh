@@ -1,0 +1,59 @@
+#!/bin/sh
+# test: quick kvm
+# A host without space for a disk: the machine is paused and says so, loses nothing, and continues by itself.
+. tests/lib/machine.sh
+
+small=$work/small
+mkdir "$small"
+if ! mount -t tmpfs -o size=1M,mode=755 none "$small" 2>/dev/null; then
+    skip_all "a host without space" "no right to mount"
+fi
+at_exit 'umount -l "$small"'
+truncate -s 4M "$small/disk" "$work/base"
+
+resize() { mount -o "remount,size=$1" "$small"; }
+passed() { ferry logs "$1" | grep -q 'test=blk .*result=pass'; }
+
+# The guest writes 2 MiB, flushes, and compares them.
+run one "blk size=2M" --disk "$small/disk" >/dev/null </dev/null
+check "a machine is paused when its host has no space for a disk" await is_state one paused
+says "ferry ps says why" 0 "*paused (no space for a disk)*" ferry ps
+says "ferry why names the disk" 0 "*there is no space for disk '$small/disk'*" ferry why one
+says "it can't be resumed yet" 1 "*there is no space for disk*" ferry resume one
+says "nor saved" 1 "*there is no space for disk*" ferry snapshot one "$work/snapshot"
+check "the log has it once" [ "$(ferry logs --vmm one | grep -c 'the machine is paused: there is no space')" = 1 ]
+resize 8M
+check "with space it continues by itself, and the guest has lost nothing" await passed one
+
+# A disk with a base also needs space for its map. A user's pause lasts until the user ends it.
+resize 4M && rm "$small/disk" && resize 1M
+run two "blk size=2M" --disk "$small/disk,base=$work/base" >/dev/null </dev/null
+check "the same for a disk with a base" await is_state two paused
+check "a user pauses it, too" ferry pause two
+resize 8M
+says "then it isn't why it is paused" 0 "*it is paused*" ferry why two
+check "and the user resumes it" ferry resume two
+check "with all of its data" await passed two
+
+# A reset drops the writes that wait, as on a computer.
+rm "$small"/* && resize 1M
+truncate -s 4M "$small/disk"
+run three "blk size=2M" --disk "$small/disk" >/dev/null </dev/null
+check "a third one waits" await is_state three paused
+check "it can be reset" ferry reset three
+check "and waits again" await sh -c '[ "$(ferry logs --vmm three | grep -c "machine reset")" = 1 ] && ferry ps | grep -q "three *paused (no space"'
+says "a paused guest can't shut down" 1 "*can't press the power button: there is no space for disk*" ferry stop three
+check "but it can be killed" ferry kill three
+# A cluster's machine keeps its lease meanwhile.
+uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab
+in_seconds() { echo $(($(sed 's/ .*//; s/\.//; s/$/0000000/' /proc/uptime) + $1 * 1000000000)); }
+rm "$small"/* && truncate -s 4M "$small/disk"
+run four "blk size=2M" --disk "$small/disk" --lease "uuid=$uuid,epoch=5,deadline=$(in_seconds 600),new-disks" >/dev/null </dev/null
+check "a cluster's machine waits" await is_state four paused
+deadline=$(in_seconds 700)
+says "its lease is renewed" 0 "*\"state\":\"paused\"*\"deadline_ns\":$deadline*" \
+    ask four "{\"method\":\"lease.renew\",\"params\":{\"uuid\":\"$uuid\",\"epoch\":5,\"boot_id\":\"$(cat /proc/sys/kernel/random/boot_id)\",\"deadline_ns\":$deadline}}"
+resize 8M
+check "and it continues" await passed four
+check "no guest had an error" sh -c '! ferry logs one | grep "blk error"; ! ferry logs two | grep "blk error"'
+finish

@@ -1,0 +1,22 @@
+#!/bin/sh
+# test: quick kvm
+# What people read about a migration.
+. tests/lib/migration.sh
+
+at a run web "pattern size=1M" >/dev/null
+await grep -q 'pattern ready' "$work/a/web/console.log"
+says "another cluster is no target" 1 "*'paris:' means another cluster, but 'web' is a machine of this host*" at a ferry migrate web paris:
+says "no receiver" 1 "*nothing listens at tcp://127.0.0.1:1: start \`ferry receive\` there*" at a ferry migrate web tcp://127.0.0.1:1
+says "the status has the reason" 0 "web: migration to tcp://127.0.0.1:1 failed: nothing listens*" at a ferry migrate web --status
+
+# The progress is one line, which overwrites itself and fits.
+receive b
+at a on_terminal_of 80 ferry migrate web "$place" --bandwidth 512K --downtime 3s >"$work/terminal"
+escape=$(printf '\033')
+sed "s/$escape\[K/\n/g" "$work/terminal" >"$work/drawn"
+check "the progress is shown" grep -q "^round 1, [0-9]*%: .* left" "$work/drawn"
+check "no line of it is wider than the terminal" sh -c "! grep '^round' '$work/drawn' | grep -E '^.{80}'"
+check "it is one line, and the result follows" [ "$(wc -l <"$work/terminal")" = 1 ]
+says "the result stays on this host" 0 "web migrated to $place: *downtime*" at a ferry migrate web --status
+check "also for programs" [ "$(phase a web)" = completed ]
+finish

@@ -1,0 +1,26 @@
+#!/bin/sh
+# test: quick kvm
+# A guest of which one vCPU writes faster than the link carries, and two only count: the migration slows the one.
+. tests/lib/migration.sh
+
+# ferry_steal N: steal time of vCPU N that ferry caused, in ns. The sum migrates with the machine.
+ferry_steal() { at b ferry stats w --format json | jq ".vcpus[$1].ferry_steal_ns"; }
+writer() { at a run w "dirty size=16M rate=0 bytes=512 seconds=0 writers=1" --memory 64M --cpus 3 >/dev/null && await grep -q 'dirty ms=' "$work/a/w/console.log"; }
+
+check "one vCPU that writes, and two that don't" writer
+receive b
+# A hundredth of a CPU, which is what a vCPU keeps at least, writes some 16 MB/s: this link takes them away.
+check "it migrates, slowed" at a ferry migrate w "$place" --bandwidth 40M --downtime 100ms --throttle 99 --timeout 5m
+await is_at b w running
+written=$(ferry_steal 0)
+check "the one was" [ "$written" -gt 0 ]
+for i in 1 2; do
+    others=$(ferry_steal $i)
+    if [ $((others * 10)) -le "$written" ]; then
+        ok "vCPU $i wasn't"
+    else
+        not_ok "vCPU $i wasn't" "its steal time is $others ns, that of the writer $written ns"
+    fi
+done
+at b ferry kill w >/dev/null
+finish

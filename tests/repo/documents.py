@@ -1,0 +1,164 @@
+#!/usr/bin/env python3
+# test: quick
+"""check.py: the documents say what is so. Prints TAP.
+
+Links lead to files and headings that exist, each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
+in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
+the functions that architecture.md follows, and the reference of methods is up to date.
+"""
+
+import functools
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent.parent
+PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")])
+FOR_USERS = [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]
+WIDTH = 105  # of text; tables, links and code may be wider
+faults = []
+
+
+def report(what):
+    for fault in faults:
+        print(f"# {fault}")
+    print(f"{'not ok' if faults else 'ok'} - {what}")
+    failed = bool(faults)
+    faults.clear()
+    return failed
+
+
+def prose_of(text):
+    """Without blocks of code."""
+    return re.sub(r"^( *)```.*?^\1```$", "", text, flags=re.M | re.S)
+
+
+@functools.lru_cache(None)
+def anchors_of(page):
+    headings = re.findall(r"^#+ (.*)$", prose_of(page.read_text()), re.M)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def check_links():
+    for page in PAGES:
+        for link in re.findall(r"\]\(([^)\s]+)\)", prose_of(page.read_text())):
+            if re.match(r"\w+:", link):
+                continue
+            path, _, anchor = link.partition("#")
+            target = (page.parent / path).resolve() if path else page
+            if not target.exists():
+                faults.append(f"{page.relative_to(ROOT)}: there is no {link}")
+            elif anchor and anchor not in anchors_of(target):
+                faults.append(f"{page.relative_to(ROOT)}: {path} has no heading #{anchor}")
+    return report("links lead somewhere")
+
+
+def check_index():
+    index = (ROOT / "docs/README.md").read_text()
+    for page in (ROOT / "docs").rglob("*.md"):
+        name = str(page.relative_to(ROOT / "docs"))
+        if name != "README.md" and f"]({name})" not in index:
+            faults.append(f"docs/README.md: {name} is missing")
+    return report("each page is in the index")
+
+
+def check_width():
+    for page in FOR_USERS:
+        for number, line in enumerate(prose_of(page.read_text()).splitlines(), 1):
+            if len(line) > WIDTH and not re.match(r"\||<!--|!\[|`", line):
+                faults.append(f"{page.relative_to(ROOT)}: a line has {len(line)} characters: {line[:50]}...")
+    return report("lines of the guide are short")
+
+
+@functools.lru_cache(None)
+def help_of(*command):
+    result = subprocess.run([ROOT / "build" / command[0], *command[1:], "--help"], capture_output=True, text=True, check=False)
+    return result.stdout if result.returncode == 0 else ""
+
+
+def commands_in(text):
+    """Words of each ferry command in blocks of sh and in `code`."""
+    blocks = "\n".join(re.findall(r"^ *```sh.*?\n(.*?)^ *```$", text, re.M | re.S)).replace("\\\n", " ")
+    for line in [*blocks.splitlines(), *re.findall(r"`([^`\n]+)`", prose_of(text))]:
+        for command in re.split(r"[|;&]| -- |\$\(", re.sub(r"(^|\s)#.*|'[^']*'|\"[^\"]*\"", " ", line)):
+            words = command.split()
+            if words and words[0] in ("ferry", "ferryd"):
+                yield words
+
+
+def check_options():
+    for page in FOR_USERS:
+        for words in commands_in(page.read_text()):
+            options = [word.split("=")[0] for word in words if word.startswith("-")]
+            command = words[:1]
+            if words[0] == "ferry" and len(words) > 1 and re.match("[a-z]", words[1]):
+                command = words[:3] if words[1] in ("cluster", "vm", "device", "store", "image", "net") and len(words) > 2 else words[:2]
+                if command[2:] and command[2] in ("device", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
+                    command = words[:4]
+                if words[1:3] == ["snapshot", "rm"]:
+                    command = words[:3]
+            text = help_of(*command)
+            if not text:
+                faults.append(f"{page.relative_to(ROOT)}: there is no `{' '.join(command)}`")
+            for option in options if text else []:
+                if option not in ("--help", "--version") and not re.search(rf"(^|[\s\[|]){option}\b", text, re.M):
+                    faults.append(f"{page.relative_to(ROOT)}: `{' '.join(command)}` has no {option}")
+    return report("commands and options are those of --help")
+
+
+def check_messages():
+    text = "".join(path.read_text(errors="replace") for path in ROOT.rglob("*.c")
+                   if path.relative_to(ROOT).parts[0] not in ("tests", "bench", "build"))
+    text = re.sub(r'"\s*\n\s*"', "", text)  # literals over several lines
+    page = ROOT / "docs/guide/troubleshooting.md"
+    messages = re.findall(r"^`(.*)`\\$", page.read_text(), re.M)
+    system = {os.strerror(code) for code in range(1, 133)}
+    for message in messages:
+        for part in message.split("…"):
+            part = part.strip(" ':;,")
+            if part not in text and part not in system:
+                faults.append(f"{page.relative_to(ROOT)}: no source has the message '{part}'")
+    if not messages:
+        faults.append("there are none")
+    return report(f"{len(messages)} error messages are those of the sources")
+
+
+def check_examples():
+    """Code in CONTRIBUTING.md is that of the sources."""
+    sources = "".join(path.read_text(errors="replace") for path in [*(ROOT / "api").rglob("*.[ch]"), *(ROOT / "cli").rglob("*.c")])
+    examples = re.findall(r"^```c\n(.*?)^```$", (ROOT / "CONTRIBUTING.md").read_text(), re.M | re.S)
+    for example in examples:
+        if example not in sources:
+            faults.append(f"CONTRIBUTING.md: no source has this code: {example.splitlines()[0]}")
+    if not examples:
+        faults.append("there are none")
+    return report("examples for developers are code of the sources")
+
+
+def check_walks():
+    """The functions in the table "Follow a request" are in the files that it names."""
+    table = (ROOT / "docs/internals/architecture.md").read_text().split("## Follow a request")[1].split("\n## ")[0]
+    places = re.findall(r"((?:`\w+\(\)`(?:, | and )?)+) in `([\w/]+\.c)`", table)
+    for functions, file in places:
+        source = (ROOT / file).read_text() if (ROOT / file).exists() else ""
+        for function in re.findall(r"\w+(?=\()", functions):
+            if not re.search(rf"^\w.*\b{function}\(", source, re.M):
+                faults.append(f"docs/internals/architecture.md: {file} has no function {function}()")
+    if not places:
+        faults.append("there are none")
+    return report("the ways through the code lead to its functions")
+
+
+def check_methods():
+    program = ROOT / "build/tests/repo/methods_page"
+    printed = subprocess.run([program], capture_output=True, text=True, check=True).stdout
+    if printed != (ROOT / "docs/reference/methods.md").read_text():
+        faults.append("docs/reference/methods.md is outdated: `make methods-page` writes it")
+    return report("the page of methods is that of ferryd's table")
+
+
+os.chdir(ROOT)
+sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_walks(),
+              check_methods()]))

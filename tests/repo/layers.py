@@ -1,0 +1,141 @@
+#!/usr/bin/env python3
+# test: quick
+"""Checks who includes whom: each folder only what LAYERS allows, and no circle between folders; and who starts which
+programs. docs/internals/architecture.md explains the order."""
+
+import pathlib
+import re
+import sys
+
+ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
+INCLUDE = re.compile(r'^#include "([^"]+)/[^"/]+"', re.M)
+
+# A folder may include itself, the folders named beside it, and what those may include. Subfolders that are not named
+# belong to the one above.
+LAYERS = {
+    "base": [],
+    "devices": ["base"],
+    "vmm": ["devices"],
+    "migrate": ["vmm"],
+    "host": ["migrate"],
+    "store": ["base"],
+    "store/raft": ["base"],
+    "store/wal": ["store/raft"],
+    "store/state": ["base"],
+    "store/net": ["base"],
+    "store/etcd": ["store/state"],
+    "store/client": ["store/net", "store/state"],
+    "cluster/placement": ["base"],
+    "cluster/records": ["store/client", "cluster/placement", "host"],
+    "cluster/agent": ["cluster/records"],
+    "cluster/manager": ["cluster/records"],
+    "cluster/images": ["cluster/records"],
+    "cluster/member": ["store/etcd", "store/wal", "cluster/records"],
+    "cluster": ["cluster/agent", "cluster/images", "cluster/manager", "cluster/member"],
+    "api": ["cluster"],
+    "ferryd": ["api"],
+    "cli": ["ferryd"],
+}
+
+# Each file that starts programs, and what it starts. ferry's own are named by their entries, such as MACHINE_PROGRAM. The
+# header that defines an entry must be one that the file may include, so started programs point down, too.
+STARTS_PROGRAMS = {
+    "api/ask_worker.c": "WORKER_PROGRAM",
+    "api/streams/stream_process.c": "STREAM_PROGRAM",
+    "cli/access/ssh_target.c": "ssh",
+    "cli/host/disk_server.c": "nbdkit",
+    "cli/screen.c": "xtigervncviewer",
+    "cli/ssh.c": "ssh scp",
+    "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
+    "cluster/images/image_driver.c": "WORKER_PROGRAM",
+    "host/images/convert.c": "qemu-img, and programs that unpack",
+    "host/images/import.c": "tar",
+    "host/images/verify/signature.c": "gpgv",
+    "host/life/disk_guard_test.c": "a script of the tests",
+    "host/life/keeper.c": "MACHINE_PROGRAM",
+    "host/make/login.c": "ssh-keygen",
+    "host/make/snapshot_export.c": "qemu-img tar",
+    "host/networks/network_dns.c": "dnsmasq",
+    "host/networks/network_links.c": "ip bridge nft",
+    "host/pools/pools.c": "the programs of LVM and other storage",
+    "host/process/machine_spawn.c": "MACHINE_PROGRAM",
+    "vmm/helpers/helper_net.c": "passt",
+    "vmm/helpers/helper_share.c": "virtiofsd",
+}
+# These files find ferry's own program, and don't start it.
+FINDS_OWN_PROGRAM = {
+    "api/web/files.c": "the page is beside it",
+    "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
+}
+START = re.compile(r"\b(run_program\w*|program_start|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
+OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
+# The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
+OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
+OWN_MACHINE = re.compile(r"\bmachine_program_find\b|\bmachines->program\b")
+ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM)_PROGRAM\b")
+
+def layer_of(folder):
+    """The most exact entry of LAYERS for a folder, or None for what is no layer (guest/, tests/)."""
+    while folder and folder not in LAYERS:
+        folder = folder.rpartition("/")[0]
+    return folder or None
+
+def reachable(layer, above=()):
+    """All layers that `layer` may include, itself among them."""
+    if layer in above:
+        raise ValueError(f"LAYERS has a circle: {' -> '.join([*above, layer])}")
+    found = {layer}
+    for lower in LAYERS[layer]:
+        found |= reachable(lower, (*above, layer))
+    return found
+
+def violations(path, text):
+    """The includes of a file that its layer does not allow."""
+    own = layer_of(str(pathlib.PurePosixPath(path).parent))
+    allowed = reachable(own)
+    return [f"{path}: {own} must not include {folder}" for folder in INCLUDE.findall(text)
+            if layer_of(folder) and layer_of(folder) not in allowed]
+
+def program_faults(path, text):
+    """What is wrong with the programs that a file starts."""
+    code = re.sub(r"//.*", "", text)
+    if path.startswith(("base/process/run_program.", "base/sandbox/confined_program.")):  # they start what their callers say
+        return []
+    # ferry-machine is a program of its own, so its arguments are no command.
+    code = OWN_MACHINE.sub("MACHINE_PROGRAM", code)
+    starts, entries = bool(START.search(code)), set(ENTRY.findall(code))
+    faults = [f"{path}: runs the command line with {word}: call a function instead"
+              for word in OWN_ARGUMENTS.findall(code) if not ENTRY.fullmatch(word)]
+    if starts != (path in STARTS_PROGRAMS):
+        faults.append(f"{path}: STARTS_PROGRAMS must have it exactly if it starts programs")
+    elif starts and entries != set(ENTRY.findall(STARTS_PROGRAMS[path])):
+        faults.append(f"{path}: starts {sorted(entries)} of ferry, and STARTS_PROGRAMS says something else")
+    if re.search(OWN_PROGRAM, code) and not entries and path not in FINDS_OWN_PROGRAM:
+        faults.append(f"{path}: uses ferry's own program without an entry: call a function instead")
+    return faults
+
+def main():
+    # The check itself: an include that points up is found, one that points down is not.
+    works = (violations("base/log.c", '#include "vmm/machine.h"\n')
+             and violations("store/raft/raft.c", '#include "store/wal/wal.h"\n')
+             and not violations("vmm/boot/elf_image.c", '#include "base/error.h"\n#include "vmm/ram.h"\n'))
+    print(f"{'ok' if works else 'not ok'} - an include that points up is found")
+    counts = (program_faults("host/life/rm.c", 'run_program(words, "coreutils", err);')
+              and program_faults("host/make/login.c", 'a[] = {"ferry", "start", name, NULL}; run_program(a);')
+              and program_faults("host/life/keeper.c", 'a[] = {PROGRAM_SELF, "start", NULL}; execv(MACHINE_PROGRAM);')
+              and not program_faults("host/life/keeper.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
+    print(f"{'ok' if counts else 'not ok'} - a program that isn't listed is found, and so is the command line")
+    wrong, runners = [], []
+    for top in sorted({layer.split("/")[0] for layer in LAYERS}):
+        for path in sorted((ROOT / top).rglob("*.[ch]")):
+            name, text = path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8")
+            wrong += violations(name, text)
+            runners += program_faults(name, text)
+    print(f"{'not ok' if wrong else 'ok'} - every include points down")
+    print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
+    for line in wrong + runners:
+        print(f"# {line}")
+    return 1 if wrong or runners or not works or not counts else 0
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,169 @@
+// test: quick background -- --seeds 600
+// test[old-reads]: quick background -- --old-reads --seeds 600
+// test[losses]: quick background -- --losses --seeds 600
+// test[between]: quick background -- --between --seeds 1000
+// test[long]: soak background -- --from 1000000 --seeds 50000
+
+// never_twice: runs seeds or mutants, and prints TAP, or shows one run as text.
+#include <getopt.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "between.h"
+#include "tests/sim/tap.h"
+#include "world.h"
+
+// Each must be caught within `seeds`, or the one that FERRY_MUTANT has chosen.
+static int play_mutants(struct world *world, uint64_t from, uint64_t step, uint64_t seeds)
+{
+    const enum mutant only = active_mutant;
+    struct tap tap = {0};
+    for (int i = 1; i < MUTANT_COUNT; i++) {
+        uint64_t tried = 0;
+        if (strcmp(mutant_texts[i].part, "cluster") != 0 || (only && i != (int)only))
+            continue;
+        active_mutant = (enum mutant)i;
+        world->loses = i >= MUTANT_LOSS_FORGOTTEN;
+        do
+            world_run(world, from + step * tried, false);
+        while (!world->failure[0] && ++tried < seeds);
+        if (tap_ok(&tap, world->failure[0], "%s (%s) is caught after %lu seeds",
+                   mutant_texts[i].name, mutant_texts[i].what, tried + 1))
+            printf("# %s\n", world->failure);
+    }
+    return tap_end(&tap);
+}
+
+static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_t seeds)
+{
+    struct tap tap = {0};
+    uint64_t starts = 0, migrations = 0, continued = 0, fences = 0, declared = 0, counted = 0,
+             events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
+             excused = 0, moved = 0;
+    for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
+        world_run(world, seed, false);
+        starts += world->starts;
+        migrations += world->migrations;
+        continued += world->continued;
+        fences += world->fences;
+        declared += world->declared;
+        counted += world->counted;
+        over_limit += world->over_limit;
+        confirmed += world->confirmed;
+        copies += world->copies_refused;
+        retired += world->retired;
+        excused += world->excused;
+        moved += world->moved;
+        events += world->events.done;
+        if (world->failure[0]) {
+            failed++;
+            printf("# seed %lu: %s\n# replay: build/tests/sim/never_twice/never_twice%s --seed %lu\n",
+                   seed, world->failure,
+                   world->loses       ? " --losses"
+                   : world->old_reads ? " --old-reads"
+                                      : "",
+                   seed);
+        }
+    }
+    tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
+    if (world->loses) {
+        tap_ok(&tap, retired > seeds / 2, "%lu hosts have noticed that the store lost changes",
+               retired);
+        tap_ok(
+            &tap, excused <= seeds / 10,
+            "a machine without a deadline ran twice in %lu runs, because no host had noticed the "
+            "loss in time",
+            excused);
+        return tap_end(&tap);
+    }
+    // Check that enough has happened in the runs.
+    tap_ok(
+        &tap,
+        starts > 5 * seeds && migrations > seeds / 4 && continued > seeds / 4 && fences > seeds &&
+            declared > seeds / 20 && counted > starts / 2 && over_limit > seeds / 20 &&
+            confirmed > seeds && copies > seeds / 20 && moved > seeds / 4,
+        "%lu starts, %lu migrations, %lu continued, %lu fences, %lu declared dead, %lu "
+        "intervals of usage, %lu requests above a tenant's limit, %lu deadlines by confirmations, "
+        "%lu refused copies of hosts, %lu agents in another place, %lu events",
+        starts, migrations, continued, fences, declared, counted, over_limit, confirmed, copies,
+        moved, events);
+    return tap_end(&tap);
+}
+
+static int play_one(struct world *world, uint64_t seed)
+{
+    world_run(world, seed, true);
+    printf("%s\n", world->failure[0] ? world->failure : "nothing wrong");
+    return world->failure[0] != 0;
+}
+
+int main(int argc, char **argv)
+{
+    static const struct option options[] = {
+        {"seeds", required_argument, NULL, 's'},
+        {"from", required_argument, NULL, 'f'},
+        {"step", required_argument, NULL, 't'},
+        {"seed", required_argument, NULL, 'o'},
+        {"mutants", no_argument, NULL, 'm'},
+        {"old-reads", no_argument, NULL, 'r'},
+        {"losses", no_argument, NULL, 'l'},
+        {"between", no_argument, NULL, 'b'},
+        {NULL, 0, NULL, 0},
+    };
+    uint64_t seeds = 200, from = 1, step = 1, one = 0;
+    bool single = false, all_mutants = false, old_reads = false, loses = false, between = false;
+    int option;
+    while ((option = getopt_long(argc, argv, "", options, NULL)) != -1) {
+        switch (option) {
+        case 's':
+            seeds = strtoull(optarg, NULL, 10);
+            break;
+        case 'f':
+            from = strtoull(optarg, NULL, 10);
+            break;
+        case 't':
+            step = strtoull(optarg, NULL, 10);
+            break;
+        case 'o':
+            one = strtoull(optarg, NULL, 10);
+            single = true;
+            break;
+        case 'm':
+            all_mutants = true;
+            break;
+        case 'r':
+            old_reads = true;
+            break;
+        case 'b':
+            between = true;
+            break;
+        case 'l':
+            loses = true;
+            break;
+        default:
+            fprintf(
+                stderr,
+                "usage: never_twice [--old-reads] [--losses] [--between] [--seeds N] [--from N] "
+                "[--step N] | --seed N | --mutants\n");
+            return 2;
+        }
+    }
+    if (between)
+        return between_play(single ? one : from, single ? 1 : seeds, all_mutants);
+    struct world *world = sim_allocate(sizeof(*world));
+    memset(world, 0, sizeof(*world));
+    world->old_reads = old_reads;
+    world->loses = loses;
+    sim_events_init(&world->events);
+    int status = single ? play_one(world, one) : 0;
+    if (!single && !all_mutants)
+        status = play_seeds(world, from, step, seeds);
+    if (!single && all_mutants)
+        status = play_mutants(world, from, step, seeds);
+    world_free(world);
+    sim_events_free(&world->events);
+    free(world);
+    return status;
+}

@@ -1,0 +1,353 @@
+// A cluster of hosts in simulated time. It runs the real step functions of agents, managers,
+// renewals and arbiters. Everything else is a model: the store (which is linearizable, slow, and
+// loses requests and answers), the machines' processes with their deadlines, their disks, and the
+// clocks of the hosts.
+//
+// These rules are checked after every event: at most one process of a machine is in its guest, at
+// most one has writes to its disk under way, and no two starts had the same epoch. usage.c checks
+// what the cluster has counted.
+#pragma once
+
+#include "cluster/agent/agent.h"
+#include "cluster/agent/failsafe.h"
+#include "cluster/agent/renewal.h"
+#include "cluster/manager/manager.h"
+#include "tests/lib/defects/mutant.h"
+#include "tests/sim/events.h"
+#include "tests/sim/random.h"
+
+enum { HOSTS = 4, MACHINES = 4, PROCESSES = 96, REQUESTS = 512, EPOCHS = 512, STARTS = 8 };
+
+#define FOREVER UINT64_MAX
+
+// A part of a host that can be paused. Messages to it wait meanwhile.
+struct part {
+    bool up;
+    uint32_t generation; // grows when it ends: replies to an earlier one are dropped
+    sim_time paused_until;
+};
+
+struct sim_agent {
+    struct part part;
+    struct record_view view;
+    bool registered, reading, committing_status;
+    struct agent_self self;
+    struct registration registration;
+    struct renewal renewal;
+    struct failsafe failsafe;
+    bool renewing;
+    uint32_t renewal_number;
+    struct agent_machine machines[MACHINES];
+};
+
+struct sim_manager {
+    struct part part;
+    struct manager core;
+    struct record_view view;
+    bool reading;
+    unsigned committing;
+    char instance[UUID_TEXT_SIZE];
+    sim_time takes_over_at;
+};
+
+struct host {
+    struct world *world;
+    int index;
+    char name[8];
+    bool up, cut_to_store, cut_from_store;
+    bool retired;               // it has noticed that the store lost changes
+    bool renewals_lost;         // but other requests of this host reach the store
+    bool lagging, answers_lag;  // answers_lag: only the answers are slow
+    sim_time switch_lags_until; // the arbiter is slow until then
+    uint64_t boots;
+    // Another computer has a copy of its disk, and is the host now, or was so first.
+    bool refused;
+    uint64_t starts[STARTS]; // on its disk (struct registration)
+    // The PID namespace of its ferryd. In the first one, 0, all processes can be seen.
+    unsigned place;
+    char place_text[RECORD_PLACE_SIZE];
+    // CLOCK_BOOTTIME: `offset` at `base`, then 1000 ns +- `ppm` a microsecond.
+    sim_time clock_base;
+    uint64_t clock_offset;
+    int64_t ppm;
+    struct sim_agent agent;
+    struct sim_manager manager;
+};
+
+enum process_phase {
+    PROCESS_FREE,
+    PROCESS_BEGUN,   // between fork and its runtime lock
+    PROCESS_WAITING, // for its disk
+    PROCESS_RUNNING,
+    PROCESS_INCOMING,
+    PROCESS_IN_DOUBT, // a source that doesn't know the outcome
+    PROCESS_LOST,
+    PROCESS_ENDING, // being ended, or dead with writes under way
+};
+
+struct process {
+    enum process_phase phase;
+    struct world *world;
+    int host, machine;
+    uint32_t number; // of this use of the slot
+    uint64_t epoch, deadline;
+    bool unbounded;            // without a deadline, whatever is in `deadline`
+    uint32_t agent_generation; // of the agent that started it
+    unsigned place;            // of that agent
+    bool overlooked;           // a later agent couldn't see it, and took it for ended
+    bool paused;
+    sim_time paused_until; // when `paused` ends
+    bool in_guest;
+    bool has_lock;       // of the disk
+    sim_time writes_end; // its last write so far ends then
+    bool on_host;        // its runtime lock is held; false: only its last writes are left
+    bool migrating, asked_commit, answer_awaited, committed, loaded;
+    char migration_id[UUID_TEXT_SIZE];
+    uint64_t seen; // a revision that has the migration
+    int peer;      // process index of the other side of a migration
+    sim_time lost_at;
+    enum local_end end; // that it reports when its last write has ended
+};
+
+struct machine {
+    char uuid[UUID_TEXT_SIZE];
+    bool no_ha;
+    bool has_disk; // that all hosts reach
+    uint64_t disk_epoch;
+    bool own_disks;                   // that only its host has (own_disks.c)
+    uint64_t contents[HOSTS], newest; // what the copies have, by host; what the right one has
+    int lock_holder;                  // process index, -1
+    // By host: how the last process there ended.
+    enum local_end end[HOSTS];
+    uint64_t end_epoch[HOSTS];
+    char not_received[HOSTS][UUID_TEXT_SIZE]; // the migration whose receiver couldn't start
+    uint64_t used_epochs[EPOCHS];
+    unsigned used_count;
+    // Epochs that the store has given to hosts for a start.
+    uint64_t given_epochs[EPOCHS];
+    int given_hosts[EPOCHS];
+    unsigned given_count;
+    uint64_t last_ran; // epoch of the process that was in its guest last
+};
+
+enum request_kind {
+    REQUEST_READ_AGENT,
+    REQUEST_READ_MANAGER,
+    REQUEST_READ_REGISTER,
+    REQUEST_READ_ARBITER,
+    REQUEST_RENEWAL,
+    REQUEST_REGISTER,
+    REQUEST_AGENT,
+    REQUEST_MANAGER,
+    REQUEST_MANAGER_TAKE,
+    REQUEST_ARBITER
+};
+
+struct request {
+    bool used, done, executed;
+    enum request_kind kind;
+    uint32_t number;
+    int host, machine, process;
+    uint32_t generation, process_number;
+    enum arbiter_ask ask;
+    bool reads;
+    bool takes;      // it starts a machine or fences a host
+    unsigned branch; // of the store, when it was carried out
+    struct change change;
+    enum change_outcome outcome;
+    struct record_view view;
+    uint64_t revision;
+};
+
+enum { USAGE_INTERVALS = 1024, USAGE_SUMS = 4 * MACHINES, USAGE_FOLDS = 8 };
+
+// What the store, and the truth, say about the machines' usage.
+struct sim_usage {
+    struct sim_random random;
+    bool exact; // all hosts have the right time
+    uint64_t clock_errors[HOSTS];
+    // A renewal that was under way for long may replace a later one. Then the record says less than
+    // the host has got, by up to so many milliseconds.
+    uint64_t renewed_ms[HOSTS], overtaken_ms;
+    struct sim_interval {
+        char name[RECORD_NAME_SIZE];
+        struct usage_record value;
+    } intervals[USAGE_INTERVALS];
+    unsigned interval_count;
+    struct sim_sum {
+        char name[RECORD_NAME_SIZE];
+        struct usage_month_record value;
+    } sums[USAGE_SUMS];
+    unsigned sum_count;
+    // Intervals that were read, and will be added to their months, perhaps twice.
+    struct sim_interval folds[USAGE_FOLDS];
+    struct sim_usage_of {
+        struct usage_record ended[USAGE_INTERVALS]; // all that were ever written
+        unsigned count;
+        struct {
+            sim_time from, to;
+        } ran[USAGE_INTERVALS];
+        unsigned ran_count;
+        bool runs;
+        sim_time deleted; // 0: it isn't
+    } machines[MACHINES];
+};
+
+// The main kind of fault in a run. Runs with odd seeds have all kinds.
+enum focus { FOCUS_MIXED, FOCUS_SWITCH, FOCUS_START, FOCUS_FENCE, FOCUS_COUNT };
+
+struct tenant_client;       // starts machines of the tenant
+struct waiting;             // an answer whose receiver was paused
+struct pending_declaration; // what an operator has seen and will declare
+struct sim_failsafe;        // questions between hosts
+struct sim_losses;          // what hosts have seen of the store
+
+struct world {
+    enum focus focus;
+    struct waiting *waiting;
+    struct pending_declaration *declarations;
+    struct sim_failsafe *failsafe; // NULL: the mode is off
+    bool old_reads;                // stays the same for all runs
+    bool loses;                    // the same
+    struct sim_losses *losses;     // NULL: the store loses nothing
+    struct past *past;             // the states that reads may show; NULL: only the present one
+    struct sim_events events;
+    struct sim_random random, faults, places;
+    struct record_view store;
+    uint64_t revision;
+    sim_time store_stalled_until;
+    struct host hosts[HOSTS];
+    int host_count;
+    struct host *copy; // of a host in `hosts`, with the same name; NULL: none
+    struct machine machines[MACHINES];
+    int machine_count;
+    struct process processes[PROCESSES];
+    struct request requests[REQUESTS];
+    uint32_t next_number;
+    bool faulty, trace;
+    uint32_t slow_rate, loss_rate; // of messages to and from the store, in a million
+    sim_time faults_end;
+    struct settings_record settings;
+    uint32_t tenant_cpus; // of the tenant that has all machines; 0: they have none
+    struct tenant_client *clients;
+    uint64_t over_limit; // requests that were refused because of it
+    char failure[400];
+    struct sim_usage usage;
+    // To check that the runs do something.
+    uint64_t starts, migrations, continued, fences, declared, counted, confirmed, copies_refused,
+        retired, excused;
+    uint64_t moved; // agents to another place
+};
+
+// world.c
+void world_run(struct world *world, uint64_t seed, bool trace);
+void world_free(struct world *world);
+void world_fail(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void world_trace(struct world *world, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+uint64_t host_clock(const struct host *host);
+// When this host's clock will show `local`; not before now.
+sim_time host_when(const struct host *host, uint64_t local);
+
+// Cuts a host off from the store for a while. The owner is the host.
+void host_is_cut_off(void *owner, uint64_t argument);
+// Makes its connection to the store slow, and then cuts it.
+void host_lags(struct host *host, sim_time pause);
+
+// store.c
+void store_begin(struct world *world, uint64_t seed);
+// Called after the run.
+void store_free(struct world *world);
+void store_send(struct host *host, const struct request *what);
+void store_view_copy(struct record_view *to, const struct record_view *from);
+void store_client_change(struct world *world, const struct change *change);
+
+// hosts.c
+void host_boot(struct host *host);
+void host_power_off(struct host *host);
+// Sends the present deadline to the host's processes.
+void host_forward_deadline(struct host *host);
+// Called after the run.
+void hosts_forget_answers(struct world *world);
+void agent_begin(struct host *host);
+void agent_kill(struct host *host);
+// Its next agent begins in another PID namespace.
+void agent_change_place(struct host *host, unsigned place);
+void manager_begin(struct host *host);
+void manager_kill(struct host *host);
+void host_answered(struct host *host, struct request *request);
+int machine_index(const struct world *world, const char *uuid);
+
+// own_disks.c
+// The only host where the machine may start, or NULL.
+const char *own_disks_home(const struct world *world, const struct machine_entry *entry);
+// The guest runs, and writes to the disk.
+void own_disks_run(struct world *world, int machine, int host);
+// A migration has copied the disk.
+void own_disks_copy(struct world *world, int machine, int from, int to);
+
+// copies.c
+// Copies a host's disk to another computer at some time, in some runs.
+void copies_begin(struct world *world, uint64_t seed);
+bool copies_exist(const struct world *world, const struct host *host);
+// Returns the computer that takes part in the cluster as this host.
+const struct host *copies_find_host(const struct world *world, const struct host *host);
+
+// operators.c
+void operators_act(void *owner, uint64_t argument);
+// Called after the run.
+void operators_free(struct world *world);
+
+// failsafe.c
+void failsafe_begin(struct world *world, uint64_t seed);
+// Asks the other hosts, if the host's lease isn't renewed.
+void failsafe_ask(struct host *host);
+
+// losses.c
+void losses_begin(struct world *world, uint64_t seed);
+// Called after the run.
+void losses_free(struct world *world);
+bool losses_happened(const struct world *world);
+unsigned losses_branch(const struct world *world);
+void losses_committed(struct world *world);
+// A host's ferryd starts.
+void losses_restart(struct host *host);
+// The store gets a request. Returns false if the host doesn't send it, because it takes no machine.
+bool losses_send(struct host *host, struct request *request);
+// Whether hosts refuse an operator's fence, because it could rest on a lost change.
+bool losses_refuse_fence(const struct world *world);
+// An answer has arrived. Returns false if the host doesn't take it.
+bool losses_accept(struct host *host, struct request *request);
+// Whether a machine without a deadline may run twice, because its host had no contact with the
+// store until another one could start it.
+bool losses_excuse(const struct world *world, int machine);
+
+// usage.c
+uint64_t host_time_ms(const struct host *host); // CLOCK_REALTIME
+void usage_begin(struct world *world, uint64_t seed);
+uint64_t usage_mod(struct world *world, const struct record_key *key);
+void usage_committed(struct world *world, const struct change *change);
+void usage_observe(struct world *world, int machine, bool runs);
+void usage_judge(struct world *world); // after the run
+
+// tenants.c
+#define TENANT "t"
+void tenants_begin(struct world *world);
+void tenants_judge(struct world *world);
+// Called after the run.
+void tenants_free(struct world *world);
+
+// process.c
+void process_local_view(struct world *world, int host, int machine, struct local_view *local,
+                        int *process);
+int process_begin(struct host *host, int machine, uint64_t epoch, const char *migration_id);
+void process_end(struct process *process, enum local_end end);
+void process_continue(struct process *process, uint64_t epoch);
+void process_renew(struct process *process, uint64_t deadline);
+void process_migrate(struct process *process, const struct migration_record *migration);
+void process_pause(struct process *process, sim_time until);
+void process_power_off(struct process *process);
+void process_rearm(struct process *process);
+void process_answer(struct process *process, enum arbiter_ask ask, enum switch_decision decision);
+bool process_is_seen(const struct process *process); // by its host's agent
+void process_judge(struct world *world);
