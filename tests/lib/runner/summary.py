@@ -45,7 +45,7 @@ class Summary:
         result = {"passed": 0, "failed": [], "skipped": [], "repeated": [], "quarantined": [], "cpu": 0,
                   **dict(report.user_properties), "wall": report.duration}
         if report.failed and not result["failed"]:
-            result["failed"] = [report.longreprtext.strip().split("\n")[0]]
+            result["failed"] = [str(report.longrepr).strip().split("\n")[0]]
         self.results[report.nodeid] = result
         self.print(f"[{len(self.results):3}/{self.total}] {'FAIL' if report.failed else 'ok':4} {report.nodeid}: "
                    f"{result['passed']} passed, {len(result['failed'])} failed, {len(result['skipped'])} skipped "

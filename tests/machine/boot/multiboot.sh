@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# test[full-kvm]: check linux boot=machines
+# test[full-kvm]: soak linux boot=machines
 # Multiboot images of every shape boot, see what the loader promises, and end in each way there is.
 . tests/lib/machine.sh
 images=build/tests/machine/boot

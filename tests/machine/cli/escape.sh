@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# test[full-kvm]: check linux boot=machines
+# test[full-kvm]: soak linux boot=machines
 # Whoever takes over a machine's main thread reaches nothing of the host and nothing of other machines: escape.c tries it from
 # inside, behind the real filters. As root and as an ordinary user. Without KVM, machines run by the stand-in (docs/internals/testing.md).
 . tests/lib/machine.sh

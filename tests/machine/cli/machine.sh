@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# test[full-kvm]: check linux boot=machines
+# test[full-kvm]: soak linux boot=machines
 # A machine's life as seen from the command line.
 . tests/lib/machine.sh
 

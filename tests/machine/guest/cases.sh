@@ -1,6 +1,6 @@
 #!/bin/sh
-# test[ferry]: check real-kvm network smp cpu -- ferry
-# test[qemu]: check lab network -- qemu
+# test[ferry]: check real-kvm network smp cpu boot=migration -- ferry
+# test[qemu]: soak lab network short -- qemu
 # test[lab]: soak in-lab network smp -- ferry
 # Boots the test guest and checks its output: tests/machine/guest/cases.sh qemu (in emulation, on any machine) or
 # tests/machine/guest/cases.sh ferry (on /dev/kvm, as in the lab). Prints TAP.

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# test[full-kvm]: check linux boot=machines
+# test[full-kvm]: soak linux boot=machines
 # Migrates guests between two runtime directories of this host, and checks what arrives.
 . tests/lib/migration.sh
 
