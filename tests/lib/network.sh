@@ -21,7 +21,10 @@ network_remove() {
 }
 at_exit network_remove
 
-ip netns add "$net-hub" 2>/dev/null || skip_all "hosts in network namespaces" "no right to make network namespaces"
+# ip returns to its first network namespace afterwards. In a user namespace, it may not return to the computer's own.
+namespace_add() { unshare --net ip netns add "$net-$1"; }
+
+namespace_add hub 2>/dev/null || skip_all "hosts in network namespaces" "no right to make network namespaces"
 
 hub() { ip netns exec "$net-hub" "$@"; }
 
@@ -35,7 +38,7 @@ hub_start() {
 }
 
 hub_plug() {
-    ip netns add "$net-$1" || return
+    namespace_add "$1" || return
     ip -n "$net-hub" link add name "m$1" up master br0 type veth peer name eth0 netns "$net-$1" || return
     printf '%s\n' "link set lo up" "link set eth0 up" ${2:+"address add $2/24 dev eth0"} | ip -n "$net-$1" -batch -
 }
