@@ -2,6 +2,7 @@
 # test: quick namespaces
 # A named network of two hosts: the cluster's machines run only where it is, and reach each other by name wherever they are.
 . tests/lib/hosts.sh
+skip_all_without_taps
 chmod 711 "$work" # for dnsmasq's user
 
 require "three hosts form a cluster" hosts_start 3

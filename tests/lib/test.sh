@@ -178,6 +178,9 @@ skip_all() {
     finish
 }
 
+# Without udev, only root may open the device.
+skip_all_without_taps() { [ -w /dev/net/tun ] || skip_all "machines with taps" "no right to open /dev/net/tun"; }
+
 # KEEP=yes keeps the work directory.
 test_end() {
     local end_status=$?

@@ -2,6 +2,7 @@
 # test: quick kvm network
 # Users log in to a machine that has only a named network. A server of this host answers at the guest's address.
 . tests/lib/image.sh
+skip_all_without_taps
 FERRY_DATA_DIR=$work/data
 export FERRY_DATA_DIR
 disk "$work/disk.qcow2" 1

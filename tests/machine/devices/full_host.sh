@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick kvm
+# test: quick kvm namespaces
 # A host without space for a disk: the machine is paused and says so, loses nothing, and continues by itself.
 . tests/lib/machine.sh
 

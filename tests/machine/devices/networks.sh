@@ -3,6 +3,7 @@
 # Named networks: machines reach each other by name, and the outside by NAT.
 # All of it happens in a network namespace, away from this host's interfaces.
 . tests/lib/machine.sh
+skip_all_without_taps
 chmod 711 "$work" # for dnsmasq's user
 FERRY_DATA_DIR=$work/data
 export FERRY_DATA_DIR

@@ -3,6 +3,7 @@
 # A guest on a tap migrates between two hosts of one network: others reach it where it is.
 . tests/lib/migration.sh
 . tests/lib/migration_network.sh
+skip_all_without_taps
 
 require "two hosts have a network" hosts_start
 

@@ -4,6 +4,7 @@
 # they migrate.
 . tests/lib/migration.sh
 . tests/lib/migration_network.sh
+skip_all_without_taps
 
 chmod 711 "$work" # for dnsmasq's user
 at() {
