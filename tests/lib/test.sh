@@ -98,10 +98,11 @@ check() {
     return 1
 }
 
-# A command that is missing is no success.
+# A command that is missing or crashes is no success.
 not() {
-    "$@"
-    case $? in 0 | 126 | 127) return 1 ;; esac
+    local not_status=0
+    "$@" || not_status=$?
+    [ $not_status -gt 0 ] && [ $not_status -lt 126 ]
 }
 
 require() { check "$@" || finish; }
@@ -169,6 +170,8 @@ at_exit() { test_cleanup="$1
 $test_cleanup"; }
 
 finish() {
+    # A check hides its command's output, so the rest of the script would be lost without a message.
+    [ -z "${check_name:-}" ] || not_ok "the script ends outside of a check"
     test_finished=yes
     exit 0
 }

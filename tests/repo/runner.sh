@@ -24,6 +24,8 @@ script subshell quick '(check one false) >/dev/null; check two true; finish'
 script wait quick 'await_seconds=0; check one true; await false; finish'
 script hidden_wait quick 'await_seconds=0; hide() { await false; true; }; check one hide; finish'
 script early_exit quick 'check one true; exit 0'
+script hidden_end quick 'ok one; check two skip_all three "a reason"; finish'
+script crash quick 'check one not sh -c "kill -KILL \$\$"; finish'
 script no_check quick finish
 script typo quick 'chekc one false; check two true; finish'
 script hangs "quick limit=1" 'check one true; sleep 600'
@@ -36,12 +38,13 @@ script rare_overlap quick 'invariant one false; finish'
 echo 'tests/allowed.sh::*: a reason' >tests/allowed_skips
 printf 'tests/%s unknown\n' rare.sh::rare rare_overlap.sh::rare_overlap >tests/quarantine
 
-export CALLERS_OWN=yes CI=true
+mkdir -m 0 closed
+export CALLERS_OWN=yes CI=true PATH="$PATH:$work/closed"
 check "a run with failures fails" not run_tests -n 2
-for name in check subshell wait hidden_wait early_exit no_check typo hangs skips rare_overlap; do
+for name in check subshell wait hidden_wait early_exit hidden_end crash no_check typo hangs skips rare_overlap; do
     check "$name is a failure" fails $name
 done
-check "nothing else is, and the last line counts the checks" test "$(tail -n 1 output)" = "9 passed, 10 failed, 3 skipped"
+check "nothing else is, and the last line counts the checks" test "$(tail -n 1 output)" = "10 passed, 12 failed, 3 skipped"
 check "a failure in quarantine is named" printed "^QUARANTINED tests/rare.sh"
 check "a process that a test leaves is ended" not kill -0 "$(cat daemon)"
 says "a script that fails has the status 1" 1 "not ok - one*" tests/check.sh

@@ -106,9 +106,10 @@ def cpu_seconds():
 
 def environment():
     variables = {name: value for name, value in os.environ.items() if PASSED_ON.fullmatch(name)}
+    # With a folder that the user can't search, a shell reports "Permission denied" for a command that is missing.
+    path = ["/usr/sbin", "/usr/bin", "/sbin", "/bin", *(folder for folder in os.get_exec_path() if os.access(folder, os.X_OK))]
     # libcheck's time limits are meant for a test that has a CPU to itself.
-    return dict(variables, PATH=f"/usr/sbin:/usr/bin:/sbin:/bin:{os.environ.get('PATH', '')}", LANG="C.UTF-8",
-                CK_TIMEOUT_MULTIPLIER="5")
+    return dict(variables, PATH=":".join(path), LANG="C.UTF-8", CK_TIMEOUT_MULTIPLIER="5")
 
 
 @functools.cache
