@@ -37,6 +37,9 @@ def quarantine():
     entries = [line.split(None, 1) for line in jobs.read_list("quarantine")]
     if len(entries) > QUARANTINE_LIMIT or any(len(entry) != 2 for entry in entries):
         raise pytest.UsageError(f"tests/quarantine may have {QUARANTINE_LIMIT} tests, and each needs a reason")
+    for name, _ in entries:
+        if name.startswith("tests/sim/") or fnmatch.fnmatchcase(name, "tests/cluster/*.py::*"):
+            raise pytest.UsageError(f"{name} can't be in tests/quarantine: any of its failures may be a broken invariant")
     return dict(entries)
 
 

@@ -35,7 +35,7 @@ check "the list for new machines has it on each host" test \
 check "a machine starts from it" create near own
 check "on the host that has it" test "$(machine_field near host)" = h3
 check "and on another host" create far own --host h2
-check "whose disk begins as the image" cmp -s -n "$(stat -c %s "$work/own")" "$work/own" "$work"/pool/far-*/disk
+invariant "whose disk begins as the image" cmp -s -n "$(stat -c %s "$work/own")" "$work/own" "$work"/pool/far-*/disk
 check "that host has it now, too" holders_are own "h2 h3"
 check "without the holes" test "$(du -k "$(image_path 2 "$work/own")/disk" | awk '{print $1}')" -lt 8000
 check "and says from where" quiet peers own '.peers[] | select(.host == "h2") | .sources | map(.host) == ["h3"]'
@@ -60,7 +60,7 @@ check "a host that sends wrong pieces is dropped" await quiet peers own \
     '.peers[] | select(.host == "h3") | .pieces == 0 and any(.sources[]; .host == "h2" and .state == "dropped")'
 mv "$work/pieces" "$(image_path 1 "$work/own")/pieces"
 check "the image arrives from another one" await holders_are own "h1 h2 h3"
-check "and is whole" is_whole 3 "$work/own"
+invariant "and is whole" is_whole 3 "$work/own"
 on 1 image ls --cluster >/dev/null 2>"$work/said"
 check "the liar is named" grep -q "host 'h3' got wrong pieces from: h2" "$work/said"
 on 1 image rm own --cluster --host h3 >/dev/null
@@ -115,7 +115,7 @@ import mine "$address" "sha256:$(printf '%064d' 0)"
 check "a file with another checksum is refused" await has_fault "checksum"
 check "the same name can be imported again" import mine "$address" "$sum"
 check "a host downloads it" await holders_are mine h2
-check "and has it whole" is_whole 2 "$web/mine.raw"
+invariant "and has it whole" is_whole 2 "$web/mine.raw"
 check "no other image gets that name" refuses "has this name" import mine "$address" "sha256:$(printf '%064d' 1)"
 check "a machine starts from it on another host" create imported mine --host h3
 on 1 cluster audit --format json >"$work/audit"
@@ -123,7 +123,7 @@ check "the audit has the import" grep -q image.import "$work/audit"
 kill "$server"
 
 check "without the internet, another host gets it by its name" spread test:1 --host h4
-check "with the same contents" cmp -s "$work/public" "$work"/images4/images/*/disk
+invariant "with the same contents" cmp -s "$work/public" "$work"/images4/images/*/disk
 
 # ---- space ----
 image_make "$work/large" 12

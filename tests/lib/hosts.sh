@@ -229,3 +229,10 @@ check_traces() {
     invariant_is_broken
     return 1
 }
+
+# A script that has failed may not have reached its own check_traces. The runner must not repeat it after an overlap.
+check_traces_after_failure() {
+    set -- "$work"/traces/*.trace
+    passing || [ ! -e "$1" ] || check_traces | sed 's/^/# /'
+}
+at_exit check_traces_after_failure

@@ -192,8 +192,8 @@ test_end() {
     [ -n "$test_finished" ] || not_ok "the script reaches its end" "it ended with status $end_status"
     end_status=0
     passing || end_status=1
-    [ ! -e "$test_state/invariant" ] || echo "# an invariant is broken"
     eval "$test_cleanup" 2>/dev/null
+    [ ! -e "$test_state/invariant" ] || echo "# an invariant is broken"
     rm -rf "$test_state"
     [ -n "${KEEP:-}" ] || rm -rf "$work"
     exit $end_status

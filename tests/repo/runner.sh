@@ -58,6 +58,7 @@ stalls() { # NAME NEEDS FAILURE
 }
 stalls excused leases 'check one false'
 stalls overlap leases 'invariant one false'
+stalls late_overlap leases 'at_exit invariant_is_broken; require one false'
 stalls long_deadline '' 'check one false'
 script cluster/no_stall "quick leases" "if mkdir $work/no_stall; then check one false; fi; ok two; finish"
 
@@ -70,9 +71,10 @@ script lab_dies "check in-lab boot=one" "if mkdir $work/lab_dies; then $dies; ex
 script lab_later "check in-lab boot=one" 'ok one; finish'
 script lab_too_late "check in-lab" "if mkdir $work/lab_too_late; then check one false; $dies; fi; ok two; finish"
 
-run_tests -n 3
+run_tests -n 4
 check "a test is repeated after a stall" printed "^REPEATED tests/cluster/excused.*stalled"
 check "but not with a broken invariant" fails cluster/overlap
+check "also if only the cleanup finds it" fails cluster/late_overlap
 check "nor if the deadline was longer" fails cluster/long_deadline
 check "nor without a stall" fails cluster/no_stall
 check "a test is repeated when the lab has died" printed "^REPEATED tests/lab_dies.*the lab died"
@@ -80,6 +82,11 @@ check "but not if it had failed before" fails lab_too_late
 check "the summary counts the repeats" printed " 2 repeats"
 check "the others have passed" test "$(grep -c '^\[.*\] ok ' output)" = 4
 check "tests share a boot of the lab" test "$(wc -l <boots)" = 3
+
+echo 'tests/cluster/random_runs.py::random_runs unknown' >tests/quarantine
+run_tests -n 0
+check "a test that doesn't mark its invariants can't be in quarantine" printed "can't be in tests/quarantine"
+: >tests/quarantine
 
 # ---- heads ----
 
