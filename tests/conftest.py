@@ -167,13 +167,15 @@ def mark_sample(items):
 @pytest.hookimpl(hookwrapper=True, trylast=True)
 def pytest_collection_modifyitems(session, config, items):
     mark_sample(items)
-    # The long tests run only if the user has asked for them, by -m or by their ID, or if their file has no others.
+    # The long tests run only if the user has asked for them, by -m, --lf or their ID, or if their file has no others.
     if not config.getoption("markexpr"):
+        failed = config.cache.get("cache/lastfailed", {}) if config.getoption("lf") else {}
+
         def is_named(item):
             only_soak = all(job.tier == "soak" for job in jobs.jobs_of(item.job.path))
             return session.isinitpath(item.path) and (only_soak or any(word.endswith("::" + item.name) for word in config.args))
 
-        items[:] = [item for item in items if item.job.tier != "soak" or is_named(item)]
+        items[:] = [item for item in items if item.job.tier != "soak" or item.nodeid in failed or is_named(item)]
     yield
     items[:] = [items[index] for batch in schedule.batches([item.job for item in items]) for index in batch]
 

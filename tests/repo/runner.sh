@@ -88,12 +88,28 @@ run_tests -n 0
 check "a test that doesn't mark its invariants can't be in quarantine" printed "can't be in tests/quarantine"
 : >tests/quarantine
 
-# ---- heads ----
+# ---- the runner's own mishaps ----
 
 rm tests/*.sh tests/cluster/*.sh
+script passes quick 'ok one; finish'
+script long soak 'check one false; finish'
+run_tests -n 0 -m soak --cache-clear
+run_tests -n 0 --lf
+check "--lf runs a test of the tier soak that has failed" fails long
+
+script kills quick "at_exit 'touch $work/cleaned'; kill -KILL \$PPID; await false; finish"
+run_tests -n 1 tests/kills.sh
+check "a test whose worker dies has failed" fails kills crashed
+await_seconds=20
+check "and it cleans up" await test -e cleaned
+rm tests/kills.sh
+
+# ---- heads ----
+
 script wrong "quick kmv" finish
 echo '#!/bin/sh' >tests/forgotten.sh
-check "wrong heads fail the run" not run_tests -n 0
+check "wrong heads fail the run" not run_tests -n 1
 check "an unknown word is named" printed "'kmv' is unknown"
 check "and so is a script without a head" printed "forgotten.sh has no line"
+check "the last line counts both" test "$(tail -n 1 output)" = "1 passed, 2 failed, 0 skipped"
 finish

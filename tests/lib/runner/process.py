@@ -129,7 +129,8 @@ class Process:
     def __init__(self, command, niceness=0):
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         self.file = tempfile.TemporaryFile("a+b")
-        command = ["env", "--default-signal", "nice", f"-n{niceness}", *isolation(), *command]
+        # If the runner is killed, a script gets SIGTERM and cleans up.
+        command = ["env", "--default-signal", "setpriv", "--pdeathsig", "TERM", "nice", f"-n{niceness}", *isolation(), *command]
         self.child = subprocess.Popen(command, cwd=ROOT, env=environment(), stdin=subprocess.DEVNULL, stdout=self.file,
                                       stderr=subprocess.STDOUT, start_new_session=True, umask=0o022)
         if niceness:

@@ -1,16 +1,21 @@
 """Prints a line for each test that ends, and the summary. A test has many checks; the last line counts those."""
 
+import contextlib
 import time
 
 import pytest
 
-from .jobs import ROOT, TIMES, job_of, jobs_of, recorded_times
+from .jobs import ROOT, TIMES, HeadError, job_of, jobs_of, recorded_times
 
 COMMANDS = {"quick": "make test", "check": "make check", "soak": "make soak"}
 
 
 def all_jobs():
-    return [job for file in sorted((ROOT / "tests").rglob("*.*")) for job in jobs_of(str(file.relative_to(ROOT)))]
+    found = []
+    for file in sorted((ROOT / "tests").rglob("*.*")):
+        with contextlib.suppress(HeadError):  # the collection reports it
+            found += jobs_of(str(file.relative_to(ROOT)))
+    return found
 
 
 def write_times(file, times):
@@ -24,6 +29,7 @@ class Summary:
         self.start = time.monotonic()
         self.total = None
         self.results = {}  # by the test's ID
+        self.uncollected = set()  # files with a wrong head
 
     def print(self, line):
         self.config.get_terminal_writer().line(line)
@@ -31,6 +37,10 @@ class Summary:
 
     def pytest_collection_finish(self, session):
         self.total = len(session.items)
+
+    def pytest_collectreport(self, report):
+        if report.failed:
+            self.uncollected.add(report.nodeid)
 
     def pytest_xdist_node_collection_finished(self, ids):
         self.total = len(ids)
@@ -78,6 +88,8 @@ class Summary:
         for key in ("skipped", "repeated", "quarantined", "failed"):
             for line in self.listed(key):
                 self.print(f"{key.upper()} {line}")
+        for path in sorted(self.uncollected):
+            self.print(f"FAILED {path}: its tests can't be collected")
         self.print_left_out()
         cpu = sum(result["cpu"] for result in self.results.values())
         self.print(f"{len(self.results)} of {self.total} tests ran in {(time.monotonic() - self.start) / 60:.1f} minutes, "
@@ -85,4 +97,4 @@ class Summary:
                    "Their output is in build/test-logs.")
         passed = sum(result["passed"] for result in self.results.values())
         skipped = len(self.listed("skipped") + self.listed("quarantined"))
-        self.print(f"{passed} passed, {len(self.listed('failed'))} failed, {skipped} skipped")
+        self.print(f"{passed} passed, {len(self.listed('failed')) + len(self.uncollected)} failed, {skipped} skipped")
