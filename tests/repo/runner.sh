@@ -102,7 +102,12 @@ run_tests -n 1 tests/kills.sh
 check "a test whose worker dies has failed" fails kills crashed
 await_seconds=20
 check "and it cleans up" await test -e cleaned
-rm tests/kills.sh
+
+script child none "at_exit 'sleep 0.5; touch $work/child_cleaned'; touch $work/child_runs; await false; finish"
+script parent quick "tests/child.sh & await test -e $work/child_runs; kill -TERM \$PPID; wait"
+check "an interrupted run fails" not run_tests -n 0 tests/parent.sh
+check "and lets a test's child clean up" test -e child_cleaned
+rm tests/kills.sh tests/parent.sh
 
 # ---- heads ----
 

@@ -164,10 +164,12 @@ class Process:
 
     def close(self):
         if not self.ended.is_set():
-            # A script then removes its mounts and namespaces.
-            with contextlib.suppress(ProcessLookupError):
+            # A script then removes its mounts and namespaces. The script may be a child of the test, and end later.
+            with contextlib.suppress(ProcessLookupError):  # the whole group has ended
                 os.killpg(self.child.pid, signal.SIGTERM)
-            self.ended.wait(10)
+                for _ in range(100):
+                    time.sleep(0.1)
+                    os.killpg(self.child.pid, 0)
         for _ in range(100):  # a process may wait for a disk that never answers
             for pid in descendants(os.getpid()):
                 with contextlib.suppress(ProcessLookupError, PermissionError):
