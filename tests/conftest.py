@@ -148,6 +148,10 @@ def pytest_configure(config):
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     quarantine()
+    # With xdist, pytest would end without a message.
+    for path in (word.partition("::")[0] for word in config.args):
+        if not os.path.exists(path):
+            raise pytest.UsageError(f"{path} doesn't exist")
     marks = {**jobs.TIERS, **jobs.NEEDS, "sample": "one of the short tests of `make soak`, chosen by the commit's hash"}
     for mark, meaning in marks.items():
         config.addinivalue_line("markers", f"{mark.replace('-', '_')}: {meaning}")

@@ -109,6 +109,9 @@ check "an interrupted run fails" not run_tests -n 0 tests/parent.sh
 check "and lets a test's child clean up" test -e child_cleaned
 rm tests/kills.sh tests/parent.sh
 
+run_tests -n 1 tests/passes.sh tests/mistyped.sh
+check "a file that doesn't exist is named" printed "mistyped.sh doesn't exist"
+
 # ---- heads ----
 
 script wrong "quick kmv" finish
