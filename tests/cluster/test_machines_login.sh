@@ -60,7 +60,8 @@ log_in() { # COMMAND...
     FERRY_RUNTIME_DIR=$work/run1 "$ferry" vm ssh --user "$user" web "$@"
 }
 
-check "its host forwards a port to its SSH server" await test -n "$(ssh_port 2)"
+has_ssh_port() { [ -n "$(ssh_port "$1")" ]; }
+check "its host forwards a port to its SSH server" await has_ssh_port 2
 serve 2
 check "a command runs in a machine on another host" prints "one two" log_in echo one two
 check "with its exit status" test "$(log_in exit 7 2>/dev/null; echo $?)" = 7

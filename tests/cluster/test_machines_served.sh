@@ -40,7 +40,8 @@ on 1 vm stop web --force --wait >/dev/null 2>&1
 check "a machine with a new disk in the pool of that server" on 1 vm create db --kernel "$guest" --memory 64M --wait \
     --append "test=blk mode=loop size=4M seconds=0 exit=none" --disk far:8M
 new_disk() { ls "$work/disks" | grep -x 'db-[0-9a-f]*'; }
-check "the server has the disk" await [ "$(stat -c %s "$work/disks/$(new_disk)")" = 8388608 ]
+has_new_disk() { [ "$(stat -c %s "$work/disks/$(new_disk)")" = 8388608 ]; }
+check "the server has the disk" await has_new_disk
 # As ferryd asks once a minute.
 echo "{\"pools\": [{\"name\": \"far\", \"type\": \"nbd\", \"path\": \"ferry://10.77.0.1?tls-certificates=$tls\"}]}" >"$work/facts"
 free_space() { ip netns exec "$net-2" "$ferryd" __worker space "$work/facts" | jq -e '.free > 0' >/dev/null; }
