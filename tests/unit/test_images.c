@@ -412,7 +412,9 @@ START_TEST(a_damaged_image_is_replaced_for_the_machines_that_use_it)
     snprintf(record, sizeof(record), "%.*simage.json", (int)strlen(image.path) - 4, image.path);
     ck_assert_int_eq(stat(image.path, &before), 0);
     ck_assert_int_eq(truncate(record, 10), 0);
+    ck_assert_int_eq(chmod(image.path, 0600), 0); // only root can write to a read-only file
     int disk = open(image.path, O_RDWR);
+    ck_assert_int_eq(fchmod(disk, before.st_mode), 0);
     ck_assert_int_eq(pwrite(disk, "damage", 6, 0), 6);
     close(disk);
     ck_assert_int_eq(image_store_find(&store, "one", &found, &err), -EIO);

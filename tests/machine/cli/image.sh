@@ -31,7 +31,8 @@ says "a folder with the image's name changes nothing" 1 "*there is already a mac
 says "too little memory" 2 "*a machine has 16 MiB to 64 TiB*" ferry run two --memory 1
 says "a missing disk" 1 "*nowhere*No such file*" ferry run two --disk "$work/nowhere"
 says "a missing folder" 1 "*share '*nowhere': No such file*" ferry run two --share "$work/nowhere"
-says "a missing network" 1 "*there is no network named 'nowhere'*" ferry run two --net nowhere
+[ "$(id -u)" = 0 ] && refusal="there is no network named 'nowhere'" || refusal="named networks need root"
+says "a missing network" 1 "*$refusal*" ferry run two --net nowhere
 check "all that without a request" [ ! -s "$web/.requests" ]
 says "a program that is missing" 1 "*ssh-keygen isn't installed*" env PATH="$(dirname "$(command -v ferry)")" ferry run two
 check "are reported before the download" [ ! -s "$web/.requests" ]
