@@ -51,11 +51,16 @@ cannot_run() { # NAME REASON OPTION...
 lists_reason() { # NAME
     on 1 vm ls | grep "^$1 " | grep -q "$(cat "$work/reason-$1")"
 }
-ip netns exec "$net-1" ip tuntap add taken mode tap
-create with-tap --host h1 --net tap=taken
+if [ -w /dev/net/tun ]; then
+    ip netns exec "$net-1" ip tuntap add taken mode tap
+    tap_user=with-tap
+    create $tap_user --host h1 --net tap=taken
+    cannot_run no-tap "tap 'taken' is in use" --net tap=taken
+else
+    skip "a tap that is in use" "no right to open /dev/net/tun"
+fi
 cannot_run no-kernel "kernel '/gone': No such file" --kernel /gone
 cannot_run no-disk "disk image '/gone.img' can't be opened: No such file" --disk /gone.img
-cannot_run no-tap "tap 'taken' is in use" --net tap=taken
 cannot_run no-memory "lacks memory" --memory 100G
 if command -v passt >/dev/null; then # ferryd has that port
     cannot_run no-port "TCP port 7001 of this host is already in use" --net user,tcp=7001:80
@@ -63,7 +68,7 @@ fi
 for name in $reasons; do
     check "the list says why a machine doesn't run: $name" await lists_reason "$name"
 done
-for name in $reasons with-tap; do
+for name in $reasons ${tap_user:-}; do
     on 1 vm delete "$name" --wait >/dev/null
 done
 

@@ -59,7 +59,7 @@ check "a member says that its disk is full" await is_full
 sleep 4
 check "a member with a full disk lives" alive 3
 rm "$work/data3/filler"
-mount -o remount,size=200m "$work/data3" # fast clients would fill it again
+mount --options-mode ignore -o remount,size=200m "$work/data3" # fast clients would fill it again
 check "and works when there is free space again" await store_works 4
 sleep 2
 kill -TERM "$history_pid"

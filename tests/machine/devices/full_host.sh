@@ -11,7 +11,8 @@ fi
 at_exit 'umount -l "$small"'
 truncate -s 4M "$small/disk" "$work/base"
 
-resize() { mount -o "remount,size=$1" "$small"; }
+# In a user namespace, the kernel refuses the present options, which mount would pass again.
+resize() { mount --options-mode ignore -o "remount,size=$1" "$small"; }
 passed() { ferry logs "$1" | grep -q 'test=blk .*result=pass'; }
 
 # The guest writes 2 MiB, flushes, and compares them.
