@@ -63,7 +63,7 @@ stalls long_deadline '' 'check one false'
 script cluster/no_stall "quick leases" "if mkdir $work/no_stall; then check one false; fi; ok two; finish"
 
 # This lab runs its command on this computer.
-printf '#!/bin/sh\necho boot >>boots; shift 3; exec "$@"\n' >scripts/lab
+printf '#!/bin/sh\necho boot >>boots; shift 3; exec env TMPDIR="$PWD" "$@"\n' >scripts/lab
 chmod +x scripts/lab
 dies='echo "lab: lab1 died"; kill -KILL $PPID'
 script lab_first "check in-lab boot=one" 'ok one; finish'
