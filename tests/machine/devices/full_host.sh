@@ -12,6 +12,8 @@ at_exit 'umount -l "$small"'
 truncate -s 4M "$small/disk" "$work/base"
 
 resize() { mount -o "remount,size=$1" "$small"; }
+# A file's space is free only when the machine's processes have closed it.
+make_small() { ferry wait "$1" >/dev/null; rm "$small"/* && await resize 1M; } # MACHINE
 passed() { ferry logs "$1" | grep -q 'test=blk .*result=pass'; }
 
 # The guest writes 2 MiB, flushes, and compares them.
@@ -26,7 +28,7 @@ resize 8M
 check "with space it continues by itself, and the guest has lost nothing" await passed one
 
 # A disk with a base also needs space for its map. A user's pause lasts until the user ends it.
-resize 4M && rm "$small/disk" && resize 1M
+make_small one
 run two "blk size=2M" --disk "$small/disk,base=$work/base" >/dev/null </dev/null
 check "the same for a disk with a base" await is_state two paused
 check "a user pauses it, too" ferry pause two
@@ -36,12 +38,14 @@ check "and the user resumes it" ferry resume two
 check "with all of its data" await passed two
 
 # A reset drops the writes that wait, as on a computer.
-rm "$small"/* && resize 1M
+make_small two
 truncate -s 4M "$small/disk"
 run three "blk size=2M" --disk "$small/disk" >/dev/null </dev/null
 check "a third one waits" await is_state three paused
 check "it can be reset" ferry reset three
-check "and waits again" await sh -c '[ "$(ferry logs --vmm three | grep -c "machine reset")" = 1 ] && ferry ps | grep -q "three *paused (no space"'
+# The machine stays paused until its next attempt to write. Only then does the guest boot, and fill the disk again.
+waits_again() { [ "$(ferry logs --vmm three | grep -c "the machine is paused: there is no space")" = 2 ]; }
+check "and waits again" await waits_again
 says "a paused guest can't shut down" 1 "*can't press the power button: there is no space for disk*" ferry stop three
 check "but it can be killed" ferry kill three
 # A cluster's machine keeps its lease meanwhile.
