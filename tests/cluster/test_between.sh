@@ -99,7 +99,7 @@ agree 2 berlin far
 
 check "the machine migrates to paris" migrates shop 1 paris:
 check "where it finds all that it has written" await works berlin/shop 2
-invariant "and its read-only disk" cmp -s "$work/seed" "$work"/pool2/shop-*/seed.iso
+check "and its read-only disk" cmp -s "$work/seed" "$work"/pool2/shop-*/seed.iso
 check "berlin has nothing of it any more" await is_empty 1
 introduce 1 berlin 2 paris
 agree 1 paris near

@@ -35,7 +35,7 @@ check "the list for new machines has it on each host" test \
 check "a machine starts from it" create near own
 check "on the host that has it" test "$(machine_field near host)" = h3
 check "and on another host" create far own --host h2
-invariant "whose disk begins as the image" cmp -s -n "$(stat -c %s "$work/own")" "$work/own" "$work"/pool/far-*/disk
+check "whose disk begins as the image" cmp -s -n "$(stat -c %s "$work/own")" "$work/own" "$work"/pool/far-*/disk
 check "that host has it now, too" holders_are own "h2 h3"
 check "without the holes" test "$(du -k "$(image_path 2 "$work/own")/disk" | awk '{print $1}')" -lt 8000
 check "and says from where" quiet peers own '.peers[] | select(.host == "h2") | .sources | map(.host) == ["h3"]'
@@ -123,7 +123,7 @@ check "the audit has the import" grep -q image.import "$work/audit"
 kill "$server"
 
 check "without the internet, another host gets it by its name" spread test:1 --host h4
-invariant "with the same contents" cmp -s "$work/public" "$work"/images4/images/*/disk
+check "with the same contents" cmp -s "$work/public" "$work"/images4/images/*/disk
 
 # ---- space ----
 image_make "$work/large" 12

@@ -68,7 +68,7 @@ check "with its exit status" test "$(log_in exit 7 2>/dev/null; echo $?)" = 7
 mkdir "$work/site" && echo hello >"$work/site/a file"
 check "a directory is copied to it" copy "$work/site" "web:$work/there"
 check "and a file from it" copy "web:$work/there/a file" "$work/back"
-invariant "as it was" cmp "$work/site/a file" "$work/back"
+check "as it was" cmp "$work/site/a file" "$work/back"
 by_client() { # CLIENT COMMAND...
     client=$1
     shift

@@ -158,12 +158,12 @@ check "a token that was revoked gives no access" await answers 401 none /v1/sess
 check "the page is for everyone" answers 200 none /
 check "it may only load its own files" grep -qi "^content-security-policy: default-src 'none'" "$work/headers"
 check "files are sent compressed" answers 200 none /assets/page.js -H "Accept-Encoding: gzip"
-invariant "to those who accept it" cmp -s "$work/body" "$page/assets/page.js.gz"
+check "to those who accept it" cmp -s "$work/body" "$page/assets/page.js.gz"
 check "with their type" test "$(header content-type) $(header content-encoding)" = \
     "text/javascript; charset=utf-8 gzip"
 check "and once" answers 304 none /assets/page.js -H "Accept-Encoding: gzip" -H "If-None-Match: $(header etag)"
 answers 200 none /assets/page.js
-invariant "to others as they are" cmp -s "$work/body" "$page/assets/page.js"
+check "to others as they are" cmp -s "$work/body" "$page/assets/page.js"
 for path in /../ferryd /assets/../../ferryd /%2e%2e/ferryd /..%2fferryd /.hidden /link.txt //etc/passwd /assets \
     /assets/ /assets%00.js; do
     check "no other file: $path" answers 404 none "$path"

@@ -94,6 +94,9 @@ check() {
         ok "$check_name"
         return 0
     fi
+    case "$*" in
+    "cmp "* | "await cmp "*) invariant_is_broken ;; # a wrong byte
+    esac
     not_ok "$check_name" "$* ended with status $check_status" "$(cat "$check_output")" "$(test_take_timeouts)"
     return 1
 }

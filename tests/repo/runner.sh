@@ -58,6 +58,7 @@ stalls() { # NAME NEEDS FAILURE
 }
 stalls excused leases 'check one false'
 stalls overlap leases 'invariant one false'
+stalls wrong_byte leases 'check one cmp pytest.ini tests/conftest.py'
 stalls late_overlap leases 'at_exit invariant_is_broken; require one false'
 stalls long_deadline '' 'check one false'
 script cluster/no_stall "quick leases" "if mkdir $work/no_stall; then check one false; fi; ok two; finish"
@@ -75,6 +76,7 @@ run_tests -n 4
 check "a test is repeated after a stall" printed "^REPEATED tests/cluster/excused.*stalled"
 check "but not with a broken invariant" fails cluster/overlap
 check "also if only the cleanup finds it" fails cluster/late_overlap
+check "nor with a wrong byte" fails cluster/wrong_byte
 check "nor if the deadline was longer" fails cluster/long_deadline
 check "nor without a stall" fails cluster/no_stall
 check "a test is repeated when the lab has died" printed "^REPEATED tests/lab_dies.*the lab died"
