@@ -2,6 +2,9 @@
 
 A test that mostly waits counts as a quarter of a CPU, and one that computes as a whole CPU. Tests start, the longest
 first, until the CPUs are used up. Tests in the background come on top of that, with a low priority.
+
+Labs come first, and no test that waits runs beside them. Among the many processes of such tests, a lab gets so little
+CPU time that it does hardly more than take its timer interrupts.
 """
 
 import os
@@ -16,10 +19,14 @@ WORKERS = CPUS * (WAITING_PER_CPU + 1)
 LEASE_TESTS = CPUS + 1
 
 
+def uses_lab(job):
+    return job.in_lab or "lab" in job.needs
+
+
 def load_of(job):
     if "background" in job.needs:
         return 0
-    return 1 if job.in_lab or job.needs & {"cpu", "lab"} else 1 / WAITING_PER_CPU
+    return 1 if uses_lab(job) or "cpu" in job.needs else 1 / WAITING_PER_CPU
 
 
 def may_start(job, running):
@@ -30,6 +37,8 @@ def may_start(job, running):
         return not running
     if "background" in job.needs:
         return count("background") < CPUS
+    if (load_of(job) < 1 or "leases" in job.needs) and any(map(uses_lab, running)):
+        return False
     if "leases" in job.needs and count("leases") >= LEASE_TESTS:
         return False
     return sum(map(load_of, running)) + load_of(job) <= CPUS
@@ -44,7 +53,8 @@ def batches(jobs):
     def order(batch):
         first = jobs[batch[0]]
         # Only few tests with leases run at once, so these would be the last to end.
-        return "alone" in first.needs, -sum(jobs[index].seconds for index in batch) * (3 if "leases" in first.needs else 1)
+        seconds = sum(jobs[index].seconds for index in batch) * (3 if "leases" in first.needs else 1)
+        return "alone" in first.needs, not uses_lab(first), -seconds
 
     return sorted(found.values(), key=order)
 
