@@ -1,5 +1,5 @@
-// base/net/byte_relay.h, without TLS: tests/machine/devices/nbd_tls.sh and tests/cluster/test_web_live.sh
-// have that.
+// base/net/byte_relay.h, without TLS: tests/machine/devices/nbd_tls.sh and
+// tests/cluster/test_web_live.sh have that.
 #include <check.h>
 #include <fcntl.h>
 #include <pthread.h>

@@ -1,7 +1,7 @@
 // A tree of snapshots: each one keeps its contents while others are made, restored and merged. That
 // also holds if the file system becomes full, or the power fails at any moment, with any part of
-// the unsynced writes on the disk. tests/machine/migrate/snapshot_power.sh loses changes of directories,
-// too.
+// the unsynced writes on the disk. tests/machine/migrate/snapshot_power.sh loses changes of
+// directories, too.
 #include <check.h>
 #include <fcntl.h>
 #include <stdio.h>

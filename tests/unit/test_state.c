@@ -1,6 +1,6 @@
-// The state of a machine as bytes: what was saved loads, also what version 1 saved (tests/unit/golden);
-// what was damaged or is newer is refused with words; a field that one side doesn't know may be
-// optional.
+// The state of a machine as bytes: what was saved loads, also what version 1 saved
+// (tests/unit/golden); what was damaged or is newer is refused with words; a field that one side
+// doesn't know may be optional.
 //
 // FERRY_GOLDEN=write in the environment writes golden files that lack. Files that are there are
 // never changed.

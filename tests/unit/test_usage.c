@@ -1,5 +1,5 @@
-// What the cluster counts for each machine (cluster/records/usage.h). tests/sim/never_twice checks the
-// same with random faults.
+// What the cluster counts for each machine (cluster/records/usage.h). tests/sim/never_twice checks
+// the same with random faults.
 #include <check.h>
 #include <stdio.h>
 #include <string.h>

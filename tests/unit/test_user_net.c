@@ -1,5 +1,5 @@
-// What a guest may reach through `--net user`: the rule, and the frames. tests/machine/devices/user_net.sh
-// tries the same with passt.
+// What a guest may reach through `--net user`: the rule, and the frames.
+// tests/machine/devices/user_net.sh tries the same with passt.
 #include <arpa/inet.h>
 #include <check.h>
 #include <stdlib.h>

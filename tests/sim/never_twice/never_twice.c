@@ -59,12 +59,13 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         events += world->events.done;
         if (world->failure[0]) {
             failed++;
-            printf("# seed %lu: %s\n# replay: build/tests/sim/never_twice/never_twice%s --seed %lu\n",
-                   seed, world->failure,
-                   world->loses       ? " --losses"
-                   : world->old_reads ? " --old-reads"
-                                      : "",
-                   seed);
+            printf(
+                "# seed %lu: %s\n# replay: build/tests/sim/never_twice/never_twice%s --seed %lu\n",
+                seed, world->failure,
+                world->loses       ? " --losses"
+                : world->old_reads ? " --old-reads"
+                                   : "",
+                seed);
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
