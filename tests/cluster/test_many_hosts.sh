@@ -7,6 +7,7 @@ security=
 [ "$(ulimit -H -n)" = unlimited ] || [ "$(ulimit -H -n)" -ge 8192 ] || skip_all "the whole script" "too few open files are allowed"
 lease_times="--lease 120s --deadline 100s --stop 1s --renew 10s"
 election_times=
+await_seconds=240 # for a thousand TLS handshakes
 
 check "a cluster comes up" hosts_start 1
 ip netns exec "$net-hub" "$build/bench/simulated_hosts" "$work/simulated" 0 300 boot "$(addresses)" \

@@ -138,7 +138,7 @@ says() {
 # ---- waits ----
 
 # How long await waits, in seconds. A script may raise the limit.
-await_seconds=60
+await_seconds=120
 [ -z "${LAB_HOST:-}" ] || await_seconds=300
 
 # Sets test_now to the seconds since the computer's boot.

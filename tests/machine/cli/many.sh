@@ -4,15 +4,12 @@
 . tests/lib/machine.sh
 count=50
 
+# Only this test's: other tests start machines at the same time.
 processes() {
-    total=0
-    for exe in /proc/[0-9]*/exe; do
-        case $(readlink "$exe" 2>/dev/null) in */ferry | */ferry-machine) total=$((total + 1)) ;; esac
-    done
-    echo $total
+    grep -lzx "FERRY_RUNTIME_DIR=$FERRY_RUNTIME_DIR" /proc/[0-9]*/environ 2>/dev/null | sed 's/environ$/exe/' |
+        xargs -r readlink | grep -cE '/ferry(-machine)?$'
 }
 numbers=$(i=1; while [ $i -le $count ]; do echo $i; i=$((i + 1)); done)
-before=$(processes)
 
 starts=
 for i in $numbers; do
@@ -24,6 +21,7 @@ for pid in $starts; do wait "$pid" || failed="$failed $pid"; done
 [ -z "$failed" ] && ok "$count machines started side by side" || not_ok "$count machines started side by side" "$(cat "$work"/start*)"
 all_run() { [ "$(ferry ps --format json | jq '[.[] | select(.state == "running")] | length')" = $count ]; }
 await all_run && ok "all of them run" || not_ok "all of them run" "$(ferry ps -a)"
+check "each has a process" [ "$(processes)" -ge $count ]
 
 # A third each by kill, by kill -9, by stop.
 pids=$(ferry ps --format json | jq -r '.[] | select((.name | ltrimstr("m") | tonumber) % 3 == 0) | .pid')
@@ -42,8 +40,8 @@ for pid in $ends; do wait "$pid" || failed="$failed $pid"; done
 [ -z "$failed" ] && ok "all of them ended" || not_ok "all of them ended" "$(cat "$work"/end*)"
 none_runs() { [ "$(ferry ps --format json | jq length)" = 0 ]; }
 await none_runs && ok "none runs any more" || not_ok "none runs any more" "$(ferry ps -a)"
-as_before() { [ "$(processes)" = "$before" ]; }
-await as_before && ok "no process is left" || not_ok "no process is left" "$before before, $(processes) now"
+none_is_left() { [ "$(processes)" = 0 ]; }
+check "no process is left" await none_is_left
 
 # The names of those that were killed hard can be used at once, by one of two that try.
 i=3 winners=0

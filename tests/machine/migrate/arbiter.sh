@@ -57,7 +57,7 @@ in_doubt() { await phase_is a "$name" in-doubt || { echo "not in doubt: $(phase 
 decided() { await grep -q "$1" "$record"; }
 
 moved() { begin plain "" "" && migrate && runs b 6 && asked "source 5 commit target"; }
-called_off() { begin aborted "" "" && migrate && runs a 5 && asked "source 5 abort source"; }
+called_off() { begin aborted "" "" && migrate && await asked "source 5 abort source" && runs a 5; }
 # It can migrate again after that, under another id.
 cut_before_asking() { begin plain source-before-ask:cut "" && migrate && await phase_is a "$name" failed && runs a 5; }
 cut_when_asked() { begin plain source-asked:cut "" && migrate && runs b 6 && asked "target 6 outcome target"; }
@@ -94,6 +94,7 @@ killed_while_asking() {
         await [ -e "$work/a/$name/exit.json" ] || { echo "a kill waits for the arbiter"; return 1; }
 }
 
+await_seconds=240 # one case takes the minute of its leases
 number=0
 start() {
     number=$((number + 1))

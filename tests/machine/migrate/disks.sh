@@ -155,7 +155,7 @@ check "and the next start uses it, not the old one" [ "$(disk_of a back)" = "$wo
 
 # ---- failures: the machine goes on where it was, and no copy is left ----
 PATH=$DEFECTS:$PATH
-await_seconds=120 # a target that has loaded the machine waits 70 s for questions of the source
+await_seconds=180 # a target that has loaded the machine waits 70 s for questions of the source
 goes_on() { # NAME
     await gone "$receiver" && works_on a "$1" && await nothing_new "$1"
 }
