@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux smp boot=migration
+# test: quick linux smp boot=migration
 # Stock Linux, while it ticks and checks its disk, migrates to another "host" and back. It must not notice but for a moment
 # without time: no tick lacks or comes twice, no clock goes back, and the kernel complains of nothing.
 . tests/lib/migration.sh

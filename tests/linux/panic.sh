@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux boot=devices
+# test: quick linux boot=devices
 # Stock Linux reports its panic by pvpanic: that is a crash, with its report, before the guest can reboot.
 . tests/lib/linux.sh
 

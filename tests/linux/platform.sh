@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux smp boot=smp
+# test: quick linux smp boot=smp
 # Stock Linux finds the platform right: its log has no complaint about ACPI, PCI, serial port or clock, every device has
 # its driver, and the clock's alarm interrupt comes.
 . tests/lib/machine.sh

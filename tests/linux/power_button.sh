@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux boot=devices
+# test: quick linux boot=devices
 # Stock Linux obeys the power button: `ferry stop` ends it by its own shutdown. Its crash is a crash.
 . tests/lib/machine.sh
 
