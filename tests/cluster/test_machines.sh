@@ -115,6 +115,7 @@ check "a host that is alive isn't removed" sh -c \
 power_off "$gone"
 rm -rf "$work/data$gone"
 token=$(on "$ask" cluster token --quiet)
+: >"$work/log$gone"
 host_boot "$gone" --join "$token@$(member_address "$ask")"
 three_voters() {
     hosts_alive_at "$ask" 3 && [ "$(on "$ask" cluster status --format json | jq .voters)" = 3 ]
@@ -122,6 +123,8 @@ three_voters() {
 check "a new host takes the place of a dead one with its name, as a voter" await three_voters
 one_member_each() { [ "$(on "$ask" cluster status --format json | jq '.members | length')" = 3 ]; }
 check "whose member is removed" await one_member_each
+# Until then, the records show the dead host as alive, and its machines as running.
+check "and the new host registers" await grep -q "new incarnation" "$work/log$gone"
 
 # A host exists twice: its disk is copied to a fourth computer while it is cut off.
 await machine_is a running "$ask"
