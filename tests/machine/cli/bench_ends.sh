@@ -20,6 +20,7 @@ PY
 not_running() { [ "$(state left)" != running ]; }
 other_is_gone() { ! kill -0 "$(sed -n 's/^other //p' "$work/said")" 2>/dev/null; }
 for signal in TERM KILL; do
+    : >"$work/said" # the background job may empty the file only after the wait has read it
     python3 -B "$work/bench.py" "$GUEST" >"$work/said" 2>&1 &
     bench=$!
     await grep -q '^other ' "$work/said"
