@@ -54,7 +54,7 @@ CPPFLAGS = $(STD) $(INCLUDES) $(PKG_CFLAGS)
 CFLAGS = $(WARN) $(CFLAGS_$(FLAVOUR)) $(EXTRA_CFLAGS)
 LDLIBS = $(PKG_LIBS) -lwslay -lpthread -ldl
 
-LIBRARY := base devices vmm migrate host store cluster api ferryd
+LIBRARY := base devices vmm migrate host store cluster api ferryd ferry-machine
 LIB_SRCS := $(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c'))
 CLI_SRCS := $(sort $(shell find cli -name '*.c'))
 LIB_OBJS := $(LIB_SRCS:%.c=$(B)/obj/%.o)
@@ -107,7 +107,7 @@ run: setup-run
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c host/process/machine_main.c $(shell find guest tests bench -name '*.c')
+LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c $(shell find guest tests bench -name '*.c')
 LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests bench -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)

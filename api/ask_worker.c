@@ -8,7 +8,7 @@
 #include "base/cleanup.h"
 #include "base/files/json_file.h"
 #include "base/process/run_program.h"
-#include "host/make/worker_program.h"
+#include "cluster/worker/worker_program.h"
 
 enum { LIMIT_MS = 60000 };
 

@@ -1,5 +1,5 @@
 // Storage and the servers of images may not answer. So methods leave them to a process of its own
-// (host/make/worker_program.h).
+// (cluster/worker/worker_program.h).
 #pragma once
 
 #include "api/api.h"

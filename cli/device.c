@@ -11,8 +11,8 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
-#include "host/access/device_calls.h"
-#include "host/make/cluster_machine.h"
+#include "cluster/worker/cluster_machine.h"
+#include "host/machines/device_calls.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
 

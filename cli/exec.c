@@ -10,7 +10,7 @@
 #include "cli/access/agent_access.h"
 #include "cli/commands.h"
 #include "cli/text/guest_text.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 
 enum {
     INPUT_LIMIT = 16 << 20,

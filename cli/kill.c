@@ -9,7 +9,7 @@
 #include "cli/commands.h"
 #include "cli/kill.h"
 #include "cli/text/output.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 
 enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take long to free memory
 

@@ -7,7 +7,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/guest_text.h"
-#include "host/access/machine_log.h"
+#include "host/machines/machine_log.h"
 
 struct logs_options {
     struct common_options common;

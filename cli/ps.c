@@ -14,8 +14,8 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
-#include "host/life/keeper.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/keeper.h"
+#include "host/machines/saved_machine.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
 enum { ANSWER_MS = 5000 };

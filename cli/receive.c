@@ -7,7 +7,7 @@
 #include "cli/commands.h"
 #include "cli/options/grant_options.h"
 #include "cli/options/lease_option.h"
-#include "host/process/machine_spawn.h"
+#include "host/machines/machine_spawn.h"
 
 struct receive_options {
     struct grant_options granted; // must be the first member

@@ -3,7 +3,7 @@
 #include "cli/commands.h"
 #include "cli/start.h"
 #include "cli/stop.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 
 // Checks what would make the start impossible, before the machine is stopped.
 static int restart_check(const char *runtime_dir, const char *name, struct error *err)

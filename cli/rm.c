@@ -8,7 +8,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 
 struct rm_options {
     struct vm_options vm;

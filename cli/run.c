@@ -19,12 +19,12 @@
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
 #include "cli/text/start_phases.h"
-#include "host/access/ssh_server.h"
-#include "host/make/boot_reader.h"
-#include "host/make/machine_options.h"
-#include "host/make/new_machine.h"
-#include "host/process/image_check.h"
-#include "host/process/machine_spawn.h"
+#include "host/machines/image_check.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/ssh_server.h"
+#include "host/provision/boot_reader.h"
+#include "host/provision/new_machine.h"
 #include "vmm/helpers/port_forward.h"
 
 struct run_options {

@@ -11,8 +11,8 @@
 #include "cli/start.h"
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
-#include "host/access/device_calls.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/device_calls.h"
+#include "host/machines/saved_machine.h"
 #include "vmm/machine.h"
 
 enum { UNCHANGED = -1 };

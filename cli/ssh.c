@@ -1,4 +1,4 @@
-// ferry ssh, cp and ssh-config: the system's ssh and scp with the files that host/make/login.h
+// ferry ssh, cp and ssh-config: the system's ssh and scp with the files that host/machines/login.h
 // describes. vm_ssh.c has what differs for machines of a cluster.
 #include <arpa/inet.h>
 #include <fcntl.h>
@@ -13,9 +13,9 @@
 #include "cli/cluster/vm_ssh.h"
 #include "cli/commands.h"
 #include "cli/text/start_phases.h"
-#include "host/access/ssh_server.h"
-#include "host/life/saved_machine.h"
-#include "host/make/login.h"
+#include "host/machines/login.h"
+#include "host/machines/saved_machine.h"
+#include "host/machines/ssh_server.h"
 #include "vmm/runtime_dir.h"
 
 struct ssh_options {

@@ -7,8 +7,8 @@
 #include "cli/commands.h"
 #include "cli/start.h"
 #include "cli/text/output.h"
-#include "host/life/saved_machine.h"
-#include "host/process/machine_spawn.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
 
 struct start_options {
     struct vm_options vm;

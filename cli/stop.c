@@ -11,7 +11,7 @@
 #include "cli/kill.h"
 #include "cli/stop.h"
 #include "cli/text/output.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 
 enum { SHUTDOWN_MS = 1000 };
 

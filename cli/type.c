@@ -7,7 +7,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "devices/screen/key_text.h"
-#include "host/access/screen_client.h"
+#include "host/machines/screen_client.h"
 #include "vmm/control/control_screen.h"
 
 struct type_options {

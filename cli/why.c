@@ -10,7 +10,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/style.h"
-#include "host/why/measure.h"
+#include "host/diagnose/measure.h"
 
 struct why_options {
     struct common_options common;

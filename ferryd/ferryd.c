@@ -25,6 +25,7 @@
 #include "cluster/member/host_files.h"
 #include "cluster/member/member.h"
 #include "cluster/records/host_copy.h"
+#include "cluster/worker/worker_program.h"
 #include "ferryd/certificate_watch.h"
 #include "ferryd/client_host.h"
 #include "ferryd/command_line.h"
@@ -33,7 +34,6 @@
 #include "ferryd/restore.h"
 #include "ferryd/supervision.h"
 #include "ferryd/waiting.h"
-#include "host/make/worker_program.h"
 #include "store/net/connection.h"
 
 enum { STOP_SIGNALS = 3 };

@@ -5,8 +5,9 @@
 //   DIR/NAME/lock        locked by the machine's process while it lives
 //   DIR/NAME/control.sock, console.sock, log, console.log
 //   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
-//   DIR/NAME/restart     locked by a process that will start the machine again (host/life/keeper.h)
-//   DIR/NAME/exit.json   how the last run ended; missing if a signal ended the process
+//   DIR/NAME/restart     locked by a process that will start the machine again
+//   (host/machines/keeper.h) DIR/NAME/exit.json   how the last run ended; missing if a signal ended
+//   the process
 //
 // All locks are OFD locks. The kernel releases them when the process ends, in whatever way, and
 // they can be checked without taking them. Only NAME/lock shows whether a machine is alive: if no

@@ -10,10 +10,10 @@
 #include "cluster/images/image_site.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/records/facts.h"
+#include "cluster/worker/cluster_machine.h"
 #include "host/images/catalogue.h"
 #include "host/images/pieces.h"
 #include "host/images/verify/checksum_file.h"
-#include "host/make/cluster_machine.h"
 
 enum {
     NEAR_LIMIT = 32, // holders that placement prefers. With more, the image is near to all hosts

@@ -1,5 +1,5 @@
 // image.list, and new machines from an image. Storage and servers of images may not answer, so a
-// worker does it (host/make/worker_program.h).
+// worker does it (cluster/worker/worker_program.h).
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,7 +8,7 @@
 #include "api/methods.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
-#include "host/make/cluster_machine.h"
+#include "cluster/worker/cluster_machine.h"
 
 // Returns the worker's result, or NULL with an error. Takes ownership of `request`.
 static json_t *api_images_ask_worker(struct api_call *call, const char *task, json_t *request)

@@ -1,6 +1,6 @@
 // vm.snapshot.list, create and remove. The snapshots are beside the machine's disks
-// (host/make/cluster_snapshots.h), so a host that has these answers. vm.restore is a change of the
-// machine's record, which the agent carries out.
+// (cluster/worker/cluster_snapshots.h), so a host that has these answers. vm.restore is a change of
+// the machine's record, which the agent carries out.
 #include <stdio.h>
 #include <string.h>
 

@@ -15,9 +15,9 @@
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
-#include "host/life/snapshots.h"
-#include "host/make/cluster_snapshots.h"
+#include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
+#include "host/snapshots/snapshots.h"
 
 enum { LIST_LIMIT = 1000 }; // of one answer, which is a line
 

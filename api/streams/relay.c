@@ -15,9 +15,9 @@
 #include "base/control/control_server.h"
 #include "base/json_fields.h"
 #include "base/net/byte_relay.h"
-#include "host/access/machine_client.h"
-#include "host/access/screen_client.h"
-#include "host/access/ssh_server.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/screen_client.h"
+#include "host/machines/ssh_server.h"
 
 enum { CALL_MS = 60000, ENTRY_ID_SIZE = 32 };
 

@@ -7,8 +7,8 @@
 #include "api/streams/relay.h"
 #include "base/json_fields.h"
 #include "base/options.h"
-#include "host/access/machine_log.h"
-#include "host/why/measure.h"
+#include "host/diagnose/measure.h"
+#include "host/machines/machine_log.h"
 
 static uint64_t stream_program_number(const json_t *request, const char *name, uint64_t otherwise)
 {

@@ -2,7 +2,7 @@
 //
 //   DIR/images/         the image store (host/images/image_store.h)
 //   DIR/machines/NAME/  a machine's description, disk and seed, until `ferry rm`
-//   DIR/ssh/            ferry's own SSH key (host/make/login.h)
+//   DIR/ssh/            ferry's own SSH key (host/machines/login.h)
 //
 // DIR is the first of these that applies: $FERRY_DATA_DIR, /var/lib/ferry for root,
 // $XDG_DATA_HOME/ferry, ~/.local/share/ferry.

@@ -7,7 +7,7 @@
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/text/output.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 
 struct search {
     struct runtime_dir dir;

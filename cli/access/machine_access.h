@@ -9,7 +9,7 @@
 #include <stdbool.h>
 
 #include "cli/options.h"
-#include "host/access/machine_client.h"
+#include "host/machines/machine_client.h"
 
 // Finds out where the machine is, and sets common->in_cluster. Fails if this host and the cluster
 // both have one with that name, or if an option isn't for machines there (`common->given`). An

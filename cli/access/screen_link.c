@@ -3,7 +3,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "host/access/screen_client.h"
+#include "host/machines/screen_client.h"
 
 // The relay begins to send when it gets a byte.
 static int screen_link_relayed(struct machine_link *link, const char *method, struct error *err)

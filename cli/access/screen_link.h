@@ -1,4 +1,4 @@
-// The connections of host/access/screen_client.h, for a machine on any host. The link must stay
+// The connections of host/machines/screen_client.h, for a machine on any host. The link must stay
 // open while the socket is used, but it takes no further calls.
 #pragma once
 

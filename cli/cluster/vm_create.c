@@ -11,8 +11,8 @@
 #include "cli/text/image_progress.h"
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
-#include "host/make/cluster_machine.h"
-#include "host/make/machine_options.h"
+#include "cluster/worker/cluster_machine.h"
+#include "host/machines/machine_options.h"
 
 // Machines from an image may have to wait for its download.
 #define IMAGE_TIMEOUT (15 * 60 * NSEC_PER_SEC)

@@ -9,7 +9,7 @@
 #include "cli/cluster/vm.h"
 #include "cli/options/set_options.h"
 #include "cli/text/output.h"
-#include "host/make/cluster_machine.h"
+#include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 
 enum { TRIES = 10 }; // others may change the machine at the same time

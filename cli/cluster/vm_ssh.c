@@ -11,8 +11,8 @@
 #include "cli/access/daemon_access.h"
 #include "cli/access/machine_link.h"
 #include "cli/text/output.h"
-#include "host/access/ssh_server.h"
-#include "host/make/seed.h"
+#include "host/images/seed.h"
+#include "host/machines/ssh_server.h"
 
 // ---- options of ssh ----
 

@@ -5,7 +5,7 @@
 
 #include "cli/cluster/placement_options.h"
 #include "cli/options.h"
-#include "host/make/machine_options.h"
+#include "host/machines/machine_options.h"
 #include "vmm/config/machine_config.h"
 
 enum { SET_REMOVALS_LIMIT = MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT };

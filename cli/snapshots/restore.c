@@ -13,9 +13,9 @@
 #include "cli/options/lease_option.h"
 #include "cli/snapshots/snapshots.h"
 #include "cli/text/output.h"
-#include "host/life/saved_machine.h"
-#include "host/life/snapshots.h"
-#include "host/process/machine_spawn.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshots.h"
 
 struct restore_options {
     struct grant_options granted; // must be the first member

@@ -10,7 +10,7 @@
 #include "cli/commands.h"
 #include "cli/snapshots/snapshots.h"
 #include "cli/text/output.h"
-#include "host/life/snapshots.h"
+#include "host/snapshots/snapshots.h"
 
 struct snapshot_options {
     struct common_options common;

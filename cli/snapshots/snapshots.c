@@ -14,11 +14,11 @@
 #include "cli/start.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
-#include "host/life/saved_machine.h"
-#include "host/life/snapshots.h"
-#include "host/make/snapshot_clone.h"
-#include "host/make/snapshot_export.h"
-#include "host/process/machine_spawn.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_clone.h"
+#include "host/snapshots/snapshot_export.h"
+#include "host/snapshots/snapshots.h"
 
 // ---- ferry snapshot MACHINE SNAPSHOT ----
 

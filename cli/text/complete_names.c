@@ -6,7 +6,7 @@
 #include "cli/text/output.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_store.h"
-#include "host/life/saved_machine.h"
+#include "host/machines/saved_machine.h"
 #include "host/networks/network.h"
 #include "vmm/runtime_dir.h"
 

@@ -27,7 +27,7 @@ const char *output_text_of(const json_t *object, const char *key);
 uint64_t output_number_of(const json_t *object, const char *key);
 // Prints the machine that a command acted on: only its name, or an object with its state.
 void output_name(const char *name, const char *state, int format);
-// The same for a machine that has just started (host/process/start_request.h). `format` points to
+// The same for a machine that has just started (host/machines/start_request.h). `format` points to
 // an int.
 void output_running(void *format, const char *name);
 // Reports that a machine has ended: "NAME: how", or an object with both.

@@ -12,7 +12,7 @@
 #include "base/clock.h"
 #include "base/files/regular_file.h"
 #include "base/wait_ready.h"
-#include "host/access/ssh_server.h"
+#include "host/machines/ssh_server.h"
 
 const char *const start_phase_names[] = {
     [START_FIRMWARE] = "firmware", [START_BOOT_LOADER] = "boot loader",

@@ -20,9 +20,9 @@
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/handover.h"
 #include "cluster/records/origins.h"
-#include "host/make/cluster_snapshots.h"
-#include "host/make/worker_program.h"
-#include "host/process/machine_program.h"
+#include "cluster/worker/cluster_snapshots.h"
+#include "cluster/worker/worker_program.h"
+#include "host/machines/machine_program.h"
 #include "vmm/control/migration_sockets.h"
 
 enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
@@ -126,7 +126,7 @@ static bool start_is_under_way(const struct local_machines *machines, const char
     return (spawn && spawn->pid) || start_lock_is_held(machines, uuid);
 }
 
-// Reads the answer of a start that has ended (host/process/machine_program.h).
+// Reads the answer of a start that has ended (host/machines/machine_program.h).
 static void local_machines_read_answer(struct local_spawn *spawn, int status)
 {
     json_t *answer =

@@ -92,8 +92,8 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 // any.
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
                   const char *peer, struct error *err);
-// Starts a worker (host/make/worker_program.h), which ends with this thread, for the description in
-// `start`. The caller closes *output and *errors.
+// Starts a worker (cluster/worker/worker_program.h), which ends with this thread, for the
+// description in `start`. The caller closes *output and *errors.
 int local_start_helper(struct local_machines *machines, const struct local_start *start,
                        const char *task, pid_t *pid, int *output, int *errors, struct error *err);
 // Reads the last line that such a process has written to its output or its errors.

@@ -10,8 +10,8 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "cluster/records/facts.h"
-#include "host/make/cluster_snapshots.h"
-#include "host/make/early_start.h"
+#include "cluster/worker/cluster_snapshots.h"
+#include "cluster/worker/early_start.h"
 #include "host/pools/pools.h"
 
 #define FILL_AGAIN_NS (2 * NSEC_PER_SEC)

@@ -4,7 +4,7 @@
 // start until then.
 //
 // If a large image comes from other hosts, the machine can start early. Then the program goes on,
-// and fills its disk (host/make/early_start.h).
+// and fills its disk (cluster/worker/early_start.h).
 //
 // The program only makes files that don't exist yet. So nothing goes wrong if it also runs on
 // another host, or if it is ended at any time. It ends with the agent's thread.

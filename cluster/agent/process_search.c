@@ -11,7 +11,7 @@
 
 #include "base/array.h"
 #include "base/sandbox/sandbox_user.h"
-#include "host/process/machine_program.h"
+#include "host/machines/machine_program.h"
 #include "vmm/machine_lock.h"
 
 enum { COMMAND_LINE_SIZE = 4 * PATH_MAX };

@@ -15,7 +15,7 @@
 #include "base/log.h"
 #include "base/process/run_program.h"
 #include "cluster/images/image_site.h"
-#include "host/make/worker_program.h"
+#include "cluster/worker/worker_program.h"
 
 #define RETRY_NS NSEC_PER_SEC       // doubles with each failure
 #define POLL_NS  (2 * NSEC_PER_SEC) // while the kernel can't report changes

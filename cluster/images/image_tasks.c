@@ -10,8 +10,8 @@
 #include "base/clock.h"
 #include "cluster/images/image_fetch.h"
 #include "cluster/images/image_wire.h"
+#include "cluster/worker/cluster_machine.h"
 #include "host/images/pieces.h"
-#include "host/make/cluster_machine.h"
 
 enum {
     WAIT_SECONDS = 3600, // for the download of another host, which may only pretend

@@ -2,7 +2,7 @@
 // description of image_site_describe(). All return 0, or -errno with a message.
 #pragma once
 
-#include "host/make/cluster_disk.h"
+#include "cluster/worker/cluster_disk.h"
 
 // Gets an image from the store, from other hosts, or from its address, in this order. If another
 // host is downloading it, this one waits. Without the records, it only downloads.

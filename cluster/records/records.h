@@ -193,7 +193,7 @@ struct machine_record {
     // and its sizes. NULL and 0: nothing changes.
     char *next;
     // The snapshot that it continues from at its next start, or "": a file as hosts find it, or
-    // NAME@EPOCH (host/make/cluster_snapshots.h).
+    // NAME@EPOCH (cluster/worker/cluster_snapshots.h).
     char restore[RECORD_FILES_SIZE];
     bool restore_force; // also if a disk has changed since
     uint32_t next_cpus;

@@ -1,5 +1,6 @@
 // A disk whose image is still arriving (docs/internals/images.md). Another process fills it, chunk
-// by chunk (host/make/disk_filler.h). The machine holds each request until its chunks are there.
+// by chunk (cluster/worker/disk_filler.h). The machine holds each request until its chunks are
+// there.
 //
 //   DISK        a symbolic link to nothing. So no other program, and no older ferry, can take the
 //               disk for a complete one. At the end, DISK.part replaces it

@@ -9,9 +9,9 @@
 
 #include "base/cleanup.h"
 #include "host/images/file_symbol.h"
+#include "host/images/seed.h"
 #include "host/images/store_internal.h"
 #include "host/images/work_files.h"
-#include "host/make/seed.h"
 
 // The files are smaller. The guest writes to it what it needs, and the rest takes no space.
 #define OUTPUT_SIZE (INT64_C(1) << 30)

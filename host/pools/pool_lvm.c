@@ -1,7 +1,7 @@
 // Pools that are volume groups of LVM. A volume is a logical volume, with a tag that says for which
 // machine it was made. LVM's own programs do the work.
 //
-// A group that several hosts share has leases of sanlock (host/pools/sanlock_lease.h): one for
+// A group that several hosts share has leases of sanlock (host/disks/sanlock_lease.h): one for
 // each volume, in the small volume NAME.epoch, and one for the group's metadata, which LVM itself
 // doesn't protect against changes by two hosts at once.
 #include <ctype.h>
@@ -15,8 +15,8 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "host/disks/sanlock_lease.h"
 #include "host/pools/pools.h"
-#include "host/pools/sanlock_lease.h"
 
 #define PACKAGE "lvm2"
 // Tags of volumes: whose it is, and that it may still have the data of others.

@@ -6,8 +6,8 @@
 //
 // To add a type of storage, write one file with a struct pool_type, and name it in the table of
 // pools.c. Storage can hang. So everything except find() runs only in short-lived processes that
-// ferryd starts (host/make/worker_program.h), and never on ferryd's own threads. Programs of the
-// storage run with pool_run(), which limits their time.
+// ferryd starts (cluster/worker/worker_program.h), and never on ferryd's own threads. Programs of
+// the storage run with pool_run(), which limits their time.
 #pragma once
 
 #include <jansson.h>

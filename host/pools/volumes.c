@@ -11,7 +11,7 @@
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
-#include "host/life/disk_guard.h"
+#include "host/disks/disk_guard.h"
 #include "host/pools/pools.h"
 #include "vmm/disks/disk_epoch.h"
 

@@ -17,7 +17,15 @@ LAYERS = {
     "devices": ["base"],
     "vmm": ["devices"],
     "migrate": ["vmm"],
-    "host": ["migrate"],
+    "host/images": ["migrate"],
+    "host/networks": ["migrate"],
+    "host/disks": ["host/images"],
+    "host/pools": ["host/disks"],
+    "host/machines": ["host/pools", "host/networks"],
+    "host/snapshots": ["host/machines"],
+    "host/provision": ["host/snapshots"],
+    "host/diagnose": ["host/provision"],
+    "host": ["host/diagnose"],
     "store": ["base"],
     "store/raft": ["base"],
     "store/wal": ["store/raft"],
@@ -26,7 +34,9 @@ LAYERS = {
     "store/etcd": ["store/state"],
     "store/client": ["store/net", "store/state"],
     "cluster/placement": ["base"],
-    "cluster/records": ["store/client", "cluster/placement", "host"],
+    "cluster/worker": ["host"],
+    "ferry-machine": ["cluster/worker"],
+    "cluster/records": ["store/client", "cluster/placement", "cluster/worker"],
     "cluster/agent": ["cluster/records"],
     "cluster/manager": ["cluster/records"],
     "cluster/images": ["cluster/records"],
@@ -51,14 +61,14 @@ STARTS_PROGRAMS = {
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import.c": "tar",
     "host/images/verify/signature.c": "gpgv",
-    "host/life/disk_guard_test.c": "a script of the tests",
-    "host/life/keeper.c": "MACHINE_PROGRAM",
-    "host/make/login.c": "ssh-keygen",
-    "host/make/snapshot_export.c": "qemu-img tar",
+    "host/disks/disk_guard_test.c": "a script of the tests",
+    "host/machines/keeper.c": "MACHINE_PROGRAM",
+    "host/machines/login.c": "ssh-keygen",
+    "host/snapshots/snapshot_export.c": "qemu-img tar",
     "host/networks/network_dns.c": "dnsmasq",
     "host/networks/network_links.c": "ip bridge nft",
     "host/pools/pools.c": "the programs of LVM and other storage",
-    "host/process/machine_spawn.c": "MACHINE_PROGRAM",
+    "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/helper_net.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
 }
@@ -120,10 +130,10 @@ def main():
              and violations("store/raft/raft.c", '#include "store/wal/wal.h"\n')
              and not violations("vmm/boot/elf_image.c", '#include "base/error.h"\n#include "vmm/ram.h"\n'))
     print(f"{'ok' if works else 'not ok'} - an include that points up is found")
-    counts = (program_faults("host/life/rm.c", 'run_program(words, "coreutils", err);')
-              and program_faults("host/make/login.c", 'a[] = {"ferry", "start", name, NULL}; run_program(a);')
-              and program_faults("host/life/keeper.c", 'a[] = {PROGRAM_SELF, "start", NULL}; execv(MACHINE_PROGRAM);')
-              and not program_faults("host/life/keeper.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
+    counts = (program_faults("host/machines/rm.c", 'run_program(words, "coreutils", err);')
+              and program_faults("host/machines/login.c", 'a[] = {"ferry", "start", name, NULL}; run_program(a);')
+              and program_faults("host/machines/keeper.c", 'a[] = {PROGRAM_SELF, "start", NULL}; execv(MACHINE_PROGRAM);')
+              and not program_faults("host/machines/keeper.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
     print(f"{'ok' if counts else 'not ok'} - a program that isn't listed is found, and so is the command line")
     wrong, runners = [], []
     for top in sorted({layer.split("/")[0] for layer in LAYERS}):

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_image.h"
-#include "host/life/arrival.h"
+#include "host/machines/arrival.h"
 #include "migrate/target_internal.h"
 #include "tests/unit/run_suite.h"
 

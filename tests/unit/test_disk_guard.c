@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_image.h"
-#include "host/life/disk_guard.h"
+#include "host/disks/disk_guard.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 

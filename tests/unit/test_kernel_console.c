@@ -5,7 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "host/make/machine_options.h"
+#include "host/machines/machine_options.h"
 #include "tests/unit/run_suite.h"
 
 static const struct {

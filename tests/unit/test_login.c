@@ -9,7 +9,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "host/make/login.h"
+#include "host/machines/login.h"
 #include "tests/unit/run_suite.h"
 
 static char directory[] = "/tmp/ferry,login-XXXXXX"; // a comma ends a path in --disk options

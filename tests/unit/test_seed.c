@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "base/text/base64.h"
-#include "host/make/seed.h"
+#include "host/images/seed.h"
 #include "tests/unit/run_suite.h"
 
 static char directory[] = "/tmp/ferry-seed-XXXXXX";

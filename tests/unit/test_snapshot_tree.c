@@ -13,10 +13,10 @@
 
 #include "base/files/file_range.h"
 #include "host/images/store_internal.h"
-#include "host/life/saved_machine.h"
-#include "host/life/snapshot_layers.h"
-#include "host/life/snapshots.h"
-#include "host/make/machine_options.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_layers.h"
+#include "host/snapshots/snapshots.h"
 #include "tests/unit/run_suite.h"
 
 enum {

@@ -2,7 +2,7 @@
 #include <check.h>
 #include <string.h>
 
-#include "host/why/why.h"
+#include "host/diagnose/why.h"
 #include "tests/unit/run_suite.h"
 
 // Ten seconds lie between the measurements, on a host with two CPUs. Both begin the same way.

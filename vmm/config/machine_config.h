@@ -75,7 +75,7 @@ struct vsock_config {
 struct share_config {
     char *path;
     char *tag;   // the name of the file system in the guest
-    char *mount; // where the guest mounts it, if the machine has a seed (host/make/seed.h)
+    char *mount; // where the guest mounts it, if the machine has a seed (host/images/seed.h)
     bool read_only;
 };
 

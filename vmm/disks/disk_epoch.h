@@ -11,7 +11,7 @@
 // (docs/internals/leases.md).
 //
 // Block devices and the disks of servers have no such file. A disk guard keeps their epoch: a
-// process beside the machine (host/life/disk_guard.h). disk_epoch_claim() and disk_epoch_release()
+// process beside the machine (host/disks/disk_guard.h). disk_epoch_claim() and disk_epoch_release()
 // take the descriptor of a file as well as the socket of a guard.
 #pragma once
 

@@ -1,0 +1,375 @@
+#include "cluster/worker/cluster_disk.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
+#include "base/text/base64.h"
+#include "cluster/worker/cluster_machine.h"
+#include "cluster/worker/cluster_snapshots.h"
+#include "cluster/worker/disk_filler.h"
+#include "cluster/worker/early_start.h"
+#include "devices/block/block_image.h"
+#include "host/images/sparse.h"
+#include "host/pools/pools.h"
+#include "host/pools/volumes.h"
+
+struct preparation {
+    struct machine_config config;
+    json_t *image, *volumes, *cluster; // of the description; may be NULL
+    cluster_image_source *source;
+    struct image_store store;
+    bool only_fills; // the machine has started, so no disk may be made
+    struct image_version version;
+    // The progress that was printed last.
+    enum image_step step;
+    unsigned percent;
+    uint64_t printed;
+};
+
+// ---- progress ----
+
+// Prints a line for each step and, at most once a second, for each percent. ferryd stores each line
+// in the cluster.
+static void show_progress(const struct image_progress *progress, void *opaque)
+{
+    static const char *const steps[] = {
+        [IMAGE_STEP_LOOK_UP] = "looks up",   [IMAGE_STEP_WAIT] = "waits for another download of",
+        [IMAGE_STEP_DOWNLOAD] = "downloads", [IMAGE_STEP_VERIFY] = "verifies",
+        [IMAGE_STEP_UNPACK] = "unpacks",     [IMAGE_STEP_CONVERT] = "converts",
+        [IMAGE_STEP_RECEIVE] = "receives",
+    };
+    struct preparation *p = opaque;
+    uint64_t now = clock_monotonic_ns();
+    unsigned percent =
+        progress->total ? (unsigned)((double)progress->done * 100 / (double)progress->total) : 0;
+    if (p->printed && progress->step == p->step &&
+        (percent == p->percent || now - p->printed < NSEC_PER_SEC))
+        return;
+    p->step = progress->step;
+    p->percent = percent;
+    p->printed = now;
+    printf("%s the image %s", steps[progress->step], p->version.name);
+    if (progress->total)
+        printf(", %u %%", percent);
+    putchar('\n');
+    fflush(stdout);
+}
+
+// ---- new files ----
+
+// Chooses the path under which this host writes the file, and removes what a process left there
+// that was killed. -EAGAIN if another process of this host writes it.
+static int begin_file(const char *path, char unfinished[PATH_MAX], struct error *err)
+{
+    char host[65] = "";
+    gethostname(host, sizeof(host) - 1);
+    if (snprintf(unfinished, PATH_MAX, "%s.%s.new", path, host) >= PATH_MAX)
+        return error_set(err, ENAMETOOLONG, "'%s'", path);
+    auto_close int fd = path_open(unfinished, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0);
+    if (fd < 0)
+        return fd == -ENOENT ? 0 : error_set_errno(err, -fd, "'%s'", unfinished);
+    int r = block_image_lock(fd, unfinished, false, err);
+    if (!r && (r = path_remove(unfinished)))
+        error_set_errno(err, -r, "removing '%s'", unfinished);
+    return r;
+}
+
+// Gives the complete file its name, unless another host was faster.
+static int finish_file(const char *unfinished, const char *path, struct error *err)
+{
+    int fd = path_open(unfinished, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
+    int r = fd < 0 ? fd : fsync(fd) != 0 ? -errno : 0;
+    if (fd >= 0)
+        close(fd);
+    const char *from = "", *to = strrchr(path, '/') + 1;
+    auto_close int dir = r ? r : path_open_parent(unfinished, &from);
+    r = dir < 0 ? dir : 0;
+    // Some file systems, such as NFS, can only do this with a second link.
+    if (!r && renameat2(dir, from, dir, to, RENAME_NOREPLACE) != 0 && errno != EEXIST &&
+        linkat(dir, from, dir, to, 0) != 0 && errno != EEXIST)
+        r = -errno;
+    path_remove(unfinished);
+    if (!r)
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
+}
+
+static bool cluster_disk_exists(const char *path)
+{
+    struct stat st;
+    return lstat(path, &st) == 0;
+}
+
+// ---- the seed ----
+
+// Returns the public keys, as a list that ends with NULL. The strings belong to `keys`.
+static const char **list_keys(const json_t *keys)
+{
+    size_t count = json_array_size(keys), used = 0;
+    const char **list = calloc(count + 1, sizeof(*list));
+    for (size_t i = 0; list && i < count; i++) {
+        const char *key = json_string_value(json_array_get(keys, i));
+        if (key)
+            list[used++] = key;
+    }
+    return list;
+}
+
+static int cluster_disk_write_seed(struct preparation *p, const char *path, struct error *err)
+{
+    const json_t *object = json_object_get(p->image, "seed");
+    const char *encoded = json_string_value(json_object_get(object, "user_data"));
+    struct seed_network networks[MACHINE_NETS_LIMIT];
+    struct seed seed = {
+        .name = json_string_value(json_object_get(object, "name")),
+        .uuid = p->config.uuid,
+        .user = json_string_value(json_object_get(object, "user")),
+        .networks = networks,
+        .network_count = login_list_networks(&p->config, networks),
+    };
+    if (!seed.name || !name_is_valid(seed.name) || !seed.user || !seed_user_is_valid(seed.user))
+        return error_set(err, EINVAL, "\"image\": its \"seed\" must have \"name\" and \"user\"");
+    const char **keys = list_keys(json_object_get(object, "keys"));
+    char *data = encoded ? strdup(encoded) : NULL;
+    size_t length = data ? strlen(data) : 0;
+    int r = !keys || (encoded && !data) ? error_set(err, ENOMEM, "out of memory") : 0;
+    if (!r && data && base64_decode((uint8_t *)data, &length) != 0)
+        r = error_set(err, EINVAL, "\"image\": \"user_data\" isn't Base64");
+    seed.keys = keys;
+    seed.user_data = data;
+    seed.user_data_length = length;
+    if (!r)
+        r = seed_write(&seed, path, err);
+    free(keys);
+    free(data);
+    return r;
+}
+
+static int make_seed(struct preparation *p, struct error *err)
+{
+    const char *path = p->config.disks[p->config.disk_count - 1].path;
+    char unfinished[PATH_MAX];
+    if (cluster_disk_exists(path))
+        return 0;
+    int r = begin_file(path, unfinished, err);
+    if (!r)
+        r = cluster_disk_write_seed(p, unfinished, err);
+    return r ? r : finish_file(unfinished, path, err);
+}
+
+// ---- the disk ----
+
+static int cluster_disk_copy_image(const struct preparation *p, const struct image *image, int to,
+                                   uint64_t size, struct error *err)
+{
+    auto_close int from = open(image->path, O_RDONLY | O_CLOEXEC);
+    struct sparse_writer writer = {.fd = to, .limit = size};
+    int r = from < 0 ? -errno : sparse_copy(from, &writer);
+    if (!r && ftruncate(to, (off_t)size) != 0)
+        r = -errno;
+    return r ? error_set_errno(err, -r, "copying the image '%s' to the machine's disk '%s'",
+                               p->version.name, p->config.disks[0].path)
+             : 0;
+}
+
+// The lock shows other processes of this host that the file is being written.
+static int make_disk(struct preparation *p, const struct image *image, uint64_t size,
+                     struct error *err)
+{
+    const char *path = p->config.disks[0].path;
+    char unfinished[PATH_MAX];
+    int r = begin_file(path, unfinished, err);
+    if (r)
+        return r;
+    auto_close int fd =
+        path_open(unfinished, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "making '%s'", unfinished);
+    printf("copies the image %s to the machine's disk\n", p->version.name);
+    fflush(stdout);
+    r = block_image_lock(fd, unfinished, false, err);
+    if (!r)
+        r = cluster_disk_copy_image(p, image, fd, size, err);
+    if (r)
+        path_remove(unfinished);
+    else
+        r = finish_file(unfinished, path, err);
+    return r;
+}
+
+// ---- the description ----
+
+static int cluster_disk_read_description(struct preparation *p, json_t *object, struct error *err)
+{
+    p->image = json_incref(json_object_get(object, "image"));
+    p->volumes = json_incref(json_object_get(object, "volumes"));
+    p->cluster = json_incref(json_object_get(object, "cluster"));
+    p->only_fills = json_is_true(json_object_get(p->image, "only_fills"));
+    json_object_del(object, "cluster");
+    json_object_del(object, "image");
+    json_object_del(object, "volumes");
+    int r = machine_config_from_json(&p->config, object, err);
+    if (!r && p->image)
+        r = cluster_machine_read_image(p->image, &p->version, err);
+    if (r || !p->image)
+        return r;
+    const struct disk_config *disks = p->config.disks;
+    unsigned count = p->config.disk_count;
+    return count >= (p->only_fills ? 1 : 2) && disks[0].path[0] == '/' &&
+                   disks[count - 1].path[0] == '/'
+               ? 0
+               : error_set(err, EINVAL,
+                           "a machine from an image has two disks in files: the first "
+                           "one is its own, the last one is its seed");
+}
+
+// The disk comes last: if it exists, all other files do.
+static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_t *size,
+                                struct error *err)
+{
+    struct preparation *p = opaque;
+    uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
+    int r = new_machine_choose_size(image, wanted, size, err);
+    if (!r)
+        r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
+    return r ? r : make_seed(p, err);
+}
+
+static int cluster_disk_obtain(void *opaque, const struct image_pull_options *options,
+                               struct image *image, struct error *err)
+{
+    struct preparation *p = opaque;
+    return p->cluster ? p->source(p->cluster, &p->store, &p->version, options, image, err)
+                      : image_store_pull_version(&p->store, &p->version, options, image, err);
+}
+
+static int pull_and_make(struct preparation *p, struct error *err)
+{
+    const struct image_pull_options options = {.progress = show_progress, .opaque = p};
+    const struct early_start start = {.path = p->config.disks[0].path,
+                                      .store = &p->store,
+                                      .version = &p->version,
+                                      .options = &options,
+                                      .opaque = p,
+                                      .obtain = cluster_disk_obtain,
+                                      .prepare = cluster_disk_prepare};
+    struct image image = {.lock = -1};
+    uint64_t size;
+    if (!block_incomplete_exists(start.path) &&
+        (p->only_fills || cluster_disk_exists(start.path))) {
+        disk_filler_tidy(start.path);
+        return 0;
+    }
+    int r = image_store_open(&p->store, NULL, err);
+    if (r)
+        return r;
+    r = early_start_run(&start, &image, err);
+    if (r > 0) {
+        r = cluster_disk_prepare(p, &image, &size, err);
+        r = r ? r : make_disk(p, &image, size, err);
+        image_release(&image);
+        disk_filler_tidy(start.path);
+    }
+    image_store_close(&p->store);
+    return r;
+}
+
+int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err)
+{
+    struct preparation p = {.source = source};
+    json_auto_t *restore = json_incref(json_object_get(description, "restore"));
+    json_object_del(description, "restore");
+    int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
+                                           : cluster_disk_read_description(&p, description, err);
+    if (!r)
+        r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
+    if (!r && p.image)
+        r = pull_and_make(&p, err);
+    if (!r && json_is_string(restore))
+        r = cluster_restore_disks(&p.config, json_string_value(restore), err);
+    machine_config_free(&p.config);
+    json_decref(p.image);
+    json_decref(p.volumes);
+    json_decref(p.cluster);
+    return r;
+}
+
+// ---- after the machine's deletion ----
+
+// Removes a disk with its epoch file, if it is there. A machine from another cluster has further
+// ones than the first: "disk1", "disk2", ...
+static int cluster_disk_remove_one(int directory, const char *name, unsigned number,
+                                   const struct uuid *uuid, struct error *err)
+{
+    char path[PATH_MAX], files[2][32];
+    snprintf(files[0], sizeof(files[0]), "disk%.0u", number);
+    snprintf(files[1], sizeof(files[1]), "disk%.0u.epoch", number);
+    if (snprintf(path, sizeof(path), "%s/%s", name, files[0]) >= (int)sizeof(path))
+        return error_set(err, ENAMETOOLONG, "'%s'", name);
+    bool exists = faccessat(directory, files[0], F_OK, AT_SYMLINK_NOFOLLOW) == 0;
+    // What users have put there stays.
+    if (number && faccessat(directory, files[1], F_OK, AT_SYMLINK_NOFOLLOW) != 0)
+        return 0;
+    int r = exists ? volumes_may_remove(path, uuid, err) : 0;
+    for (size_t i = 0; i < 2 && !r; i++)
+        if (unlinkat(directory, files[i], 0) != 0 && errno != ENOENT)
+            r = error_set_errno(err, errno, "removing '%s/%s'", name, files[i]);
+    return r;
+}
+
+static int remove_all(int directory, const char *name, const struct uuid *uuid, struct error *err)
+{
+    char mark_name[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
+    const char *const names[] = {"disk" BLOCK_INCOMPLETE_DATA, "disk" BLOCK_INCOMPLETE_CHUNKS,
+                                 "seed.iso", "uefi-variables", mark_name};
+    uuid_format(uuid, mark_name + strlen(POOL_DIRECTORY_MARK));
+    if (faccessat(directory, mark_name, F_OK, AT_SYMLINK_NOFOLLOW) != 0)
+        return error_set(err, EPERM, "'%s' wasn't made for this machine", name);
+    int r = 0;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && !r; i++)
+        r = cluster_disk_remove_one(directory, name, i, uuid, err);
+    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]) && !r; i++)
+        if (unlinkat(directory, names[i], 0) != 0 && errno != ENOENT)
+            r = error_set_errno(err, errno, "removing '%s/%s'", name, names[i]);
+    // What users have put there stays.
+    if (!r && rmdir(name) != 0 && errno != ENOTEMPTY && errno != EEXIST)
+        r = error_set_errno(err, errno, "removing '%s'", name);
+    return r;
+}
+
+static int remove_directory(const char *name, const struct uuid *uuid, struct error *err)
+{
+    auto_close int directory = open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    if (directory < 0)
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", name);
+    return remove_all(directory, name, uuid, err);
+}
+
+int cluster_disk_remove(json_t *made, struct error *err)
+{
+    struct uuid uuid;
+    const char *machine = json_string_value(json_object_get(made, "uuid"));
+    const char *directory = json_string_value(json_object_get(made, "directory"));
+    if (!machine || uuid_parse(machine, &uuid))
+        return error_set(err, EINVAL, "'%s' is not a UUID", machine ? machine : "");
+    int r = cluster_snapshots_remove_all(json_object_get(made, "disks"), &uuid, err);
+    if (!r && directory)
+        r = remove_directory(directory, &uuid, err);
+    if (!r)
+        r = volumes_remove(json_object_get(made, "pools"), &uuid, err);
+    if (!r)
+        r = volumes_remove_given_up(json_object_get(made, "given_up"), &uuid,
+                                    (uint64_t)json_integer_value(json_object_get(made, "epoch")),
+                                    err);
+    // whatever can't be removed
+    return volumes_give_up(json_object_get(made, "disks"), &uuid, err) ? -err->code : r;
+}

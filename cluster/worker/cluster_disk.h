@@ -1,0 +1,30 @@
+// Makes the files that a machine of a cluster begins with (cluster/worker/cluster_machine.h), and
+// removes them after its deletion. ferryd does that in a process of its own
+// (cluster/worker/worker_program.h).
+//
+// Several hosts may do this at the same time, for example if one is lost meanwhile and continues
+// after another one has the machine. So each host writes to a file of its own, and only the first
+// complete one gets the name. A file that exists is never changed, except an incomplete disk
+// (cluster/worker/early_start.h).
+#pragma once
+
+#include <jansson.h>
+
+#include "base/error.h"
+#include "host/images/image_store.h"
+
+// Like image_store_pull_version(), with the help of other hosts. `cluster` says how to reach them.
+typedef int cluster_image_source(const json_t *cluster, const struct image_store *store,
+                                 const struct image_version *version,
+                                 const struct image_pull_options *options, struct image *image,
+                                 struct error *err);
+
+// `description` is the machine's, with "volumes" to make in pools, and what to "restore"
+// (cluster_snapshots.h). Changes it. Writes a line to standard output for each step. If the
+// description has "cluster", its image comes from `source`. If its "image" has "only_fills", this
+// only completes a disk. Returns 0 or -errno with a message.
+int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
+// `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
+// right to "disks", and the copies that were "given_up" before an "epoch". Returns 0 or -errno with
+// a message.
+int cluster_disk_remove(json_t *made, struct error *err);

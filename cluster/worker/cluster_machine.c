@@ -1,0 +1,384 @@
+#include "cluster/worker/cluster_machine.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "base/text/base64.h"
+#include "host/images/catalogue.h"
+#include "host/machines/image_check.h"
+#include "host/machines/machine_options.h"
+#include "host/pools/volumes.h"
+
+// Bytes. All hosts of the cluster keep each description in memory.
+enum { USER_DATA_LIMIT = 64 << 10 };
+
+// ---- the version ----
+
+json_t *cluster_machine_image_json(const struct image_version *version)
+{
+    json_t *object =
+        json_pack("{s:s, s:s, s:s, s:b, s:s}", "name", version->name, "checksum", version->checksum,
+                  "url", version->url, "http", version->http, "user", version->user);
+    if (version->firmware)
+        json_object_set_new(object, "firmware", json_string(firmware_names[version->firmware]));
+    return object;
+}
+
+static bool cluster_machine_take_text(const json_t *object, const char *key, char *out, size_t size)
+{
+    const char *text = json_string_value(json_object_get(object, key));
+    return text && (size_t)snprintf(out, size, "%s", text) < size;
+}
+
+int cluster_machine_read_image(const json_t *object, struct image_version *version,
+                               struct error *err)
+{
+    *version = (struct image_version){
+        .http = json_is_true(json_object_get(object, "http")),
+        .firmware = firmware_find(json_string_value(json_object_get(object, "firmware"))),
+    };
+    if (cluster_machine_take_text(object, "name", version->name, sizeof(version->name)) &&
+        cluster_machine_take_text(object, "checksum", version->checksum,
+                                  sizeof(version->checksum)) &&
+        cluster_machine_take_text(object, "url", version->url, sizeof(version->url)) &&
+        cluster_machine_take_text(object, "user", version->user, sizeof(version->user)))
+        return 0;
+    return error_set(err, EINVAL,
+                     "\"image\" must have \"name\", \"checksum\", \"url\" and \"user\"");
+}
+
+const json_t *cluster_machine_find_image(const json_t *images, const char *reference)
+{
+    char published[IMAGE_NAME_SIZE] = "";
+    const json_t *image, *by_digest = NULL;
+    size_t i, length = strlen(reference), digests = 0;
+    if (catalogue_find_name(reference, published) != 0)
+        published[0] = 0;
+    json_array_foreach (images, i, image) {
+        const char *name = json_string_value(json_object_get(image, "name"));
+        const char *digest = json_string_value(json_object_get(image, "digest"));
+        if (name && *name && (strcmp(name, reference) == 0 || strcmp(name, published) == 0))
+            return image;
+        if (digest && length >= IMAGE_SHORTEST_DIGEST && strncmp(digest, reference, length) == 0 &&
+            !digests++)
+            by_digest = image;
+    }
+    return digests == 1 ? by_digest : NULL;
+}
+
+int cluster_machine_find_version(const char *reference, const json_t *images,
+                                 const struct image_pull_options *options,
+                                 struct image_version *version, struct error *err)
+{
+    struct image_store store;
+    int r = image_store_open(&store, NULL, err);
+    if (r)
+        return r;
+    r = image_store_find_version(&store, reference, options, version, err);
+    image_store_close(&store);
+    const json_t *image = r ? cluster_machine_find_image(images, reference) : NULL;
+    if (!image)
+        return r;
+    *err = (struct error){0};
+    return cluster_machine_read_image(json_object_get(image, "version"), version, err);
+}
+
+// ---- the directory for the machine's files ----
+
+// Collects the names of the shared or the local pools that are directories, which disks from images
+// need. Fails if `wanted` is another pool (NULL: none is wanted).
+static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, struct error *err)
+{
+    json_t *names = json_array();
+    const json_t *host, *pool;
+    size_t i, k;
+    json_array_foreach (hosts, i, host) {
+        json_array_foreach (json_object_get(host, "pools"), k, pool) {
+            const char *name = json_string_value(json_object_get(pool, "name"));
+            const char *type = json_string_value(json_object_get(pool, "type"));
+            if (name && type && wanted && strcmp(name, wanted) == 0)
+                error_set(err, EINVAL,
+                          "--pool: '%s' has the type '%s', but the disk of a machine from an image "
+                          "needs a directory (other disks can be there: --disk %s:20G)",
+                          name, type, name);
+            if (name && !type && json_is_true(json_object_get(pool, "shared")) == shared &&
+                !json_list_has(names, name))
+                json_array_append_new(names, json_string(name));
+        }
+    }
+    return names;
+}
+
+// Finds the only shared pool of the cluster, or else its only local one, or checks the one that is
+// wanted. `name` has NAME_LIMIT + 1 bytes.
+static int find_pool(const struct cluster_machine *machine, char *name, struct error *err)
+{
+    const char *wanted = machine->pool;
+    err->code = 0;
+    json_t *names = list_pools(machine->hosts, true, wanted, err);
+    bool shared = json_array_size(names);
+    if (!shared) {
+        json_decref(names);
+        names = list_pools(machine->hosts, false, wanted, err);
+    }
+    size_t count = json_array_size(names);
+    if (wanted)
+        snprintf(name, NAME_LIMIT + 1, "%s", wanted);
+    else if (count == 1)
+        snprintf(name, NAME_LIMIT + 1, "%s", json_string_value(json_array_get(names, 0)));
+    else if (count)
+        error_set(err, EINVAL,
+                  "the cluster has %zu %s pools: say with --pool which one gets the disk "
+                  "(`ferry cluster hosts` lists them)",
+                  count, shared ? "shared" : "local");
+    else
+        error_set(err, EINVAL,
+                  "no host has a pool for the disk: start ferryd with --host-pool "
+                  "NAME=/DIRECTORY[,local], or say --pool /DIRECTORY, which all hosts must have");
+    json_decref(names);
+    return -err->code;
+}
+
+// Chooses a new directory, "POOL:web-1f2e3d4c". It has a random part, because the files of a
+// deleted machine stay.
+static int cluster_machine_choose_directory(const struct cluster_machine *machine,
+                                            char out[PATH_MAX], struct error *err)
+{
+    char pool[NAME_LIMIT + 1] = "";
+    uint32_t number;
+    const char *where = machine->pool;
+    int r = random_bytes(&number, sizeof(number));
+    if (r)
+        return error_set_errno(err, -r, "random bytes");
+    if (where && *where != '/' && !name_is_valid(where))
+        return error_set(err, EINVAL,
+                         "--pool: '%s' is neither a pool nor the absolute path of a directory",
+                         where);
+    if (!where || *where != '/')
+        r = find_pool(machine, pool, err);
+    if (r)
+        return r;
+    where = *pool ? pool : where;
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): without `where`, a pool was found
+    int n = snprintf(out, PATH_MAX, "%s%s%s-%08x", where, *where == '/' ? "/" : ":",
+                     machine->config.name, (unsigned)number);
+    return n < PATH_MAX - 32 ? 0 : error_set(err, ENAMETOOLONG, "--pool: the path is too long");
+}
+
+// ---- the seed ----
+
+static json_t *cluster_machine_encode(const char *data, size_t length)
+{
+    char *text = malloc(BASE64_SIZE(length) + 1);
+    if (!text)
+        return NULL;
+    base64_encode((const uint8_t *)data, length, text);
+    json_t *encoded = json_string(text);
+    free(text);
+    return encoded;
+}
+
+static int add_user_data(json_t *seed, const char *path, struct error *err)
+{
+    char *data = NULL;
+    size_t length = 0;
+    int r = login_read_user_data(path, &data, &length, err);
+    if (r)
+        return r;
+    if (length > USER_DATA_LIMIT)
+        r = error_set(err, EFBIG,
+                      "user data '%s': a cluster keeps at most %d KiB: let it download the rest "
+                      "(#include)",
+                      path, USER_DATA_LIMIT >> 10);
+    else if (json_object_set_new(seed, "user_data", cluster_machine_encode(data, length)) != 0)
+        r = error_set(err, ENOMEM, "out of memory");
+    free(data);
+    return r;
+}
+
+static json_t *cluster_machine_list_keys(const struct login_keys *login)
+{
+    json_t *keys = json_array();
+    for (unsigned i = 0; i < login->count; i++)
+        json_array_append_new(keys, json_string(login->lines[i]));
+    return keys;
+}
+
+// Describes who may log in. The guest makes its own SSH host key: a private key doesn't belong into
+// the cluster's store.
+static int describe_seed(struct machine_config *config, struct login_options *login, json_t **out,
+                         struct error *err)
+{
+    json_t *keys = cluster_machine_list_keys(&login->keys);
+    const struct seed seed = {
+        .name = config->name, .user = login_find_user(login), .keys = login->keys.lines};
+    *out = json_pack("{s:s, s:s, s:o}", "name", seed.name, "user", seed.user, "keys", keys);
+    int r = login->user_data ? add_user_data(*out, login->user_data, err) : 0;
+    return r ? r : login_add_credentials(config, &seed, err);
+}
+
+// ---- the description ----
+
+static int add_files(struct machine_config *config, const char *directory, struct error *err)
+{
+    char path[PATH_MAX + 32];
+    snprintf(path, sizeof(path), "%s/disk", directory);
+    int r = machine_option_add_disk_path(config, path, "", true, err);
+    snprintf(path, sizeof(path), "%s/seed.iso", directory);
+    if (!r)
+        r = machine_option_add_disk_path(config, path, ",ro", false, err);
+    snprintf(path, sizeof(path), "%s/uefi-variables", directory);
+    if (!r && !config->kernel && config->firmware != FIRMWARE_BIOS && !config->firmware_vars)
+        r = machine_option_set_text(&config->firmware_vars, path, err);
+    return r;
+}
+
+// Finds the present version of the image, and adds it with the machine's disks to the description.
+// *image becomes its member "image".
+static int describe_image(struct cluster_machine *machine, json_t **image, struct error *err)
+{
+    struct machine_config *config = &machine->config;
+    struct image_version version;
+    char directory[PATH_MAX];
+    json_t *seed = NULL;
+    int r = cluster_machine_choose_directory(machine, directory, err);
+    if (!r)
+        r = cluster_machine_find_version(machine->image, machine->images, &machine->transfer,
+                                         &version, err);
+    if (r)
+        return r;
+    if (!config->firmware && !config->kernel)
+        config->firmware = version.firmware;
+    config->balloon = true;
+    if (!config->net_count)
+        r = machine_config_add_net(config, "user", err);
+    if (!r)
+        r = add_files(config, directory, err);
+    if (!r)
+        r = describe_seed(config, &machine->options.login, &seed, err);
+    if (r) {
+        json_decref(seed);
+        return r;
+    }
+    *image = cluster_machine_image_json(&version);
+    json_object_set_new(*image, "seed", seed);
+    if (machine->options.disk_size)
+        json_object_set_new(*image, "disk_size",
+                            json_integer((json_int_t)machine->options.disk_size));
+    return 0;
+}
+
+// ---- the whole machine ----
+
+// Whether the path is POOL:FILE, a file in a pool of the hosts.
+static bool names_pool(const char *path)
+{
+    const char *colon = strchr(path, ':'), *slash = strchr(path, '/');
+    return colon && colon > path && (!slash || colon < slash);
+}
+
+// The hosts open these files, so a path that is only valid here is an error.
+static int check_paths(const struct machine_config *config, struct error *err)
+{
+    enum { IMAGES = 3 };
+    const char *paths[IMAGES + 2 * MACHINE_DISKS_LIMIT] = {config->kernel, config->initrd,
+                                                           config->firmware_vars};
+    unsigned count = IMAGES;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        paths[count++] = config->disks[i].path;
+        paths[count++] = config->disks[i].base;
+    }
+    for (unsigned i = 0; i < count; i++)
+        if (paths[i] && paths[i][0] && paths[i][0] != '/' && !names_pool(paths[i]))
+            return error_set(err, EINVAL,
+                             "'%s': hosts find files by absolute paths (the same on all of them), "
+                             "or as POOL:FILE",
+                             paths[i]);
+    return 0;
+}
+
+int cluster_machine_check_files(struct machine_config *config, struct error *err)
+{
+    int r = check_paths(config, err);
+    return r ? r : image_check_disks(config, err);
+}
+
+int cluster_machine_init(struct cluster_machine *machine)
+{
+    *machine = (struct cluster_machine){.image = NULL};
+    int r = machine_config_init(&machine->config);
+    machine->config.memory = 0;
+    return r;
+}
+
+void cluster_machine_free(struct cluster_machine *machine)
+{
+    machine_config_free(&machine->config);
+    login_keys_free(&machine->options.login.keys);
+}
+
+int cluster_machine_read(struct cluster_machine *machine, const json_t *description,
+                         struct error *err)
+{
+    // Without a choice, machines from an image have an agent.
+    bool chooses = !machine->image || json_object_get(description, "guest_agent");
+    int r = machine_config_from_json(&machine->config, description, err);
+    if (!r && chooses)
+        machine->options.agent = machine->config.guest_agent ? AGENT_ON : AGENT_OFF;
+    return r;
+}
+
+// Completes the description by what the options say besides.
+static int cluster_machine_complete(struct cluster_machine *machine, json_t **image,
+                                    struct error *err)
+{
+    struct machine_config *config = &machine->config;
+    struct new_machine_options *options = &machine->options;
+    if (!machine->image &&
+        (login_is_wanted(&options->login) || options->disk_size || machine->pool))
+        return error_set(err, EINVAL,
+                         "--user, --ssh-key, --user-data, --disk-size and --pool are for machines "
+                         "from an image: say --image");
+    if (!config->memory)
+        config->memory = machine->image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
+    int r = new_machine_publish(options, config, err);
+    if (!r)
+        r = login_check(&options->login, err);
+    if (!r && machine->image)
+        r = describe_image(machine, image, err);
+    new_machine_set_agent(options, config);
+    if (!r)
+        r = machine_option_complete_append(config, "vm create", err);
+    if (!r)
+        r = machine_config_check(config, err);
+    if (!r)
+        r = machine->for_others ? check_paths(config, err)
+                                : cluster_machine_check_files(config, err);
+    return r ? r : machine_config_check_no_shares(config, "a cluster can't run the machine", err);
+}
+
+json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,
+                                 struct error *err)
+{
+    struct machine_config *config = &machine->config;
+    json_t *image = NULL;
+    snprintf(config->name, sizeof(config->name), "%s", name);
+    if (uuid_generate_random(&config->uuid)) { // a placeholder; ferryd chooses the real one
+        error_set(err, EIO, "this host gives no random bytes");
+        return NULL;
+    }
+    int r = volumes_choose_names(config, name, err);
+    if (!r)
+        r = cluster_machine_complete(machine, &image, err);
+    json_t *description = r ? NULL : machine_config_to_json(config);
+    if (!r && !description)
+        error_set(err, ENOMEM, "out of memory");
+    json_object_del(description, "name");
+    json_object_del(description, "uuid");
+    if (description && image)
+        json_object_set(description, "image", image);
+    json_decref(image);
+    return description;
+}

@@ -1,0 +1,59 @@
+// New machines of a cluster, as `ferry vm create` and `vm.create` describe them for its hosts.
+//
+// The own disk of a machine from an image begins as a copy of the image, and is in a pool, as other
+// disks of the cluster. So only the host that starts a machine for the first time needs the image:
+// later ones find all files in the pool. Before the first start, ferryd makes the files there
+// (cluster/worker/cluster_disk.h). What that needs is in the description:
+//
+//   "disks"   the first one is the machine's own, the last one is its seed (host/images/seed.h)
+//   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
+//             user_data}}: the exact version of the image, the size of the disk if the user has
+//             chosen it, and what the seed will say. `user_data` is in Base64.
+//             ferryd adds `near`: hosts that had the image then, which placement prefers.
+//
+// ferryd removes "image" from the description that a machine gets.
+#pragma once
+
+#include <jansson.h>
+
+#include "host/provision/new_machine.h"
+
+struct cluster_machine {
+    struct machine_config config; // without `memory`, the machine gets the usual size
+    struct new_machine_options options;
+    const char *image; // "debian:12"; NULL: the machine starts from no image
+    const char *pool;  // where its disk will be: a pool, or a directory; NULL: the only pool
+    const json_t
+        *hosts; // with an image: the cluster's, with their pools, as cluster.hosts has them
+    const json_t *images; // that hosts of the cluster have, as image.copies has them; may be NULL
+    struct image_pull_options transfer; // how the search for the image is shown
+    bool for_others;                    // the caller must not learn what the files of this host are
+};
+
+// Returns 0 or -ENOMEM.
+int cluster_machine_init(struct cluster_machine *machine);
+void cluster_machine_free(struct cluster_machine *machine);
+// Applies a description, as `ferry run --config` has it. Returns 0 or -errno with a message.
+int cluster_machine_read(struct cluster_machine *machine, const json_t *description,
+                         struct error *err);
+// Completes and checks the machine. Returns its description for vm.create, or NULL with a message.
+json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,
+                                 struct error *err);
+// Refuses paths that are only valid on this host, and files that are no disks
+// (host/machines/image_check.h).
+int cluster_machine_check_files(struct machine_config *config, struct error *err);
+
+// Finds an image in the list of image.copies, by its name or at least 8 digits of its digest.
+// Returns NULL if there is none, or if several begin with these digits.
+const json_t *cluster_machine_find_image(const json_t *images, const char *reference);
+// Like image_store_find_version(). If that finds nothing, the version is one of the cluster's
+// `images`, which may be NULL.
+int cluster_machine_find_version(const char *reference, const json_t *images,
+                                 const struct image_pull_options *options,
+                                 struct image_version *version, struct error *err);
+// Returns "image" of a description, without the seed.
+json_t *cluster_machine_image_json(const struct image_version *version);
+// Reads "image" of a description. Returns -EINVAL with a message if a member is missing or too
+// long.
+int cluster_machine_read_image(const json_t *object, struct image_version *version,
+                               struct error *err);

@@ -1,0 +1,430 @@
+#include "cluster/worker/cluster_snapshots.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
+#include "base/json_fields.h"
+#include "base/process/run_program.h"
+#include "devices/block/block_image.h"
+#include "host/images/store_internal.h"
+#include "host/machines/machine_client.h"
+#include "host/snapshots/snapshots.h"
+#include "vmm/control/agent_client.h"
+#include "vmm/disks/disk_epoch.h"
+
+enum {
+    ANSWER_MS = 8000, // then the caller hears that the job goes on
+    FREEZE_MS = 20000,
+};
+
+// ---- where they are ----
+
+struct place {
+    struct snapshot_home home;
+    char directory[PATH_MAX];
+};
+
+static int place_name(const char *disk, const struct uuid *machine, char out[PATH_MAX],
+                      struct error *err)
+{
+    char text[UUID_TEXT_SIZE];
+    return snprintf(out, PATH_MAX, "%s.ferry-%s", disk, uuid_format(machine, text)) < PATH_MAX - 128
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%.100s...'", disk);
+}
+
+static int place_find(struct place *place, const struct machine_config *config, const char *machine,
+                      struct error *err)
+{
+    place->home =
+        (struct snapshot_home){.machine = machine, .directory = place->directory, .config = config};
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && config->disks[i].path[0] == '/')
+            return place_name(config->disks[i].path, &config->uuid, place->directory, err);
+    return error_set(
+        err, ENOTSUP,
+        "a cluster keeps snapshots beside a disk in a file, and '%s' has none. Save its memory "
+        "to a file (ferry snapshot %s ./FILE)",
+        machine, machine);
+}
+
+// The paths aren't confined. Only a directory with this machine's UUID shows that it has had the
+// disk.
+int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, struct error *err)
+{
+    char directory[PATH_MAX];
+    for (size_t i = 0; i < json_array_size(disks); i++) {
+        const char *disk = json_string_value(json_array_get(disks, i));
+        if (!disk || *disk != '/' || place_name(disk, machine, directory, NULL) ||
+            access(directory, F_OK) != 0)
+            continue;
+        snapshot_remove_copies_of(disk);
+        int r = image_remove_tree(AT_FDCWD, directory);
+        if (r)
+            return error_set_errno(err, -r, "removing the snapshots in '%s'", directory);
+    }
+    return 0;
+}
+
+// ---- one job at a time ----
+
+static int job_open(const struct place *place, int flags)
+{
+    char path[PATH_MAX + 8];
+    snprintf(path, sizeof(path), "%s/job", place->directory);
+    struct stat st;
+    int fd = path_open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
+    if (fd < 0 || (fstat(fd, &st) == 0 && S_ISREG(st.st_mode)))
+        return fd;
+    close(fd);
+    return -EPERM;
+}
+
+// The text always has the same size. So a full file system can't keep a failure from its report.
+static int job_write(int job, const char *kind, const char *text)
+{
+    char line[sizeof(((struct error *)0)->message) + 16] = {0};
+    snprintf(line, sizeof(line), "%s %s", kind, text);
+    ssize_t n = pwrite(job, line, sizeof(line), 0);
+    return n == (ssize_t)sizeof(line) ? 0 : n < 0 ? -errno : -ENOSPC;
+}
+
+// Returns the locked file, or -errno with a message. Unlike flock() of a directory, this lock also
+// holds for other hosts.
+static int job_begin(const struct place *place, const char *verb, const char *name,
+                     struct error *err)
+{
+    char doing[NAME_LIMIT + 40];
+    int r = path_make_directory(place->directory, 0700);
+    if (!r)
+        r = sync_directory_of(place->directory);
+    int job = r && r != -EEXIST ? r : job_open(place, O_RDWR | O_CREAT);
+    if (job < 0)
+        return error_set_errno(err, -job, "the directory for snapshots, '%s'", place->directory);
+    snprintf(doing, sizeof(doing), "%s the snapshot '%s'", verb, name);
+    r = fcntl(job, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0
+            ? -errno
+            : job_write(job, "busy", doing);
+    if (!r)
+        return job;
+    close(job);
+    return r == -EAGAIN ? error_set(err, EBUSY,
+                                    "another command is working on the machine's snapshots: wait "
+                                    "for it")
+                        : error_set_errno(err, -r, "%s in '%s'", doing, place->directory);
+}
+
+// The next command may begin when the caller has the result.
+static int job_end(int job, int result, const struct error *err)
+{
+    job_write(job, result ? "failed" : "done", result ? err->message : "");
+    fcntl(job, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK});
+    close(job);
+    return result;
+}
+
+static bool job_is_locked(int job)
+{
+    struct flock lock = {.l_type = F_RDLCK};
+    return fcntl(job, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+}
+
+// Returns {"busy", "failure"}.
+static json_t *job_describe(const struct place *place)
+{
+    char line[sizeof(((struct error *)0)->message) + 16] = {0}, failure[sizeof(line) + 32] = "";
+    auto_close int job = job_open(place, O_RDONLY);
+    bool runs = job >= 0 && job_is_locked(job);
+    if (job >= 0 && pread(job, line, sizeof(line) - 1, 0) < 0)
+        line[0] = 0;
+    runs = runs || (job >= 0 && job_is_locked(job)); // it may have begun meanwhile
+    for (char *at = line; *at; at++)
+        if (*at < ' ' || *at > '~')
+            *at = '?';
+    bool is_unfinished = strncmp(line, "busy ", 5) == 0;
+    if (!runs && is_unfinished)
+        snprintf(failure, sizeof(failure), "%s was interrupted", line + 5);
+    else if (!runs && strncmp(line, "failed ", 7) == 0)
+        snprintf(failure, sizeof(failure), "%s", line + 7);
+    const char *busy = !runs ? "" : is_unfinished ? line + 5 : "working on the snapshots";
+    return json_pack("{s:s, s:s}", "busy", busy, "failure", failure);
+}
+
+// ---- making and removing ----
+
+struct order {
+    const json_t *request;
+    const char *name; // of the snapshot
+    struct machine_config config;
+    struct place place;
+    struct control_client *client;
+    struct runtime_dir dir;
+    struct agent_client *agent; // while the guest's file systems are frozen
+};
+
+// The machine thaws them when the connection ends.
+static int order_freeze(void *opaque, struct error *err)
+{
+    struct order *order = opaque;
+    const char *choice = json_field_text(order->request, "freeze");
+    struct error why = {0};
+    if (strcmp(choice, "off") == 0)
+        return 0;
+    int r = machine_client_connect_agent(&order->dir, order->config.name, true, FREEZE_MS,
+                                         &order->agent, &why);
+    if (!r)
+        r = agent_client_call(order->agent, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL, &why);
+    if (r && order->agent) {
+        agent_client_close(order->agent);
+        order->agent = NULL;
+    }
+    return r && strcmp(choice, "on") == 0
+               ? error_set(err, why.code, "freezing the file systems: %s", why.message)
+               : 0;
+}
+
+static int order_copy_running(struct order *order, struct snapshot_copy *copy, struct error *err)
+{
+    bool memory = !json_is_true(json_object_get(order->request, "disks_only"));
+    int r = runtime_dir_open(&order->dir, json_field_text(order->request, "runtime_dir"), err);
+    if (r)
+        return r;
+    r = machine_client_connect(&order->dir, order->config.name, ACCESS_TIMEOUT_MS, &order->client,
+                               err);
+    if (!r)
+        r = snapshot_copy_running(copy, order->client, memory, order_freeze, order, err);
+    if (order->agent)
+        agent_client_close(order->agent);
+    control_client_close(order->client);
+    runtime_dir_close(&order->dir);
+    return r;
+}
+
+// The locks keep a start from changing the disks meanwhile.
+static int order_copy_stopped(struct order *order, struct snapshot_copy *copy, struct error *err)
+{
+    int disks[MACHINE_DISKS_LIMIT], r = 0;
+    unsigned count = 0;
+    for (unsigned i = 0; i < order->config.disk_count && !r; i++) {
+        const char *path = order->config.disks[i].path;
+        uint64_t epoch;
+        if (order->config.disks[i].read_only)
+            continue;
+        int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+        if (fd >= 0)
+            disks[count++] = fd;
+        r = fd < 0 ? error_set_errno(err, -fd, "disk '%s'", path)
+                   : block_image_claim(fd, path, true, err);
+        if (!r) // otherwise it may be an old copy, or one that locks don't protect
+            r = disk_epoch_read(path, &order->config.uuid, &epoch, err);
+    }
+    if (!r)
+        r = snapshot_copy_stopped(copy, err);
+    while (count > 0)
+        close(disks[--count]);
+    return r;
+}
+
+static int order_create(struct order *order, struct error *err)
+{
+    struct snapshot_copy copy;
+    int r = snapshot_restore_finish(&order->place.home, err);
+    if (r)
+        return r;
+    r = snapshot_copy_begin(&copy, &order->place.home, &order->config, order->name, err);
+    if (!r)
+        r = json_is_true(json_object_get(order->request, "runs"))
+                ? order_copy_running(order, &copy, err)
+                : order_copy_stopped(order, &copy, err);
+    return snapshot_copy_end(&copy, r, err);
+}
+
+static int order_remove(struct order *order, struct error *err)
+{
+    return snapshot_remove(&order->place.home, order->name, err);
+}
+
+// Copying can take longer than a client waits. So a child does it, and goes on alone if need be.
+static int order_run(struct order *order, const char *verb,
+                     int (*work)(struct order *order, struct error *err), json_t **result,
+                     struct error *err)
+{
+    int ends[2];
+    if (!snapshot_name_is_valid(order->name))
+        return error_set(err, EINVAL, "'%s' is not a name for a snapshot", order->name);
+    auto_close int job = job_begin(&order->place, verb, order->name, err);
+    if (job < 0)
+        return job;
+    pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? program_fork_detached() : -1;
+    if (child < 0)
+        return error_set_errno(err, errno, "starting a process");
+    if (child == 0) {
+        signal(SIGPIPE, SIG_IGN);
+        if (!job_end(job, work(order, err), err))
+            *err = (struct error){0};
+        _exit(write(ends[1], err, sizeof(*err)) != sizeof(*err));
+    }
+    close(ends[1]);
+    auto_close int answer = ends[0];
+    bool done = poll(&(struct pollfd){.fd = answer, .events = POLLIN}, 1, ANSWER_MS) > 0;
+    if (done && read(answer, err, sizeof(*err)) != sizeof(*err))
+        error_set(err, EIO, "%s the snapshot '%s' was interrupted", verb, order->name);
+    if (!err->code)
+        *result = json_pack("{s:b}", "done", done);
+    return -err->code;
+}
+
+// The job comes first: a client that sees its end must also see its snapshot.
+static int order_list(const struct order *order, bool has_place, json_t **result, struct error *err)
+{
+    json_auto_t *answer = has_place ? job_describe(&order->place)
+                                    : json_pack("{s:s, s:s}", "busy", "", "failure", "");
+    json_t *list = has_place ? snapshot_list(&order->place.home, err) : json_array();
+    if (json_object_set_new(answer, "snapshots", list) != 0)
+        return err->code ? -err->code : error_set(err, ENOMEM, "out of memory");
+    *result = json_incref(answer);
+    return 0;
+}
+
+// A disk that shares its blocks with its base, or has arrived without it, has no map.
+static void order_forget_unused_bases(struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (snapshot_has_map(&config->disks[i]))
+            continue;
+        free(config->disks[i].base);
+        config->disks[i].base = NULL;
+    }
+}
+
+int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
+{
+    struct order order = {.request = request, .name = json_field_text(request, "snapshot")};
+    const char *action = json_field_text(request, "action");
+    const char *machine = json_field_text(request, "machine");
+    if (machine_config_init(&order.config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(&order.config, json_object_get(request, "description"), err);
+    order_forget_unused_bases(&order.config);
+    if (!r && strcmp(action, "list") == 0)
+        r = order_list(&order, place_find(&order.place, &order.config, machine, NULL) == 0, result,
+                       err);
+    else if (!r && !(r = place_find(&order.place, &order.config, machine, err)))
+        r = strcmp(action, "create") == 0
+                ? order_run(&order, "making", order_create, result, err)
+                : order_run(&order, "removing", order_remove, result, err);
+    machine_config_free(&order.config);
+    return r;
+}
+
+// ---- restoring ----
+
+void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, size_t size)
+{
+    snprintf(out, size, "%s@%" PRIu64, snapshot, epoch);
+}
+
+static bool restore_parse(const char *request, char name[NAME_LIMIT + 1], uint64_t *epoch)
+{
+    size_t length = strcspn(request, "@");
+    char *end;
+    if (!request[length] || length > NAME_LIMIT)
+        return false;
+    snprintf(name, NAME_LIMIT + 1, "%.*s", (int)length, request);
+    *epoch = strtoull(request + length + 1, &end, 10);
+    return !*end && snapshot_name_is_valid(name);
+}
+
+bool cluster_restore_is_named(const char *request)
+{
+    char name[NAME_LIMIT + 1];
+    uint64_t epoch;
+    return restore_parse(request, name, &epoch);
+}
+
+static int restore_replace(const struct place *place, int job, const char *name, uint64_t epoch,
+                           struct error *err)
+{
+    struct snapshot_restore restore;
+    int r = snapshot_restore_begin(&restore, &place->home, name, err);
+    if (!r)
+        r = snapshot_restore_claim(&restore, err);
+    if (!r) // with the locks, no start can come between this and the new files
+        r = snapshot_has_run_since(&place->home, restore.record, epoch, err);
+    // If this host was cut off from NFS for long, another one may have removed the copies.
+    if (!r && (pwrite(job, "b", 1, 0) != 1 || fdatasync(job) != 0))
+        r = error_set_errno(err, errno, "the lock of the snapshots may be lost");
+    if (!r && json_object_set_new(restore.record, "epoch", json_integer((json_int_t)epoch)) != 0)
+        r = error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = snapshot_restore_commit(&restore, err);
+    snapshot_restore_end(&restore);
+    return r < 0 ? r : 0;
+}
+
+int cluster_restore_disks(const struct machine_config *config, const char *request,
+                          struct error *err)
+{
+    char name[NAME_LIMIT + 1];
+    struct place place;
+    uint64_t epoch;
+    if (!restore_parse(request, name, &epoch))
+        return error_set(err, EINVAL, "'%s' names no snapshot", request);
+    int job = place_find(&place, config, config->name, err);
+    if (!job)
+        job = job_begin(&place, "restoring", name, err);
+    if (job < 0)
+        return job;
+    printf("copies the disks of the snapshot '%s'\n", name);
+    fflush(stdout);
+    return job_end(job, restore_replace(&place, job, name, epoch, err), err);
+}
+
+// Whether the memory of a snapshot fits the machine as it is now.
+static bool restore_fits(const struct machine_config *then, const struct machine_config *now)
+{
+    bool fits = then->cpus == now->cpus && then->memory == now->memory &&
+                then->disk_count == now->disk_count && then->net_count == now->net_count &&
+                then->screen == now->screen;
+    for (unsigned i = 0; fits && i < now->disk_count; i++)
+        fits = then->disks[i].number == now->disks[i].number &&
+               strcmp(basename(then->disks[i].path), basename(now->disks[i].path)) == 0;
+    for (unsigned i = 0; fits && i < now->net_count; i++)
+        fits = then->nets[i].number == now->nets[i].number;
+    return fits;
+}
+
+int cluster_restore_before_start(const struct machine_config *config, const char *request,
+                                 char state[PATH_MAX], struct error *err)
+{
+    char name[NAME_LIMIT + 1];
+    struct machine_config then;
+    struct place place;
+    uint64_t epoch;
+    *state = 0;
+    if (place_find(&place, config, config->name, NULL))
+        return 0;
+    int r = snapshot_restore_finish(&place.home, err);
+    if (r || !request || !restore_parse(request, name, &epoch))
+        return r;
+    if (machine_config_init(&then) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    json_auto_t *record = snapshot_read(&place.home, name, &then, err);
+    r = record ? 0 : -err->code;
+    // If an earlier start has claimed the disks, its guest may have changed them.
+    if (json_is_true(json_object_get(record, "memory")) && restore_fits(&then, config) &&
+        snapshot_has_run_since(&place.home, record, epoch, NULL) == 0)
+        r = snapshot_file_path(&place.home, name, "state", state, err);
+    machine_config_free(&then);
+    return r;
+}

@@ -1,0 +1,45 @@
+// Named snapshots of a machine of a cluster. They are in its pool, beside the first disk that it
+// writes to, so that each host with this disk has them:
+//
+//   DISK.ferry-UUID/snapshots, restoring   as in a machine's data directory
+//   (host/snapshots/snapshots.h) DISK.ferry-UUID/job                    locked while a process
+//   changes them; says what that
+//                                          does, or why it has failed
+//
+// Whoever can write to the pool can forge these files. So a restore only replaces files that the
+// machine's description names.
+//
+// Storage can hang. So these functions run in workers and in a machine's own process.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+
+// The worker's task "snapshots". `request` has the "action" (list, create or remove), the
+// parameters of its method, "machine" (a name for messages), its "description" with this host's
+// paths, the "runtime_dir", and whether it "runs". *result is that of the method.
+int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
+// Removes the snapshots beside these disks of a deleted machine.
+int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine,
+                                 struct error *err);
+
+// ---- restoring ----
+// The machine's record asks for it with NAME@EPOCH, where EPOCH is that of the machine's last
+// start. Disks with a later epoch stay as they are, because the machine has run since the request.
+// So a host that comes late, or repeats the restore, can't take away what the guest has written.
+
+void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, size_t size);
+// Whether the text is such a request, and not a file.
+bool cluster_restore_is_named(const char *request);
+// Replaces the disks of a stopped machine. Returns 0 or -errno with a message.
+int cluster_restore_disks(const struct machine_config *config, const char *request,
+                          struct error *err);
+// Call it before each start. Completes a restore that was interrupted. `request` may be NULL.
+// `state` returns the file from which the machine continues, or "" if it boots.
+int cluster_restore_before_start(const struct machine_config *config, const char *request,
+                                 char state[PATH_MAX], struct error *err);

@@ -1,0 +1,32 @@
+// `ferryd __worker TASK [FILE]`: what ferryd does in a process of its own, because storage and the
+// servers of images may not answer. It is an entry of ferryd itself, so both are always of the same
+// version. Users never call it.
+//
+// FILE, or else standard input, is a JSON object:
+//
+//   make      cluster_disk_make(). Each line of the output says what is happening
+//   remove    cluster_disk_remove()
+//   snapshots cluster_snapshots_ask(). Prints {"result": ...}
+//   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
+//   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
+//             cluster. Prints {"result": DESCRIPTION}
+//   version   {"image": NAME, "images": those of the cluster}. Prints {"result": VERSION}
+//   images    {"images": those of the cluster}. Prints {"result": [{name, title, published,
+//   stored}]}
+//
+// An error is the last line of standard error. Tasks with a result print {"code", "text"}.
+#pragma once
+
+#include "cluster/worker/cluster_disk.h"
+
+#define WORKER_PROGRAM "__worker"
+
+// What needs the cluster's records, which this folder doesn't know (cluster/images/image_tasks.h).
+struct worker_cluster {
+    cluster_image_source *source;
+    int (*report_images)(json_t *cluster, struct error *err); // the task "report-images"
+    int (*follow_orders)(json_t *cluster, struct error *err); // the task "follow-orders"
+};
+
+// Does the task. `file` may be NULL. Returns the exit status.
+int worker_program_run(const char *task, const char *file, const struct worker_cluster *cluster);

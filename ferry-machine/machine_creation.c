@@ -1,0 +1,319 @@
+// From the description to a machine.
+#include "ferry-machine/machine_creation.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/control/local_socket.h"
+#include "base/files/sync_directory.h"
+#include "base/log.h"
+#include "base/process/fatal_signal.h"
+#include "base/sandbox/sandbox.h"
+#include "base/sandbox/sandbox_user.h"
+#include "devices/block/block_image.h"
+#include "host/disks/disk_guard.h"
+#include "host/machines/image_check.h"
+#include "host/machines/keeper.h"
+#include "host/pools/pools.h"
+#include "vmm/boot/firmware_files.h"
+#include "vmm/machine_lock.h"
+#include "vmm/machine_migration.h"
+#include "vmm/sched/cpu_cgroup.h"
+
+int machine_creation_claim(struct process *p, struct error *err)
+{
+    int r = runtime_dir_open(&p->dir, p->request->runtime_dir, err);
+    if (r)
+        return r;
+    r = runtime_machine_claim(&p->dir, p->config->name, &p->place, err);
+    if (r)
+        return r;
+    snprintf(p->config->name, sizeof(p->config->name), "%s", p->place.name);
+    p->log_fd = runtime_machine_open(&p->place, "log", O_WRONLY | O_CREAT | O_APPEND, err);
+    if (p->log_fd < 0)
+        return p->log_fd;
+    log_open(p->log_fd, LOG_LEVEL_INFO);
+    fatal_signal_install();
+    log_info("ferry %s, machine '%s'", FERRY_VERSION, p->config->name);
+    const struct machine_lease_params *lease = p->request->lease;
+    if (lease && lease->host[0])
+        p->machine_lock = machine_lock_take(lease->host, &lease->uuid, err);
+    if (lease && lease->host[0] && p->machine_lock < 0)
+        return p->machine_lock;
+    if (getenv(KEEPER_RESTARTS))
+        log_info("started again by its policy (restart %s)", getenv(KEEPER_RESTARTS));
+    return 0;
+}
+
+static int listen_at(const struct process *p, const char *file, struct error *err)
+{
+    char path[PATH_MAX];
+    return local_socket_listen(runtime_machine_path(&p->place, file, path), err);
+}
+
+// The socket is created before the sandbox, which hides its path, and is served once the machine
+// exists. Until then clients get the answer that the machine is starting.
+int machine_creation_control_socket(struct process *p, struct error *err)
+{
+    char path[PATH_MAX];
+    p->control_fd = local_socket_bind(runtime_machine_path(&p->place, "control.sock", path), err);
+    return p->control_fd < 0 ? p->control_fd : 0;
+}
+
+int machine_creation_console(struct process *p, struct error *err)
+{
+    int log_fd = runtime_machine_open(&p->place, "console.log", O_RDWR | O_CREAT | O_TRUNC, err);
+    if (log_fd < 0)
+        return log_fd;
+    int listen_fd = listen_at(p, "console.sock", err);
+    int r = listen_fd;
+    if (r >= 0)
+        r = console_hub_create(&p->hub, &p->loop, log_fd, listen_fd, err);
+    if (r >= 0 && (p->request->incoming || p->request->snapshot))
+        console_hub_set_earlier(p->hub, runtime_machine_open(&p->place, "console.earlier",
+                                                             O_RDWR | O_CREAT | O_TRUNC, NULL));
+    if (r < 0) {
+        close(log_fd);
+        if (listen_fd >= 0)
+            close(listen_fd);
+    }
+    return r;
+}
+
+// An epoch could claim an undecided copy, but only that of the holder has become the disk.
+static int machine_creation_check_copies(const struct process *p, struct error *err)
+{
+    for (unsigned i = 0; p->request->holder && i < p->config->disk_count; i++) {
+        const char *path = p->config->disks[i].path;
+        if (disk_epoch_find_copy(path, &p->config->uuid) == DISK_COPY_UNDECIDED)
+            return error_set(err, ESTALE,
+                             "a migration has given up this copy of the disk, which is on host "
+                             "'%s': put a backup in the place of '%s' and its '.epoch'",
+                             p->request->holder, path);
+    }
+    return 0;
+}
+
+static int open_epochs(struct process *p, struct error *err)
+{
+    const struct machine_lease_params *lease = p->request->lease;
+    if (!lease)
+        return disk_guard_nbd_check_unmanaged(p->config, err);
+    int r = machine_creation_check_copies(p, err);
+    if (!r)
+        r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
+    if (!r && lease->trace[0])
+        r = execution_trace_open(&p->trace, lease->trace, &lease->uuid, err);
+    return r;
+}
+
+// A managed machine waits for its disks inside the sandbox, where it can't find out which process
+// holds them. So log the holders before.
+static void log_holders(const struct process *p)
+{
+    char holder[80];
+    for (unsigned i = 0; i < p->config->disk_count; i++) {
+        const struct disk_config *disk = &p->config->disks[i];
+        if (block_image_holder(p->files.disks[i].fds[BLOCK_IN_IMAGE], disk->read_only, holder,
+                               sizeof(holder)))
+            log_info("disk image '%s' is in use by %s", disk->path,
+                     *holder ? holder : "another process (perhaps on another host)");
+    }
+}
+
+// Prepares control of CPU time. Machines with the backend 'own' need the run queue that they share.
+static int prepare_cpu_time(struct process *p, struct error *err)
+{
+    int r = cpu_control_prepare(&p->config->cpu_time, p->config->cpus, &p->cpu, err);
+    if (!r && p->cpu.backend == CPU_BACKEND_OWN) {
+        r = runtime_dir_open_run_queue(&p->dir, err);
+        p->cpu.run_queue_fd = r < 0 ? -1 : r;
+    }
+    return r < 0 ? r : 0;
+}
+
+// As root, gives each machine a user of its own. A machine with control groups stays root, without
+// capabilities, because the files of its control groups belong to root.
+static void choose_user(struct process *p, struct sandbox_places *places)
+{
+    struct error why = {0};
+    int lock; // held until the process ends
+    if (geteuid() != 0 || p->request->sandbox_off)
+        return;
+    if (places->cgroups > 0)
+        log_info("sandbox: no user of its own: its control groups are root's");
+    else if (sandbox_user_take(p->place.path, &places->user, &lock, &why) < 0 ||
+             runtime_machine_give(&p->place, places->user, &why) < 0)
+        log_warning("sandbox: no user of its own: %s", why.message);
+    if (why.code)
+        places->user = 0;
+}
+
+// Enters the sandbox. This happens after the last file is opened by name, and before the first
+// thread starts.
+static int enter_sandbox(struct process *p, struct error *err)
+{
+    struct sandbox_places places = {.machine_dir = p->place.fd};
+    int r = prepare_cpu_time(p, err);
+    if (r)
+        return r;
+    places.cgroups = cpu_cgroup_places(p->cpu.cgroup, places.cgroup_parents, places.cgroup_dirs);
+    if (p->request->lease)
+        log_holders(p);
+    choose_user(p, &places);
+    // The runtime directory also contains other machines. From now on this process needs only the
+    // machine's own directory.
+    runtime_dir_close(&p->dir);
+    if (!p->request->sandbox_off)
+        return sandbox_shut(&places, err);
+    log_warning("sandbox: off: an attacker in this process has all rights of its user");
+    return 0;
+}
+
+// Opens what a machine from another host may use of this one.
+static int open_granted(struct process *p, struct error *err)
+{
+    return p->request->own_images ? machine_files_open_unlocked(&p->files, p->config, false, err)
+                                  : machine_files_open_incoming(&p->files, p->config, err);
+}
+
+static int start_keeper(struct process *p, unsigned new_disks, struct error *err)
+{
+    const struct start_request *request = p->request;
+    const struct keeper_task task = {.config = p->config,
+                                     .runtime_dir = request->runtime_dir,
+                                     .new_disks = new_disks,
+                                     .new_description = p->saving.is_new && !request->again,
+                                     .new_files = request->incoming != NULL,
+                                     .is_next = p->saving.is_next,
+                                     .replacements = request->arrival.replacements,
+                                     .restarts = (request->save || request->incoming) &&
+                                                 p->saving.migration_fd >= 0 &&
+                                                 !request->foreground && !request->offline,
+                                     .sandbox_off = request->sandbox_off};
+    return keeper_start(&task, &p->keeper, err);
+}
+
+// The file of the UEFI variables may be new, and has to survive a power failure with the disks.
+static int machine_creation_keep_variables(const struct process *p, struct error *err)
+{
+    const char *path = p->config->firmware_vars;
+    int r = path && p->request->arrival.new_disks ? sync_directory_of(path) : 0;
+    return r ? error_set_errno(err, -r, "the UEFI variables '%s'", path) : 0;
+}
+
+static int create_incoming(struct process *p, struct error *err)
+{
+    struct migration_target *target = p->request->incoming;
+    const struct arrival *arrival = &p->request->arrival;
+    int r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
+    if (r)
+        return r;
+    if (arrival->new_disks || !p->config->temporary)
+        r = start_keeper(p, arrival->new_disks, err);
+    if (r)
+        machine_files_undo_disks(p->config, arrival->new_disks);
+    if (!r)
+        r = open_granted(p, err);
+    if (!r)
+        r = machine_creation_keep_variables(p, err);
+    if (!r)
+        r = arrival_check_disks(arrival, target, &p->files, err);
+    if (!r)
+        r = open_epochs(p, err);
+    if (!r)
+        r = enter_sandbox(p, err);
+    if (!r) {
+        if (!p->request->own_images)
+            migration_target_give_images(target, &p->files);
+        r = machine_create_incoming(&p->machine, p->config, migration_target_cpuid(target),
+                                    &p->files, &p->loop, p->hub, &p->listener, err);
+    }
+    if (r)
+        machine_files_close(&p->files);
+    return r;
+}
+
+static int create_restored(struct process *p, struct error *err)
+{
+    struct snapshot_file *snapshot = p->request->snapshot;
+    int r = open_granted(p, err);
+    if (!r)
+        r = open_epochs(p, err);
+    if (!r && !p->request->force && !p->request->lease)
+        r = machine_files_check_unmanaged(p->config, err);
+    if (!r && !p->request->force)
+        r = snapshot_check_disks(snapshot, &p->files, err);
+    if (!r && !p->request->own_images)
+        r = snapshot_give_images(snapshot, &p->files, err);
+    if (!r)
+        r = enter_sandbox(p, err);
+    if (!r)
+        r = machine_create_incoming(&p->machine, p->config, snapshot_cpuid(snapshot), &p->files,
+                                    &p->loop, p->hub, &p->listener, err);
+    if (r) {
+        machine_files_close(&p->files);
+        return r;
+    }
+    return snapshot_load(snapshot, p->machine, p->request->load_whole, p->request->keep_clock, err);
+}
+
+// Makes volumes of storage pools usable on this host. Another one may have made or enlarged them.
+static int activate_disks(const struct process *p, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < p->config->disk_count && !r; i++)
+        if (p->request->lease)
+            r = pool_activate(p->config->disks[i].path, err);
+    return r;
+}
+
+int machine_creation_machine(struct process *p, struct error *err)
+{
+    int active = activate_disks(p, err);
+    if (active)
+        return active;
+    if (p->request->incoming)
+        return create_incoming(p, err);
+    bool is_forced = p->request->snapshot && p->request->force;
+    int taken = is_forced ? 0 : machine_files_check_macs(p->config, err);
+    if (taken)
+        return taken;
+    if (p->request->snapshot)
+        return create_restored(p, err);
+    // At a later start, a missing image means that its storage is missing. A new one would be
+    // empty, and the map of the old one would be lost.
+    unsigned create = p->request->lease   ? p->request->lease->new_disks
+                      : p->request->again ? 0
+                                          : UINT32_MAX;
+    int created = machine_files_create_disks(p->config, create, err);
+    if (created < 0)
+        return created;
+    int r = start_keeper(p, (unsigned)created, err);
+    if (r) {
+        machine_files_undo_disks(p->config, (unsigned)created);
+        return r;
+    }
+    firmware_choose(p->config);
+    // A managed machine may have to wait for its disks, so they aren't locked yet. Its ports
+    // must be free now, because nothing would report that it waits for one.
+    r = p->request->lease ? machine_files_open_unlocked(&p->files, p->config, true, err)
+                          : machine_files_open(&p->files, p->config, err);
+    if (r)
+        return r;
+    if (p->request->boot_files)
+        p->files.boot_files_fd = open(p->request->boot_files, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    r = open_epochs(p, err);
+    if (!r)
+        r = image_check(&p->dir, p->config, p->files.kvm_fd, p->files.kernel_fd, err);
+    if (!r)
+        r = enter_sandbox(p, err);
+    if (!r)
+        r = machine_create(&p->machine, p->config, &p->files, &p->loop, p->hub, &p->listener, err);
+    if (r)
+        machine_files_close(&p->files);
+    return r;
+}

@@ -1,0 +1,61 @@
+// What machine_process.c and machine_creation.c share.
+#pragma once
+
+#include <time.h>
+#include <uv.h>
+
+#include "devices/execution_trace.h"
+#include "ferry-machine/foreground.h"
+#include "ferry-machine/machine_process.h"
+#include "ferry-machine/machine_saving.h"
+#include "migrate/migrate_control.h"
+#include "vmm/control/console_hub.h"
+#include "vmm/control/control.h"
+#include "vmm/cpu/cpu_control.h"
+#include "vmm/machine.h"
+#include "vmm/runtime_dir.h"
+
+enum { MACHINE_SIGNALS = 4 };
+
+struct process {
+    struct machine_config *config;
+    const struct start_request *request;
+    struct runtime_dir dir;
+    struct runtime_machine place;
+    uv_loop_t loop;
+    uv_signal_t signals[MACHINE_SIGNALS];
+    uv_timer_t log_timer;
+    uv_check_t log_check;
+    uv_timer_t lock_timer; // while a managed machine waits for its disks
+    char waits_for[600];   // the reason that was reported last
+    uv_async_t ended;
+    int log_fd;
+    struct machine_saving saving;
+    int keeper;       // -1 for none (host/machines/keeper.h)
+    int control_fd;   // the machine's socket, until `control` listens at it
+    int machine_lock; // of a machine of a cluster (vmm/machine_lock.h), or -1
+    // Of a machine of a cluster: its control socket, or -1. Its host's agent reaches it by this
+    // descriptor if the socket's path is gone (cluster/agent/process_search.h).
+    int way_in;
+    struct machine_files files;
+    struct execution_trace *trace; // NULL without a trace
+    struct machine_listener listener;
+    struct console_hub *hub;
+    struct machine *machine;
+    struct control *control;
+    struct migrate_control *migrate;
+    struct cpu_prepared cpu;
+    struct error incoming_err; // why a machine from another host never ran here
+    struct foreground *foreground;
+    bool button_pressed;
+    bool ending; // the machine has stopped, and only its last output and events are left to deliver
+    time_t started;
+};
+
+// The steps of a start, in their order: a place in the runtime directory, the console, the control
+// socket, and the machine with its files. The place comes first, because it decides which process
+// may be this machine. Disks are locked after it.
+int machine_creation_claim(struct process *p, struct error *err);
+int machine_creation_console(struct process *p, struct error *err);
+int machine_creation_control_socket(struct process *p, struct error *err);
+int machine_creation_machine(struct process *p, struct error *err);

@@ -1,0 +1,218 @@
+#include "ferry-machine/machine_launch.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/log.h"
+#include "base/options.h"
+#include "ferry-machine/machine_process.h"
+#include "host/machines/saved_machine.h"
+
+// ---- in a new process ----
+
+// The new process is a copy of the one that waits for this report.
+struct start_report {
+    int status;
+    char name[NAME_LIMIT + 1];
+    struct error err;
+};
+
+static void start_report_send(int *fd, int status, const char *name, const struct error *err)
+{
+    struct start_report report = {.status = status, .err = *err};
+    snprintf(report.name, sizeof(report.name), "%s", name);
+    // The starter may have ended already. That must not end the machine.
+    signal(SIGPIPE, SIG_IGN);
+    if (write(*fd, &report, sizeof(report)) < 0)
+        log_debug("the command that started the machine has ended");
+    close(*fd);
+    *fd = -1;
+}
+
+static void on_detached_start(void *opaque, const char *name)
+{
+    const struct error none = {0};
+    // From here on no path is opened by name. Leave the current directory, so that its file system
+    // can be unmounted.
+    if (chdir("/") != 0)
+        log_debug("staying in the directory of the start");
+    start_report_send(opaque, STATUS_OK, name, &none);
+}
+
+// Runs in the child and becomes the machine. Of the caller's descriptors it keeps only the report's
+// pipe, the snapshot and the record of migrations.
+static int run_detached(struct machine_config *config, struct start_request *request, int report_fd)
+{
+    // The report's pipe gets the first descriptor, the others the next ones. ASIDE_FD keeps them
+    // out of the way until the pipe has its number.
+    enum { KEPT_FD = 3, ASIDE_FD = 200 };
+    int report = KEPT_FD;
+    struct error err = {0};
+    if (request->snapshot)
+        snapshot_move_fd(request->snapshot, ASIDE_FD);
+    if (request->record)
+        request->record = fcntl(request->record, F_DUPFD_CLOEXEC, ASIDE_FD);
+    int null_fd = open("/dev/null", O_RDWR);
+    dup2(null_fd, STDIN_FILENO);
+    dup2(null_fd, STDOUT_FILENO);
+    dup2(null_fd, STDERR_FILENO);
+    dup2(report_fd, KEPT_FD);
+    fcntl(KEPT_FD, F_SETFD, FD_CLOEXEC);
+    int first_unused = KEPT_FD + 1;
+    if (request->snapshot)
+        snapshot_move_fd(request->snapshot, first_unused++);
+    if (request->record) {
+        dup3(request->record, first_unused, O_CLOEXEC);
+        request->record = first_unused++;
+    }
+    close_range((unsigned)first_unused, ~0U, 0);
+    request->started = on_detached_start;
+    // `request` isn't used after machine_process_run() returns, so it can point to a local
+    // variable.
+    // cppcheck-suppress autoVariables
+    request->opaque = &report;
+    int status = machine_process_run(config, request, &err);
+    if (report >= 0)
+        start_report_send(&report, status, config->name, &err);
+    return status;
+}
+
+// Waits for the report. The pipe closes when the child has sent it, or dies.
+static int await_report(int fd, pid_t child, const struct start_request *request, int failure,
+                        struct error *err)
+{
+    struct start_report report;
+    ssize_t n;
+    do
+        n = read(fd, &report, sizeof(report));
+    while (n < 0 && errno == EINTR);
+    if (n != sizeof(report)) {
+        int how = 0;
+        waitpid(child, &how, 0);
+        if (WIFSIGNALED(how))
+            error_set(err, EIO, "the machine's process died of signal %d", WTERMSIG(how));
+        else
+            error_set(err, EIO, "the machine's process ended without a message");
+        return failure;
+    }
+    if (report.status != STATUS_OK)
+        *err = report.err;
+    else if (request->started)
+        request->started(request->opaque, report.name);
+    return report.status;
+}
+
+int machine_launch(struct machine_config *config, struct start_request *request, struct error *err)
+{
+    int ends[2], failure = start_failure_status(config);
+    const struct machine_lease_params *lease = request->lease;
+    // This process was started late. The cluster may have given up this start long ago.
+    if (lease && lease->begin_until_ns && clock_boottime_ns() >= lease->begin_until_ns) {
+        error_set(err, ETIMEDOUT, "the lease has run out before the machine's start");
+        return failure;
+    }
+    if (request->command)
+        return machine_process_run(config, request, err);
+    if (pipe2(ends, O_CLOEXEC) != 0) {
+        error_set_errno(err, errno, "making a pipe");
+        return failure;
+    }
+    fflush(NULL);
+    pid_t child = fork();
+    if (child == 0) {
+        // A session of its own has no terminal, and gets none of the signals that a terminal sends.
+        setsid();
+        _exit(run_detached(config, request, ends[1]));
+    }
+    if (child < 0)
+        error_set_errno(err, errno, "starting a process");
+    close(ends[1]);
+    int status = child < 0 ? failure : await_report(ends[0], child, request, failure, err);
+    close(ends[0]);
+    return status;
+}
+
+// ---- where the machine comes from ----
+
+int machine_launch_saved(const char *name, struct start_request *request, struct error *err)
+{
+    struct machine_config config;
+    request->save = request->again = true;
+    if (machine_config_init(&config) != 0) {
+        error_set(err, ENOMEM, "out of memory");
+        return STATUS_FAILED;
+    }
+    int r = saved_machine_read(request->runtime_dir, name, &config, err);
+    // The machine's process checks this again, when no other process can start the machine. But by
+    // then the logs of the last run are gone.
+    if (!r && !request->force)
+        r = saved_migration_check(request->runtime_dir, name, err);
+    if (!r && request->offline && config.temporary)
+        r = error_set(err, EINVAL, "'%s' is removed at its end (--rm), so it can't migrate offline",
+                      name);
+    int status = r ? STATUS_FAILED : machine_launch(&config, request, err);
+    machine_config_free(&config);
+    return status;
+}
+
+int machine_launch_admit(struct machine_config *config, struct start_request *request,
+                         const char *origin, const char *command, struct error *err)
+{
+    request->own_images = request->grants->config != NULL;
+    if (request->name)
+        machine_config_rename(config, request->name);
+    // A source in another cluster must not make this host remove anything.
+    if (request->lease && request->own_images)
+        config->temporary = request->grants->devices.temporary;
+    // A description of this host is complete: the source can add nothing to it.
+    int r = request->incoming && !request->own_images
+                ? arrival_choose_files(&request->arrival, request->grants, request->incoming,
+                                       request->runtime_dir, err)
+                : 0;
+    if (!r)
+        r = grants_apply(request->grants, config, origin, command, err);
+    return r ? r : start_request_manage(config, request->lease, err);
+}
+
+// The cluster alone decides where its machines run, and the snapshot doesn't say whether this one
+// still does. In a cluster, a machine's process has its UUID as name. With --force, the copy
+// becomes a machine of its own.
+static int check_snapshot_cluster(struct machine_config *config,
+                                  const struct start_request *request, struct error *err)
+{
+    char uuid[UUID_TEXT_SIZE];
+    if (request->lease || strcmp(config->name, uuid_format(&config->uuid, uuid)) != 0)
+        return 0;
+    if (!request->force)
+        return error_set(err, EPERM,
+                         "the snapshot is of a machine of a cluster, which may still run there. "
+                         "--force makes a second machine of it");
+    return uuid_generate_random(&config->uuid)
+               ? error_set(err, EIO, "this host gives no random bytes")
+               : 0;
+}
+
+int machine_launch_snapshot(const char *path, struct start_request *request, struct error *err)
+{
+    int r = snapshot_open(&request->snapshot, path, err);
+    if (r)
+        return STATUS_FAILED;
+    struct machine_config *config = snapshot_config(request->snapshot);
+    if (request->again) {
+        // Since the snapshot, `ferry set` may have changed what doesn't fit the memory.
+        r = saved_machine_write(request->runtime_dir, config, err);
+    } else {
+        r = check_snapshot_cluster(config, request, err);
+        if (!r)
+            r = machine_launch_admit(config, request, "the snapshot", "restore", err);
+    }
+    int status = r ? STATUS_FAILED : machine_launch(config, request, err);
+    snapshot_close(request->snapshot);
+    return status;
+}

@@ -1,0 +1,548 @@
+#include "ferry-machine/machine_process.h"
+
+#include <fcntl.h>
+#include <malloc.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/control/local_socket.h"
+#include "base/log.h"
+#include "base/options.h"
+#include "base/sandbox/sandbox.h"
+#include "ferry-machine/machine_creation.h"
+#include "ferry-machine/machine_end.h"
+#include "host/machines/keeper.h"
+#include "vmm/machine_migration.h"
+
+enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
+
+// Prints a message next to the guest's console.
+static void notify(const struct process *p, const char *text)
+{
+    log_info("%s", text);
+    if (p->request->foreground)
+        fprintf(stderr, "ferry: run: %s%s", text, foreground_is_raw(p->foreground) ? "\r\n" : "\n");
+}
+
+// ---- the end ----
+// The steps are: the machine has stopped, the console is drained, the foreground has written all
+// output, clients have got the last events, the loop stops.
+
+static void end_loop(void *opaque)
+{
+    struct process *p = opaque;
+    uv_stop(&p->loop);
+}
+
+static void end_clients(void *opaque)
+{
+    struct process *p = opaque;
+    control_drain(p->control, end_loop, p);
+}
+
+static void end_foreground(void *opaque)
+{
+    struct process *p = opaque;
+    if (p->foreground)
+        foreground_flush(p->foreground, end_clients, p);
+    else
+        end_clients(p);
+}
+
+static void on_ended(uv_async_t *ended)
+{
+    struct process *p = ended->data;
+    console_hub_drain(p->hub, end_foreground, p);
+}
+
+static void on_machine_event(void *opaque, enum machine_event event)
+{
+    struct process *p = opaque;
+    if (p->control)
+        control_machine_event(p->control, event);
+    // Without the lease, an unfinished migration can't be completed.
+    if (event == MACHINE_EVENT_LEASE_LOST)
+        migrate_control_machine_stopped(p->migrate);
+    if (event != MACHINE_EVENT_STOPPED || p->ending)
+        return;
+    p->ending = true;
+    // A migration that is still running reports its end before the process ends.
+    migrate_control_machine_stopped(p->migrate);
+    if (migrate_control_is_busy(p->migrate))
+        return;
+    // Continue in a later turn of the loop, because the machine is still in the middle of stopping.
+    uv_async_send(&p->ended);
+}
+
+static void on_device_event(void *opaque, const char *event, const char *id, const char *reason)
+{
+    struct process *p = opaque;
+    if (p->control)
+        control_device_event(p->control, event, id, reason);
+}
+
+static int on_migration_begins(void *opaque, struct error *err)
+{
+    return machine_saving_record(&((const struct process *)opaque)->saving, SAVED_MIGRATING, err);
+}
+
+// Records where the machine is now. If it isn't certain, the record stays as it is.
+static void record_migration(const struct process *p)
+{
+    bool migrated = machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED;
+    if (!machine_is_in_doubt(p->machine))
+        machine_saving_try_record(&p->saving, migrated ? SAVED_MIGRATED : SAVED_AT_HOME);
+}
+
+// Ends a machine that was only started to migrate. If it isn't certain where it is, a user decides.
+// In a cluster the agent ends it, once it knows the outcome.
+static void end_offline(const struct process *p)
+{
+    if (p->request->offline && !p->request->lease && machine_state(p->machine) == MACHINE_PAUSED &&
+        !machine_is_in_doubt(p->machine))
+        machine_kill(p->machine);
+}
+
+static void on_migration_ended(void *opaque)
+{
+    struct process *p = opaque;
+    record_migration(p);
+    end_offline(p);
+    if (p->ending)
+        uv_async_send(&p->ended);
+}
+
+// ---- a machine from another host ----
+
+static int on_incoming_starting(void *opaque, struct error *err)
+{
+    const struct process *p = opaque;
+    keeper_tell(p->keeper, p->request->lease ? KEEPER_UNDECIDED : KEEPER_STARTING);
+    return p->saving.is_next ? keeper_await_answer(p->keeper, err) : 0;
+}
+
+static void on_incoming_started(void *opaque)
+{
+    struct process *p = opaque;
+    p->started = time(NULL);
+    log_info("the machine was migrated to this host");
+    keeper_tell(p->keeper, KEEPER_STARTED);
+    machine_saving_try_record(&p->saving, SAVED_AT_HOME);
+    if (p->request->started)
+        p->request->started(p->request->opaque, p->config->name);
+    end_offline(p);
+}
+
+static void on_incoming_ask(void *opaque, enum arbiter_question question)
+{
+    migrate_control_ask(((struct process *)opaque)->migrate, question);
+}
+
+static void on_incoming_failed(void *opaque, const struct error *err)
+{
+    struct process *p = opaque;
+    p->incoming_err = *err;
+    p->ending = true;
+    uv_stop(&p->loop);
+}
+
+// ---- what people do ----
+
+static void press_power_button(void *opaque)
+{
+    struct process *p = opaque;
+    struct error err = {0};
+    if (machine_power_button(p->machine, &err) != 0)
+        notify(p, err.message);
+}
+
+static void pause_or_resume(void *opaque)
+{
+    struct process *p = opaque;
+    struct error err = {0};
+    bool paused = machine_state(p->machine) == MACHINE_PAUSED;
+    if ((paused ? machine_resume(p->machine, false, &err) : machine_pause(p->machine, &err)) != 0)
+        notify(p, err.message);
+    else
+        notify(p, paused ? "resumed" : "paused");
+}
+
+static void process_reset(void *opaque)
+{
+    struct process *p = opaque;
+    struct error err = {0};
+    if (machine_reset(p->machine, &err) != 0)
+        notify(p, err.message);
+}
+
+static void process_kill_machine(void *opaque)
+{
+    struct process *p = opaque;
+    machine_kill(p->machine);
+}
+
+static void on_signal(uv_signal_t *handle, int number)
+{
+    struct process *p = handle->data;
+    struct error err = {0};
+    bool gently = number == SIGINT || number == SIGTERM;
+    if (number == SIGHUP && !p->request->foreground) {
+        // No terminal has closed. The sender probably expects a daemon that reopens its log.
+        log_info("SIGHUP is ignored: it kills only machines that have a terminal");
+    } else if (p->ending) {
+        uv_stop(&p->loop); // a client doesn't read its last events, and the user doesn't want to
+                           // wait for it
+    } else if (gently && !p->button_pressed && machine_power_button(p->machine, &err) == 0) {
+        p->button_pressed = true;
+        notify(p, "pressed the guest's power button; the same signal again kills it");
+    } else {
+        log_info("killed by SIG%s", sigabbrev_np(number));
+        machine_kill(p->machine);
+    }
+}
+
+static void on_log_timer(uv_timer_t *timer)
+{
+    struct process *p = timer->data;
+    struct stat st;
+    if (fstat(p->log_fd, &st) == 0 && st.st_size > LOG_LIMIT && ftruncate(p->log_fd, 0) == 0)
+        log_warning("the log had reached %d bytes: what was before is gone", LOG_LIMIT);
+}
+
+// If the loop is awake anyway, a check that is due soon needs no wake-up of its own. A machine of a
+// cluster wakes for its deadlines.
+static void on_log_check(uv_check_t *check)
+{
+    struct process *p = check->data;
+    if (uv_timer_get_due_in(&p->log_timer) > LOG_CHECK_MS / 2)
+        return;
+    on_log_timer(&p->log_timer);
+    uv_timer_again(&p->log_timer);
+}
+
+static int start_handles(struct process *p, struct error *err)
+{
+    static const int numbers[MACHINE_SIGNALS] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
+    signal(SIGPIPE, SIG_IGN);
+    signal(SIGXFSZ, SIG_IGN); // a write beyond the caller's file size limit fails, and the guest
+                              // gets an I/O error
+    int r = uv_async_init(&p->loop, &p->ended, on_ended);
+    if (r)
+        return error_set_errno(err, -r, "preparing the event loop");
+    p->ended.data = p;
+    for (int i = 0; i < MACHINE_SIGNALS; i++) {
+        uv_signal_init(&p->loop, &p->signals[i]);
+        p->signals[i].data = p;
+        uv_signal_start(&p->signals[i], on_signal, numbers[i]);
+    }
+    uv_timer_init(&p->loop, &p->log_timer);
+    p->log_timer.data = p;
+    uv_timer_start(&p->log_timer, on_log_timer, LOG_CHECK_MS, LOG_CHECK_MS);
+    uv_check_init(&p->loop, &p->log_check);
+    p->log_check.data = p;
+    uv_check_start(&p->log_check, on_log_check);
+    uv_timer_init(&p->loop, &p->lock_timer);
+    p->lock_timer.data = p;
+    return 0;
+}
+
+// ---- what the end means ----
+
+// What the end means for the machine's keeper, and for its next start.
+static enum keeper_report process_describe_end(const struct process *p, int status)
+{
+    enum machine_stop_reason reason = machine_stop_reason(p->machine);
+    if (reason == MACHINE_STOP_MIGRATED || machine_is_in_doubt(p->machine))
+        return KEEPER_ELSEWHERE;
+    if (!control_was_asked_to_end(p->control) ||
+        (reason != MACHINE_STOP_POWER_OFF && reason != MACHINE_STOP_KILLED))
+        return status == STATUS_OK ? KEEPER_POWERED_OFF : KEEPER_FAILED;
+    machine_saving_try_record(&p->saving, SAVED_STOPPED);
+    return KEEPER_STOPPED;
+}
+
+// ---- the start ----
+
+// Runs the machine for the first time, from images or from a snapshot.
+static int process_start_machine(struct process *p, struct error *err)
+{
+    int r = p->request->snapshot || p->request->lease ? machine_disks_acquire(p->machine, err) : 0;
+    if (r)
+        return r;
+    if (p->request->offline)
+        return machine_start_loaded(p->machine, false, err);
+    return p->request->snapshot
+               ? machine_start_loaded(p->machine, snapshot_was_running(p->request->snapshot), err)
+               : machine_start(p->machine, err);
+}
+
+// A managed machine waits for its disks as long as its lease is renewed, however long its
+// predecessor takes to end its last I/O. Clients can use its control socket meanwhile.
+static void on_lock_timer(uv_timer_t *timer)
+{
+    struct process *p = timer->data;
+    struct error err = {0};
+    int r = p->ending ? 0 : process_start_machine(p, &err);
+    if (r == -EAGAIN && strcmp(p->waits_for, err.message) != 0) {
+        snprintf(p->waits_for, sizeof(p->waits_for), "%s", err.message);
+        notify(p, err.message);
+        control_set_waiting(p->control, err.message);
+    } else if (r && r != -EAGAIN) {
+        log_error("%s", err.message);
+        machine_fail(p->machine);
+    }
+    if (r != -EAGAIN) {
+        control_set_waiting(p->control, NULL);
+        uv_timer_stop(timer);
+    }
+}
+
+static int start_or_wait(struct process *p, struct error *err)
+{
+    int r = process_start_machine(p, err);
+    if (r != -EAGAIN || !p->request->lease)
+        return r;
+    err->code = 0;
+    uv_timer_start(&p->lock_timer, on_lock_timer, 0, LOCK_RETRY_MS);
+    return 0;
+}
+
+static int create_control(struct process *p, struct error *err)
+{
+    if (listen(p->control_fd, LOCAL_SOCKET_BACKLOG) != 0)
+        return error_set_errno(err, errno, "listening at the control socket");
+    int r = control_create(&p->control, &p->loop, p->control_fd, p->machine, err);
+    if (r)
+        return r;
+    p->control_fd = -1; // `control` owns it now
+    if (p->request->lease)
+        p->way_in = runtime_machine_open(&p->place, "control.sock", O_PATH, NULL);
+    const struct migrate_control_listener listener = {
+        .begins = on_migration_begins, .ended = on_migration_ended, .opaque = p};
+    return migrate_control_create(&p->migrate, &p->loop, p->machine, p->control, &listener, err);
+}
+
+static int start_foreground(struct process *p, struct error *err)
+{
+    const struct foreground_actions actions = {
+        .power_button = press_power_button,
+        .pause_or_resume = pause_or_resume,
+        .reset = process_reset,
+        .kill = process_kill_machine,
+        .opaque = p,
+    };
+    if (!p->request->foreground)
+        return 0;
+    return foreground_start(&p->foreground, &p->loop, p->hub, &actions, err);
+}
+
+// What new, restored and incoming machines have in common.
+static int process_prepare(struct process *p, struct error *err)
+{
+    int r = machine_creation_claim(p, err);
+    if (r)
+        return r;
+    // The UUID, which is the name of a cluster's machine, is unique already.
+    if (!p->request->again && !p->request->incoming && !p->request->snapshot && !p->request->lease)
+        machine_config_choose_macs(p->config);
+    r = machine_saving_begin(&p->saving, err);
+    if (r)
+        return r;
+    r = start_handles(p, err);
+    if (r)
+        return r;
+    r = machine_creation_console(p, err);
+    if (r)
+        return r;
+    r = machine_creation_control_socket(p, err);
+    if (r)
+        return r;
+    r = machine_creation_machine(p, err);
+    if (r)
+        return r;
+    r = p->request->lease ? machine_manage(p->machine, p->request->lease, p->trace, err) : 0;
+    if (r)
+        return r;
+    r = machine_set_cpu_time(p->machine, &p->config->cpu_time, &p->cpu, err);
+    if (r)
+        return r;
+    r = create_control(p, err);
+    if (r)
+        return r;
+    sandbox_filter_main();
+    return start_foreground(p, err);
+}
+
+static int start_incoming(struct process *p, struct error *err)
+{
+    const struct migration_target_listener listener = {
+        .starting = on_incoming_starting,
+        .started = on_incoming_started,
+        .failed = on_incoming_failed,
+        .ask = on_incoming_ask,
+        .opaque = p,
+    };
+    migrate_control_set_target(p->migrate, p->request->incoming);
+    return migration_target_start(p->request->incoming, p->machine, &p->loop, &listener, err);
+}
+
+static int process_start(struct process *p, struct error *err)
+{
+    int r = process_prepare(p, err);
+    if (r && p->request->incoming)
+        migration_target_refuse(p->request->incoming, err);
+    if (r)
+        return r;
+    if (p->request->incoming)
+        return start_incoming(p, err);
+    r = start_or_wait(p, err);
+    if (r)
+        return r;
+    p->started = time(NULL);
+    keeper_tell(p->keeper, KEEPER_STARTED);
+    if (p->request->started)
+        p->request->started(p->request->opaque, p->config->name);
+    return 0;
+}
+
+static void close_handle(uv_handle_t *handle, void *opaque)
+{
+    if (!uv_is_closing(handle))
+        uv_close(handle, NULL);
+}
+
+// Cleans up in reverse order. What process_start() didn't reach is NULL.
+static void process_clean_up(struct process *p, enum keeper_report end)
+{
+    bool is_temporary = p->config->temporary && end != KEEPER_ELSEWHERE;
+    bool has_arrived_offline = p->request->offline && p->request->incoming;
+    bool forget = end == KEEPER_NOT_STARTED || is_temporary || has_arrived_offline;
+    p->ending = true; // signals can still arrive
+    foreground_stop(p->foreground);
+    // The threads of a migration call into the loop and the machine, so they end first.
+    migration_target_stop(p->request->incoming);
+    migrate_control_destroy(p->migrate);
+    control_destroy(p->control);
+    if (p->control_fd >= 0)
+        close(p->control_fd);
+    machine_destroy(p->machine);
+    cpu_control_unprepare(&p->cpu);
+    execution_trace_close(p->trace);
+    console_hub_destroy(p->hub);
+    // The handles closed so far finish in one turn of the loop. Then the process's own handles are
+    // closed.
+    uv_run(&p->loop, UV_RUN_NOWAIT);
+    uv_walk(&p->loop, close_handle, NULL);
+    uv_run(&p->loop, UV_RUN_NOWAIT);
+    uv_loop_close(&p->loop);
+    if (p->log_fd >= 0) {
+        log_open(STDERR_FILENO, LOG_LEVEL_WARNING);
+        close(p->log_fd);
+    }
+    if (p->saving.migration_fd >= 0)
+        close(p->saving.migration_fd);
+    keeper_tell(p->keeper, end);
+    if (end == KEEPER_NOT_STARTED || is_temporary)
+        keeper_await(p->keeper);
+    // A new machine that failed to start leaves no description. Once the process is sandboxed, and
+    // the runtime directory closed, it can't remove files: then the description stays until `ferry
+    // rm`.
+    const struct start_request *request = p->request;
+    if (end == KEEPER_NOT_STARTED && p->saving.is_new && !request->again && p->place.fd >= 0 &&
+        p->dir.fd >= 0 &&
+        (request->incoming || !saved_machine_has_files(request->runtime_dir, p->config->name)))
+        saved_machine_remove(request->runtime_dir, p->config->name, NULL);
+    // First this lock, because the next start begins when the directory is free.
+    if (p->machine_lock >= 0)
+        close(p->machine_lock);
+    if (p->way_in >= 0)
+        close(p->way_in);
+    runtime_machine_release(&p->dir, &p->place, forget);
+    runtime_dir_close(&p->dir);
+}
+
+// Large buffers that begin as zeros, and are used only in part or for a short time, get a mapping
+// of their own. On the heap they would reuse dirty memory, and calloc() would have to write, and so
+// allocate, every page.
+static void spare_memory(void)
+{
+    mallopt(M_MMAP_THRESHOLD, 32 << 10);
+    mallopt(M_TRIM_THRESHOLD, 32 << 10);
+    mallopt(M_TOP_PAD, 0);
+}
+
+// Some hosts back every large mapping with huge pages. A stack as large as the shell's limit (8
+// MiB) would then use 2 MiB for a few frames, in each thread. A stack smaller than a huge page
+// can't get one.
+static void limit_thread_stacks(void)
+{
+    enum { STACK_SIZE = 1 << 20 };
+    pthread_attr_t attributes;
+    pthread_attr_init(&attributes);
+    if (pthread_attr_setstacksize(&attributes, STACK_SIZE) ||
+        pthread_setattr_default_np(&attributes))
+        log_debug("threads keep their large stacks");
+    pthread_attr_destroy(&attributes);
+}
+
+int machine_process_run(struct machine_config *config, const struct start_request *request,
+                        struct error *err)
+{
+    struct process p = {
+        .config = config,
+        .request = request,
+        .dir.fd = -1,
+        .place = {.fd = -1, .lock_fd = -1},
+        .log_fd = -1,
+        .saving = {.config = config, .request = request, .migration_fd = -1},
+        .keeper = -1,
+        .control_fd = -1,
+        .machine_lock = -1,
+        .way_in = -1,
+        .cpu.run_queue_fd = -1,
+        .listener = {.event = on_machine_event, .device_event = on_device_event, .opaque = &p},
+    };
+    memset(&p.files, 0xff, sizeof(p.files));
+    limit_thread_stacks();
+    spare_memory();
+    int r = uv_loop_init(&p.loop);
+    if (r) {
+        error_set_errno(err, -r, "preparing the event loop");
+        return start_failure_status(config);
+    }
+    r = process_start(&p, err);
+    int status = start_failure_status(config);
+    if (!r) {
+        malloc_trim(0); // free what only the start needed, such as images and texts
+        uv_run(&p.loop, UV_RUN_DEFAULT);
+    }
+    if (!r && p.incoming_err.code) {
+        *err = p.incoming_err;
+        r = -err->code; // keep no files of a machine that never ran here
+    }
+    enum keeper_report end = KEEPER_NOT_STARTED;
+    if (!r) {
+        const struct machine_end what = {.config = config,
+                                         .machine = p.machine,
+                                         .migrate = p.migrate,
+                                         .place = &p.place,
+                                         .started = p.started,
+                                         .foreground = request->foreground};
+        status = machine_end_status(&what);
+        end = process_describe_end(&p, status);
+        foreground_stop(p.foreground); // the report needs the terminal in its normal mode
+        p.foreground = NULL;
+        machine_end_report(&what);
+        // Write the file before the sockets close, because clients read it when they see them
+        // close.
+        machine_end_write(&what, status);
+    }
+    process_clean_up(&p, end);
+    return status;
+}

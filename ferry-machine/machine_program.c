@@ -1,0 +1,253 @@
+#include "host/machines/machine_program.h"
+
+#include <fcntl.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+#include "base/process/run_program.h"
+#include "cluster/worker/cluster_snapshots.h"
+#include "ferry-machine/machine_launch.h"
+#include "ferry-machine/receiver_command.h"
+#include "host/machines/image_check.h"
+
+// A start request as it was read. Its texts belong to the document.
+struct machine_order {
+    json_t *document, *answer;
+    struct start_request request;
+    struct machine_lease_params lease;
+    struct grants grants; // its `devices` are the description
+};
+
+static bool machine_program_flag(const json_t *object, const char *key)
+{
+    return json_is_true(json_object_get(object, key));
+}
+
+static const char *text_of(const json_t *object, const char *key)
+{
+    return json_string_value(json_object_get(object, key));
+}
+
+// Copies a text that may be missing. Returns whether it fits.
+static bool machine_program_copy_text(const json_t *object, const char *key, char *out, size_t size)
+{
+    const char *text = text_of(object, key);
+    return snprintf(out, size, "%s", text ? text : "") < (int)size;
+}
+
+// Returns the number of texts. Those beyond the limit allow nothing.
+static unsigned machine_program_read_allowed(const json_t *object, const char *key,
+                                             const char *texts[GRANTS_ALLOWED_LIMIT])
+{
+    const json_t *list = json_object_get(object, key);
+    unsigned count = 0;
+    while (count < GRANTS_ALLOWED_LIMIT && json_is_string(json_array_get(list, count))) {
+        texts[count] = json_string_value(json_array_get(list, count));
+        count++;
+    }
+    return count;
+}
+
+static int machine_program_read_lease(const json_t *object, struct machine_lease_params *lease,
+                                      struct error *err)
+{
+    const char *uuid = text_of(object, "uuid");
+    *lease = (struct machine_lease_params){
+        .epoch = json_field_number(object, "epoch"),
+        .deadline_ns = json_field_number(object, "deadline_ns"),
+        .begin_until_ns = json_field_number(object, "begin_until_ns"),
+        .keep_ns = json_object_get(object, "keep_ns") ? json_field_number(object, "keep_ns")
+                                                      : LEASE_KEEP_DEFAULT,
+        .new_disks = (unsigned)json_field_number(object, "new_disks")};
+    bool unbounded = machine_program_flag(object, "unbounded");
+    bool has_limit = lease->deadline_ns || (unbounded && json_object_get(object, "begin_until_ns"));
+    bool complete =
+        uuid && uuid_parse(uuid, &lease->uuid) == 0 && lease->epoch && has_limit &&
+        text_of(object, "boot_id") &&
+        machine_program_copy_text(object, "boot_id", lease->boot_id, sizeof(lease->boot_id)) &&
+        machine_program_copy_text(object, "name", lease->name, sizeof(lease->name)) &&
+        (!*lease->name || name_is_valid(lease->name)) &&
+        machine_program_copy_text(object, "host", lease->host, sizeof(lease->host)) &&
+        machine_program_copy_text(object, "trace", lease->trace, sizeof(lease->trace));
+    if (!complete)
+        return error_set(err, EINVAL, "the start request has no valid lease");
+    if (unbounded && lease->deadline_ns)
+        lease->begin_until_ns = lease->deadline_ns;
+    if (unbounded)
+        lease->deadline_ns = LEASE_UNBOUNDED;
+    return 0;
+}
+
+static int machine_program_read_description(struct machine_order *order, struct error *err)
+{
+    const json_t *description = json_object_get(order->document, "description");
+    const json_t *granted = json_object_get(order->document, "grants");
+    struct grants *grants = &order->grants;
+    // This one decides the exit status of the errors below.
+    grants->devices.debug_exit = machine_program_flag(description, "debug_exit");
+    int r = description ? machine_config_from_json(&grants->devices, description, err) : 0;
+    json_object_del(order->document, "description"); // the machine's process needs it no longer
+    grants->config = granted ? text_of(granted, "config") : "the start request";
+    grants->directory_count =
+        machine_program_read_allowed(granted, "directories", grants->directories);
+    grants->net_count = machine_program_read_allowed(granted, "nets", grants->nets);
+    order->request.grants = grants;
+    // In a cluster, a machine's process has its UUID as name.
+    order->request.name = granted ? text_of(order->document, "name") : grants->devices.name;
+    return r;
+}
+
+static void machine_program_on_started(void *answer, const char *name)
+{
+    json_object_set_new(answer, "name", json_string(name));
+}
+
+static int machine_program_read_request(struct machine_order *order, struct error *err)
+{
+    const json_t *document = order->document, *lease = json_object_get(document, "lease");
+    struct start_request *request = &order->request;
+    *request = (struct start_request){.runtime_dir = text_of(document, "runtime_dir"),
+                                      .command = text_of(document, "command"),
+                                      .foreground = machine_program_flag(document, "foreground"),
+                                      .boot_files = text_of(document, "boot_files"),
+                                      .load_whole = machine_program_flag(document, "load_whole"),
+                                      .keep_clock = machine_program_flag(document, "keep_clock"),
+                                      .force = machine_program_flag(document, "force"),
+                                      .save = machine_program_flag(document, "save"),
+                                      .again = machine_program_flag(document, "again"),
+                                      .offline = machine_program_flag(document, "offline"),
+                                      .record = (int)json_field_number(document, "record"),
+                                      .lease = lease ? &order->lease : NULL,
+                                      .holder = text_of(document, "holder"),
+                                      .sandbox_off = machine_program_flag(document, "sandbox_off")};
+    if (!request->command) {
+        request->started = machine_program_on_started;
+        request->opaque = order->answer;
+    }
+    if (grants_init(&order->grants) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_program_read_description(order, err);
+    if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)
+        r = error_set_errno(err, errno, "the record of the start request");
+    return r || !lease ? r : machine_program_read_lease(lease, &order->lease, err);
+}
+
+// ---- where the machine comes from ----
+
+static int machine_program_start_new(struct machine_order *order, struct error *err)
+{
+    struct machine_config *config = &order->grants.devices;
+    bool checked = machine_program_flag(order->document, "checked");
+    int r = checked ? 0 : image_check_disks(config, err);
+    if (!r)
+        r = start_request_manage(config, order->request.lease, err);
+    if (!r && !checked)
+        r = machine_config_check(config, err);
+    return r ? start_failure_status(config) : machine_launch(config, &order->request, err);
+}
+
+static int machine_program_listen(struct receiver *receiver, json_t *answer, struct error *err)
+{
+    char address[sizeof(receiver->params.listen.text)];
+    receiver->token = "auto";
+    int status = receiver_open(receiver, err);
+    if (status != STATUS_OK)
+        return status;
+    pid_t child = program_fork_detached();
+    if (child == 0)
+        _exit(receiver_run(receiver, err));
+    if (child < 0) {
+        error_set_errno(err, errno, "starting a process");
+        return STATUS_FAILED;
+    }
+    channel_address_format(&receiver->params.listen, address, sizeof(address));
+    json_object_set_new(answer, "address", json_string(address));
+    json_object_set_new(answer, "token", json_string(receiver->params.token));
+    return STATUS_OK;
+}
+
+static int machine_program_receive(const struct machine_order *order, const json_t *place,
+                                   struct error *err)
+{
+    struct receiver receiver = {.listen = text_of(place, "listen"),
+                                .token = text_of(place, "token"),
+                                .insecure = machine_program_flag(place, "insecure"),
+                                .tls_certificate = text_of(place, "certificate"),
+                                .tls_key = text_of(place, "key"),
+                                .tls_ca = text_of(place, "ca"),
+                                .tls_peer = text_of(place, "peer"),
+                                .new_disks = text_of(place, "new_disks"),
+                                .new_disks_size = json_field_number(place, "disk_bytes"),
+                                .allow_images = machine_program_flag(place, "allow_images"),
+                                .keep = machine_program_flag(place, "keep"),
+                                .detach = machine_program_flag(place, "detach"),
+                                .stdio = machine_program_flag(place, "stdio"),
+                                .request = order->request};
+    return order->request.command ? receiver_command_run(&receiver, err)
+                                  : machine_program_listen(&receiver, order->answer, err);
+}
+
+static int machine_program_start(struct machine_order *order, struct error *err)
+{
+    const json_t *document = order->document, *place = json_object_get(document, "receive");
+    const char *saved = text_of(document, "saved"), *snapshot = text_of(document, "snapshot");
+    struct machine_config *config = &order->grants.devices;
+    char state[PATH_MAX] = "";
+    if (machine_program_read_request(order, err) != 0)
+        return start_failure_status(config);
+    if (saved)
+        return machine_launch_saved(saved, &order->request, err);
+    if (place)
+        return machine_program_receive(order, place, err);
+    // Only ferryd's requests say whether the machine's disks are being restored.
+    bool is_ferryds = order->request.lease && !json_object_get(document, "grants") &&
+                      !machine_program_flag(document, "checked");
+    if (is_ferryds &&
+        cluster_restore_before_start(config, text_of(document, "restore"), state, err))
+        return STATUS_FAILED;
+    if (*state)
+        snapshot = state;
+    return snapshot ? machine_launch_snapshot(snapshot, &order->request, err)
+                    : machine_program_start_new(order, err);
+}
+
+// ---- the program ----
+
+static json_t *machine_program_read(int fd, struct error *err)
+{
+    json_error_t why;
+    json_t *document = json_file_read(fd, 0, &why);
+    if (fd != STDIN_FILENO)
+        close(fd);
+    if (!document)
+        error_set(err, EINVAL, "the start request can't be read: %s", why.text);
+    return document;
+}
+
+static void machine_program_answer(json_t *answer, int status, const struct error *err)
+{
+    json_t *text = json_string(err->message);
+    json_object_set_new(answer, "code", json_integer(err->code));
+    json_object_set_new(answer, "text", text ? text : json_string(strerrordesc_np(err->code)));
+    json_object_set_new(answer, "status", json_integer(status));
+    json_dumpf(answer, stdout, JSON_COMPACT);
+}
+
+int machine_program_run(int fd)
+{
+    struct error err = {0};
+    json_auto_t *document = machine_program_read(fd, &err), *answer = json_object();
+    struct machine_order order = {.document = document, .answer = answer};
+    // Not STATUS_FAILED: with debug_exit, that would be the guest's.
+    int status = document ? machine_program_start(&order, &err) : STATUS_USAGE;
+    if (!order.request.command)
+        machine_program_answer(answer, status, &err);
+    else if (err.code)
+        fprintf(stderr, "ferry: %s: %s\n", order.request.command, err.message);
+    grants_free(&order.grants);
+    return status;
+}

@@ -1,0 +1,144 @@
+#include "ferry-machine/ssh_receiver.h"
+
+#include <fcntl.h>
+#include <jansson.h>
+#include <malloc.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/options.h"
+#include "base/process/run_program.h"
+#include "migrate/channel.h"
+
+enum { REQUEST_LIMIT = 1 << 20 };
+
+static void ssh_receiver_wipe(void *memory)
+{
+    if (memory)
+        explicit_bzero(memory, malloc_usable_size(memory));
+    free(memory);
+}
+
+// The request is the first line. It has a key, of which the parser frees a copy.
+static json_t *ssh_receiver_read_request(struct error *err)
+{
+    char *line = malloc(REQUEST_LIMIT);
+    json_t *request = NULL;
+    size_t length = 0;
+    json_set_alloc_funcs(malloc, ssh_receiver_wipe);
+    while (line && length < REQUEST_LIMIT) {
+        ssize_t n = read(STDIN_FILENO, line + length, REQUEST_LIMIT - length);
+        if (n <= 0)
+            break;
+        length += (size_t)n;
+        if (line[length - 1] == '\n') {
+            request = json_loadb(line, length, 0, NULL);
+            break;
+        }
+    }
+    if (line)
+        explicit_bzero(line, length);
+    free(line);
+    if (!request)
+        error_set(err, EPROTO, "--stdio is for `ferry migrate`, which gives it certificates");
+    return request;
+}
+
+// What `receiver` names, as if the user had given these options.
+struct ssh_receiver_options {
+    char place[96], paths[3][32];
+    int fds[3];
+};
+
+// Makes a file of a text in the request.
+static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index,
+                                  const json_t *request, const char *name, struct error *err)
+{
+    const char *text = json_string_value(json_object_get(request, name));
+    int fd = o->fds[index] = text ? memfd_create(name, MFD_CLOEXEC) : -1;
+    if (!text)
+        return error_set(err, EPROTO, "the source has sent no \"%s\"", name);
+    if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
+        return error_set_errno(err, errno, "preparing TLS");
+    snprintf(o->paths[index], sizeof(o->paths[index]), "/proc/self/fd/%d", fd);
+    return 0;
+}
+
+// The address of this host by which the source has reached it: sshd puts it into SSH_CONNECTION as
+// the third word. Returns false if there is none. Then only ssh leads here.
+static bool ssh_receiver_find_address(char *place, size_t size)
+{
+    struct channel_address address;
+    char host[64];
+    const char *connection = getenv("SSH_CONNECTION");
+    if (connection && sscanf(connection, "%*s %*s %63s", host) == 1) {
+        snprintf(place, size, strchr(host, ':') ? "tls://[%s]:0" : "tls://%s:0", host);
+        if (channel_address_parse_numeric(place, &address, NULL) == 0)
+            return true;
+    }
+    snprintf(place, size, "tls://127.0.0.1:0");
+    return false;
+}
+
+static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_options *o,
+                               json_t *request, struct error *err)
+{
+    static const char *const names[] = {"certificate", "key", "ca"};
+    char bound[sizeof(o->place)];
+    bool direct = ssh_receiver_find_address(o->place, sizeof(o->place));
+    int r = 0;
+    for (unsigned i = 0; i < 3 && !r; i++)
+        r = ssh_receiver_take_file(o, i, request, names[i], err);
+    receiver->login = json_object_get(request, "login");
+    receiver->listen = o->place;
+    receiver->tls_certificate = o->paths[0];
+    receiver->tls_key = o->paths[1];
+    receiver->tls_ca = o->paths[2];
+    int status = r ? STATUS_FAILED : receiver_open(receiver, err);
+    receiver->listen = receiver->tls_certificate = receiver->tls_key = receiver->tls_ca = NULL;
+    // The machine's process must not have the key.
+    json_object_del(request, "key");
+    for (int i = 0; i < 3; i++)
+        if (o->fds[i] >= 0)
+            close(o->fds[i]);
+    if (status != STATUS_OK)
+        return status;
+    channel_address_format(&receiver->params.listen, bound, sizeof(bound));
+    printf("{\"to\": \"%s\", \"direct\": %s}\n", bound, direct ? "true" : "false");
+    fflush(stdout);
+    return STATUS_OK;
+}
+
+int receive_by_ssh(struct receiver *receiver, struct error *err)
+{
+    struct ssh_receiver_options options = {.fds = {-1, -1, -1}};
+    int waits[2];
+    char unused[64];
+    json_t *request = ssh_receiver_read_request(err);
+    int status = request ? ssh_receiver_listen(receiver, &options, request, err) : STATUS_FAILED;
+    if (status != STATUS_OK)
+        return status;
+    if (pipe2(waits, O_CLOEXEC) != 0) {
+        error_set_errno(err, errno, "making a pipe");
+        return STATUS_FAILED;
+    }
+    pid_t child = program_fork_detached();
+    if (child < 0)
+        return STATUS_FAILED;
+    if (child == 0) {
+        close(waits[1]);
+        receiver->params.stop_fd = waits[0];
+        return receiver_run(receiver, err);
+    }
+    close(receiver->listen_fd);
+    while (read(STDIN_FILENO, unused, sizeof(unused)) > 0)
+        continue;
+    close(waits[1]);
+    if (receiver->request.offline)
+        waitpid(child, NULL, 0); // the source waits for this
+    return STATUS_OK;
+}

@@ -1,0 +1,111 @@
+#include "host/diagnose/measure.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/files/bounded_read.h"
+#include "host/diagnose/why.h"
+#include "host/machines/machine_client.h"
+
+// A machine that doesn't answer in this time is left out, unless it is the one in question.
+enum { ANSWER_MS = 2000 };
+
+// Returns how often the process had to wait for a page from a disk (proc(5), majflt).
+static json_int_t major_faults(pid_t pid)
+{
+    char line[512];
+    unsigned long faults = 0;
+    bounded_read_file(line, sizeof(line), "/proc/%d/stat", (int)pid);
+    const char *rest = strrchr(line, ')');
+    if (!rest || sscanf(rest, ") %*c %*d %*d %*d %*d %*d %*u %*u %*u %lu", &faults) != 1)
+        faults = 0;
+    return (json_int_t)faults;
+}
+
+static json_t *why_measure_host(void)
+{
+    enum { USER, NICE, SYSTEM, IDLE, IOWAIT, IRQ, SOFTIRQ, STEAL, FIELDS };
+    unsigned long long ticks[FIELDS] = {0};
+    char line[256];
+    bounded_read_file(line, sizeof(line), "/proc/stat");
+    if (sscanf(line, "cpu %llu %llu %llu %llu %llu %llu %llu %llu", &ticks[USER], &ticks[NICE],
+               &ticks[SYSTEM], &ticks[IDLE], &ticks[IOWAIT], &ticks[IRQ], &ticks[SOFTIRQ],
+               &ticks[STEAL]) != FIELDS)
+        ticks[USER] = 0;
+    json_int_t tick = (json_int_t)NSEC_PER_SEC / sysconf(_SC_CLK_TCK);
+    json_int_t busy =
+        (json_int_t)(ticks[USER] + ticks[NICE] + ticks[SYSTEM] + ticks[IRQ] + ticks[SOFTIRQ]);
+    return json_pack("{s:I, s:I, s:I}", "cpus", (json_int_t)sysconf(_SC_NPROCESSORS_ONLN),
+                     "busy_ns", busy * tick, "steal_ns", (json_int_t)ticks[STEAL] * tick);
+}
+
+static int why_measure_machine(const struct runtime_dir *dir, const char *name, json_t *machines,
+                               struct error *err)
+{
+    struct control_client *client;
+    json_t *stats = NULL, *balloon = NULL, *query = NULL;
+    int r = machine_client_connect(dir, name, ANSWER_MS, &client, err);
+    if (r)
+        return r;
+    r = control_client_call(client, "stats", NULL, NULL, 0, ANSWER_MS, &stats, err);
+    // The guest sends new statistics when it is asked for them.
+    if (!r && json_object_get(stats, "balloon") &&
+        control_client_call(client, "balloon", NULL, NULL, 0, ANSWER_MS, &balloon, err) == 0)
+        json_object_set_new(stats, "balloon", balloon);
+    if (!r && control_client_call(client, "query", NULL, NULL, 0, ANSWER_MS, &query, err) == 0)
+        json_object_set(stats, "title", json_object_get(json_object_get(query, "lease"), "name"));
+    if (!r) {
+        json_object_set_new(stats, "major_faults",
+                            json_integer(major_faults(control_client_peer_pid(client))));
+        json_object_set_new(machines, name, stats);
+    }
+    json_decref(query);
+    control_client_close(client);
+    return r;
+}
+
+struct visit {
+    const struct runtime_dir *dir;
+    const char *name; // of the machine in question, which is measured already
+    json_t *machines;
+};
+
+static int why_visit_machine(const char *name, bool alive, void *opaque)
+{
+    const struct visit *visit = opaque;
+    struct error ignored = {0};
+    if (alive && strcmp(name, visit->name) != 0)
+        why_measure_machine(visit->dir, name, visit->machines, &ignored);
+    return 0;
+}
+
+static json_t *why_measure(const struct runtime_dir *dir, const char *name, struct error *err)
+{
+    struct visit visit = {dir, name, json_object()};
+    json_t *measurement = json_pack("{s:I, s:o, s:o}", "time_ns", (json_int_t)clock_monotonic_ns(),
+                                    "host", why_measure_host(), "machines", visit.machines);
+    if (why_measure_machine(dir, name, visit.machines, err) == 0 &&
+        runtime_dir_list(dir, why_visit_machine, &visit, err) == 0)
+        return measurement;
+    json_decref(measurement);
+    return NULL;
+}
+
+json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,
+                    struct error *err)
+{
+    json_t *answer = NULL, *after = NULL, *before = why_measure(dir, name, err);
+    if (before) {
+        clock_sleep_ns(interval_ns);
+        after = why_measure(dir, name, err);
+    }
+    if (after)
+        answer = json_pack("{s:s, s:f, s:o}", "name", name, "seconds", (double)interval_ns / 1e9,
+                           "findings", why_analyse(name, before, after));
+    json_decref(before);
+    json_decref(after);
+    return answer;
+}

@@ -1,0 +1,94 @@
+#include "host/diagnose/why.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "host/diagnose/findings.h"
+
+void why_add(struct why *why, const char *kind, double weight, const char *action,
+             const char *format, ...)
+{
+    char text[400];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(text, sizeof(text), format, args);
+    va_end(args);
+    weight = weight > 1 ? 1 : weight;
+    json_t *finding = json_pack("{s:s, s:f, s:s, s:s}", "kind", kind, "weight", weight, "text",
+                                text, "action", action);
+    size_t at = 0;
+    while (at < json_array_size(why->findings) &&
+           why_number(json_array_get(why->findings, at), "weight") >= weight)
+        at++;
+    json_array_insert_new(why->findings, at, finding);
+}
+
+double why_number(const json_t *object, const char *key)
+{
+    double value = json_number_value(json_object_get(object, key));
+    return value > 0 ? value : 0;
+}
+
+double why_growth(const json_t *before, const json_t *after, const char *key)
+{
+    double growth = why_number(after, key) - why_number(before, key);
+    return growth > 0 ? growth : 0;
+}
+
+const json_t *why_find(const json_t *list, const json_t *like)
+{
+    const json_t *element;
+    size_t i;
+    json_array_foreach (list, i, element)
+        if (strcmp(json_field_text(element, "id"), json_field_text(like, "id")) == 0)
+            return element;
+    return NULL;
+}
+
+// A machine that doesn't run has no other problem. Returns whether that is so.
+static bool why_check_state(struct why *why)
+{
+    const char *state = json_field_text(why->stats, "state");
+    char action[100] = "";
+    if (strcmp(state, "running") == 0)
+        return false;
+    if (strcmp(state, "paused") == 0)
+        snprintf(action, sizeof(action), "ferry resume %s", why->name);
+    else if (strcmp(state, "lease-lost") == 0)
+        snprintf(action, sizeof(action), "ferry cluster status");
+    if (*json_field_text(why->stats, "waits_for"))
+        why_add(why, "space", 1, "df", "It is paused: %s.",
+                json_field_text(why->stats, "waits_for"));
+    else if (strcmp(state, "lease-lost") == 0)
+        why_add(why, "state", 1, action, "It is stopped, because its host has lost the cluster.");
+    else
+        why_add(why, "state", 1, action, "It doesn't run: it is %s.", *state ? state : "gone");
+    return true;
+}
+
+json_t *why_analyse(const char *name, const json_t *before, const json_t *after)
+{
+    struct why why = {
+        .name = name,
+        .before = before,
+        .after = after,
+        .old_stats = json_object_get(json_object_get(before, "machines"), name),
+        .stats = json_object_get(json_object_get(after, "machines"), name),
+        .seconds = why_growth(before, after, "time_ns") / 1e9,
+        .findings = json_array(),
+    };
+    if (!why.findings || why_check_state(&why))
+        return why.findings;
+    if (!why.old_stats || why.seconds <= 0) {
+        why_add(&why, "new", 0, "", "It has just started: there is nothing to compare yet.");
+        return why.findings;
+    }
+    why_check_cpu(&why);
+    why_check_devices(&why);
+    why_check_memory(&why);
+    if (!json_array_size(why.findings))
+        why_add_nothing(&why);
+    return why.findings;
+}

@@ -1,0 +1,179 @@
+// CPU time: what the machine waits for, and who has it meanwhile.
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "host/diagnose/findings.h"
+
+// Below these, a wait isn't worth a sentence.
+#define LEAST_WAIT  0.02 // of one CPU
+#define LEAST_SHARE 0.05 // of the time in which the machine had work
+#define IDLE        0.05 // of one CPU
+#define NEARLY_ALL  0.9
+
+// CPU time of a machine between the measurements, as parts of a CPU.
+struct use {
+    double used, waited;
+    double most;   // of the vCPU that used most
+    double cap;    // the smallest limit that is reached; 0: none
+    double weight; // the largest of its vCPUs
+    const char *affinity;
+    unsigned vcpus;
+};
+
+static struct use use_of(const struct why *why, const json_t *before, const json_t *after)
+{
+    const json_t *list = json_object_get(after, "vcpus"), *old = json_object_get(before, "vcpus");
+    struct use use = {.affinity = "", .vcpus = (unsigned)json_array_size(list)};
+    double cap = why_number(json_object_get(after, "cpu"), "cap") / 1000;
+    const json_t *vcpu;
+    size_t i;
+    json_array_foreach (list, i, vcpu) {
+        const json_t *then = json_array_get(old, i);
+        double used = why_growth(then, vcpu, "cpu_ns") / 1e9 / why->seconds;
+        double own_cap = why_number(vcpu, "cap") / 1000, weight = why_number(vcpu, "weight");
+        use.used += used;
+        use.waited +=
+            (why_growth(then, vcpu, "run_delay_ns") + why_growth(then, vcpu, "ferry_steal_ns")) /
+            1e9 / why->seconds;
+        use.most = used > use.most ? used : use.most;
+        use.weight = weight > use.weight ? weight : use.weight;
+        if (own_cap > 0 && used >= own_cap * NEARLY_ALL)
+            use.cap = own_cap;
+        if (*json_field_text(vcpu, "affinity"))
+            use.affinity = json_field_text(vcpu, "affinity");
+    }
+    if (cap > 0 && use.used >= cap * NEARLY_ALL)
+        use.cap = cap;
+    return use;
+}
+
+// ---- others on the host ----
+
+struct others {
+    const char *name;            // of the machine that used most CPU time; NULL: none used any
+    double weight, used;         // of that machine
+    unsigned count;              // machines that used CPU time
+    double machines;             // used by all of them
+    double programs;             // used by everything else on the host
+    double host, idle, withheld; // CPUs of the host, and how many of them were idle or withheld
+};
+
+static struct others others_of(const struct why *why)
+{
+    struct others others = {0};
+    const json_t *old = json_object_get(why->before, "machines"), *stats;
+    const char *name;
+    double own = 0;
+    const json_t *host = json_object_get(why->after, "host");
+    const json_t *old_host = json_object_get(why->before, "host");
+    json_object_foreach (json_object_get(why->after, "machines"), name, stats) {
+        struct use use = use_of(why, json_object_get(old, name), stats);
+        if (strcmp(name, why->name) == 0)
+            own = use.used;
+        if (strcmp(name, why->name) == 0 || use.used < IDLE || !json_object_get(old, name))
+            continue;
+        others.machines += use.used;
+        others.count++;
+        if (use.used <= others.used)
+            continue;
+        others.used = use.used;
+        others.name = *json_field_text(stats, "title") ? json_field_text(stats, "title") : name;
+        others.weight = use.weight;
+    }
+    double busy = why_growth(old_host, host, "busy_ns") / 1e9 / why->seconds;
+    others.host = why_number(host, "cpus");
+    others.withheld = why_growth(old_host, host, "steal_ns") / 1e9 / why->seconds;
+    others.idle = others.host - busy - others.withheld;
+    others.programs = busy - others.machines - own;
+    return others;
+}
+
+// Writes "twice", "3 times" or "1.5 times".
+static const char *format_times(double times, char *out, size_t size)
+{
+    if (times > 1.95 && times < 2.05)
+        return "twice";
+    double whole = (double)(long)(times + 0.5), off = times - whole;
+    snprintf(out, size, off < 0.05 && off > -0.05 ? "%.0f times" : "%.1f times", times);
+    return out;
+}
+
+static void explain_wait(struct why *why, const struct use *use)
+{
+    struct others others = others_of(why);
+    char because[200], action[160], times[24];
+    double share = use->waited / (use->used + use->waited);
+    double ratio = use->weight > 0 ? others.weight / use->weight : 0;
+    // With an idle CPU there is no contention, except between machines that are bound to others.
+    bool machines = others.name && (others.idle > 0.5 || others.machines >= others.programs);
+    snprintf(action, sizeof(action), "ferry cpu %s --cpu-weight %.0f", why->name,
+             2 * (use->weight > 0 ? use->weight : 100));
+    if (*use->affinity && others.idle > 0.5) {
+        snprintf(because, sizeof(because), "it may only use CPU %.60s, and others are idle",
+                 use->affinity);
+        snprintf(action, sizeof(action), "ferry cpu %s --cpu-affinity none", why->name);
+    } else if (others.withheld > use->waited / 2) {
+        snprintf(because, sizeof(because),
+                 "this host is a virtual machine, and gets %.0f %% less CPU time than it needs",
+                 100 * others.withheld / (others.host > 0 ? others.host : 1));
+        snprintf(action, sizeof(action), "give this host more CPU time, or use another host");
+    } else if (machines && ratio > 1.25) {
+        snprintf(because, sizeof(because), "`%s` has %s its weight", others.name,
+                 format_times(ratio, times, sizeof(times)));
+        snprintf(action, sizeof(action), "ferry cpu %s --cpu-weight %.0f", why->name,
+                 others.weight);
+    } else if (machines && others.count > 1) {
+        snprintf(because, sizeof(because), "`%s` and %u more machine%s want the same CPUs",
+                 others.name, others.count - 1, others.count == 2 ? "" : "s");
+    } else if (machines) {
+        snprintf(because, sizeof(because), "`%s` wants the same CPUs", others.name);
+    } else {
+        snprintf(because, sizeof(because), "other programs of this host use its CPUs");
+        snprintf(action, sizeof(action), "see what runs on the host (top), or use another host");
+    }
+    why_add(why, "cpu-wait", use->waited, action,
+            "%.0f %% of the time that it had work, it waited for a CPU, because %s.", 100 * share,
+            because);
+}
+
+void why_check_cpu(struct why *why)
+{
+    struct use use = use_of(why, why->old_stats, why->stats);
+    double throttled = why_number(json_object_get(why->stats, "cpu"), "throttled") / 1000;
+    char action[160];
+    bool waits = use.waited >= LEAST_WAIT && use.waited >= LEAST_SHARE * (use.used + use.waited);
+    if (throttled > 0) {
+        snprintf(action, sizeof(action), "wait for its end, or: ferry migrate %s --cancel",
+                 why->name);
+        why_add(why, "migration", throttled, action,
+                "Its migration slows it down by %.0f %%, because it writes faster than the link "
+                "carries.",
+                100 * throttled);
+    } else if (waits && use.cap > 0) {
+        snprintf(action, sizeof(action), "ferry cpu %s --cpu-cap none", why->name);
+        why_add(why, "cpu-cap", use.waited, action, "It is throttled by its own cap of %.0f %%.",
+                100 * use.cap);
+    } else if (waits) {
+        explain_wait(why, &use);
+    }
+    if (use.vcpus && use.used >= NEARLY_ALL * use.vcpus)
+        why_add(why, "cpu-busy", use.used / use.vcpus, "start it with more --cpus",
+                use.vcpus == 1 ? "Its guest keeps its only CPU busy."
+                               : "Its guest keeps all its %u CPUs busy.",
+                use.vcpus);
+    else if (use.most >= NEARLY_ALL)
+        why_add(why, "cpu-one", 0.5, "let the program in the guest use several CPUs",
+                "Its guest keeps one of its %u CPUs busy, and the others are idle at times.",
+                use.vcpus);
+}
+
+void why_add_nothing(struct why *why)
+{
+    struct use use = use_of(why, why->old_stats, why->stats);
+    if (use.used < IDLE)
+        why_add(why, "idle", 0, "", "Nothing slows it down: its guest is idle.");
+    else
+        why_add(why, "nothing", 0, "", "Nothing slows it down. It uses %.0f %% of a CPU.",
+                100 * use.used);
+}

@@ -1,0 +1,149 @@
+// Disks and networks: slow ones, and those that wait for their own limits.
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "host/diagnose/findings.h"
+
+#define SLOW_MS     5.0  // an answer that takes longer is slow on any disk of today
+#define COMPARED_MS 2.0  // one that takes longer is slow if others are much faster
+#define MUCH        4.0  // times
+#define LEAST_BUSY  0.05 // of the time; less isn't worth a sentence
+#define MOSTLY_BUSY 0.5
+
+// What disks did between the measurements.
+struct answers {
+    double count, seconds; // number of requests, and the sum of their times
+};
+
+static void add_answers(struct answers *sum, const json_t *before, const json_t *after)
+{
+    static const char *const kinds[] = {"reads", "writes", "flushes"};
+    const json_t *old = json_object_get(before, "latency"),
+                 *now = json_object_get(after, "latency");
+    for (size_t i = 0; before && i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+        const json_t *then = json_object_get(old, kinds[i]), *kind = json_object_get(now, kinds[i]);
+        sum->count += why_growth(then, kind, "count");
+        sum->seconds += why_growth(then, kind, "total_ns") / 1e9;
+    }
+}
+
+static double mean_ms(const struct answers *answers)
+{
+    return answers->count > 0 ? 1000 * answers->seconds / answers->count : 0;
+}
+
+// Returns the mean time of all other disks on the host, or 0 if they had nothing to do.
+static double mean_of_others(const struct why *why, const json_t *disk)
+{
+    const json_t *old = json_object_get(why->before, "machines"), *stats, *device;
+    const char *name;
+    struct answers answers = {0};
+    size_t i;
+    json_object_foreach (json_object_get(why->after, "machines"), name, stats) {
+        const json_t *then = json_object_get(json_object_get(old, name), "devices");
+        json_array_foreach (json_object_get(stats, "devices"), i, device)
+            if (device != disk)
+                add_answers(&answers, why_find(then, device), device);
+    }
+    return mean_ms(&answers);
+}
+
+static double requests_of(const json_t *before, const json_t *after)
+{
+    const json_t *old = json_object_get(before, "queues"), *queue;
+    double requests = 0;
+    size_t i;
+    json_array_foreach (json_object_get(after, "queues"), i, queue)
+        requests += why_growth(json_array_get(old, i), queue, "requests");
+    return requests;
+}
+
+static void check_limit(struct why *why, const char *what, const json_t *before,
+                        const json_t *after)
+{
+    double waits = why_growth(before, after, "throttled"), requests = requests_of(before, after);
+    const char *id = json_field_text(after, "id");
+    char action[160];
+    if (waits / why->seconds < 1)
+        return;
+    snprintf(action, sizeof(action), "ferry device set %s %.32s bps=0 iops=0", why->name, id);
+    why_add(why, "limit", requests > waits ? waits / requests : 1, action,
+            "Its %s %s is held back by its own limit.", what, id);
+}
+
+static void why_devices_check_disk(struct why *why, const json_t *before, const json_t *after)
+{
+    struct answers answers = {0};
+    const char *id = json_field_text(after, "id");
+    double errors = why_growth(before, after, "errors");
+    char action[160], compared[80] = "";
+    add_answers(&answers, before, after);
+    double mean = mean_ms(&answers), busy = answers.seconds / why->seconds;
+    double others = mean_of_others(why, after);
+    bool slower = others > 0 && mean > MUCH * others && mean > COMPARED_MS;
+    if (errors > 0) {
+        snprintf(action, sizeof(action), "ferry logs %s --vmm", why->name);
+        why_add(why, "disk-errors", 1, action, "%.0f requests of its disk %s failed.", errors, id);
+    }
+    if (why_growth(before, after, "throttled") > 0) {
+        check_limit(why, "disk", before, after);
+        return; // the times below include the waits
+    }
+    if (busy < LEAST_BUSY || (mean < SLOW_MS && !slower && busy < MOSTLY_BUSY))
+        return;
+    if (slower)
+        snprintf(compared, sizeof(compared),
+                 others < 1 ? ", the host's other disks in %.1f ms"
+                            : ", the host's other disks in %.0f ms",
+                 others);
+    why_add(why, "disk", busy,
+            slower ? "move its image to one of the faster disks"
+                   : "look at the disk below its image (iostat -x 1), or use a faster one",
+            mean < 1 ? "It waits for its disk %s, which answers in %.2f ms%s."
+                     : "Its disk %s answers in %.0f ms%s.",
+            id, mean, compared);
+}
+
+static void why_devices_check_net(struct why *why, const json_t *before, const json_t *after)
+{
+    const json_t *old = json_object_get(before, "drops"), *drops = json_object_get(after, "drops");
+    double dropped = why_growth(old, drops, "received") + why_growth(old, drops, "sent");
+    double requests = requests_of(before, after);
+    check_limit(why, "network", before, after);
+    if (dropped / why->seconds >= 1)
+        why_add(why, "drops", dropped / (dropped + requests),
+                "give its guest more CPU time, or send less at a time",
+                "Its network %s drops %.0f packets a second, because one side is too slow.",
+                json_field_text(after, "id"), dropped / why->seconds);
+}
+
+// A disk's requests wait until its server is back. A folder comes back only with a new start.
+static void check_server(struct why *why, const json_t *device, bool is_disk)
+{
+    const char *id = json_field_text(device, "id"), *reason = json_field_text(device, "reason");
+    char action[160];
+    if (!json_is_false(json_object_get(device, "connected")))
+        return;
+    snprintf(action, sizeof(action), is_disk ? "start the disk's server" : "ferry restart %s",
+             why->name);
+    why_add(why, "lost", 1, action, "Its %s %s has lost its server: %s.",
+            is_disk ? "disk" : "shared folder", id, reason);
+}
+
+void why_check_devices(struct why *why)
+{
+    const json_t *old = json_object_get(why->old_stats, "devices"), *device;
+    size_t i;
+    json_array_foreach (json_object_get(why->stats, "devices"), i, device) {
+        const json_t *before = why_find(old, device);
+        const char *kind = json_field_text(device, "kind");
+        bool is_disk = strcmp(kind, "virtio-blk") == 0;
+        if (is_disk || strcmp(kind, "virtio-fs") == 0)
+            check_server(why, device, is_disk);
+        if (before && is_disk)
+            why_devices_check_disk(why, before, device);
+        else if (before && strcmp(kind, "virtio-net") == 0)
+            why_devices_check_net(why, before, device);
+    }
+}

@@ -1,0 +1,177 @@
+#include "host/disks/disk_guard.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/data_dir.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/rbd_address.h"
+#include "vmm/helpers/helper.h"
+
+static const struct disk_guard_kind *const kinds[] = {&disk_guard_test, &disk_guard_nbd,
+                                                      &disk_guard_sanlock};
+enum { KINDS = sizeof(kinds) / sizeof(kinds[0]), IO_CHECK_MS = 20 };
+
+static const struct disk_guard_kind *disk_guard_find_kind(const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < KINDS; i++)
+        if (kinds[i]->serves(disk))
+            return kinds[i];
+    return NULL;
+}
+
+// ---- the guard's process ----
+
+struct task {
+    const struct disk_guard_kind *kind;
+    struct disk_guard guard;
+};
+
+// Returns whether the machine has the disk now.
+static bool answer_claim(int socket, const struct task *task, struct disk_guard *guard,
+                         const struct disk_guard_request *request)
+{
+    struct disk_guard_answer answer = {.id = request->id};
+    int r = task->kind->claim(guard, request, &answer.error);
+    if (r < 0 && !answer.error.code)
+        error_set_errno(&answer.error, -r, "claiming disk '%s'", guard->path);
+    if (r < 0)
+        task->kind->release(guard);
+    send(socket, &answer, sizeof(answer), MSG_NOSIGNAL);
+    return r == 0;
+}
+
+void disk_guard_await_last_io(const char *path)
+{
+    const struct block_file_config writable = {0};
+    auto_close int fd = block_nbd_is_address(path) ? -1 : block_image_open(path, &writable, NULL);
+    while (fd >= 0 && block_image_lock(fd, path, false, NULL) == -EAGAIN)
+        clock_sleep_ns(IO_CHECK_MS * NSEC_PER_MSEC);
+}
+
+static void disk_guard_serve(int socket, const void *opaque)
+{
+    const struct task *task = opaque;
+    struct disk_guard guard = task->guard;
+    struct disk_guard_request request;
+    uint64_t claimed = 0; // the machine's last epoch for this disk
+    bool has_disk = false;
+    guard.fd = guard.fd < 0 ? -1 : HELPER_EXTRA_FD;
+    while (disk_guard_receive(socket, &request)) {
+        if (request.action == DISK_GUARD_CLAIM) {
+            // The machine may not have waited for the answer to an earlier claim.
+            request.most = disk_epoch_most(request.epoch, request.most, claimed);
+            has_disk = answer_claim(socket, task, &guard, &request);
+            if (has_disk)
+                claimed = request.epoch;
+        } else if (has_disk) {
+            task->kind->release(&guard);
+            has_disk = false;
+        }
+    }
+    if (has_disk) {
+        disk_guard_await_last_io(guard.path);
+        task->kind->release(&guard);
+    }
+}
+
+// ---- the machine's process, before its sandbox ----
+
+static int start_guard(const struct disk_guard_kind *kind, const struct disk_config *disk,
+                       struct error *err)
+{
+    struct task task = {kind, {.path = disk->path, .fd = -1}};
+    char name[16];
+    int socket, r = kind->prepare ? kind->prepare(&task.guard, err) : 0;
+    if (r < 0)
+        return r;
+    snprintf(name, sizeof(name), "ferry-%s", kind->name);
+    r = helper_start(name, disk_guard_serve, &task, task.guard.fd, &socket, err);
+    if (task.guard.fd >= 0)
+        close(task.guard.fd);
+    return r < 0 ? r : socket;
+}
+
+static bool is_device(int fd)
+{
+    struct stat st;
+    return fstat(fd, &st) == 0 && S_ISBLK(st.st_mode);
+}
+
+int disk_guard_name_local(const char *disk, char path[PATH_MAX], struct error *err)
+{
+    char entry[PATH_MAX];
+    snprintf(entry, sizeof(entry), "epochs/%.3000s", disk + (*disk == '/'));
+    for (char *c = entry + strlen("epochs/"); *c; c++)
+        *c = *c == '/' ? '.' : *c;
+    return data_dir_path(entry, path, err);
+}
+
+// A device that no other host reaches needs no guard.
+static int open_local_epoch(const struct disk_config *disk, bool create, struct error *err)
+{
+    char path[PATH_MAX], directory[PATH_MAX];
+    int r = disk_guard_name_local(disk->path, path, err);
+    if (r)
+        return r;
+    snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
+    r = data_dir_create(directory);
+    return r ? error_set_errno(err, -r, "making '%s'", directory)
+             : disk_epoch_open(-1, path, create, err);
+}
+
+int disk_guard_check_added(const struct disk_config *disk, struct error *err)
+{
+    const struct disk_guard_kind *kind = disk->read_only ? NULL : disk_guard_find_kind(disk);
+    return kind && kind->needs_start
+               ? error_set(err, ENOTSUP,
+                           "disk '%s' has its lease from sanlock, which must know the machine's "
+                           "process from its start: add the disk with `ferry vm set NAME --disk "
+                           "...`, and then start the machine again with `ferry vm restart NAME`",
+                           disk->path)
+               : 0;
+}
+
+int disk_guard_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
+                    struct error *err)
+{
+    const struct disk_guard_kind *kind = disk_guard_find_kind(disk);
+    int r = is_added ? disk_guard_check_added(disk, err) : 0;
+    if (r)
+        return r;
+    if (kind)
+        return start_guard(kind, disk, err);
+    if (rbd_address_is(disk->path))
+        return helper_rbd_guard(image_fd, err);
+    if (disk->is_local && is_device(image_fd))
+        return open_local_epoch(disk, create, err);
+    if (block_nbd_is_address(disk->path))
+        return error_set(err, ENOTSUP,
+                         "disk '%s': a cluster's machine can write to files only, as an NBD server "
+                         "keeps no other host away",
+                         disk->path);
+    return disk_epoch_open(image_fd, disk->path, create, err);
+}
+
+int disk_guards_open(const struct machine_config *config, unsigned new_disks,
+                     struct machine_files *files, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (disk->read_only)
+            continue;
+        files->epoch_fds[i] = disk_guard_open(disk, files->disks[i].fds[BLOCK_IN_IMAGE],
+                                              new_disks & 1u << i, false, err);
+        if (files->epoch_fds[i] < 0)
+            return files->epoch_fds[i];
+    }
+    return 0;
+}

@@ -1,0 +1,80 @@
+// The guard of disks that `ferry serve-disks` serves (ferry://).
+//
+// A machine whose guard has died or hangs keeps its right only until another machine claims the
+// disk. Then the server ends the old connection, waits for its last write, and lets the old machine
+// connect only for reading.
+#include <errno.h>
+
+#include "base/clock.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/disk_right.h"
+#include "host/disks/disk_guard.h"
+
+enum { ANSWER_LIMIT_S = 5 };
+
+static bool nbd_guard_serves(const struct disk_config *disk)
+{
+    struct block_nbd_place place;
+    return block_nbd_is_address(disk->path) && block_nbd_parse(disk->path, &place, NULL) == 0 &&
+           place.fenced;
+}
+
+int disk_guard_nbd_check_unmanaged(const struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && nbd_guard_serves(&config->disks[i]))
+            return error_set(err, EPERM,
+                             "disk '%s': only a cluster's machine can write to it (add ',ro', or "
+                             "use `ferry vm create`)",
+                             config->disks[i].path);
+    return 0;
+}
+
+static int nbd_guard_prepare(struct disk_guard *guard, struct error *err)
+{
+    (void)guard;
+    (void)err;
+    disk_right_key(); // before the guard's process exists, so that the disk's other helper has it
+    return 0;
+}
+
+static int nbd_guard_ask(const struct disk_guard *guard, struct disk_right_request *request,
+                         struct error *err)
+{
+    struct disk_right_connection connection;
+    struct block_nbd_place place;
+    uint64_t end = clock_monotonic_ns() + ANSWER_LIMIT_S * NSEC_PER_SEC;
+    int r = block_nbd_parse(guard->path, &place, err);
+    const struct disk_right_server server = {&place.server, place.certificates};
+    if (r == 0)
+        r = disk_right_ask(&connection, &server, place.export_name, request, end, err);
+    if (r == 0)
+        disk_right_close(&connection);
+    return r;
+}
+
+static int claim(struct disk_guard *guard, const struct disk_guard_request *request,
+                 struct error *err)
+{
+    struct disk_right_request claim = {.action = DISK_RIGHT_CLAIM,
+                                       .create = request->create != 0,
+                                       .uuid = request->uuid,
+                                       .epoch = request->epoch,
+                                       .most = request->most};
+    int r = nbd_guard_ask(guard, &claim, err);
+    return r < 0 ? error_prefix(err, "disk '%s'", guard->path) : 0;
+}
+
+static void release(struct disk_guard *guard)
+{
+    struct disk_right_request release = {.action = DISK_RIGHT_RELEASE};
+    nbd_guard_ask(guard, &release, NULL);
+}
+
+const struct disk_guard_kind disk_guard_nbd = {
+    .name = "disk-guard",
+    .serves = nbd_guard_serves,
+    .prepare = nbd_guard_prepare,
+    .claim = claim,
+    .release = release,
+};

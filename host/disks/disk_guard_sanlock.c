@@ -1,0 +1,100 @@
+// Guards disks that several hosts reach, such as LVM on a shared LUN, with leases of sanlock
+// (host/disks/sanlock_lease.h). The lease of a disk is in DISK.epoch, together with its epoch.
+//
+// The lease belongs to the machine's process, and lasts as long as the socket with which that
+// process was registered. The machine itself must not have this socket: a guest that has broken out
+// could command sanlock's daemon with it. So the guard has it, and a second process, which only
+// holds it.
+//
+// The guard is safe alone:
+// - It dies: the second process keeps the lease until the machine has ended. The machine runs on,
+//   but can't claim the disk again.
+// - It hangs: the lease is not given up, and the next owner waits.
+// - The machine ends: both wait for its last I/O before they release the lease. Only if both
+//   processes are killed, sanlock's daemon kills the machine and releases the lease right away.
+// - The host loses the storage: sanlock's daemon kills the machine, or else the watchdog resets the
+//   host, before another host gets the lease.
+#include <fcntl.h>
+#include <limits.h>
+#include <linux/fs.h>
+#include <stdio.h>
+#include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "host/disks/disk_guard.h"
+#include "host/disks/sanlock_lease.h"
+#include "vmm/helpers/helper.h"
+
+static bool sanlock_guard_serves(const struct disk_config *disk)
+{
+    return sanlock_guards(disk->path);
+}
+
+static void hold(int socket, const void *path)
+{
+    char byte;
+    while (recv(socket, &byte, 1, 0) < 0 && errno == EINTR)
+        continue;
+    disk_guard_await_last_io(path);
+}
+
+static int sanlock_guard_prepare(struct disk_guard *guard, struct error *err)
+{
+    int holder, r = guard->fd = sanlock_lease_register(err);
+    // The machine's end of the holder's socket stays open until the machine's process ends.
+    if (r >= 0)
+        r = helper_start("ferry-lease", hold, guard->path, guard->fd, &holder, err);
+    return r < 0 ? r : 0;
+}
+
+static int name_file(const struct disk_guard *guard, char file[PATH_MAX], struct error *err)
+{
+    return snprintf(file, PATH_MAX, "%s.epoch", guard->path) < PATH_MAX
+               ? 0
+               : error_set(err, ENAMETOOLONG, "disk '%s'", guard->path);
+}
+
+// Another host may have written the epoch since this one has last read it.
+static int claim_epoch(const char *file, const struct disk_guard *guard,
+                       const struct disk_guard_request *request, struct error *err)
+{
+    auto_close int fd = open(file, O_RDWR | O_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "'%s'", file);
+    ioctl(fd, BLKFLSBUF, 0);
+    return disk_epoch_claim(fd, guard->path, &request->uuid, request->epoch, request->most,
+                            request->create, err);
+}
+
+static int sanlock_guard_claim(struct disk_guard *guard, const struct disk_guard_request *request,
+                               struct error *err)
+{
+    char file[PATH_MAX];
+    int r = name_file(guard, file, err);
+    if (!r && !guard->state)
+        r = sanlock_lease_take(guard->fd, file, err);
+    if (r)
+        return r;
+    guard->state = guard; // it has the lease
+    return claim_epoch(file, guard, request, err);
+}
+
+static void sanlock_guard_release(struct disk_guard *guard)
+{
+    struct error ignored = {0};
+    char file[PATH_MAX];
+    if (guard->state && name_file(guard, file, &ignored) == 0 &&
+        sanlock_lease_drop(guard->fd, file) == 0)
+        guard->state = NULL;
+}
+
+const struct disk_guard_kind disk_guard_sanlock = {
+    .name = "sanlock",
+    .serves = sanlock_guard_serves,
+    .needs_start = true,
+    .prepare = sanlock_guard_prepare,
+    .claim = sanlock_guard_claim,
+    .release = sanlock_guard_release,
+};

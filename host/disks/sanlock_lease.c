@@ -1,0 +1,247 @@
+#include "host/disks/sanlock_lease.h"
+
+#include <dlfcn.h>
+#include <limits.h>
+#include <sanlock.h>
+#include <sanlock_admin.h>
+#include <sanlock_resource.h>
+#include <sanlock_rv.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+
+// ---- the library, which few hosts need ----
+
+#define SANLOCK_FUNCTIONS(X)                                                                       \
+    X(sanlock_acquire)                                                                             \
+    X(sanlock_add_lockspace_timeout)                                                               \
+    X(sanlock_get_lockspaces)                                                                      \
+    X(sanlock_read_lockspace)                                                                      \
+    X(sanlock_read_resource)                                                                       \
+    X(sanlock_register)                                                                            \
+    X(sanlock_release)                                                                             \
+    X(sanlock_restrict)                                                                            \
+    X(sanlock_strerror)                                                                            \
+    X(sanlock_write_resource)
+
+static struct {
+#define MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
+    SANLOCK_FUNCTIONS(MEMBER)
+#undef MEMBER
+    bool loaded;
+} library;
+
+// Only called by processes with one thread.
+static int sanlock_lease_load(struct error *err)
+{
+    void *handle = library.loaded ? NULL : dlopen("libsanlock_client.so.1", RTLD_NOW | RTLD_LOCAL);
+    if (library.loaded)
+        return 0;
+#define FIND(name)                                                                                 \
+    library.name = handle ? (__typeof__(name) *)dlsym(handle, #name) : NULL;                       \
+    if (!library.name)                                                                             \
+        return error_set(err, ENOSYS,                                                              \
+                         "shared disks need sanlock, which isn't installed (Debian: apt-get "      \
+                         "install sanlock)");
+    SANLOCK_FUNCTIONS(FIND)
+#undef FIND
+    library.loaded = true;
+    return 0;
+}
+
+// sanlock returns -errno or codes of its own.
+static int sanlock_lease_fail(int code, const char *what, const char *path, struct error *err)
+{
+    if (code == -ECONNREFUSED || code == -ENOENT || code == -ECONNRESET)
+        return error_set(err, ECONNREFUSED,
+                         "%s '%s': sanlock's daemon doesn't run (systemctl start sanlock)", what,
+                         path);
+    return error_set(err, EIO, "%s '%s': sanlock: %s", what, path,
+                     code > -200 ? strerror(-code) : library.sanlock_strerror(code));
+}
+
+bool sanlock_guards(const char *path)
+{
+    char file[PATH_MAX];
+    const char *slash = strrchr(path, '/');
+    return slash &&
+           snprintf(file, sizeof(file), "%.*s/" SANLOCK_LOCKSPACE, (int)(slash - path), path) <
+               (int)sizeof(file) &&
+           access(file, F_OK) == 0;
+}
+
+// ---- membership ----
+
+enum { HOSTS_LIMIT = 2000, JOIN_MS = 60000, JOIN_CHECK_MS = 500 };
+
+// Hosts have no numbers, so one follows from the name. If another host has the same, sanlock
+// notices, and the next one is tried.
+static uint64_t sanlock_lease_number_of(const char *host)
+{
+    uint32_t hash = 2166136261u;
+    for (; *host; host++)
+        hash = (hash ^ (unsigned char)*host) * 16777619u;
+    return hash % HOSTS_LIMIT;
+}
+
+enum membership { ABSENT, JOINING, MEMBER_OF };
+
+static enum membership find_membership(const char name[SANLK_NAME_LEN])
+{
+    struct sanlk_lockspace *list = NULL;
+    int count = 0;
+    enum membership found = ABSENT;
+    if (library.sanlock_get_lockspaces(&list, &count, 0) < 0)
+        return ABSENT;
+    for (int i = 0; i < count; i++)
+        if (strncmp(list[i].name, name, SANLK_NAME_LEN) == 0)
+            found = list[i].flags & SANLK_LSF_ADD ? JOINING : MEMBER_OF;
+    free(list);
+    return found;
+}
+
+int sanlock_join(const char *directory, const char *host, struct error *err)
+{
+    uint64_t give_up = clock_monotonic_ns() + JOIN_MS * NSEC_PER_MSEC,
+             number = sanlock_lease_number_of(host);
+    struct sanlk_lockspace space = {0};
+    uint32_t timeout;
+    int r = sanlock_lease_load(err);
+    if (r)
+        return r;
+    if (snprintf(space.host_id_disk.path, sizeof(space.host_id_disk.path), "%s/" SANLOCK_LOCKSPACE,
+                 directory) >= (int)sizeof(space.host_id_disk.path))
+        return error_set(err, ENAMETOOLONG, "'%s'", directory);
+    r = library.sanlock_read_lockspace(&space, 0, &timeout);
+    if (r < 0)
+        return sanlock_lease_fail(r, "the lockspace", space.host_id_disk.path, err);
+    for (;;) {
+        enum membership now = find_membership(space.name);
+        if (now == MEMBER_OF)
+            return 0;
+        if (clock_monotonic_ns() > give_up)
+            return error_set(err, EINPROGRESS, "this host is still joining the lockspace in '%s'",
+                             directory);
+        if (now == ABSENT) {
+            space.host_id = number++ % HOSTS_LIMIT + 1;
+            space.flags = 0;
+            r = library.sanlock_add_lockspace_timeout(&space, SANLK_ADD_ASYNC, timeout);
+            if (r < 0 && r != -EEXIST && r != -EINPROGRESS && r != -EAGAIN)
+                return sanlock_lease_fail(r, "joining the lockspace", space.host_id_disk.path, err);
+        }
+        clock_sleep_ns(JOIN_CHECK_MS * NSEC_PER_MSEC);
+    }
+}
+
+// ---- leases ----
+
+struct lease {
+    struct sanlk_resource resource;
+    struct sanlk_disk disk; // resource.disks[0]
+};
+
+static int set_place(struct lease *lease, const char *file, struct error *err)
+{
+    *lease = (struct lease){.resource.num_disks = 1, .disk.offset = SANLOCK_LEASE_OFFSET};
+    return snprintf(lease->disk.path, sizeof(lease->disk.path), "%s", file) <
+                   (int)sizeof(lease->disk.path)
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%s'", file);
+}
+
+// Finds the lease in the file. The file itself says which lockspace it belongs to.
+static int sanlock_lease_read_lease(struct lease *lease, const char *file, struct error *err)
+{
+    int r = sanlock_lease_load(err);
+    if (!r)
+        r = set_place(lease, file, err);
+    if (r)
+        return r;
+    r = library.sanlock_read_resource(&lease->resource, 0);
+    lease->resource.flags = 0;
+    lease->resource.lver = 0;
+    return r < 0 ? sanlock_lease_fail(r, "reading the lease in", file, err) : 0;
+}
+
+int sanlock_lease_register(struct error *err)
+{
+    int r = sanlock_lease_load(err), socket = r ? r : library.sanlock_register();
+    if (!r && socket < 0)
+        return sanlock_lease_fail(socket, "registering this process for", "its disks", err);
+    // A machine takes SIGTERM for its power button.
+    if (socket >= 0 && (r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM)) < 0) {
+        close(socket);
+        return sanlock_lease_fail(r, "registering this process for", "its disks", err);
+    }
+    return socket;
+}
+
+int sanlock_lease_format(const char *file, const char *name, struct error *err)
+{
+    struct sanlk_lockspace space = {0};
+    struct lease lease;
+    const char *slash = strrchr(file, '/');
+    uint32_t timeout;
+    int r = sanlock_lease_load(err);
+    if (!r)
+        r = set_place(&lease, file, err);
+    if (r)
+        return r;
+    snprintf(space.host_id_disk.path, sizeof(space.host_id_disk.path), "%.*s/" SANLOCK_LOCKSPACE,
+             (int)(slash - file), file);
+    r = library.sanlock_read_lockspace(&space, 0, &timeout);
+    if (r < 0)
+        return sanlock_lease_fail(r, "the lockspace", space.host_id_disk.path, err);
+    memcpy(lease.resource.lockspace_name, space.name, SANLK_NAME_LEN);
+    snprintf(lease.resource.name, SANLK_NAME_LEN, "%s", name);
+    r = library.sanlock_write_resource(&lease.resource, 0, 0, 0);
+    return r < 0 ? sanlock_lease_fail(r, "formatting the lease in", file, err) : 0;
+}
+
+static bool is_held(int code)
+{
+    static const int codes[] = {-EEXIST,
+                                -EAGAIN,
+                                -EBUSY,
+                                SANLK_ACQUIRE_IDLIVE,
+                                SANLK_ACQUIRE_OWNED,
+                                SANLK_ACQUIRE_OTHER,
+                                SANLK_ACQUIRE_OWNED_RETRY,
+                                SANLK_DBLOCK_LVER,
+                                SANLK_DBLOCK_MBAL};
+    for (unsigned i = 0; i < sizeof(codes) / sizeof(codes[0]); i++)
+        if (code == codes[i])
+            return true;
+    return false;
+}
+
+int sanlock_lease_take(int socket, const char *file, struct error *err)
+{
+    struct lease lease;
+    struct sanlk_resource *list[] = {&lease.resource};
+    int r = sanlock_lease_read_lease(&lease, file, err);
+    if (r)
+        return r;
+    r = library.sanlock_acquire(socket, -1, SANLK_ACQUIRE_OWNER_NOWAIT, 1, list, NULL);
+    if (is_held(r))
+        return error_set(err, EAGAIN, "the lease in '%s' is another process's or host's", file);
+    if (r == -ENOSPC)
+        return error_set(err, ENOTCONN,
+                         "'%s': this host has not joined the pool's lockspace (`sanlock client "
+                         "status`)",
+                         file);
+    return r < 0 ? sanlock_lease_fail(r, "taking the lease in", file, err) : 0;
+}
+
+int sanlock_lease_drop(int socket, const char *file)
+{
+    struct lease lease;
+    struct sanlk_resource *list[] = {&lease.resource};
+    struct error err = {0};
+    int r = sanlock_lease_read_lease(&lease, file, &err);
+    return r ? r : library.sanlock_release(socket, -1, 0, 1, list);
+}

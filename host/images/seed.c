@@ -1,0 +1,302 @@
+#include "host/images/seed.h"
+
+#include <ctype.h>
+#include <fcntl.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/file_range.h"
+#include "base/text/base64.h"
+#include "devices/net/net_mac.h"
+#include "host/images/iso9660.h"
+
+enum { USER_LIMIT = 32 };
+
+bool seed_user_is_valid(const char *name)
+{
+    static const char first[] = "abcdefghijklmnopqrstuvwxyz_",
+                      others[] = "abcdefghijklmnopqrstuvwxyz0123456789_-";
+    return *name && strchr(first, *name) && strspn(name, others) == strlen(name) &&
+           strlen(name) <= USER_LIMIT;
+}
+
+int seed_check_user_data(const void *text, size_t length, struct error *err)
+{
+    static const struct {
+        const char *text;
+        size_t length;
+    } beginnings[] = {
+#define BEGINNING(text) {text, sizeof(text) - 1}
+        BEGINNING("#cloud-config"),     BEGINNING("#!"),
+        BEGINNING("#include"),          BEGINNING("#cloud-boothook"),
+        BEGINNING("#part-handler"),     BEGINNING("## template: jinja"),
+        BEGINNING("Content-Type: "),    BEGINNING("MIME-Version: "),
+        BEGINNING("\x1f\x8b" /*gzip*/),
+#undef BEGINNING
+    };
+    if (length > SEED_USER_DATA_LIMIT)
+        return error_set(err, EINVAL, "it has more than %d KiB", SEED_USER_DATA_LIMIT / 1024);
+    for (size_t i = 0; i < sizeof(beginnings) / sizeof(beginnings[0]); i++)
+        if (length >= beginnings[i].length &&
+            strncasecmp(text, beginnings[i].text, beginnings[i].length) == 0)
+            return 0;
+    return error_set(err, EINVAL,
+                     "cloud-init doesn't know its kind: the first line of a configuration is "
+                     "'#cloud-config', and that of a script '#!/bin/sh'");
+}
+
+// Host names have no dots and underscores, which machines' names may have.
+static void make_host_name(const char *name, char *host, size_t size)
+{
+    snprintf(host, size, "%s", name);
+    for (char *c = host; *c; c++)
+        if (!isalnum((unsigned char)*c))
+            *c = '-';
+    for (size_t length = strlen(host); length && host[length - 1] == '-';)
+        host[--length] = 0;
+}
+
+// ---- the files ----
+
+static json_t *make_metadata(const struct seed *seed)
+{
+    char host[NAME_LIMIT + 1], uuid[UUID_TEXT_SIZE];
+    json_t *keys = json_array();
+    make_host_name(seed->name, host, sizeof(host));
+    for (const char *const *key = seed->keys; *key; key++)
+        json_array_append_new(keys, json_string(*key));
+    return json_pack("{s:s, s:s, s:o}", "instance-id", uuid_format(&seed->uuid, uuid),
+                     "local-hostname", host, "public-keys", keys);
+}
+
+// Names the cards, so that the configuration works for all of cloud-init's back ends.
+static json_t *make_network(const struct seed *seed)
+{
+    json_t *cards = json_object();
+    for (unsigned i = 0; i < seed->network_count; i++) {
+        char name[16], address[NET_MAC_TEXT_SIZE];
+        snprintf(name, sizeof(name), "eth%u", i);
+        net_mac_format(seed->networks[i].mac, address);
+        json_object_set_new(cards, name,
+                            json_pack("{s:{s:s}, s:s, s:b, s:b}", "match", "macaddress", address,
+                                      "set-name", name, "dhcp4", 1, "optional",
+                                      (int)seed->networks[i].optional));
+    }
+    return json_pack("{s:i, s:o}", "version", 2, "ethernets", cards);
+}
+
+// The distribution's own user gets another name, and keeps its groups, shell and rights.
+static json_t *make_configuration(const struct seed *seed)
+{
+    json_t *configuration =
+        json_pack("{s:{s:s}, s:b, s:s}", "user", "name", seed->user, "disable_root",
+                  strcmp(seed->user, "root") != 0, "manage_etc_hosts", "localhost");
+    if (seed->host_key)
+        json_object_set_new(configuration, "ssh_keys",
+                            json_pack("{s:s, s:s}", "ed25519_private", seed->host_key,
+                                      "ed25519_public", seed->public_host_key));
+    return configuration;
+}
+
+// Whoever has the console also has the disk, so the console needs no password. Runs at each boot,
+// before the consoles start.
+static const char console_script[] =
+    "#!/bin/sh\n"
+    "command -v systemctl >/dev/null || exit 0\n"
+    "mkdir -p /run/systemd/system/serial-getty@.service.d\n"
+    "cat >/run/systemd/system/serial-getty@.service.d/login.conf <<'END'\n"
+    "[Service]\n"
+    "ExecStart=\n"
+    "ExecStart=-/sbin/agetty --autologin %s --keep-baud 115200,57600,38400,9600 %%I $TERM\n"
+    "END\n"
+    "systemctl daemon-reload\n";
+
+// Appends `text` as one word of a shell's command, with `before` in front of it.
+static void seed_add_word(FILE *script, const char *before, const char *text)
+{
+    fprintf(script, "%s'", before);
+    for (; *text; text++)
+        if (*text == '\'')
+            fputs("'\\''", script);
+        else
+            fputc(*text, script);
+    fputc('\'', script);
+}
+
+// cloud-init's own `mounts` takes the tag for the name of a disk, which is missing. So a script
+// does it at each boot. Returns NULL if memory is exhausted.
+static char *make_mount_script(const struct seed *seed)
+{
+    char *text = NULL;
+    size_t length;
+    FILE *script = open_memstream(&text, &length);
+    if (!script)
+        return NULL;
+    fputs("#!/bin/sh\n", script);
+    for (unsigned i = 0; i < seed->share_count; i++) {
+        const struct seed_share *share = &seed->shares[i];
+        seed_add_word(script, "mkdir -p ", share->path);
+        seed_add_word(script, "\nmountpoint -q ", share->path);
+        seed_add_word(script, " || mount -t virtiofs ", share->tag);
+        seed_add_word(script, " ", share->path);
+        fputc('\n', script);
+    }
+    if (fclose(script) == 0)
+        return text;
+    free(text);
+    return NULL;
+}
+
+static json_t *make_vendor_data(const struct seed *seed)
+{
+    char script[sizeof(console_script) + USER_LIMIT];
+    json_auto_t *configuration = make_configuration(seed);
+    char *text = json_dumps(configuration, JSON_COMPACT);
+    snprintf(script, sizeof(script), console_script, seed->user);
+    json_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s}]", "type", "text/cloud-config", "content",
+                              text, "type", "text/cloud-boothook", "content", script);
+    free(text);
+    if (!seed->share_count)
+        return parts;
+    char *mounts = make_mount_script(seed);
+    json_t *part = json_pack("{s:s, s:s?}", "type", "text/cloud-boothook", "content", mounts);
+    free(mounts);
+    if (mounts && json_array_append_new(parts, part) == 0)
+        return parts;
+    json_decref(parts);
+    return NULL;
+}
+
+// ---- the file system ----
+
+// Formats JSON, which is also valid YAML. Consumes `value`; NULL means that memory ran out. The
+// caller frees the result, which is then NULL, too.
+static char *format_json(const char *first_line, json_t *value)
+{
+    char *json = value ? json_dumps(value, JSON_INDENT(2)) : NULL, *text = NULL;
+    if (json && asprintf(&text, "%s%s\n", first_line, json) < 0)
+        text = NULL;
+    free(json);
+    json_decref(value);
+    return text;
+}
+
+static int seed_write_image(const char *path, const uint8_t *image, size_t length,
+                            struct error *err)
+{
+    int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "making the seed '%s'", path);
+    int r = file_stream_write(fd, image, length);
+    if (close(fd) != 0 && !r)
+        r = -errno;
+    if (!r)
+        return 0;
+    unlink(path);
+    return error_set_errno(err, -r, "writing the seed '%s'", path);
+}
+
+int seed_write(const struct seed *seed, const char *path, struct error *err)
+{
+    static const char nothing[] = "#cloud-config\n{}\n";
+    auto_free char *metadata = format_json("", make_metadata(seed));
+    auto_free char *network = format_json("", make_network(seed));
+    auto_free char *vendor_data = format_json("#cloud-config-archive\n", make_vendor_data(seed));
+    uint8_t *image = NULL;
+    size_t length;
+    if (metadata && network && vendor_data) {
+        const struct iso9660_file files[] = {
+            {"meta-data", metadata, strlen(metadata)},
+            {"network-config", network, strlen(network)},
+            {"user-data", seed->user_data ? seed->user_data : nothing,
+             seed->user_data ? seed->user_data_length : sizeof(nothing) - 1},
+            {"vendor-data", vendor_data, strlen(vendor_data)},
+        };
+        image = iso9660_create("CIDATA", files, sizeof(files) / sizeof(files[0]), &length);
+    }
+    int r = image ? seed_write_image(path, image, length, err)
+                  : error_set(err, ENOMEM, "making the seed '%s': out of memory", path);
+    free(image);
+    return r;
+}
+
+int seed_write_early_script(const char *script, const char *path, struct error *err)
+{
+    // With the mode "local", cloud-init doesn't wait for networks.
+    static const char metadata[] = "{\"instance-id\": \"ferry\", \"dsmode\": \"local\"}\n";
+    const struct iso9660_file files[] = {{"meta-data", metadata, sizeof(metadata) - 1},
+                                         {"user-data", script, strlen(script)}};
+    size_t length;
+    auto_free uint8_t *image =
+        iso9660_create("CIDATA", files, sizeof(files) / sizeof(files[0]), &length);
+    return image ? seed_write_image(path, image, length, err)
+                 : error_set(err, ENOMEM, "making the seed '%s': out of memory", path);
+}
+
+// ---- credentials ----
+
+// Formats io.systemd.credential.binary:NAME=BASE64.
+static char *make_credential(const char *name, const char *value)
+{
+    size_t length = value ? strlen(value) : 0;
+    char *encoded = malloc(BASE64_SIZE(length) + 1), *credential = NULL;
+    if (value && encoded) {
+        base64_encode((const uint8_t *)value, length, encoded);
+        if (asprintf(&credential, "io.systemd.credential.binary:%s=%s", name, encoded) < 0)
+            credential = NULL;
+    }
+    free(encoded);
+    return credential;
+}
+
+static char *join_keys(const char *const *keys)
+{
+    size_t size = 1;
+    for (const char *const *key = keys; *key; key++)
+        size += strlen(*key) + 1;
+    char *text = malloc(size), *end = text;
+    for (const char *const *key = keys; text && *key; key++)
+        end += sprintf(end, "%s\n", *key);
+    if (text)
+        *end = 0;
+    return text;
+}
+
+// Lines of tmpfiles.d(5) that write the host key.
+static char *make_host_key_lines(const struct seed *seed)
+{
+    static const char path[] = "/etc/ssh/ssh_host_ed25519_key";
+    size_t length = strlen(seed->host_key);
+    char *encoded = malloc(BASE64_SIZE(length) + 1), *lines = NULL;
+    if (!encoded)
+        return NULL;
+    base64_encode((const uint8_t *)seed->host_key, length, encoded);
+    if (asprintf(&lines, "f+~ %s 0600 root root - %s\nf+ %s.pub 0644 root root - %s\n", path,
+                 encoded, path, seed->public_host_key) < 0)
+        lines = NULL;
+    free(encoded);
+    return lines;
+}
+
+int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS])
+{
+    char host[NAME_LIMIT + 1];
+    auto_free char *keys = join_keys(seed->keys);
+    auto_free char *lines = seed->host_key ? make_host_key_lines(seed) : NULL;
+    make_host_name(seed->name, host, sizeof(host));
+    credentials[0] = make_credential("system.hostname", host);
+    credentials[1] = make_credential("ssh.authorized_keys.root", keys);
+    credentials[2] = seed->host_key ? make_credential("tmpfiles.extra", lines) : NULL;
+    if (credentials[0] && credentials[1] && (credentials[2] || !seed->host_key))
+        return 0;
+    for (int i = 0; i < SEED_CREDENTIALS; i++) {
+        free(credentials[i]);
+        credentials[i] = NULL;
+    }
+    return -ENOMEM;
+}

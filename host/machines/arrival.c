@@ -1,0 +1,479 @@
+#include "host/machines/arrival.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/regular_file.h"
+#include "base/files/sync_directory.h"
+#include "base/log.h"
+#include "base/units.h"
+#include "devices/block/block_create.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_map.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
+#include "host/images/image_store.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/saved_machine.h"
+#include "host/pools/pools.h"
+#include "host/pools/volumes.h"
+#include "vmm/disks/disk_epoch.h"
+#include "vmm/machine.h"
+
+#define OTHER ".2" // what one of a disk's two paths has at its end
+
+// Finds the file that the source has marked. It has that file open, so it already has what it gets
+// here. `path` returns the file's path without symbolic links: others may be able to change those.
+static bool find_marked(const struct disk_config *disk, uint64_t mark, char path[PATH_MAX])
+{
+    char link[40];
+    auto_close int fd = mark ? regular_file_open(AT_FDCWD, disk->path) : -1;
+    if (fd < 0 || !block_image_has_mark(fd, disk->read_only, mark))
+        return false;
+    snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
+    ssize_t length = readlink(link, path, PATH_MAX - 1);
+    path[length > 0 ? length : 0] = 0;
+    return length > 0;
+}
+
+static bool is_granted(const struct grants *grants, unsigned number)
+{
+    for (unsigned i = 0; i < grants->devices.disk_count; i++)
+        if (grants->devices.disks[i].number == number)
+            return true;
+    return false;
+}
+
+static int grant(struct grants *grants, const struct disk_config *disk, const char *path,
+                 const char *base, struct error *err)
+{
+    struct machine_config *devices = &grants->devices;
+    int r = machine_option_add_disk_path(devices, path, "", false, err);
+    if (r)
+        return r;
+    struct disk_config *granted = &devices->disks[devices->disk_count - 1];
+    granted->number = disk->number;
+    return base ? machine_option_set_text(&granted->base, base, err) : 0;
+}
+
+// The path of a disk that comes back was chosen on this host, so it may have symbolic links.
+static int grant_marked(struct grants *grants, const struct disk_config *disk, const char *path,
+                        const struct disk_config *old, struct error *err)
+{
+    bool is_old = old && strcmp(old->path, disk->path) == 0;
+    int r = grant(grants, disk, is_old ? old->path : path, NULL, err);
+    if (!r)
+        grants->devices.disks[grants->devices.disk_count - 1].no_links = !is_old || old->no_links;
+    return r;
+}
+
+// Finds the image from which a disk was made in this host's store. The disk can be made from it
+// here too, because the source compares the contents. An overlay needs a map with a bit for each
+// cluster that can arrive.
+static bool find_image(const struct disk_config *disk, uint64_t size, struct image *image)
+{
+    struct image_store store;
+    if (!disk->base || block_map_cluster_size(size) != BLOCK_CHANGES_CLUSTER ||
+        image_store_open(&store, NULL, NULL) != 0)
+        return false;
+    bool found = image_store_find_path(&store, disk->base, image, NULL) == 0;
+    image_store_close(&store);
+    if (found && image->size <= size)
+        return true;
+    if (found)
+        image_release(image);
+    return false;
+}
+
+// The name doesn't come from the source: the directory also has files that ssh reads.
+static int choose_path(const struct arrival *arrival, const char *runtime_dir, const char *name,
+                       unsigned number, char path[PATH_MAX], struct error *err)
+{
+    char file[32] = "disk";
+    if (number)
+        snprintf(file, sizeof(file), "disk%u", number);
+    if (!arrival->directory)
+        return saved_machine_path(runtime_dir, name, file, path, err);
+    int n = snprintf(path, PATH_MAX, "%s/%s-%s.img", arrival->directory, name, file);
+    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s'", arrival->directory);
+}
+
+void arrival_other_path(const char *path, char other[PATH_MAX])
+{
+    size_t length = strlen(path), end = strlen(OTHER);
+    if (length > end && strcmp(path + length - end, OTHER) == 0)
+        snprintf(other, PATH_MAX, "%.*s", (int)(length - end), path);
+    else
+        snprintf(other, PATH_MAX, "%.*s" OTHER, (int)(PATH_MAX - end - 1), path);
+}
+
+// Returns the disk that the machine had on this host before, or NULL.
+static struct disk_config *find_old_disk(struct machine_config *old, unsigned number)
+{
+    for (unsigned i = 0; old && i < old->disk_count; i++)
+        if (old->disks[i].number == number)
+            return &old->disks[i];
+    return NULL;
+}
+
+static int choose_disk(struct arrival *arrival, struct grants *grants,
+                       struct migration_target *target, unsigned index, const char *runtime_dir,
+                       struct machine_config *old, struct error *err)
+{
+    struct machine_config *config = migration_target_config(target);
+    struct disk_config *disk = &config->disks[index];
+    const struct migrate_disk *offered = migration_target_disk(target, index);
+    const struct disk_config *old_disk = find_old_disk(old, disk->number);
+    char path[PATH_MAX], other[PATH_MAX];
+    if (is_granted(grants, disk->number))
+        return 0;
+    if (!disk->base && find_marked(disk, offered->mark, path)) {
+        arrival->marked_disks |= 1u << index;
+        return grant_marked(grants, disk, path, old_disk, err);
+    }
+    if (!arrival->may_bring_disks || !offered->size)
+        return 0;
+    int r = choose_path(arrival, runtime_dir, config->name, disk->number, path, err);
+    if (r)
+        return r;
+    arrival_other_path(path, other);
+    bool is_here = old_disk && strcmp(old_disk->path, path) == 0;
+    if (is_here || (old_disk && strcmp(old_disk->path, other) == 0))
+        arrival->replacements |= 1u << index;
+    struct image image;
+    bool has_image = arrival->may_use_images && find_image(disk, offered->size, &image);
+    r = grant(grants, disk, is_here ? other : path, has_image ? image.path : NULL, err);
+    if (has_image) {
+        image_release(&image);
+    } else {
+        free(disk->base);
+        disk->base = NULL;
+    }
+    arrival->new_disks |= 1u << index;
+    return r;
+}
+
+// Only subtracts, because the source chooses the sizes.
+static int arrival_check_size(const struct arrival *arrival, const struct migration_target *target,
+                              struct error *err)
+{
+    uint64_t left = arrival->size_limit;
+    char limit[32];
+    for (unsigned i = 0; arrival->size_limit && i < MACHINE_DISKS_LIMIT; i++) {
+        uint64_t size = arrival->new_disks & 1u << i ? migration_target_disk(target, i)->size : 0;
+        if (size > left)
+            return error_set(err, EFBIG,
+                             "the machine's disks are larger than the %s that this host takes (%s)",
+                             units_format_size(arrival->size_limit, limit, sizeof(limit)),
+                             arrival->lease ? "the other cluster has offered that"
+                                            : "ferry receive --new-disks");
+        left -= size;
+    }
+    return 0;
+}
+
+int arrival_check_disks(const struct arrival *arrival, struct migration_target *target,
+                        const struct machine_files *files, struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (arrival->marked_disks & 1u << i &&
+            !block_image_has_mark(files->disks[i].fds[BLOCK_IN_IMAGE], config->disks[i].read_only,
+                                  migration_target_disk(target, i)->mark))
+            return error_set(err, ESTALE, "the disk '%s' has just been replaced by another file",
+                             config->disks[i].path);
+    return 0;
+}
+
+int arrival_choose_files(struct arrival *arrival, struct grants *grants,
+                         struct migration_target *target, const char *runtime_dir,
+                         struct error *err)
+{
+    struct machine_config *config = migration_target_config(target);
+    struct machine_config old;
+    char path[PATH_MAX];
+    bool was_here = saved_machine_read_same(runtime_dir, config, &old);
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = choose_disk(arrival, grants, target, i, runtime_dir, was_here ? &old : NULL, err);
+    if (was_here)
+        machine_config_free(&old);
+    if (!r)
+        r = arrival_check_size(arrival, target, err);
+    if (r || !arrival->may_bring_disks)
+        return r;
+    if (config->firmware_vars && !grants->devices.firmware_vars) {
+        r = saved_machine_path(runtime_dir, config->name, "uefi-variables", path, err);
+        if (!r)
+            r = grants_set_firmware_vars(grants, path, err);
+    }
+    return r ? r : grants_add_net_pattern(grants, "user", err);
+}
+
+// Keeps the image as long as the machine exists.
+static int use_image(const char *runtime_dir, const char *name, const char *path, struct error *err)
+{
+    struct image_store store;
+    struct image image;
+    char directory[PATH_MAX];
+    int r = saved_machine_path(runtime_dir, name, NULL, directory, err);
+    if (!r)
+        r = image_store_open(&store, NULL, err);
+    if (r)
+        return r;
+    r = image_store_find_path(&store, path, &image, err);
+    if (!r) {
+        r = image_store_use(&store, &image, directory, err);
+        image_release(&image);
+    }
+    image_store_close(&store);
+    return r;
+}
+
+// Creates the disk, from the image if there is one, and gives it to the target.
+static int arrival_create_disk(struct migration_target *target, unsigned index, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(target)->disks[index];
+    bool is_similar = disk->base;
+    char map[PATH_MAX];
+    int map_fd = -1;
+    int r =
+        block_create_new(disk->path, disk->base, migration_target_disk(target, index)->size, err);
+    if (r > 0 && disk->base && block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_COPY) {
+        free(disk->base); // the disk is a reflink copy of it
+        disk->base = NULL;
+    }
+    int fd = r < 0 ? -1 : open(disk->path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && disk->base && block_overlay_map_path(disk->path, map) == 0)
+        map_fd = open(map, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && (!disk->base || map_fd >= 0))
+        return migration_target_receive_disk(target, index, fd, map_fd, is_similar, err);
+    if (r > 0) {
+        r = error_set_errno(err, errno, "the disk '%s'", disk->path);
+        block_create_undo(disk->path);
+    }
+    if (fd >= 0)
+        close(fd);
+    return r;
+}
+
+// Removes what an earlier migration has left here.
+static int remove_outdated(const struct machine_lease_params *lease, const char *path,
+                           struct error *err)
+{
+    bool exists = access(path, F_OK) == 0 || disk_epoch_exists(path);
+    // The source uses the disk under the epoch before this one.
+    if (exists && !disk_epoch_is_outdated(path, &lease->uuid, lease->epoch - 1))
+        return error_set(
+            err, EEXIST,
+            "'%s' exists on this host, and isn't an old copy of the disk that arrives: "
+            "remove it, or rename it",
+            path);
+    return exists ? volumes_remove_copy(path, err) : 0;
+}
+
+// Until the copy is complete, no epoch can claim it.
+static int create_incomplete(const struct uuid *uuid, const char *path, struct error *err)
+{
+    int fd = disk_epoch_open(-1, path, true, err);
+    int r = fd < 0 ? fd : disk_epoch_mark_copy(fd, uuid, DISK_COPY_INCOMPLETE, 0);
+    if (fd < 0)
+        return r;
+    close(fd);
+    return r ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
+}
+
+// Makes a file that a user has named. Returns its descriptor, or -errno with a message.
+static int create_named(const char *path, uint64_t size, struct error *err)
+{
+    int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int r = fd < 0 ? fd : size > INT64_MAX ? -EFBIG : ftruncate(fd, (off_t)size) != 0 ? -errno : 0;
+    if (!r)
+        r = sync_directory_of(path);
+    if (r && fd >= 0)
+        close(fd);
+    return r ? error_set_errno(err, -r, "making the disk '%s'", path) : fd;
+}
+
+// Frees the disk's path in a pool, or in the directory of a machine from an image.
+static int arrival_clear_place(const struct machine_lease_params *lease,
+                               const struct disk_config *disk, struct error *err)
+{
+    char directory[PATH_MAX];
+    const char *path = disk->path;
+    snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
+    int r = pool_volume_is_generated(strrchr(directory, '/') + 1)
+                ? pool_make_directory_of(path, &lease->uuid, err)
+                : 0;
+    if (r)
+        return r;
+    if (disk->read_only)
+        return pool_is_seed(path, &lease->uuid) ? volumes_remove_copy(path, err) : 0;
+    r = remove_outdated(lease, path, err);
+    return r ? r : create_incomplete(&lease->uuid, path, err);
+}
+
+// Creates a disk that gets all of its contents. Returns its descriptor, or -errno with a message.
+static int create_in_pool(const struct machine_lease_params *lease, const char *path, uint64_t size,
+                          struct error *err)
+{
+    const char *file = strrchr(path, '/') + 1;
+    struct pool pool = {.type = &pool_type_dir};
+    if (!pool_volume_is_generated(file))
+        return create_named(path, size, err);
+    snprintf(pool.path, sizeof(pool.path), "%.*s", (int)(file - path - 1), path);
+    int r = pool.type->create(&pool, file, size, &lease->uuid, err);
+    int fd = r ? r : path_open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC, 0);
+    return r || fd >= 0 ? fd : error_set_errno(err, -fd, "opening the disk '%s'", path);
+}
+
+// Gives the target a disk that needs no base. If its description has one, a map says so.
+static int arrival_create_whole(const struct arrival *arrival, struct migration_target *target,
+                                unsigned index, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(target)->disks[index];
+    uint64_t size = migration_target_disk(target, index)->size;
+    free(disk->base);
+    disk->base = NULL;
+    int fd = create_in_pool(arrival->lease, disk->path, size, err);
+    if (fd < 0)
+        return fd;
+    int r = arrival->based_disks & 1u << index
+                ? block_overlay_create_map(disk->path, fd, size, true, err)
+                : 0;
+    if (r == 0)
+        return migration_target_receive_disk(target, index, fd, -1, false, err);
+    close(fd);
+    return r;
+}
+
+// Whether the disk can be made from its base here too. That needn't be the same file as the
+// source's, because the source compares the contents.
+static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
+{
+    struct stat base;
+    return disk->base && block_map_cluster_size(size) == BLOCK_CHANGES_CLUSTER &&
+           stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
+}
+
+// Opens an old copy, from which the target takes what hasn't changed. Without it, all is sent.
+static bool open_old_disk(const struct disk_config *old, struct block_files *files)
+{
+    struct disk_config disk = *old;
+    struct error err = {0};
+    disk.read_only = true;
+    disk.cache = BLOCK_CACHE_WRITEBACK;
+    if (block_nbd_is_address(disk.path) || access(disk.path, F_OK) != 0)
+        return false;
+    if (machine_files_open_disk(&disk, false, files, &err) == 0)
+        return true;
+    log_warning("the old copy of a disk isn't used: %s", err.message);
+    return false;
+}
+
+static int arrival_create_pool_disk(const struct arrival *arrival, struct migration_target *target,
+                                    unsigned index, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(target)->disks[index], before = *disk;
+    uint64_t size = migration_target_disk(target, index)->size;
+    if (!size)
+        return error_set(
+            err, ENOTSUP,
+            "disk '%s' can't be copied: the machine was started by an older version of "
+            "ferry, or the disk has large sectors (`ferry vm restart` helps in the "
+            "first case)",
+            disk->path);
+    if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
+        before.base = NULL;
+    struct block_files old;
+    bool has_old = open_old_disk(&before, &old); // it gets removed
+    int r = arrival_clear_place(arrival->lease, disk, err);
+    if (!r)
+        r = arrival_has_base(disk, size) ? arrival_create_disk(target, index, err)
+                                         : arrival_create_whole(arrival, target, index, err);
+    if (!r && has_old)
+        migration_target_use_old_disk(target, index, &old);
+    else if (has_old)
+        block_files_close(&old);
+    return r;
+}
+
+// Checks the space before the copy begins. What an image has is shared with it, or a hole.
+static int arrival_check_space(const struct arrival *arrival, struct migration_target *target,
+                               struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    uint64_t needed = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        char directory[PATH_MAX], sizes[2][32];
+        struct statvfs space;
+        struct stat image = {0};
+        if (!(arrival->new_disks & 1u << i))
+            continue;
+        uint64_t data = migration_target_disk(target, i)->data;
+        if (disk->base && stat(disk->base, &image) != 0)
+            image.st_blocks = 0;
+        uint64_t shared = (uint64_t)image.st_blocks * 512;
+        snprintf(directory, sizeof(directory), "%s", disk->path);
+        *strrchr(directory, '/') = 0;
+        if (statvfs(directory, &space) != 0)
+            continue; // creating the disk will fail with the reason
+        uint64_t free_bytes = (uint64_t)space.f_bavail * space.f_frsize;
+        needed += data > shared ? data - shared : 0;
+        if (needed > free_bytes)
+            return error_set(
+                err, ENOSPC,
+                "the machine's disks need %s, and '%s' has only %s of free space: %s, or choose "
+                "another directory (ferry receive --new-disks)",
+                units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
+                units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
+                arrival->replacements ? "remove its old copy on this host (ferry rm)"
+                                      : "free some");
+    }
+    return 0;
+}
+
+int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
+                         const char *runtime_dir, struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    struct machine_config old;
+    bool uses_old = arrival->may_use_images && saved_machine_read_same(runtime_dir, config, &old);
+    unsigned created = 0;
+    int r = arrival->lease ? arrival_check_size(arrival, target, err)
+                           : arrival_check_space(arrival, target, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (!(arrival->new_disks & 1u << i))
+            continue;
+        if (arrival->replacements & 1u << i)
+            block_create_undo(disk->path); // of an attempt that a power failure has ended
+        if (!arrival->lease && disk->base)
+            r = use_image(runtime_dir, config->name, disk->base, err);
+        if (!r)
+            r = arrival->lease ? arrival_create_pool_disk(arrival, target, i, err)
+                               : arrival_create_disk(target, i, err);
+        created |= r ? 0 : 1u << i;
+        const struct disk_config *old_disk = uses_old ? find_old_disk(&old, disk->number) : NULL;
+        struct block_files files;
+        // A machine that comes for the first time is saved by now, with the new disk. A comparison
+        // with that would read the whole disk for nothing.
+        if (!r && old_disk && strcmp(old_disk->path, disk->path) != 0 &&
+            open_old_disk(old_disk, &files))
+            migration_target_use_old_disk(target, i, &files);
+    }
+    if (uses_old)
+        machine_config_free(&old);
+    if (r)
+        machine_files_undo_disks(config, created);
+    return r;
+}

@@ -1,0 +1,186 @@
+#include "host/machines/device_calls.h"
+
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/json_fields.h"
+#include "devices/block/block_image.h"
+#include "devices/block/rbd_address.h"
+#include "devices/net/net_tap.h"
+#include "host/disks/disk_guard.h"
+#include "host/machines/image_check.h"
+#include "host/machines/machine_client.h"
+#include "host/networks/network.h"
+#include "vmm/disks/disk_epoch.h"
+#include "vmm/machine.h"
+
+// What the machine chooses itself.
+static void forget_place(json_t *object, bool keep_id)
+{
+    if (!keep_id)
+        json_object_del(object, "id");
+    json_object_del(object, "slot");
+}
+
+int device_create_disks(struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
+            return error_set(err, EPERM,
+                             "disk image '%s' is that of a machine which a cluster manages, as its "
+                             "'.epoch' file says",
+                             config->disks[i].path);
+    int r = image_check_disks(config, err);
+    return r ? r : machine_files_create_disks(config, UINT32_MAX, err);
+}
+
+static json_t *describe_disk(const struct machine_config *config, unsigned index, bool keep_id)
+{
+    const struct disk_config *disk = &config->disks[index];
+    json_t *object = machine_config_disk_json(config, index);
+    forget_place(object, keep_id);
+    char whole[PATH_MAX]; // absolute paths, so that the description means the same everywhere
+    if (realpath(disk->path, whole))
+        json_object_set_new(object, "path", json_string(whole));
+    if (disk->base && realpath(disk->base, whole))
+        json_object_set_new(object, "base", json_string(whole));
+    return object;
+}
+
+int device_call_add_disk(struct control_client *client, const struct machine_config *config,
+                         unsigned index, bool keep_id, bool managed, json_t **result,
+                         struct error *err)
+{
+    static const char *const keys[BLOCK_PLACES] = {
+        [BLOCK_IN_IMAGE] = "file", [BLOCK_IN_BASE] = "base_file", [BLOCK_IN_MAP] = "map_file"};
+    const struct disk_config *disk = &config->disks[index];
+    struct block_files files = {{-1, -1, -1}};
+    int fds[BLOCK_PLACES + 1], epoch_fd = -1;
+    unsigned count = 0;
+    int r = managed ? 0 : disk_guard_nbd_check_unmanaged(config, err);
+    // The machine locks files itself, and knows whether it has them already. An image of Ceph is
+    // locked by its helper process.
+    bool lock = !managed && rbd_address_is(disk->path);
+    if (r == 0)
+        r = machine_files_open_disk(disk, lock, &files, err);
+    if (r == 0 && managed && !disk->read_only) {
+        epoch_fd = disk_guard_open(disk, files.fds[BLOCK_IN_IMAGE], true, true, err);
+        r = epoch_fd < 0 ? epoch_fd : 0;
+    }
+    if (r) {
+        block_files_close(&files);
+        return r;
+    }
+    json_t *object = describe_disk(config, index, keep_id);
+    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+        if (files.fds[i] < 0)
+            continue;
+        json_object_set_new(object, keys[i], json_pack("{s:i}", "fd", (int)count));
+        fds[count++] = files.fds[i];
+    }
+    if (epoch_fd >= 0) {
+        json_object_set_new(object, "epoch_file", json_pack("{s:i}", "fd", (int)count));
+        fds[count++] = epoch_fd;
+    }
+    r = control_client_call(client, "device.add", json_pack("{s:o}", "disk", object), fds, count,
+                            ACCESS_TIMEOUT_MS, result, err);
+    if (epoch_fd >= 0)
+        close(epoch_fd);
+    block_files_close(&files);
+    return r;
+}
+
+// Gives the machine its name in a named network. The card's address can depend on the number that
+// it has got only now.
+static int name_machine(const struct machine_config *config, unsigned index, const char *tap,
+                        const json_t *result, struct error *err)
+{
+    const char *id = json_field_text(result, "id");
+    struct machine_config present = *config;
+    uint8_t mac[6];
+    if (config->nets[index].kind != NET_NAMED)
+        return 0;
+    present.nets[index].number = (unsigned)strtoul(id + strcspn(id, "0123456789"), NULL, 10);
+    machine_config_net_mac(&present, index, mac);
+    return network_name_machine(config->nets[index].interface, tap,
+                                machine_config_network_name(config), mac, err);
+}
+
+int device_call_add_net(struct control_client *client, const struct machine_config *config,
+                        unsigned index, bool keep_id, json_t **result, struct error *err)
+{
+    const struct net_config *net = &config->nets[index];
+    int fds[MACHINE_NET_QUEUES_LIMIT];
+    char tap[IFNAMSIZ] = "";
+    if (net->kind == NET_NONE)
+        return error_set(err, EINVAL, "'none' is no network that can be added");
+    static const uint8_t none[6]; // the machine's process derives one from its unique name
+    int r = net->kind == NET_NAMED && memcmp(net->mac, none, sizeof(none)) != 0
+                ? network_check_mac(net->interface, net->mac, err)
+                : 0;
+    if (r == 0)
+        r = machine_files_open_net(net, true, fds, err);
+    if (r < 0)
+        return r;
+    json_t *object = machine_config_net_json(config, index), *files = json_array();
+    forget_place(object, keep_id);
+    for (unsigned i = 0; i < net->queues; i++)
+        json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
+    json_object_set_new(object, "files", files);
+    // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): `r` is never positive
+    bool has_tap = net_has_tap(net) && net_tap_name(fds[0], tap, err) == 0;
+    uint16_t mtu = has_tap ? net_tap_mtu(tap) : 0;
+    if (mtu)
+        json_object_set_new(object, "mtu", json_integer(mtu));
+    r = control_client_call(client, "device.add", json_pack("{s:o}", "net", object), fds,
+                            net->queues, ACCESS_TIMEOUT_MS, result, err);
+    if (r == 0)
+        r = name_machine(config, index, tap, *result, err);
+    for (unsigned i = 0; i < net->queues; i++)
+        close(fds[i]);
+    return r;
+}
+
+// Waits for the event that reports the device's removal. Returns 0, or -ETIMEDOUT with a message.
+static int await_removal(struct control_client *client, const char *id, uint64_t timeout_ns,
+                         struct error *err)
+{
+    uint64_t limit = clock_monotonic_ns() + timeout_ns;
+    for (;;) {
+        uint64_t now = clock_monotonic_ns();
+        json_t *event = NULL;
+        int r = now >= limit
+                    ? -ETIMEDOUT
+                    : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
+        if (r == -ETIMEDOUT)
+            return error_set(err, ETIMEDOUT,
+                             "the guest hasn't given '%s' up yet (does it have a driver for ACPI "
+                             "PCI hot plug?): it may still do so, or use --force",
+                             id);
+        const char *name = json_string_value(json_object_get(event, "event"));
+        const json_t *data = json_object_get(event, "data");
+        const char *which = json_string_value(json_object_get(data, "id"));
+        bool found = r == 0 && name && which && strcmp(name, "device-removed") == 0 &&
+                     strcmp(which, id) == 0;
+        json_decref(event);
+        if (r || found)
+            return r;
+    }
+}
+
+int device_call_remove(struct control_client *client, const char *id, bool force,
+                       uint64_t timeout_ns, struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
+                                err);
+    if (r == 0)
+        r = control_client_call(client, "device.remove",
+                                json_pack("{s:s, s:b}", "id", id, "force", force), NULL, 0,
+                                ACCESS_TIMEOUT_MS, &result, err);
+    if (r == 0 && !json_is_true(json_object_get(result, "removed")))
+        r = await_removal(client, id, timeout_ns, err);
+    return r;
+}

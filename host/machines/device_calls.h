@@ -1,0 +1,27 @@
+// Adds and removes the devices of a running machine of this host.
+#pragma once
+
+#include <jansson.h>
+
+#include "base/clock.h"
+#include "base/control/control_client.h"
+#include "vmm/config/machine_config.h"
+
+#define DEVICE_REMOVE_NS (30 * NSEC_PER_SEC)
+
+// Checks the disks that a user adds (host/machines/image_check.h), and creates the missing ones.
+// Returns what machine_files_create_disks() returns: -EPERM if a cluster manages a machine with one
+// of them.
+int device_create_disks(struct machine_config *config, struct error *err);
+// Add a disk or network of `config`. The disk's image exists. `keep_id`: it gets the ID that it has
+// there, and not the lowest free one. *result has the "id". `config` has the machine's name. Return
+// 0 or -errno with a message. `managed`: a cluster manages the machine, and its record has the
+// disk.
+int device_call_add_disk(struct control_client *client, const struct machine_config *config,
+                         unsigned index, bool keep_id, bool managed, json_t **result,
+                         struct error *err);
+int device_call_add_net(struct control_client *client, const struct machine_config *config,
+                        unsigned index, bool keep_id, json_t **result, struct error *err);
+// Asks the guest to release the device, and waits until it has. `force`: doesn't ask.
+int device_call_remove(struct control_client *client, const char *id, bool force,
+                       uint64_t timeout_ns, struct error *err);

@@ -1,0 +1,135 @@
+#include "host/machines/image_check.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/file_range.h"
+#include "base/log.h"
+#include "devices/block/block_incomplete.h"
+#include "host/images/image_format.h"
+#include "vmm/boot/boot_image.h"
+#include "vmm/doctor/doctor.h"
+
+static int lives_at_cpl3(const struct machine_config *config, int fd, bool *answer,
+                         struct error *err)
+{
+    struct stat st;
+    if (fstat(fd, &st) != 0)
+        return error_set_errno(err, errno, "kernel '%s'", config->kernel);
+    size_t size = S_ISREG(st.st_mode) ? (size_t)st.st_size : 0;
+    int r = boot_image_check_sizes(size, 0, 0, err);
+    if (r < 0)
+        return error_prefix(err, "kernel '%s'", config->kernel);
+    auto_free uint8_t *bytes = malloc(size ? size : 1);
+    if (!bytes)
+        return error_set(err, ENOMEM, "kernel '%s': no memory to read it", config->kernel);
+    ssize_t n = file_range_read(fd, bytes, size, 0); // less if the file became shorter
+    if (n < 0)
+        return error_set_errno(err, (int)-n, "reading kernel '%s'", config->kernel);
+    struct boot_images images = {.kernel = bytes,
+                                 .kernel_size = (size_t)n,
+                                 .kernel_name = config->kernel,
+                                 .command_line = ""};
+    struct boot_image_info info = {0};
+    r = boot_image_probe(&images, &info, err);
+    *answer = info.lives_at_cpl3;
+    return r;
+}
+
+int image_check(const struct runtime_dir *dir, const struct machine_config *config, int kvm_fd,
+                int kernel_fd, struct error *err)
+{
+    bool native = false, cpl3 = false;
+    int r = doctor_ring0_is_native(kvm_fd, dir, &native, err);
+    if (r || native)
+        return r;
+    if (!config->firmware)
+        r = lives_at_cpl3(config, kernel_fd, &cpl3, err);
+    if (r || cpl3 || config->force)
+        return r;
+    if (config->firmware)
+        return error_set(err, ENOTSUP,
+                         "this host's KVM emulates ring 0, which is too slow for firmware: use "
+                         "another host, or --force to try (see `ferry doctor`)");
+    if (!config->debug_exit)
+        return error_set(err, ENOTSUP,
+                         "kernel '%s': this host's KVM emulates ring 0, which is too slow for "
+                         "Linux: use another host, or --force to try (see `ferry doctor`)",
+                         config->kernel);
+    fprintf(stderr,
+            "ferry: run: warning: this host's KVM emulates ring 0: '%s' will be very slow\n",
+            config->kernel);
+    log_warning("this host's KVM emulates ring 0");
+    return 0;
+}
+
+static int refuse_format(const struct disk_config *disk, enum image_format format,
+                         struct error *err)
+{
+    return error_set(err, EINVAL,
+                     "disk image '%s' is a %s image, and disks must be raw: convert it with "
+                     "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
+                     "it is the guest's data, add ,format=raw",
+                     disk->path, image_format_name(format));
+}
+
+// Data that only the guest knows still come in whole sectors.
+static int check_unknown(const struct disk_config *disk, int fd, struct error *err)
+{
+    struct stat st;
+    return fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_size % BOOT_DISK_SECTOR
+               ? error_set(err, EINVAL,
+                           "disk image '%s' is no disk: it has neither a partition table nor a "
+                           "file system, nor whole sectors. If it is the guest's data, add "
+                           ",format=raw",
+                           disk->path)
+               : 0;
+}
+
+static int check_content(struct disk_config *disk, int fd, struct error *err)
+{
+    struct boot_disk found = {0};
+    enum image_format format;
+    int r = image_format_find_in_file(fd, &found, &format, err);
+    bool is_raw = disk->base || disk->is_raw;
+    if (r == -EINVAL && !is_raw)
+        return error_prefix(err, "disk image '%s' (if it is the guest's data, add ,format=raw)",
+                            disk->path);
+    // Other errors are reported by the code that uses the disk.
+    err->code = 0;
+    if (r == -ENODATA && !is_raw)
+        return check_unknown(disk, fd, err);
+    if (!r && !is_raw && format != IMAGE_FORMAT_RAW && format != IMAGE_FORMAT_CDROM)
+        return refuse_format(disk, format, err);
+    if (!disk->sector_size && found.sector_size > BOOT_DISK_SECTOR)
+        disk->sector_size = found.sector_size;
+    return 0;
+}
+
+static int image_check_disk(struct disk_config *disk, struct error *err)
+{
+    char data[PATH_MAX];
+    struct stat st;
+    const char *path = disk->base ? disk->base : block_incomplete_find_data(disk->path, data);
+    // Non-blocking, so that opening a FIFO cannot block.
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    if (fd < 0)
+        return 0; // the code that uses the image reports the error
+    return fstat(fd, &st) == 0 && (S_ISREG(st.st_mode) || S_ISBLK(st.st_mode))
+               ? check_content(disk, fd, err)
+               : 0;
+}
+
+int image_check_disks(struct machine_config *config, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = image_check_disk(&config->disks[i], err);
+    return r;
+}

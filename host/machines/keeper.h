@@ -1,0 +1,61 @@
+// The keeper is a process beside a machine. It does what the machine's sandboxed process can't:
+//
+// - start the machine again when it has ended (--restart),
+// - remove a temporary machine (--rm),
+// - remove the new disks of a start that has failed, and the description that names them,
+// - replace the old copy of a machine that comes back from another host.
+//
+// It ends with its last task. A machine that it starts again has a keeper of its own.
+#pragma once
+
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/runtime_dir.h"
+
+struct keeper_task {
+    const struct machine_config *config;
+    const char *runtime_dir; // the command's option; may be NULL
+    unsigned new_disks;      // one bit for each disk of `config` that this start has created
+    bool new_description;    // and this start has saved it
+    bool new_files;          // and all other files in the machine's data directory are new too
+    bool is_next;            // the description is that of saved_machine_write_next()
+    unsigned replacements;   // those new disks that replace an old copy (host/machines/arrival.h)
+    bool restarts;           // the machine's restart policy applies
+    bool sandbox_off;
+};
+
+// What the machine's process reports. If it only ends, it has died.
+enum keeper_report {
+    // The guest is about to run. If the process then dies, its new disks stay: they may have what
+    // the guest has written, and the migration's source may have given up its copy. With `is_next`,
+    // the keeper answers when they count.
+    KEEPER_STARTING = 1,
+    // The cluster may give the machine to this host from now on. Only its record knows whether it
+    // has, so the new disks stay.
+    KEEPER_UNDECIDED,
+    KEEPER_STARTED,
+    KEEPER_NOT_STARTED,
+    KEEPER_POWERED_OFF,
+    KEEPER_FAILED,    // the guest crashed, or the machine was killed by a signal
+    KEEPER_STOPPED,   // by `ferry stop` or `ferry kill`
+    KEEPER_ELSEWHERE, // the machine runs on another host, or may do so
+};
+
+// The environment variable with the number of restarts in a row, for a machine that a keeper
+// starts.
+#define KEEPER_RESTARTS "FERRY_RESTARTS"
+
+// Whether a keeper is about to start this ended machine again.
+bool keeper_is_restarting(const struct runtime_dir *dir, const char *name);
+// Starts the keeper if it has a task. Call this before the sandbox. *keeper is the machine's end of
+// its socket, or -1. Returns 0 or -errno with a message.
+int keeper_start(const struct keeper_task *task, int *keeper, struct error *err);
+// Reports to the keeper; does nothing if `keeper` is -1. After the end, the machine's process still
+// holds the machine's name, and has closed its disks.
+void keeper_tell(int keeper, enum keeper_report report);
+// Waits for the keeper's answer to KEEPER_STARTING. 0 or -errno with a message.
+int keeper_await_answer(int keeper, struct error *err);
+// Waits until the keeper has removed what it has to remove, and closes the socket.
+void keeper_await(int keeper);

@@ -1,0 +1,456 @@
+#include "host/machines/login.h"
+
+#include <fcntl.h>
+#include <pwd.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/files/whole_file.h"
+#include "base/process/run_program.h"
+#include "host/images/seed.h"
+#include "host/images/work_files.h"
+#include "host/machines/machine_options.h"
+#include "vmm/helpers/port_forward.h"
+
+// Below the ports that Linux gives to clients, which come and go.
+enum { FIRST_PORT = 20000, PORTS = 10000, PORT_TRIES = 200, KEY_LIMIT = 16 * 1024 };
+
+#define SSH_FORWARD "tcp=127.0.0.1/%hu:22"
+
+// ---- options ----
+
+bool login_is_wanted(const struct login_options *options)
+{
+    return options->user || options->user_data || options->keys.count;
+}
+
+const char *login_find_user(const struct login_options *options)
+{
+    const struct passwd *caller = options->user ? NULL : getpwuid(geteuid());
+    if (options->user)
+        return options->user;
+    return caller && seed_user_is_valid(caller->pw_name) ? caller->pw_name : "ferry";
+}
+
+int login_read_user_data(const char *path, char **text, size_t *length, struct error *err)
+{
+    int r = work_file_read(AT_FDCWD, path, SEED_USER_DATA_LIMIT, text, length);
+    if (r)
+        error_set_errno(err, -r, "reading it");
+    else
+        r = seed_check_user_data(*text, *length, err);
+    if (!r)
+        return 0;
+    free(*text);
+    *text = NULL;
+    return error_prefix(err, "user data '%s'", path);
+}
+
+int login_option_add_key(void *keys, const char *text, struct error *err)
+{
+    return login_keys_add(keys, text, err);
+}
+
+int login_check(const struct login_options *options, struct error *err)
+{
+    char *text = NULL;
+    size_t length;
+    if (options->user && !seed_user_is_valid(options->user))
+        return error_set(err, EINVAL, "'%s' is not a user's name ([a-z_][a-z0-9_-]{0,31})",
+                         options->user);
+    int r = options->user_data ? login_read_user_data(options->user_data, &text, &length, err) : 0;
+    free(text);
+    return r;
+}
+
+// ---- the port ----
+
+// Returns the SSH port in a list of forwards, such as "tcp=8080:80,tcp=127.0.0.1/20022:22".
+static uint16_t find_port(const char *forwards)
+{
+    unsigned short port;
+    int length = 0;
+    for (const char *at = forwards; at; at = strchr(at, ',')) {
+        at += *at == ',';
+        if (sscanf(at, SSH_FORWARD "%n", &port, &length) == 1 && length &&
+            (!at[length] || at[length] == ','))
+            return port;
+        length = 0;
+    }
+    return 0;
+}
+
+uint16_t login_find_port(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->net_count; i++) {
+        uint16_t port = find_port(config->nets[i].forwards);
+        if (port)
+            return port;
+    }
+    return 0;
+}
+
+static bool port_is_free(uint16_t port)
+{
+    const struct port_forward forward = {.address = "127.0.0.1", .first = port, .last = port};
+    return port_forward_check_free(&forward, true, NULL) == 0;
+}
+
+// Ports are chosen at random, because those of stopped machines look free.
+static int login_choose_port(uint16_t *port, struct error *err)
+{
+    for (int i = 0; i < PORT_TRIES; i++) {
+        uint16_t number;
+        int r = random_bytes(&number, sizeof(number));
+        if (r)
+            return error_set_errno(err, -r, "random bytes");
+        *port = (uint16_t)(FIRST_PORT + number % PORTS);
+        if (port_is_free(*port))
+            return 0;
+    }
+    return error_set(err, EADDRINUSE, "no port of 127.0.0.1 from %d to %d is free", FIRST_PORT,
+                     FIRST_PORT + PORTS - 1);
+}
+
+static bool has_user_net(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_USER)
+            return true;
+    return false;
+}
+
+int login_add_port(struct machine_config *config, struct error *err)
+{
+    char text[40];
+    uint16_t port;
+    if (!has_user_net(config) || login_find_port(config))
+        return 0;
+    int r = login_choose_port(&port, err);
+    if (r)
+        return r;
+    snprintf(text, sizeof(text), "127.0.0.1:%u:22", port);
+    return machine_config_publish(config, text, err);
+}
+
+// ---- files ----
+
+struct login_files {
+    const char *directory;
+    char *host_key, *public_host_key; // contents
+};
+
+// Writes the path of a file in the machine's data directory to `out`, which has PATH_MAX bytes.
+static int file_path(const char *directory, const char *name, char *out, struct error *err)
+{
+    return snprintf(out, PATH_MAX, "%s/%s", directory, name) < PATH_MAX
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
+}
+
+static int login_make_key(const char *directory, const char *name, struct error *err)
+{
+    char path[PATH_MAX];
+    const char *arguments[] = {"ssh-keygen", "-q",    "-t", "ed25519", "-N", "",
+                               "-C",         "ferry", "-f", path,      NULL};
+    int r = file_path(directory, name, path, err);
+    return r ? r : run_program(arguments, "openssh-client", err);
+}
+
+static int login_read_file(const char *directory, const char *name, char **text, struct error *err)
+{
+    char path[PATH_MAX];
+    size_t length;
+    int r = file_path(directory, name, path, err);
+    if (r)
+        return r;
+    r = work_file_read(AT_FDCWD, path, KEY_LIMIT, text, &length);
+    return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
+}
+
+// Makes the guest's key and ferry's own, which may log in.
+static int make_keys(struct login_files *files, struct login_keys *keys, struct error *err)
+{
+    const char *directory = files->directory;
+    char path[PATH_MAX];
+    int r = login_make_key(directory, "ssh_key", err);
+    if (!r)
+        r = file_path(directory, "ssh_key.pub", path, err);
+    if (!r)
+        r = login_keys_add(keys, path, err);
+    if (!r)
+        r = login_make_key(directory, "ssh_host_key", err);
+    if (!r)
+        r = login_read_file(directory, "ssh_host_key", &files->host_key, err);
+    if (!r)
+        r = login_read_file(directory, "ssh_host_key.pub", &files->public_host_key, err);
+    if (r)
+        return r;
+    files->public_host_key[strcspn(files->public_host_key, "\n")] = 0;
+    if (file_path(directory, "ssh_host_key", path, err) == 0)
+        unlink(path); // only the guest needs it
+    return 0;
+}
+
+static int login_write_file(const char *directory, const char *name, const char *text,
+                            struct error *err)
+{
+    char path[PATH_MAX];
+    struct whole_file file;
+    int r = file_path(directory, name, path, err);
+    if (!r)
+        r = whole_file_open(&file, path, err);
+    if (r)
+        return r;
+    fputs(text, file.stream);
+    return whole_file_end(&file, 0, err);
+}
+
+// ssh reads quotes, and %-signs as placeholders. Other special characters can't be escaped.
+static int quote_directory(const char *directory, char *out, size_t size, struct error *err)
+{
+    size_t used = 0;
+    for (const char *c = directory; *c && used + 3 < size; c++) {
+        if (*c == '%')
+            out[used++] = '%';
+        out[used++] = *c;
+    }
+    out[used] = 0;
+    if (strpbrk(directory, "\"\\$\n"))
+        return error_set(err, EINVAL,
+                         "ssh can't use files in '%s': choose a data directory without quotes, "
+                         "backslashes and dollar signs",
+                         directory);
+    return 0;
+}
+
+static int write_ssh_config(const struct machine_config *config, const char *directory,
+                            const char *user, struct error *err)
+{
+    static const char format[] = "Host %s.ferry\n"
+                                 "%s"
+                                 "    User %s\n"
+                                 "    IdentityFile \"%s/ssh_key\"\n"
+                                 "    IdentitiesOnly yes\n"
+                                 "    HostKeyAlias %s.ferry\n"
+                                 "    UserKnownHostsFile \"%s/known_hosts\"\n"
+                                 "    StrictHostKeyChecking yes\n";
+    char quoted[2 * PATH_MAX], place[60] = "", *text;
+    uint16_t port = login_find_port(config);
+    int r = quote_directory(directory, quoted, sizeof(quoted), err);
+    if (r)
+        return r;
+    if (port) // or else its address isn't known yet (host/machines/ssh_server.h)
+        snprintf(place, sizeof(place), "    HostName 127.0.0.1\n    Port %u\n", port);
+    if (asprintf(&text, format, config->name, place, user, quoted, config->name, quoted) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    r = login_write_file(directory, "ssh_config", text, err);
+    free(text);
+    return r;
+}
+
+static int write_known_hosts(const struct machine_config *config, const struct login_files *files,
+                             struct error *err)
+{
+    char *text;
+    if (asprintf(&text, "%s.ferry %s\n", config->name, files->public_host_key) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = login_write_file(files->directory, "known_hosts", text, err);
+    free(text);
+    return r;
+}
+
+// ---- the seed ----
+
+unsigned login_list_networks(const struct machine_config *config, struct seed_network *networks)
+{
+    unsigned count = 0;
+    for (unsigned i = 0; i < config->net_count; i++) {
+        if (config->nets[i].kind == NET_NONE)
+            continue;
+        // Elsewhere than behind passt, perhaps no server gives addresses.
+        networks[count].optional = config->nets[i].kind != NET_USER;
+        machine_config_net_mac(config, i, networks[count++].mac);
+    }
+    return count;
+}
+
+static unsigned list_shares(const struct machine_config *config, struct seed_share *shares)
+{
+    for (unsigned i = 0; i < config->share_count; i++)
+        shares[i] = (struct seed_share){config->shares[i].tag, config->shares[i].mount};
+    return config->share_count;
+}
+
+int login_add_credentials(struct machine_config *config, const struct seed *seed, struct error *err)
+{
+    char *credentials[SEED_CREDENTIALS];
+    if (!config->firmware || strcmp(seed->user, "root") != 0)
+        return 0;
+    int r = seed_credentials(seed, credentials);
+    if (r)
+        return error_set(err, ENOMEM, "out of memory");
+    for (int i = 0; i < SEED_CREDENTIALS; i++) {
+        if (!r && credentials[i])
+            r = machine_config_add_oem_string(config, credentials[i], err);
+        free(credentials[i]);
+    }
+    return r;
+}
+
+static int login_write_seed(struct machine_config *config, const struct login_files *files,
+                            const struct login_options *options, const char *path,
+                            struct error *err)
+{
+    struct seed_network networks[MACHINE_NETS_LIMIT];
+    struct seed_share shares[MACHINE_SHARES_LIMIT];
+    char *user_data = NULL;
+    size_t length = 0;
+    int r =
+        options->user_data ? login_read_user_data(options->user_data, &user_data, &length, err) : 0;
+    if (r)
+        return r;
+    const struct seed seed = {.name = config->name,
+                              .uuid = config->uuid,
+                              .user = login_find_user(options),
+                              .keys = options->keys.lines,
+                              .host_key = files->host_key,
+                              .public_host_key = files->public_host_key,
+                              .networks = networks,
+                              .network_count = login_list_networks(config, networks),
+                              .shares = shares,
+                              .share_count = list_shares(config, shares),
+                              .user_data = user_data,
+                              .user_data_length = length};
+    r = seed_write(&seed, path, err);
+    if (!r)
+        r = login_add_credentials(config, &seed, err);
+    free(user_data);
+    return r;
+}
+
+int login_create(struct machine_config *config, const char *directory,
+                 struct login_options *options, struct error *err)
+{
+    struct login_files files = {.directory = directory};
+    char seed[PATH_MAX];
+    int r = file_path(directory, "seed.iso", seed, err);
+    if (!r)
+        r = login_add_port(config, err);
+    if (!r)
+        r = make_keys(&files, &options->keys, err);
+    if (!r) {
+        login_keys_add_own(&options->keys);
+        r = login_write_seed(config, &files, options, seed, err);
+    }
+    if (!r)
+        r = machine_option_add_disk_path(config, seed, ",ro", false, err);
+    if (!r)
+        r = write_known_hosts(config, &files, err);
+    if (!r)
+        r = write_ssh_config(config, directory, login_find_user(options), err);
+    free(files.host_key);
+    free(files.public_host_key);
+    return r;
+}
+
+// ---- the next start ----
+
+// Replaces the port's digits, of which all ports from FIRST_PORT on have the same number.
+static void replace_port(struct machine_config *config, uint16_t from, uint16_t to)
+{
+    char old[32], new[32];
+    snprintf(old, sizeof(old), SSH_FORWARD, from);
+    snprintf(new, sizeof(new), SSH_FORWARD, to);
+    for (unsigned i = 0; i < config->net_count; i++) {
+        char *at = config->nets[i].forwards ? strstr(config->nets[i].forwards, old) : NULL;
+        if (at)
+            memcpy(at, new, strlen(new));
+    }
+}
+
+int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err)
+{
+    char *text;
+    int r = login_read_file(directory, "ssh_config", &text, err);
+    if (r)
+        return r;
+    const char *line = strstr(text, " User ");
+    if (!line || sscanf(line, " User %39s", user) != 1)
+        r = error_set(err, EINVAL, "'%s/ssh_config' names no user", directory);
+    free(text);
+    return r;
+}
+
+// Chooses another port if the present one is taken.
+static int login_free_port(struct machine_config *config, struct error *err)
+{
+    uint16_t port = login_find_port(config), other;
+    if (port < FIRST_PORT || port >= FIRST_PORT + PORTS || port_is_free(port))
+        return 0;
+    int r = login_choose_port(&other, err);
+    if (!r)
+        replace_port(config, port, other);
+    return r;
+}
+
+int login_renew_port(struct machine_config *config, const char *directory, struct error *err)
+{
+    uint16_t port = login_find_port(config);
+    char user[LOGIN_USER_SIZE];
+    int r = login_read_user(directory, user, err);
+    if (r == -ENOENT) { // no user logs in with ferry's key
+        *err = (struct error){0};
+        return 0;
+    }
+    if (!r)
+        r = login_free_port(config, err);
+    return r || login_find_port(config) == port ? r
+                                                : write_ssh_config(config, directory, user, err);
+}
+
+// ---- another host ----
+
+json_t *login_export(const char *directory)
+{
+    static const char *const files[] = {"ssh_key", "ssh_key.pub", "ssh_host_key.pub"};
+    char user[LOGIN_USER_SIZE], *text;
+    if (login_read_user(directory, user, NULL) != 0)
+        return NULL;
+    json_t *login = json_pack("{s:s}", "user", user);
+    for (size_t i = 0; i < sizeof(files) / sizeof(files[0]); i++) {
+        if (login_read_file(directory, files[i], &text, NULL) != 0)
+            continue;
+        json_object_set_new(login, files[i], json_string(text));
+        free(text);
+    }
+    return login;
+}
+
+int login_import(struct machine_config *config, const char *directory, const json_t *login,
+                 struct error *err)
+{
+    const char *user = json_string_value(json_object_get(login, "user")), *key, *public_key, *host;
+    key = json_string_value(json_object_get(login, "ssh_key"));
+    public_key = json_string_value(json_object_get(login, "ssh_key.pub"));
+    host = json_string_value(json_object_get(login, "ssh_host_key.pub"));
+    if (!user || !seed_user_is_valid(user) || !key || !public_key || !host)
+        return error_set(err, EPROTO, "the source has sent no complete SSH keys of the machine");
+    char *line = strndup(host, strcspn(host, "\n"));
+    struct login_files files = {.directory = directory, .public_host_key = line};
+    int r = line ? login_free_port(config, err) : error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = login_write_file(directory, "ssh_key", key, err);
+    if (!r)
+        r = login_write_file(directory, "ssh_key.pub", public_key, err);
+    if (!r)
+        r = login_write_file(directory, "ssh_host_key.pub", host, err);
+    if (!r)
+        r = write_known_hosts(config, &files, err);
+    if (!r)
+        r = write_ssh_config(config, directory, user, err);
+    free(line);
+    return r;
+}

@@ -1,0 +1,86 @@
+// How users log in to a machine that was started from an image. A new machine gets a seed
+// (host/images/seed.h), SSH keys and a forwarded port. So `ferry ssh` needs neither an address nor
+// a password, and verifies the guest from the first connection on.
+//
+// In the machine's data directory (host/machines/saved_machine.h):
+//
+//   seed.iso                    what cloud-init reads at the first boot
+//   ssh_key, ssh_key.pub        with which ferry logs in
+//   ssh_host_key.pub            the guest's own; the private one is in the seed
+//   known_hosts, ssh_config     for ssh, which calls the machine NAME.ferry
+#pragma once
+
+#include <jansson.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "base/options.h"
+#include "host/images/seed.h"
+#include "host/machines/login_keys.h"
+#include "vmm/config/machine_config.h"
+
+enum { LOGIN_USER_SIZE = 40 };
+
+struct login_options {
+    const char *user;       // who logs in; NULL: the user who runs ferry
+    const char *user_data;  // a file for cloud-init; may be NULL
+    struct login_keys keys; // may log in besides those of the user who runs ferry
+};
+
+// `type` is the struct with the command's values, and `login` its member of struct login_options.
+#define OPTIONS_LOGIN(type, login)                                                                 \
+    TEXT_OPTION("user", "NAME", type, login.user,                                                  \
+                "with an image: who logs in, and may use sudo (your own name)", .letter = 'u'),    \
+        MEMBER_CALL_OPTION("ssh-key", "FILE", login_option_add_key, type, login.keys,              \
+                           "with an image: a public SSH key that may also log in, besides "        \
+                           "~/.ssh/*.pub; can be repeated"),                                       \
+        TEXT_OPTION("user-data", "FILE", type, login.user_data,                                    \
+                    "with an image: a file that cloud-init applies at the first boot")
+int login_option_add_key(void *keys, const char *text, struct error *err);
+
+// Whether an option says who may log in, or how.
+bool login_is_wanted(const struct login_options *options);
+// Returns the name of the user who will log in: by default that of the user who runs ferry, if
+// guests can have such a user.
+const char *login_find_user(const struct login_options *options);
+// Reads and checks a file for cloud-init. The caller frees *text. Returns 0 or -errno with a
+// message.
+int login_read_user_data(const char *path, char **text, size_t *length, struct error *err);
+// Lists the machine's network cards for its seed. `networks` has MACHINE_NETS_LIMIT places. Returns
+// their number.
+unsigned login_list_networks(const struct machine_config *config, struct seed_network *networks);
+// Images without cloud-init can still let root in, if they have systemd. Adds what that needs to
+// the description. Returns 0 or -errno with a message.
+int login_add_credentials(struct machine_config *config, const struct seed *seed,
+                          struct error *err);
+
+// Checks the user's name and the file for cloud-init, before anything is created. Returns 0 or
+// -errno with a message.
+int login_check(const struct login_options *options, struct error *err);
+
+// Prepares a new machine, which has its name and UUID: creates the files in its data directory,
+// adds the seed to its disks, and forwards a port of 127.0.0.1 to its SSH server, if it has a
+// network of the kind "user". Adds the keys that may log in to options->keys. Returns 0 or -errno
+// with a message.
+int login_create(struct machine_config *config, const char *directory,
+                 struct login_options *options, struct error *err);
+// Forwards a free port of 127.0.0.1 to the machine's SSH server, if it has a network of the kind
+// "user" and no such port yet. Machines of a cluster get one on each host that runs them. Returns 0
+// or -errno with a message.
+int login_add_port(struct machine_config *config, struct error *err);
+// Reads who logs in to the machine with this data directory.
+int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
+// Before the machine starts again: if another program uses the forwarded port now, chooses another
+// one. Does nothing for machines without these files.
+int login_renew_port(struct machine_config *config, const char *directory, struct error *err);
+
+// For a machine that migrates: the files with which ferry logs in, as an object. Returns NULL if it
+// has none.
+json_t *login_export(const char *directory);
+// Creates these files on the new host, and chooses another port if the machine's is taken here.
+// `login` may come from an attacker. Returns 0 or -errno with a message.
+int login_import(struct machine_config *config, const char *directory, const json_t *login,
+                 struct error *err);
+
+// Finds the port of 127.0.0.1 that leads to the machine's SSH server. Returns 0 if there is none.
+uint16_t login_find_port(const struct machine_config *config);

@@ -1,0 +1,119 @@
+#include "host/machines/machine_client.h"
+
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/local_socket.h"
+#include "base/wait_ready.h"
+
+// Explains why the machine isn't running.
+static int machine_client_describe_dead(const struct runtime_dir *dir, const char *name,
+                                        struct error *err)
+{
+    json_auto_t *status = runtime_dir_read_exit(dir, name);
+    const char *reason = json_string_value(json_object_get(status, "reason"));
+    char death[RUNTIME_DEATH_SIZE];
+    if (reason)
+        error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
+    else {
+        runtime_dir_read_death(dir, name, death);
+        error_set(err, ESRCH, "'%s' is not running (its process %s)", name, death);
+    }
+    return -ESRCH;
+}
+
+int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
+                           struct control_client **client, struct error *err)
+{
+    char path[PATH_MAX];
+    int alive = name_is_valid(name) ? runtime_dir_is_alive(dir, name) : -ENOENT;
+    if (alive == -ENOENT)
+        return error_set(
+            err, ENOENT,
+            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
+            name);
+    if (alive < 0)
+        return error_set_errno(err, -alive, "checking '%s'", name);
+    if (!alive)
+        return machine_client_describe_dead(dir, name, err);
+    if (runtime_dir_path(dir, name, "control.sock", path) != 0)
+        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+    int r = control_client_connect(client, path, timeout_ms, err);
+    if (r == -ENOENT || r == -ECONNREFUSED)
+        return error_set(err, EAGAIN, "'%s' is still starting, or about to end: try again", name);
+    return r ? error_prefix(err, "'%s'", name) : 0;
+}
+
+int machine_client_connect_agent(const struct runtime_dir *dir, const char *name, bool thaw,
+                                 int timeout_ms, struct agent_client **client, struct error *err)
+{
+    struct control_client *control;
+    int r = machine_client_connect(dir, name, timeout_ms, &control, err);
+    if (r)
+        return r;
+    r = agent_client_connect(control, thaw, timeout_ms, client, err);
+    control_client_close(control);
+    return r ? error_prefix(err, "'%s'", name) : 0;
+}
+
+int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
+                        json_t **result, struct error *err)
+{
+    struct control_client *client = NULL;
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (r)
+        return r;
+    r = control_client_call(client, method, NULL, NULL, 0, ACCESS_TIMEOUT_MS, result, err);
+    if (r)
+        error_prefix(err, "'%s'", name);
+    control_client_close(client);
+    return r;
+}
+
+int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid)
+{
+    char path[PATH_MAX];
+    auto_close int socket = runtime_dir_path(dir, name, "control.sock", path) == 0
+                                ? local_socket_connect_now(path)
+                                : -1;
+    pid_t listener = socket < 0 ? 0 : local_socket_peer_pid(socket);
+    if (pid)
+        *pid = listener;
+    return listener > 0 ? (int)syscall(SYS_pidfd_open, listener, 0) : -1;
+}
+
+bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms)
+{
+    uint64_t limit =
+        timeout_ms < 0 ? UINT64_MAX : clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
+    uint64_t pause_ns = NSEC_PER_MSEC;
+    while (runtime_dir_is_alive(dir, name) == 1) {
+        if (clock_monotonic_ns() >= limit)
+            return false;
+        auto_close int process = machine_client_open_process(dir, name, NULL);
+        if (process >= 0)
+            wait_ready(process, POLLIN, limit);
+        // While a machine starts or ends, only its lock shows it.
+        clock_sleep_ns(pause_ns);
+        if (pause_ns < 50 * NSEC_PER_MSEC)
+            pause_ns += pause_ns / 4;
+    }
+    return true;
+}
+
+int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
+                       json_t *changes, json_t **result, struct error *err)
+{
+    if (!changes)
+        return control_client_call(client, "cpu", NULL, NULL, 0, ACCESS_TIMEOUT_MS, result, err);
+    // A machine that has no slicer yet needs the shared run queue of this host.
+    int fd = runtime_dir_open_run_queue(dir, err);
+    if (fd < 0)
+        return fd;
+    json_t *params = json_pack("{s:O, s:{s:i}}", "cpu_time", changes, "run_queue", "fd", 0);
+    int r = control_client_call(client, "cpu", params, &fd, 1, ACCESS_TIMEOUT_MS, result, err);
+    close(fd);
+    return r;
+}

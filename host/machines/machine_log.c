@@ -1,0 +1,132 @@
+#include "host/machines/machine_log.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/inotify.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/regular_file.h"
+#include "host/machines/machine_client.h"
+#include "vmm/control/console_hub.h"
+
+// Returns where the last `*lines` lines begin, and subtracts those that the file has. The newest
+// one may still grow.
+static off_t machine_log_find_tail(int fd, uint64_t *lines)
+{
+    char block[16 * 1024];
+    struct stat st;
+    off_t end = fstat(fd, &st) == 0 ? st.st_size : 0, at = end;
+    if (!*lines)
+        return end;
+    while (at > 0) {
+        size_t size = at < (off_t)sizeof(block) ? (size_t)at : sizeof(block);
+        ssize_t n = pread(fd, block, size, at - (off_t)size);
+        if (n != (ssize_t)size)
+            return 0; // the log became shorter: print what it has now
+        for (size_t i = size; i-- > 0;) {
+            off_t next = at - (off_t)size + (off_t)i + 1;
+            if (block[i] == '\n' && next != end && --*lines == 0)
+                return next;
+        }
+        at -= (off_t)size;
+    }
+    *lines -= end > 0; // the first line
+    return 0;
+}
+
+// Prints what follows offset *at, and advances *at.
+static int machine_log_print_rest(int fd, off_t *at, const struct machine_log_request *request,
+                                  struct error *err)
+{
+    char block[64 * 1024];
+    struct stat st;
+    if (fstat(fd, &st) != 0)
+        return error_set_errno(err, errno, "reading the log");
+    // The file became shorter: the console's log drops its older half when it is full, and ferry's
+    // own log starts again.
+    if (*at > st.st_size)
+        *at = *at - CONSOLE_LOG_LIMIT / 2 > 0 && *at - CONSOLE_LOG_LIMIT / 2 <= st.st_size
+                  ? *at - CONSOLE_LOG_LIMIT / 2
+                  : 0;
+    ssize_t n;
+    while ((n = pread(fd, block, sizeof(block), *at)) > 0) {
+        *at += n;
+        int r = request->print(request->opaque, block, (size_t)n);
+        if (r)
+            return error_set_errno(err, -r, "printing the log");
+    }
+    return n < 0 ? error_set_errno(err, errno, "reading the log") : 0;
+}
+
+// Prints new output until the machine ends.
+static int machine_log_follow(const struct runtime_dir *dir, const char *name, int fd,
+                              const char *path, off_t *at,
+                              const struct machine_log_request *request, struct error *err)
+{
+    enum { ALIVE_CHECK_MS = 300 };
+    auto_close int watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
+    int r = 0;
+    if (watch_fd < 0 || inotify_add_watch(watch_fd, path, IN_MODIFY) < 0) {
+        r = error_set_errno(err, errno, "watching '%s'", path);
+        return r;
+    }
+    auto_close int process = machine_client_open_process(dir, name, NULL);
+    struct pollfd ready[] = {{.fd = watch_fd, .events = POLLIN}, {.fd = process, .events = POLLIN}};
+    bool alive = true;
+    while (alive && !r) {
+        char events[4096];
+        // Without the process, as when the machine starts or ends, only its lock shows it.
+        poll(ready, 2, ready[1].fd < 0 ? ALIVE_CHECK_MS : -1);
+        if (ready[1].revents)
+            ready[1].fd = -1;
+        while (read(watch_fd, events, sizeof(events)) > 0)
+            ;
+        // Check first whether the machine is alive, then read. In the other order, the last output
+        // of a machine that ends in between would be lost.
+        alive = runtime_dir_is_alive(dir, name) == 1;
+        r = machine_log_print_rest(fd, at, request, err);
+    }
+    return r;
+}
+
+// Prints the end of what the console had shown before the machine came here, up to `lines` lines.
+static int machine_log_print_earlier(const struct runtime_dir *dir, const char *name,
+                                     uint64_t lines, const struct machine_log_request *request,
+                                     struct error *err)
+{
+    char path[PATH_MAX];
+    auto_close int fd = runtime_dir_path(dir, name, "console.earlier", path) == 0
+                            ? regular_file_open(AT_FDCWD, path)
+                            : -ENOENT;
+    if (fd < 0)
+        return 0; // most machines have been here from their start
+    off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
+    return machine_log_print_rest(fd, &at, request, err);
+}
+
+int machine_log_read(const struct runtime_dir *dir, const char *name,
+                     const struct machine_log_request *request, struct error *err)
+{
+    char path[PATH_MAX];
+    if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) < 0)
+        return error_set(
+            err, ENOENT,
+            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
+            name);
+    if (runtime_dir_path(dir, name, request->vmm ? "log" : "console.log", path) != 0)
+        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "opening '%s'", path);
+    uint64_t lines = request->tail;
+    off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
+    int r = request->vmm || !lines ? 0 : machine_log_print_earlier(dir, name, lines, request, err);
+    if (!r)
+        r = machine_log_print_rest(fd, &at, request, err);
+    if (!r && request->follow)
+        r = machine_log_follow(dir, name, fd, path, &at, request, err);
+    return r;
+}

@@ -1,0 +1,209 @@
+#include "host/machines/machine_options.h"
+
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "devices/block/block_nbd.h"
+#include "vmm/cpu/cpu_model.h"
+
+int machine_option_set_text(char **member, const char *text, struct error *err)
+{
+    char *copy = strdup(text);
+    if (!copy)
+        return error_set(err, ENOMEM, "out of memory");
+    free(*member);
+    *member = copy;
+    return 0;
+}
+
+int machine_option_set_kernel(void *config, const char *text, struct error *err)
+{
+    return machine_option_set_text(&((struct machine_config *)config)->kernel, text, err);
+}
+
+int machine_option_set_initrd(void *config, const char *text, struct error *err)
+{
+    return machine_option_set_text(&((struct machine_config *)config)->initrd, text, err);
+}
+
+int machine_option_set_append(void *config, const char *text, struct error *err)
+{
+    return machine_option_set_text(&((struct machine_config *)config)->append, text, err);
+}
+
+// Whether the file is a bzImage (Linux boot protocol, offset 0x202).
+static bool is_linux(const char *path)
+{
+    enum { HEADER = 0x202 };
+    char magic[4] = {0};
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); // a FIFO would block
+    ssize_t n = fd < 0 ? -1 : pread(fd, magic, sizeof(magic), HEADER);
+    if (fd >= 0)
+        close(fd);
+    return n == sizeof(magic) && memcmp(magic, "HdrS", sizeof(magic)) == 0;
+}
+
+int machine_option_complete_append(struct machine_config *config, const char *command,
+                                   struct error *err)
+{
+    static const char console[] = "console=ttyS0";
+    if (!config->kernel || strstr(config->append, "console=") || !is_linux(config->kernel))
+        return 0;
+    if (!config->append[0])
+        return machine_option_set_text(&config->append, console, err);
+    fprintf(
+        stderr,
+        "ferry: %s: note: Linux will print nothing here or to `ferry logs`: --append has no %s\n",
+        command, console);
+    return 0;
+}
+
+int machine_option_set_cpu(void *config, const char *text, struct error *err)
+{
+    if (*text && strspn(text, "0123456789") == strlen(text))
+        return error_set(err, EINVAL, "'%s' is no CPU model: use --cpus N for their number", text);
+    struct cpu_model model;
+    int r = cpu_model_parse(text, &model, err);
+    if (r)
+        return r;
+    return machine_option_set_text(&((struct machine_config *)config)->cpu_model, text, err);
+}
+
+int machine_option_set_cpus(void *config, const char *text, struct error *err)
+{
+    return machine_config_parse_cpus(text, &((struct machine_config *)config)->cpus, err);
+}
+
+int machine_option_add_disk(void *config, const char *text, struct error *err)
+{
+    return machine_config_add_disk(config, text, err);
+}
+
+int machine_option_add_net(void *config, const char *text, struct error *err)
+{
+    return machine_config_add_net(config, text, err);
+}
+
+// Makes the path absolute, so that the output of `ferry inspect` is valid in any directory.
+static int make_absolute(char **path, struct error *err)
+{
+    if (!*path || **path == '/' || !**path)
+        return 0;
+    char here[PATH_MAX], *whole;
+    if (!getcwd(here, sizeof(here)))
+        return error_set_errno(err, errno, "the current directory");
+    if (asprintf(&whole, "%s/%s", here, *path) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    free(*path);
+    *path = whole;
+    return 0;
+}
+
+int machine_options_make_absolute(struct machine_config *config, struct error *err)
+{
+    int r = make_absolute(&config->kernel, err);
+    if (!r)
+        r = make_absolute(&config->initrd, err);
+    if (!r)
+        r = make_absolute(&config->firmware_vars, err);
+    if (!r)
+        r = make_absolute(&config->vsock.socket, err);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        if (config->nets[i].kind == NET_SOCKET)
+            r = make_absolute(&config->nets[i].interface, err);
+    for (unsigned i = 0; i < config->share_count && !r; i++)
+        r = make_absolute(&config->shares[i].path, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (!block_nbd_is_address(config->disks[i].path)) {
+            r = make_absolute(&config->disks[i].path, err);
+            if (!r)
+                r = make_absolute(&config->disks[i].base, err);
+        }
+    return r;
+}
+
+static void move_to_front(struct machine_config *config)
+{
+    struct disk_config disk = config->disks[config->disk_count - 1];
+    memmove(config->disks + 1, config->disks, (config->disk_count - 1) * sizeof(disk));
+    config->disks[0] = disk;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].number = i;
+}
+
+int machine_option_add_disk_path(struct machine_config *config, const char *path,
+                                 const char *options, bool first, struct error *err)
+{
+    char text[2 * PATH_MAX + 32];
+    size_t length = 0;
+    for (const char *c = path; *c && length < 2 * PATH_MAX; c++) {
+        text[length++] = *c;
+        if (*c == ',')
+            text[length++] = ',';
+    }
+    snprintf(text + length, sizeof(text) - length, "%s", options);
+    int r = machine_config_add_disk(config, text, err);
+    if (!r && first)
+        move_to_front(config);
+    return r;
+}
+
+// Writes "disk0, disk1 and net0", or what fits.
+static void list_devices(const struct machine_config *config, char *out, size_t size)
+{
+    const unsigned count = config->disk_count + config->net_count;
+    size_t used = 0;
+    for (unsigned i = 0; i < count && used < size; i++) {
+        bool is_disk = i < config->disk_count;
+        unsigned number =
+            is_disk ? config->disks[i].number : config->nets[i - config->disk_count].number;
+        used += (size_t)snprintf(out + used, size - used, "%s%s%u",
+                                 i == 0           ? ""
+                                 : i + 1 == count ? " and "
+                                                  : ", ",
+                                 is_disk ? "disk" : "net", number);
+    }
+}
+
+int machine_options_remove_device(struct machine_config *config, const char *id, struct error *err)
+{
+    char name[16];
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        snprintf(name, sizeof(name), "disk%u", config->disks[i].number);
+        if (strcmp(name, id) == 0) {
+            machine_config_remove_disk(config, i);
+            return 0;
+        }
+    }
+    for (unsigned i = 0; i < config->net_count; i++) {
+        snprintf(name, sizeof(name), "net%u", config->nets[i].number);
+        if (strcmp(name, id) == 0) {
+            machine_config_remove_net(config, i);
+            return 0;
+        }
+    }
+    char devices[400] = "";
+    list_devices(config, devices, sizeof(devices));
+    return error_set(err, ENOENT, "it has no device '%.40s'%s%s", id, devices[0] ? ", only " : "",
+                     devices);
+}
+
+int machine_options_add_devices(struct machine_config *config, const struct machine_config *added,
+                                struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < added->disk_count + added->net_count && !r; i++) {
+        bool is_disk = i < added->disk_count;
+        json_t *object = is_disk ? machine_config_disk_json(added, i)
+                                 : machine_config_net_json(added, i - added->disk_count);
+        json_object_del(object, "id");
+        r = is_disk ? machine_config_add_disk_json(config, object, err)
+                    : machine_config_add_net_json(config, object, err);
+        json_decref(object);
+    }
+    return r;
+}

@@ -1,0 +1,56 @@
+// ferry-machine: the program that is a machine. The commands (machine_spawn.h), ferryd and keepers
+// start it. Users never do.
+//
+// It reads one start request, a document, from standard input. If its first arguments are
+// `--request FD`, it reads from that descriptor. All other arguments only name the machine, for
+// `ps` and for cluster/agent/process_search.h.
+//
+// The request says where the machine comes from:
+//
+//   description  as `ferry inspect` prints it. Alone, it is a new machine. A machine from a
+//                snapshot or another host may use the files and networks that it names.
+//   checked      with a new machine: the sender has checked the description and its disks
+//   saved        the name of a saved machine (host/machines/saved_machine.h)
+//   snapshot     a file: the machine continues from there. With `again`, it is a saved machine's.
+//   restore      instead: NAME@EPOCH, a named snapshot whose disks it has got (cluster_snapshots.h)
+//   receive      {listen, certificate, key, ca, peer, disk_bytes}: waits for the machine from
+//                another host. `disk_bytes`: its new disks are at most this large together. A
+//                command adds {token, insecure, new_disks, allow_images, keep, detach, stdio}, as
+//                in struct receiver.
+//   grants       {config, directories, nets}, as in struct grants. Without it, the description is
+//                complete, and gives the machine its name.
+//
+// And how it runs:
+//
+//   lease        {uuid, name, host, boot_id, epoch, deadline_ns, unbounded, begin_until_ns,
+//                keep_ns, new_disks, trace}, as in struct machine_lease_params. `unbounded`: the
+//                machine has no deadline, and the one here, if any, is for its start.
+//   runtime_dir, command, foreground, boot_files, name, load_whole, keep_clock, force, save, again,
+//   offline, record, holder, sandbox_off
+//                as in struct start_request
+//
+// A member that is missing has the meaning of an option that wasn't given. An unknown one is
+// ignored: an update can replace the program while its callers run.
+//
+// With `command`, the program has replaced that command. It becomes the machine, prints errors as
+// the command does, and ends with the machine's exit status.
+//
+// Otherwise the program ends when the machine runs in the background, or the receiver listens. Its
+// standard output is the answer: {code, text, status, name, address, token}. `code` is 0 or an
+// errno, `text` says what is wrong, and `status` is the exit status. `name` is that of a machine
+// that runs. A receiver has the address and the token for the source.
+#pragma once
+
+#include <limits.h>
+
+#include "base/error.h"
+
+#define MACHINE_PROGRAM        "ferry-machine"
+#define MACHINE_REQUEST_OPTION "--request"
+
+// Finds ferry-machine: beside the running program, as in the build tree, or in ../libexec/ferry
+// from there. A file of a third user doesn't count. Returns 0, or -errno with a message.
+int machine_program_find(char path[PATH_MAX], struct error *err);
+
+// Reads the request from `fd`, and closes it unless it is standard input. Returns the exit status.
+int machine_program_run(int fd);

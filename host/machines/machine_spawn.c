@@ -1,0 +1,329 @@
+#include "host/machines/machine_spawn.h"
+
+#include <fcntl.h>
+#include <spawn.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+#include "base/process/run_program.h"
+#include "host/machines/machine_program.h"
+
+enum { COMMAND_LINE_LIMIT = 8 << 20 };
+
+const char *const sandbox_choice_names[] = {"on", "off", NULL};
+
+// ---- the request ----
+
+// A request while it is written. After an error it isn't sent: without one of its members, it would
+// mean another start.
+struct spawn_document {
+    json_t *object;
+    int failure; // the exit status of an error
+    struct error err;
+};
+
+// Takes `value`, and adds it to a member of the document, or to the document itself.
+static void spawn_set(struct spawn_document *d, json_t *object, const char *key, json_t *value)
+{
+    if (json_object_set_new(object, key, value) != 0 && !d->err.code)
+        error_set(&d->err, ENOMEM, "out of memory");
+}
+
+// A document can only have UTF-8. `text` may be NULL.
+static void spawn_check_text(struct spawn_document *d, const char *text)
+{
+    json_auto_t *value = json_string(text ? text : "");
+    if (!value && !d->err.code)
+        error_set(&d->err, EINVAL, "'%s' isn't valid UTF-8", text ? text : "");
+}
+
+static void spawn_set_text(struct spawn_document *d, json_t *object, const char *key,
+                           const char *text)
+{
+    spawn_check_text(d, text);
+    if (text)
+        spawn_set(d, object, key, json_string(text));
+}
+
+static void spawn_set_texts(struct spawn_document *d, json_t *object, const char *key,
+                            const char *const *texts, unsigned count)
+{
+    json_t *list = json_array();
+    for (unsigned i = 0; i < count; i++) {
+        spawn_check_text(d, texts[i]);
+        json_array_append_new(list, json_string(texts[i]));
+    }
+    spawn_set(d, object, key, list);
+}
+
+static void spawn_check_description(struct spawn_document *d, const struct machine_config *config)
+{
+    const char *const texts[] = {config->kernel, config->initrd, config->append,
+                                 config->firmware_vars, config->vsock.socket};
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
+        spawn_check_text(d, texts[i]);
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        spawn_check_text(d, config->disks[i].path);
+        spawn_check_text(d, config->disks[i].base);
+    }
+    for (unsigned i = 0; i < config->net_count; i++)
+        spawn_check_text(d, config->nets[i].interface);
+    for (unsigned i = 0; i < config->share_count; i++) {
+        spawn_check_text(d, config->shares[i].path);
+        spawn_check_text(d, config->shares[i].mount);
+    }
+    for (unsigned i = 0; i < config->oem_string_count; i++)
+        spawn_check_text(d, config->oem_strings[i]);
+}
+
+static void spawn_set_description(struct spawn_document *d, const struct machine_config *config)
+{
+    spawn_check_description(d, config);
+    json_t *description = machine_config_to_json(config);
+    if (!*config->name)
+        json_object_del(description, "name");
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (config->disks[i].is_local) // descriptions are saved without it
+            spawn_set(d, json_array_get(json_object_get(description, "disks"), i), "local",
+                      json_true());
+    spawn_set(d, d->object, "description", description);
+}
+
+static void spawn_set_grants(struct spawn_document *d, const struct grants *grants)
+{
+    json_t *object = json_object();
+    spawn_set_description(d, &grants->devices);
+    spawn_set_text(d, object, "config", grants->config);
+    spawn_set_texts(d, object, "directories", grants->directories, grants->directory_count);
+    spawn_set_texts(d, object, "nets", grants->nets, grants->net_count);
+    spawn_set(d, d->object, "grants", object);
+}
+
+static void spawn_set_lease(struct spawn_document *d, const struct machine_lease_params *lease)
+{
+    char uuid[UUID_TEXT_SIZE];
+    bool unbounded = lease->deadline_ns == LEASE_UNBOUNDED;
+    json_t *object = json_from_fields((struct json_field[]){
+        {"uuid", json_string(uuid_format(&lease->uuid, uuid))},
+        {"name", json_string(lease->name)},
+        {"host", json_string(lease->host)},
+        {"epoch", json_integer((json_int_t)lease->epoch)},
+        {"deadline_ns", json_integer(unbounded ? 0 : (json_int_t)lease->deadline_ns)},
+        {"unbounded", json_boolean(unbounded)},
+        {"begin_until_ns", json_integer((json_int_t)lease->begin_until_ns)},
+        {"keep_ns", json_integer(lease->keep_ns > INT64_MAX ? INT64_MAX : (int64_t)lease->keep_ns)},
+        {"new_disks", json_integer(lease->new_disks)},
+        {0}});
+    spawn_set_text(d, object, "boot_id", lease->boot_id);
+    spawn_set_text(d, object, "trace", lease->trace);
+    spawn_set(d, d->object, "lease", object);
+}
+
+static struct spawn_document spawn_begin(const struct start_request *request)
+{
+    struct spawn_document d = {.failure = STATUS_FAILED};
+    d.object =
+        json_from_fields((struct json_field[]){{"foreground", json_boolean(request->foreground)},
+                                               {"load_whole", json_boolean(request->load_whole)},
+                                               {"keep_clock", json_boolean(request->keep_clock)},
+                                               {"force", json_boolean(request->force)},
+                                               {"save", json_boolean(request->save)},
+                                               {"again", json_boolean(request->again)},
+                                               {"offline", json_boolean(request->offline)},
+                                               {"sandbox_off", json_boolean(request->sandbox_off)},
+                                               {0}});
+    spawn_set_text(&d, d.object, "runtime_dir", request->runtime_dir);
+    spawn_set_text(&d, d.object, "command", request->command);
+    spawn_set_text(&d, d.object, "boot_files", request->boot_files);
+    spawn_set_text(&d, d.object, "name", request->name);
+    if (request->grants)
+        spawn_set_grants(&d, request->grants);
+    if (request->lease)
+        spawn_set_lease(&d, request->lease);
+    return d;
+}
+
+// Returns a descriptor with the request, which a new program inherits, or -errno with a message.
+static int spawn_write_request(const json_t *object, struct error *err)
+{
+    int fd = memfd_create("start request", 0);
+    int r = fd < 0 ? -errno : json_file_write(fd, object);
+    if (!r)
+        lseek(fd, 0, SEEK_SET);
+    if (r && fd >= 0)
+        close(fd);
+    return r ? error_set_errno(err, -r, "writing the start request") : fd;
+}
+
+// ---- the program ----
+
+struct spawn_call {
+    char program[PATH_MAX], descriptor[16];
+    char *line; // of this process
+    char **arguments;
+};
+
+// The machine's process shows the arguments of this command, so that `ps` tells machines apart.
+static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct error *err)
+{
+    size_t length = 0, count = 0;
+    int r = machine_program_find(call->program, err);
+    if (r)
+        return r;
+    auto_close int fd = open("/proc/self/cmdline", O_RDONLY | O_CLOEXEC);
+    r = fd < 0 ? -errno : bounded_read(fd, COMMAND_LINE_LIMIT, &call->line, &length);
+    if (r)
+        return error_set_errno(err, -r, "reading /proc/self/cmdline");
+    for (size_t i = 0; i < length; i++)
+        count += !call->line[i];
+    char **next = call->arguments = calloc(count + 4, sizeof(char *));
+    if (!next)
+        return error_set(err, ENOMEM, "out of memory");
+    snprintf(call->descriptor, sizeof(call->descriptor), "%d", request_fd);
+    *next++ = call->program;
+    *next++ = (char *)MACHINE_REQUEST_OPTION;
+    *next++ = call->descriptor;
+    for (size_t at = strlen(call->line) + 1; at < length; at += strlen(call->line + at) + 1)
+        *next++ = call->line + at;
+    return 0;
+}
+
+// Starts the program with `output` as its standard output. It inherits what this process has
+// inherited: a path such as /dev/fd/5 may name it, or it may be a lock of the caller.
+static int spawn_start_program(const struct spawn_call *call, int output, pid_t *child)
+{
+    posix_spawn_file_actions_t actions;
+    int code = posix_spawn_file_actions_init(&actions);
+    if (code)
+        return -code;
+    code = posix_spawn_file_actions_adddup2(&actions, output, STDOUT_FILENO);
+    if (!code)
+        code = posix_spawn(child, call->program, &actions, NULL, call->arguments, environ);
+    posix_spawn_file_actions_destroy(&actions);
+    return -code;
+}
+
+// Runs the program to its end. Returns its answer, or NULL with a message.
+static json_t *spawn_ask(const struct spawn_call *call, struct error *err)
+{
+    int ends[2], how = 0;
+    pid_t child = 0;
+    if (pipe2(ends, O_CLOEXEC) != 0) {
+        error_set_errno(err, errno, "making a pipe");
+        return NULL;
+    }
+    auto_close int input = ends[0];
+    int r = spawn_start_program(call, ends[1], &child);
+    close(ends[1]);
+    if (r) {
+        error_set_errno(err, -r, "starting '%s'", call->program);
+        return NULL;
+    }
+    json_t *answer = json_file_read(input, JSON_DISABLE_EOF_CHECK, NULL);
+    program_wait(child, &how);
+    if (!answer && WIFSIGNALED(how))
+        error_set(err, EIO, "the machine's process died of signal %d", WTERMSIG(how));
+    else if (!answer)
+        error_set(err, EIO, "'%s' has ended without an answer", call->program);
+    return answer;
+}
+
+static int spawn_in_background(const struct spawn_call *call, const struct start_request *request,
+                               int failure, struct error *err)
+{
+    json_auto_t *answer = spawn_ask(call, err);
+    if (!answer)
+        return failure;
+    int code = (int)json_field_number(answer, "code");
+    int status = (int)json_field_number(answer, "status");
+    if (code)
+        error_set(err, code, "%s", json_field_text(answer, "text"));
+    if (status == STATUS_OK && request->started)
+        request->started(request->opaque, json_field_text(answer, "name"));
+    return status;
+}
+
+// Sends the document, and frees it.
+static int spawn_send(struct spawn_document *d, const struct start_request *request,
+                      struct error *err)
+{
+    struct spawn_call call = {0};
+    int status = d->failure;
+    // The new program inherits this copy.
+    auto_close int record = request->record ? fcntl(request->record, F_DUPFD, 3) : -1;
+    if (request->record && record < 0)
+        error_set_errno(&d->err, errno, "passing on the machine's record");
+    spawn_set(d, d->object, "record", json_integer(record < 0 ? 0 : record));
+    if (d->err.code)
+        *err = d->err;
+    auto_close int fd = d->err.code ? -1 : spawn_write_request(d->object, err);
+    json_decref(d->object);
+    int r = fd < 0 ? fd : spawn_prepare_call(&call, fd, err);
+    if (!r && request->command) {
+        fflush(NULL);
+        execv(call.program, call.arguments);
+        error_set_errno(err, errno, "starting '%s'", call.program);
+    } else if (!r) {
+        status = spawn_in_background(&call, request, d->failure, err);
+    }
+    free(call.arguments);
+    free(call.line);
+    return status;
+}
+
+// ---- where the machine comes from ----
+
+int machine_spawn(const struct machine_config *config, const struct start_request *request,
+                  struct error *err)
+{
+    struct spawn_document d = spawn_begin(request);
+    d.failure = start_failure_status(config);
+    spawn_set_description(&d, config);
+    spawn_set(&d, d.object, "checked", json_true());
+    return spawn_send(&d, request, err);
+}
+
+int machine_spawn_saved(const char *name, const struct start_request *request, struct error *err)
+{
+    struct spawn_document d = spawn_begin(request);
+    spawn_set_text(&d, d.object, "saved", name);
+    return spawn_send(&d, request, err);
+}
+
+int machine_spawn_snapshot(const char *path, const struct start_request *request, struct error *err)
+{
+    struct spawn_document d = spawn_begin(request);
+    spawn_set_text(&d, d.object, "snapshot", path);
+    return spawn_send(&d, request, err);
+}
+
+int machine_spawn_receiver(const struct receiver *receiver, struct error *err)
+{
+    struct spawn_document d = spawn_begin(&receiver->request);
+    uint64_t bytes = receiver->new_disks_size;
+    json_t *place = json_from_fields((struct json_field[]){
+        {"disk_bytes", json_integer(bytes > INT64_MAX ? INT64_MAX : (int64_t)bytes)},
+        {"insecure", json_boolean(receiver->insecure)},
+        {"allow_images", json_boolean(receiver->allow_images)},
+        {"keep", json_boolean(receiver->keep)},
+        {"detach", json_boolean(receiver->detach)},
+        {"stdio", json_boolean(receiver->stdio)},
+        {0}});
+    spawn_set_text(&d, place, "listen", receiver->listen);
+    spawn_set_text(&d, place, "token", receiver->token);
+    spawn_set_text(&d, place, "certificate", receiver->tls_certificate);
+    spawn_set_text(&d, place, "key", receiver->tls_key);
+    spawn_set_text(&d, place, "ca", receiver->tls_ca);
+    spawn_set_text(&d, place, "peer", receiver->tls_peer);
+    spawn_set_text(&d, place, "new_disks", receiver->new_disks);
+    spawn_set(&d, d.object, "receive", place);
+    return spawn_send(&d, &receiver->request, err);
+}

@@ -1,0 +1,127 @@
+#include "host/machines/ssh_server.h"
+
+#include <arpa/inet.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/json_fields.h"
+#include "base/wait_ready.h"
+#include "devices/net/net_mac.h"
+#include "host/machines/login.h"
+#include "host/machines/machine_client.h"
+#include "host/networks/network.h"
+
+enum { SSH_PORT = 22, GREETING_MS = 2000 };
+
+bool ssh_server_is_reachable(const struct machine_config *config)
+{
+    bool found = login_find_port(config) != 0;
+    for (unsigned i = 0; i < config->net_count && !found; i++) {
+        json_auto_t *network = NULL;
+        if (config->nets[i].kind != NET_NAMED ||
+            network_inspect(config->nets[i].interface, &network, NULL) != 0)
+            continue;
+        found = json_is_true(json_object_get(network, "dhcp"));
+    }
+    return found;
+}
+
+// Finds the address that DHCP has given to a card.
+static bool find_address(const struct machine_config *config, unsigned index,
+                         struct in_addr *address)
+{
+    json_t *network, *machine;
+    uint8_t mac[6];
+    char text[NET_MAC_TEXT_SIZE];
+    size_t i;
+    bool found = false;
+    if (network_inspect(config->nets[index].interface, &network, NULL) != 0)
+        return false;
+    machine_config_net_mac(config, index, mac);
+    net_mac_format(mac, text);
+    json_array_foreach (json_object_get(network, "machines"), i, machine)
+        found = found || (strcmp(json_field_text(machine, "mac"), text) == 0 &&
+                          inet_pton(AF_INET, json_field_text(machine, "address"), address) == 1);
+    json_decref(network);
+    return found;
+}
+
+bool ssh_server_find(const void *opaque, struct sockaddr_in *server)
+{
+    const struct machine_config *config = opaque;
+    uint16_t port = login_find_port(config);
+    *server = (struct sockaddr_in){.sin_family = AF_INET,
+                                   .sin_port = htons(port ? port : SSH_PORT),
+                                   .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    bool found = port != 0;
+    for (unsigned i = 0; i < config->net_count && !found; i++)
+        found = config->nets[i].kind == NET_NAMED && find_address(config, i, &server->sin_addr);
+    return found;
+}
+
+static int connect_once(const struct sockaddr_in *server, uint64_t end)
+{
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd < 0)
+        return -errno;
+    int r = connect(fd, (const struct sockaddr *)server, sizeof(*server));
+    if ((r == 0 || errno == EINPROGRESS) && wait_ready(fd, POLLOUT, end) == 0)
+        return fd;
+    close(fd);
+    return -EAGAIN;
+}
+
+// Whether the server sends its greeting (RFC 4253, 4.2). passt accepts connections before the guest
+// has a server, and closes them again. That of Debian 12 completes a connection to the guest only
+// when the client has sent something.
+static bool greets(const struct sockaddr_in *server, uint64_t end)
+{
+    char greeting[4];
+    auto_close int fd = connect_once(server, end);
+    if (fd < 0)
+        return false;
+    // Closing resets the connection. After a normal end, passt would use a whole CPU until the
+    // guest answers.
+    setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
+    return send(fd, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0 &&
+           wait_ready(fd, POLLIN, end) == 0 && recv(fd, greeting, sizeof(greeting), 0) > 0;
+}
+
+// Returns a connection for the caller's SSH client, or -EAGAIN if no server answers yet.
+static int ssh_server_connect_server(const struct sockaddr_in *server)
+{
+    uint64_t end = clock_monotonic_ns() + GREETING_MS * NSEC_PER_MSEC;
+    int fd = greets(server, end) ? connect_once(server, end) : -EAGAIN;
+    if (fd >= 0)
+        fcntl(fd, F_SETFL, fcntl(fd, F_GETFL) & ~O_NONBLOCK);
+    return fd;
+}
+
+int ssh_server_connect(struct control_client *machine, struct error *err)
+{
+    struct machine_config config;
+    struct sockaddr_in server;
+    json_auto_t *description = NULL;
+    int r = control_client_call(machine, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &description,
+                                err);
+    if (r)
+        return r;
+    if (machine_config_init(&config) != 0)
+        r = error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = machine_config_from_json(&config, description, err);
+    if (!r && !ssh_server_is_reachable(&config))
+        r = error_set(
+            err, ENETUNREACH,
+            "the machine has neither a network of the kind 'user' nor one that gives addresses "
+            "(ferry net ls)");
+    if (!r)
+        r = ssh_server_find(&config, &server) ? ssh_server_connect_server(&server) : -EAGAIN;
+    machine_config_free(&config);
+    return r;
+}

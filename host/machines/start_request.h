@@ -1,0 +1,67 @@
+// What a machine's process has to know besides the machine's description. It gets this as a
+// document (machine_program.h).
+#pragma once
+
+#include <stdbool.h>
+
+#include "base/options.h"
+#include "host/machines/arrival.h"
+#include "migrate/snapshot/snapshot.h"
+#include "migrate/target.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/grants.h"
+#include "vmm/machine_lease.h"
+
+struct start_request {
+    const char *runtime_dir; // NULL: the default
+    // The command whose own process becomes the machine, such as "run". NULL: a new process does.
+    const char *command;
+    bool foreground; // with `command`: standard input and output are the guest's console
+    // For the first start from an image: the file with which it starts without firmware
+    // (vmm/boot/boot_files.h). NULL, or a missing file: by firmware.
+    const char *boot_files;
+    // Called once the machine runs. May be NULL.
+    void (*started)(void *opaque, const char *name);
+    void *opaque;
+    // For a machine that comes from another host. The description then belongs to this target. NULL
+    // otherwise.
+    struct migration_target *incoming;
+    struct arrival arrival; // the files that it gets on this host
+    // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
+    // otherwise.
+    struct snapshot_file *snapshot;
+    // For both: the name that the machine gets (NULL: it keeps its own), and what it may use of
+    // this host.
+    const char *name;
+    struct grants *grants;
+    bool own_images; // the kernel and initrd are those of `grants`, not those that came with it
+    bool load_whole; // read the snapshot's memory instead of mapping it
+    bool keep_clock; // the guest's clock continues from the time of the snapshot
+    // With a snapshot: restore it even if a disk has changed since. With `again`: start the machine
+    // even if it may run on another host.
+    bool force;
+    // Keep the description for `ferry start` (host/machines/saved_machine.h).
+    bool save;
+    bool again; // the description comes from there
+    // The guest doesn't run: the machine is paused from its start, migrates, and ends. For both
+    // hosts.
+    bool offline;
+    int record; // of migrations, from saved_migration_open(); 0: the process opens it
+    // For a machine that a cluster manages. NULL otherwise.
+    const struct machine_lease_params *lease;
+    // Another host that has the machine's own disks, by the cluster's record. NULL: none has.
+    const char *holder;
+    bool sandbox_off;
+};
+
+// Gives a machine of a cluster the identity of its lease, and a port for `ferry ssh`. Does nothing
+// without a lease. Returns 0, or -errno with a message: -EINVAL if the machine has another UUID.
+int start_request_manage(struct machine_config *config, const struct machine_lease_params *lease,
+                         struct error *err);
+
+// The exit status when ferry itself fails. It depends on debug_exit, where odd statuses belong to
+// the guest.
+static inline int start_failure_status(const struct machine_config *config)
+{
+    return config->debug_exit ? STATUS_USAGE : STATUS_FAILED;
+}

@@ -1,0 +1,81 @@
+#include "host/provision/boot_source.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "host/images/image_format.h"
+
+// A block device is the user's choice, whatever it contains. Other files could be anything.
+static int recognise_content(int fd, bool is_device, const char *path, enum boot_source *source,
+                             struct error *err)
+{
+    struct boot_disk disk;
+    enum image_format format;
+    if (image_format_is_appliance(fd)) {
+        *source = BOOT_SOURCE_FORMAT;
+        return 0;
+    }
+    int r = image_format_find_in_file(fd, &disk, &format, err);
+    if (r == -ENODATA && is_device) {
+        err->code = r = 0;
+        format = IMAGE_FORMAT_RAW;
+    }
+    if (r == -ENODATA)
+        return error_set(err, EINVAL,
+                         "'%s' is neither a disk, an installer nor a kernel: it has no partition "
+                         "table and no file system. If it is the data of a guest, use --disk %s",
+                         path, path);
+    if (r)
+        return error_prefix(err, "'%s'", path);
+    *source = format == IMAGE_FORMAT_RAW      ? BOOT_SOURCE_DISK
+              : format == IMAGE_FORMAT_CDROM  ? BOOT_SOURCE_CDROM
+              : format == IMAGE_FORMAT_KERNEL ? BOOT_SOURCE_KERNEL
+                                              : BOOT_SOURCE_FORMAT;
+    return 0;
+}
+
+// Names of images consist of these characters: debian, debian:12, ubuntu:24.04.
+static bool is_image_name(const char *text)
+{
+    return *text && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789.:-_") == strlen(text);
+}
+
+int boot_source_recognise(const char *text, enum boot_source *source, struct error *err)
+{
+    // A pipe would block.
+    int fd = open(text, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd < 0 && errno == ENOENT && is_image_name(text)) {
+        *source = BOOT_SOURCE_IMAGE;
+        return 0;
+    }
+    if (fd < 0 && errno == ENOENT && strstr(text, "://"))
+        return error_set(
+            err, EINVAL,
+            "'%s' is an address: download the file first (curl -LO ADDRESS), and start "
+            "it with `ferry run FILE`",
+            text);
+    if (fd < 0 && errno == ENOENT)
+        return error_set(err, ENOENT,
+                         "there is no file '%s'. Images have names such as debian:12 (`ferry image "
+                         "search` lists them)",
+                         text);
+    if (fd < 0)
+        return error_set_errno(err, errno, "'%s'", text);
+    struct stat st;
+    int r = 0;
+    if (fstat(fd, &st) != 0)
+        r = error_set_errno(err, errno, "'%s'", text);
+    else if (S_ISDIR(st.st_mode) && is_image_name(text))
+        *source = BOOT_SOURCE_IMAGE; // a folder with this name, such as ferry's own "debian"
+    else if (!S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
+        r = error_set(err, EINVAL, "'%s' is neither a file nor a block device", text);
+    else
+        r = recognise_content(fd, S_ISBLK(st.st_mode), text, source, err);
+    close(fd);
+    return r;
+}

@@ -1,0 +1,353 @@
+#include "host/provision/new_machine.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/files/data_dir.h"
+#include "base/process/run_program.h"
+#include "host/images/boot_reader.h"
+#include "host/images/catalogue.h"
+#include "host/machines/image_check.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/saved_machine.h"
+#include "vmm/machine.h"
+
+const char *const new_machine_agent_names[] = {"auto", "on", "off", NULL};
+
+int new_machine_option_publish(void *options, const char *text, struct error *err)
+{
+    struct new_machine_options *o = options;
+    if (o->port_count == PORT_FORWARDS_LIMIT)
+        return error_set(err, EINVAL, "more than %d ports", PORT_FORWARDS_LIMIT);
+    o->ports[o->port_count++] = text;
+    return 0;
+}
+
+int new_machine_option_vars(void *config, const char *text, struct error *err)
+{
+    return machine_option_set_text(&((struct machine_config *)config)->firmware_vars, text, err);
+}
+
+int new_machine_option_boot(void *config, const char *text, struct error *err)
+{
+    return machine_config_set_boot(config, text, err);
+}
+
+int new_machine_publish(const struct new_machine_options *options, struct machine_config *config,
+                        struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < options->port_count && !r; i++)
+        r = machine_config_publish(config, options->ports[i], err);
+    return r;
+}
+
+void new_machine_set_agent(const struct new_machine_options *options, struct machine_config *config)
+{
+    config->guest_agent =
+        options->agent == AGENT_AUTO ? !config->kernel : options->agent == AGENT_ON;
+}
+
+// ---- images ----
+
+static int refuse_name(const char *name, struct error *err)
+{
+    return error_set(err, EEXIST,
+                     "there is already a machine named '%s': start it (ferry start %s), remove it "
+                     "(ferry rm %s), or choose another --name",
+                     name, name, name);
+}
+
+static int check_catalogue(const char *what, struct error *err)
+{
+    struct catalogue catalogue;
+    struct published_image image;
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    r = catalogue_find(&catalogue, what, &image, err);
+    catalogue_free(&catalogue);
+    return r == -ENOENT ? error_prefix(err, "'%s' is no file here", what) : r;
+}
+
+// The rest of the description comes from the image.
+static int check_description(struct machine_config *config, struct error *err)
+{
+    int r = image_check_disks(config, err);
+    struct machine_config whole = *config;
+    if (!*whole.name)
+        snprintf(whole.name, sizeof(whole.name), "vm");
+    if (!whole.memory)
+        whole.memory = NEW_MACHINE_IMAGE_MEMORY;
+    if (!whole.cpus)
+        whole.cpus = 1;
+    if (!whole.kernel && !whole.firmware)
+        whole.firmware = FIRMWARE_UEFI;
+    return r ? r : machine_config_check(&whole, err);
+}
+
+// A download can take long. So this reports before it what would fail after it.
+static int check_before_download(const struct new_machine *machine, struct machine_config *config,
+                                 struct error *err)
+{
+    int described = check_description(config, err);
+    if (described)
+        return described;
+    if (*config->name && saved_machine_has_directory(machine->runtime_dir, config->name))
+        return refuse_name(config->name, err);
+    int r = program_check_installed("ssh-keygen", "openssh-client", err);
+    return r ? r : machine_files_check_host(config, err);
+}
+
+// Finds the image in the store, or brings it there.
+static int new_machine_get_image(struct new_machine *machine, struct machine_config *config,
+                                 const char *what, bool is_file, struct error *err)
+{
+    int r = image_store_open(&machine->store, NULL, err);
+    if (r)
+        return r;
+    if (!is_file) {
+        r = image_store_find(&machine->store, what, &machine->image, err);
+        if (r != -ENOENT)
+            return r;
+    }
+    r = is_file ? 0 : check_catalogue(what, err);
+    if (!r)
+        r = check_before_download(machine, config, err);
+    if (r)
+        return r;
+    err->code = 0;
+    return is_file
+               ? image_store_import(&machine->store, what, NULL, &machine->transfer,
+                                    &machine->image, err)
+               : image_store_pull(&machine->store, what, &machine->transfer, &machine->image, err);
+}
+
+// A user who chooses how the machine boots wants to see firmware. Only firmware sets up the plain
+// framebuffer of a screen. An empty file says that the image has no boot files.
+static int find_boot_files(struct new_machine *machine, const struct machine_config *config,
+                           struct error *err)
+{
+    struct stat st;
+    char path[PATH_MAX];
+    int r = image_boot_files_path(&machine->image, path, err);
+    if (!r && !config->boot_count && !config->firmware_vars && !config->screen &&
+        stat(path, &st) == 0 && st.st_size)
+        memcpy(machine->boot_files, path, sizeof(path));
+    return r;
+}
+
+// An imported machine keeps its size and its network cards, unless the user has chosen others.
+static int take_hardware(struct new_machine *machine, struct machine_config *config,
+                         bool chose_nets, struct error *err)
+{
+    int r = 0;
+    json_auto_t *hardware = image_read_machine(&machine->image);
+    json_int_t cpus = json_integer_value(json_object_get(hardware, "cpus"));
+    json_int_t nets = json_integer_value(json_object_get(hardware, "nets"));
+    if (!config->cpus && cpus > 0)
+        config->cpus = cpus < MACHINE_CPUS_LIMIT ? (unsigned)cpus : MACHINE_CPUS_LIMIT;
+    if (!config->memory)
+        config->memory =
+            (uint64_t)json_integer_value(json_object_get(hardware, "memory")) >> 20 << 20;
+    for (json_int_t i = 1; i < nets && i < MACHINE_NETS_LIMIT && !chose_nets && !r; i++)
+        r = machine_option_add_net(config, "user", err);
+    machine->further_disks = json_incref(json_object_get(hardware, "disks"));
+    return r;
+}
+
+static int new_machine_prepare_image(struct new_machine *machine, struct machine_config *config,
+                                     const char *what, bool is_file, struct error *err)
+{
+    bool chose_nets = config->net_count;
+    int r = chose_nets ? 0 : machine_option_add_net(config, "user", err);
+    if (!r)
+        r = new_machine_get_image(machine, config, what, is_file, err);
+    if (r)
+        return r;
+    machine->from_image = true;
+    r = take_hardware(machine, config, chose_nets, err);
+    if (r)
+        return r;
+    if (!config->firmware && !config->kernel) {
+        config->firmware = machine->image.firmware;
+        r = find_boot_files(machine, config, err);
+        if (r)
+            return r;
+    }
+    // Memory that the guest doesn't use returns to the host.
+    config->balloon = true;
+    return 0;
+}
+
+int new_machine_prepare(struct new_machine *machine, struct machine_config *config,
+                        const char *what, struct error *err)
+{
+    enum boot_source source;
+    int r = boot_source_recognise(what, &source, err);
+    if (r)
+        return r;
+    if (source != BOOT_SOURCE_FORMAT && source != BOOT_SOURCE_IMAGE &&
+        login_is_wanted(&machine->options.login))
+        return error_set(err, EINVAL,
+                         "--user, --ssh-key and --user-data are for images, and '%s' is none: "
+                         "`ferry image import` makes one of it",
+                         what);
+    switch (source) {
+    case BOOT_SOURCE_KERNEL:
+        if (config->kernel)
+            return error_set(err, EINVAL, "'%s' and --kernel are two kernels", what);
+        return machine_option_set_text(&config->kernel, what, err);
+    case BOOT_SOURCE_DISK:
+        return machine_option_add_disk_path(config, what, "", true, err);
+    case BOOT_SOURCE_CDROM:
+        machine->from_iso = true;
+        config->screen |= !machine->options.no_screen; // most installers need one
+        // It comes after the other disks. So an installer starts while they are empty, and the
+        // installed system afterwards.
+        return machine_option_add_disk_path(config, what, ",ro", false, err);
+    case BOOT_SOURCE_FORMAT:
+        return new_machine_prepare_image(machine, config, what, true, err);
+    case BOOT_SOURCE_IMAGE:
+        return new_machine_prepare_image(machine, config, what, false, err);
+    }
+    return 0;
+}
+
+// ---- the machine's own files ----
+
+void new_machine_choose_name(struct new_machine *machine, struct machine_config *config)
+{
+    const char *base = *machine->image.distribution ? machine->image.distribution : "vm";
+    snprintf(config->name, sizeof(config->name), "%.30s", base);
+    for (unsigned i = 2; saved_machine_has_directory(machine->runtime_dir, config->name); i++)
+        snprintf(config->name, sizeof(config->name), "%.30s-%u", base, i);
+    machine->chose_name = true;
+}
+
+static int create_directory(struct new_machine *machine, const char *name, struct error *err)
+{
+    int r = saved_machine_path(machine->runtime_dir, name, NULL, machine->directory, err);
+    if (r)
+        return r;
+    char above[PATH_MAX];
+    snprintf(above, sizeof(above), "%s", machine->directory);
+    *strrchr(above, '/') = 0;
+    r = data_dir_create(above);
+    // mkdir() decides which of two commands gets the name.
+    if (!r && mkdir(machine->directory, 0700) != 0)
+        r = -errno;
+    if (r == -EEXIST)
+        return refuse_name(name, err);
+    if (r)
+        return error_set_errno(err, -r, "making '%s'", machine->directory);
+    r = saved_migration_open(machine->runtime_dir, name, true, err);
+    if (r < 0)
+        return r;
+    machine->record = r;
+    machine->created = true;
+    return 0;
+}
+
+int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t *size,
+                            struct error *err)
+{
+    uint64_t least = image->size > NEW_MACHINE_DISK_SIZE ? image->size : NEW_MACHINE_DISK_SIZE;
+    if (wanted && wanted < image->size)
+        return error_set(err, EINVAL, "--disk-size: the image '%s' needs at least %llu MiB",
+                         image->name, (unsigned long long)((image->size + 0xfffff) >> 20));
+    *size = ((wanted ? wanted : least) + 511) / 512 * 512;
+    return 0;
+}
+
+// Adds a disk of the machine's own, which begins as a copy of the image.
+static int add_own_disk(const struct new_machine *machine, struct machine_config *config,
+                        const struct image *image, const char *file, uint64_t size,
+                        struct error *err)
+{
+    char path[PATH_MAX];
+    bool first = image == &machine->image;
+    int r = image_store_use(&machine->store, image, machine->directory, err);
+    if (!r)
+        r = saved_machine_path(machine->runtime_dir, config->name, file, path, err);
+    if (!r)
+        r = machine_option_add_disk_path(config, path, "", first, err);
+    if (r)
+        return r;
+    struct disk_config *disk = &config->disks[first ? 0 : config->disk_count - 1];
+    disk->size = size;
+    return machine_option_set_text(&disk->base, image->path, err);
+}
+
+static int add_further_disks(const struct new_machine *machine, struct machine_config *config,
+                             struct error *err)
+{
+    json_t *digest;
+    size_t i;
+    json_array_foreach (machine->further_disks, i, digest) {
+        struct image image;
+        char file[32];
+        snprintf(file, sizeof(file), "disk%zu", i + 1);
+        const char *reference = json_string_value(digest);
+        int r = image_store_find(&machine->store, reference ? reference : "", &image, err);
+        if (r)
+            return error_prefix(err, "a further disk of the imported machine");
+        r = add_own_disk(machine, config, &image, file, image.size, err);
+        image_release(&image);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+int new_machine_create(struct new_machine *machine, struct machine_config *config,
+                       struct error *err)
+{
+    if (!machine->from_image)
+        return 0;
+    if (config->disk_count + json_array_size(machine->further_disks) >= MACHINE_DISKS_LIMIT)
+        return error_set(err, EINVAL, "a machine has at most %d disks", MACHINE_DISKS_LIMIT);
+    uint64_t size = 0;
+    int chosen = new_machine_choose_size(&machine->image, machine->options.disk_size, &size, err);
+    if (chosen)
+        return chosen;
+    int r = create_directory(machine, config->name, err);
+    // Another command has chosen the same name. Both may have waited for one download.
+    while (r == -EEXIST && machine->chose_name) {
+        new_machine_choose_name(machine, config);
+        err->code = 0;
+        r = create_directory(machine, config->name, err);
+    }
+    if (!r)
+        r = add_own_disk(machine, config, &machine->image, "disk", size, err);
+    if (!r)
+        r = add_further_disks(machine, config, err);
+    if (!r)
+        r = image_check_disks(config, err);
+    char path[PATH_MAX];
+    if (!r && config->firmware == FIRMWARE_UEFI && !config->firmware_vars) {
+        r = saved_machine_path(machine->runtime_dir, config->name, "uefi-variables", path, err);
+        if (!r)
+            r = machine_option_set_text(&config->firmware_vars, path, err);
+    }
+    if (r)
+        return r;
+    machine_config_choose_macs(config); // the guest's settings name them
+    return login_create(config, machine->directory, &machine->options.login, err);
+}
+
+void new_machine_end(struct new_machine *machine, const struct machine_config *config, bool started)
+{
+    if (machine->record)
+        close(machine->record);
+    if (machine->created && !started)
+        saved_machine_remove(machine->runtime_dir, config->name, NULL);
+    login_keys_free(&machine->options.login.keys);
+    json_decref(machine->further_disks);
+    if (!machine->from_image)
+        return;
+    image_release(&machine->image);
+    image_store_close(&machine->store);
+}

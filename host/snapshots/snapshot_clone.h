@@ -1,0 +1,14 @@
+// Makes a second machine from a named snapshot (host/snapshots/snapshots.h).
+//
+// It has copies of the disks, a new UUID, new MAC addresses, and, if ferry made the login of the
+// first one, a new seed: cloud-init then makes a new host name, machine ID and host keys. It boots
+// from its disks. The snapshot's memory isn't used, because a guest that continues would keep the
+// addresses and keys of the first machine.
+#pragma once
+
+#include "base/error.h"
+
+// The new machine is saved, and doesn't run. Returns 0, or -errno with a message and without a
+// machine.
+int snapshot_clone(const char *runtime_dir, const char *machine, const char *snapshot,
+                   const char *name, struct error *err);

@@ -1,0 +1,114 @@
+#include "host/snapshots/snapshot_plan.h"
+
+#include <fcntl.h>
+#include <linux/fs.h>
+#include <sys/ioctl.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "host/snapshots/snapshot_tree.h"
+#include "migrate/snapshot/snapshot.h"
+
+enum { MARK_TIMEOUT_MS = 60000 };
+
+// Whether a copy would share its blocks with the file. Then it needs nearly no space.
+static bool plan_can_share(const struct snapshot_copy *copy, int from)
+{
+    const struct file_clone_range start = {.src_fd = from, .src_length = 64 << 10};
+    auto_close int probe = openat(copy->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    return probe >= 0 && ioctl(probe, FICLONERANGE, &start) == 0;
+}
+
+// Lets the machine mark what it writes to `disk`, and notes since which point it does. Returns 1, 0
+// if the machine has another file than this process finds at its path, or -errno with a message.
+static int plan_ask_for_marks(struct control_client *client, json_t *file, int disk,
+                              struct error *err)
+{
+    json_auto_t *marks = NULL;
+    json_int_t device, inode;
+    struct stat st;
+    const char *since;
+    int r = control_client_call(client, "snapshot.mark",
+                                json_pack("{s:s}", "path", snapshot_path_of(file)), NULL, 0,
+                                MARK_TIMEOUT_MS, &marks, err);
+    if (r)
+        return r;
+    return json_unpack(marks, "{s:s, s:I, s:I}", "since", &since, "device", &device, "inode",
+                       &inode) == 0 &&
+           fstat(disk, &st) == 0 && st.st_dev == (dev_t)device && st.st_ino == (ino_t)inode &&
+           json_object_set_new(file, "since", json_string(since)) == 0;
+}
+
+// Whether the machine's marks are all changes since the parent.
+static bool plan_marks_suffice(const struct snapshot_copy *copy, const json_t *file)
+{
+    int i = snapshot_find_file(copy->parent_record, snapshot_path_of(file), NULL);
+    const json_t *before = json_array_get(json_object_get(copy->parent_record, "files"), (size_t)i);
+    return json_equal(json_object_get(file, "since"), json_object_get(before, "point"));
+}
+
+// Begins a layer over the parent, with the changes that the machine has no marks for. Returns 1, 0
+// if the disk needs a whole copy, or -errno with a message. `client` is NULL if it doesn't run.
+static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *client,
+                            unsigned number, int disk, struct error *err)
+{
+    json_t *file = json_array_get(copy->files, number);
+    struct snapshot_layers below = {0};
+    struct error why = {0}; // a damaged parent must not prevent a snapshot
+    int r = snapshot_tree_open(copy->snapshots, copy->parent, snapshot_path_of(file), &below,
+                               &why) == 0 &&
+            below.count < SNAPSHOT_LAYERS_LIMIT;
+    if (r && client)
+        r = plan_ask_for_marks(client, file, disk, err);
+    if (r > 0 && lseek(disk, 0, SEEK_END) != (off_t)below.size)
+        r = 0;
+    int failed = r > 0 ? snapshot_layers_create(copy->fd, number, below.size) : 0;
+    if (r > 0 && !failed && !plan_marks_suffice(copy, file))
+        failed = snapshot_layers_compare(&below, disk, copy->fd, number);
+    snapshot_layers_close(&below);
+    if (!failed && r > 0 && json_object_set_new(file, "layer", json_true()) != 0)
+        failed = -ENOMEM;
+    return failed ? error_set_errno(err, -failed, "copying the changes of '%s'",
+                                    snapshot_path_of(file))
+                  : r;
+}
+
+bool snapshot_plan_is_layer(const json_t *file)
+{
+    return json_is_true(json_object_get(file, "layer"));
+}
+
+int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int layers,
+                  struct error *err)
+{
+    uint64_t bytes = 0;
+    struct statvfs space;
+    struct stat st;
+    for (unsigned i = 0; i < json_array_size(copy->files); i++) {
+        const json_t *file = json_array_get(copy->files, i);
+        auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
+        if (from < 0 || fstat(from, &st) != 0)
+            return error_set_errno(err, from < 0 ? -from : errno, "copying '%s'",
+                                   snapshot_path_of(file));
+        if (plan_can_share(copy, from))
+            continue;
+        int r = layers > 0 && copy->parent_record && json_is_true(json_object_get(file, "disk"))
+                    ? plan_begin_layer(copy, client, i, from, err)
+                    : 0;
+        if (r < 0) {
+            snapshot_explain_lack_of_space(err);
+            return r;
+        }
+        layers -= r;
+        bytes += r ? 0 : (uint64_t)st.st_blocks * 512;
+    }
+    if (!bytes || fstatvfs(copy->fd, &space) != 0 || space.f_bavail * space.f_frsize > bytes)
+        return 0;
+    return error_set(err, ENOSPC,
+                     "the snapshot needs up to %llu MiB, and there are %llu MiB free in '%s': "
+                     "remove older ones (ferry snapshot rm), or free some space",
+                     (unsigned long long)(bytes >> 20),
+                     (unsigned long long)(space.f_bavail * space.f_frsize >> 20), copy->directory);
+}

@@ -1,0 +1,49 @@
+// The snapshots of one machine as a tree: each names its parent, whose files its layers lie on.
+// `snapshots` is their directory (snapshots.h).
+//
+// A snapshot is removed in two steps. The file "removed" takes it from users at once. A merge then
+// gives its children what they need of it, and deletes it. Any later merge completes one that was
+// interrupted.
+//
+// Locks, in this order: a command that changes the tree locks `snapshots`, and never waits for it.
+// snapshot_tree_lock() locks the directory above: shared to read layers, exclusive to merge them.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "base/ids.h"
+#include "host/snapshots/snapshot_layers.h"
+
+// Waits for the lock; `how` is LOCK_SH or LOCK_EX. Returns a descriptor or -errno with a message.
+int snapshot_tree_lock(int snapshots, int how, struct error *err);
+// Unlocks and closes a descriptor, unless it is negative.
+void snapshot_tree_unlock(int fd);
+
+// Reads a record, by its path in `dir`. Returns NULL with a message if that fails.
+json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err);
+// The same for that of a snapshot, which may be removed.
+json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err);
+// Writes a record to the directory `dir`, in one step. Returns 0 or -errno.
+int snapshot_tree_write(int dir, const char *file, const json_t *record);
+// Whether the snapshot is removed, and not merged yet.
+bool snapshot_tree_is_removed(int snapshots, const char *name);
+// Reads which snapshot the machine's disks come from. "" for none.
+void snapshot_tree_present(int snapshots, char name[NAME_LIMIT + 1]);
+int snapshot_tree_set_present(int snapshots, const char *name);
+// As snapshot_list().
+json_t *snapshot_tree_list(int snapshots);
+
+// Opens all layers of a snapshot's copy of `path`. The caller has the lock, and closes them also
+// after a failure. Returns 0 or -errno with a message.
+int snapshot_tree_open(int snapshots, const char *name, const char *path,
+                       struct snapshot_layers *layers, struct error *err);
+
+// The first step of a removal. It needs no space for data. Returns 0 or -errno.
+int snapshot_tree_remove(int snapshots, const char *name);
+// How many snapshots wait for their merge.
+unsigned snapshot_tree_count_removed(int snapshots);
+// The second step, for all. It takes the lock if there is work. Returns 0, or -errno with the
+// message of the last one that couldn't be merged.
+int snapshot_tree_merge(int snapshots, struct error *err);

@@ -1,0 +1,557 @@
+#include "host/snapshots/snapshots.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/descriptor_message.h"
+#include "base/files/confined_path.h"
+#include "base/files/data_dir.h"
+#include "base/files/sync_directory.h"
+#include "devices/block/block_overlay.h"
+#include "host/images/sparse.h"
+#include "host/images/store_internal.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_plan.h"
+#include "host/snapshots/snapshot_tree.h"
+#include "host/snapshots/snapshots_internal.h"
+#include "migrate/snapshot/snapshot.h"
+
+#define PARTIAL ".partial"
+
+// ---- places ----
+
+bool snapshot_name_is_valid(const char *text)
+{
+    return name_is_valid(text) && !strchr(text, '.');
+}
+
+int snapshots_path(const struct snapshot_home *home, const char *file, char *out, struct error *err)
+{
+    if (!home->directory)
+        return saved_machine_path(home->runtime_dir, home->machine, file, out, err);
+    return snprintf(out, PATH_MAX, "%s/%s", home->directory, file ? file : ".") < PATH_MAX
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%s'", home->directory);
+}
+
+json_t *snapshots_read_record(const char *path, struct error *err)
+{
+    const char *file;
+    auto_close int dir = path_open_parent(path, &file);
+    if (dir < 0) {
+        error_set_errno(err, -dir, "reading '%s'", path);
+        return NULL;
+    }
+    json_t *record = snapshot_tree_read_file(dir, file, err);
+    if (!record)
+        error_prefix(err, "'%.*s'", (int)(file - 1 - path), path);
+    return record;
+}
+
+int snapshot_file_path(const struct snapshot_home *home, const char *name, const char *file,
+                       char *out, struct error *err)
+{
+    char entry[NAME_LIMIT * 2 + 32];
+    snprintf(entry, sizeof(entry), "snapshots/%.*s%s%.32s", NAME_LIMIT, name, *file ? "/" : "",
+             file);
+    return snapshots_path(home, entry, out, err);
+}
+
+bool snapshot_is_saved(const struct snapshot_home *home, const char *name)
+{
+    char path[PATH_MAX];
+    return snapshot_name_is_valid(name) && name_is_valid(home->machine) &&
+           snapshot_file_path(home, name, "snapshot.json", path, NULL) == 0 &&
+           access(path, F_OK) == 0 && snapshot_file_path(home, name, "removed", path, NULL) == 0 &&
+           access(path, F_OK) != 0;
+}
+
+int snapshots_refuse_unknown(const char *machine, const char *name, struct error *err)
+{
+    return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
+                     machine);
+}
+
+int snapshots_open(const struct snapshot_home *home, bool create, struct error *err)
+{
+    char path[PATH_MAX];
+    int r = snapshots_path(home, "snapshots", path, err);
+    if (r)
+        return r;
+    r = create ? path_make_directory(path, 0700) : 0;
+    if (r && r != -EEXIST)
+        return error_set_errno(err, -r, "making '%s'", path);
+    int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
+    return fd >= 0 ? fd : error_set_errno(err, -fd, "'%s'", path);
+}
+
+int snapshots_lock(const struct snapshot_home *home, struct error *err)
+{
+    int fd = snapshots_open(home, true, err);
+    if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
+        return fd;
+    close(fd);
+    return error_set(err, EBUSY, "another command is working on snapshots of '%s': wait for it",
+                     home->machine);
+}
+
+static uint64_t nanoseconds_of(const struct timespec *time)
+{
+    return (uint64_t)time->tv_sec * NSEC_PER_SEC + (uint64_t)time->tv_nsec;
+}
+
+// ---- what a machine writes to ----
+
+static int snapshots_add_file(struct snapshot_copy *copy, const char *path, const char *what,
+                              bool is_disk, struct error *err)
+{
+    struct stat st;
+    auto_close int fd = path_open(path, O_PATH | O_CLOEXEC, 0);
+    if (fd < 0 || fstat(fd, &st) != 0)
+        return error_set_errno(err, fd < 0 ? -fd : errno, "%s '%s'", what, path);
+    if (!S_ISREG(st.st_mode))
+        return error_set(err, EINVAL,
+                         "%s '%s' is no file, so ferry can't copy it. Let its storage make a "
+                         "snapshot while the machine is paused, and save the memory to a file "
+                         "(ferry snapshot %s ./FILE)",
+                         what, path, copy->machine);
+    json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
+    return 0;
+}
+
+bool snapshot_has_map(const struct disk_config *disk)
+{
+    char map[PATH_MAX];
+    return disk->base && block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0;
+}
+
+static int find_files(struct snapshot_copy *copy, const struct machine_config *config,
+                      struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        char map[PATH_MAX];
+        if (disk->read_only)
+            continue;
+        r = snapshots_add_file(copy, disk->path, "disk", true, err);
+        if (!r && disk->base && snprintf(map, sizeof(map), "%s.map", disk->path) < PATH_MAX)
+            r = snapshots_add_file(copy, map, "disk", false, err);
+    }
+    if (!r && config->firmware_vars && access(config->firmware_vars, F_OK) == 0)
+        r = snapshots_add_file(copy, config->firmware_vars, "UEFI variables", false, err);
+    return r;
+}
+
+const char *snapshot_path_of(const json_t *file)
+{
+    return json_string_value(json_object_get(file, "path"));
+}
+
+// ---- making a snapshot ----
+
+// Makes the directory for the incomplete snapshot. An interrupted command may have left one.
+static int open_partial(struct snapshot_copy *copy, struct error *err)
+{
+    int r = image_remove_tree(copy->snapshots, PARTIAL);
+    if (!r && mkdirat(copy->snapshots, PARTIAL, 0700) != 0)
+        r = -errno;
+    copy->fd =
+        r ? -1 : openat(copy->snapshots, PARTIAL, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
+}
+
+// Completes merges, which frees space and names. Then the parent stays as it is.
+static int snapshots_find_parent(struct snapshot_copy *copy, struct error *err)
+{
+    struct error why = {0};
+    if (snapshot_tree_merge(copy->snapshots, &why) != 0 &&
+        snapshot_tree_is_removed(copy->snapshots, copy->name))
+        return error_set(err, why.code, "the name '%s' isn't free yet: %s", copy->name,
+                         why.message);
+    copy->layers = snapshot_tree_lock(copy->snapshots, LOCK_SH, err);
+    if (copy->layers < 0)
+        return copy->layers;
+    snapshot_tree_present(copy->snapshots, copy->parent);
+    if (*copy->parent)
+        copy->parent_record = snapshot_tree_read(copy->snapshots, copy->parent, NULL);
+    if (!copy->parent_record)
+        *copy->parent = 0;
+    return 0;
+}
+
+int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
+                        const struct machine_config *config, const char *name, struct error *err)
+{
+    *copy = (struct snapshot_copy){.machine = home->machine,
+                                   .name = name,
+                                   .snapshots = -1,
+                                   .layers = -1,
+                                   .fd = -1,
+                                   .files = json_array(),
+                                   .description = machine_config_to_json(config)};
+    copy->snapshots = snapshots_lock(home, err);
+    if (copy->snapshots < 0)
+        return copy->snapshots;
+    if (snapshot_is_saved(home, name))
+        return error_set(err, EEXIST,
+                         "'%s' has a snapshot '%s' already: choose another name, or remove it "
+                         "(ferry snapshot rm %s %s)",
+                         home->machine, name, home->machine, name);
+    int r = snapshot_file_path(home, name, "", copy->directory, err);
+    if (!r)
+        r = snapshot_file_path(home, PARTIAL, "", copy->partial, err);
+    if (!r)
+        r = open_partial(copy, err);
+    if (!r)
+        r = find_files(copy, config, err);
+    return r ? r : snapshots_find_parent(copy, err);
+}
+
+static int snapshots_open_copy(const struct snapshot_copy *copy, const char *name)
+{
+    return openat(copy->fd, name, O_RDWR | O_CREAT | O_NOFOLLOW | O_NOCTTY | O_CLOEXEC, 0600);
+}
+
+// Opens a file of the snapshot, and names it in a request as `key` of `object`.
+static void snapshots_pass_file(const struct snapshot_copy *copy, const char *name, json_t *object,
+                                const char *key, int *fds, unsigned *count, struct error *err)
+{
+    if (*count == DESCRIPTORS_IN_MESSAGE)
+        error_set(err, E2BIG, "the machine has too many disks for a snapshot");
+    else if ((fds[*count] = snapshots_open_copy(copy, name)) < 0)
+        error_set_errno(err, errno, "making a file in '%s'", copy->partial);
+    else
+        json_object_set_new(object, key, json_pack("{s:i}", "fd", (int)(*count)++));
+}
+
+// Creates the copies, and describes them for the machine.
+static json_t *snapshots_request(struct snapshot_copy *copy, int *fds, unsigned *count,
+                                 struct error *err)
+{
+    json_t *params = json_object(), *files = json_array();
+    if (copy->has_state)
+        snapshots_pass_file(copy, "state", params, "file", fds, count, err);
+    for (unsigned i = 0; i < json_array_size(copy->files) && !err->code; i++) {
+        char name[SNAPSHOT_FILE_NAME_SIZE];
+        json_t *file = json_array_get(copy->files, i);
+        json_t *entry = json_pack("{s:s}", "path", snapshot_path_of(file));
+        bool is_layer = snapshot_plan_is_layer(file);
+        snapshot_layers_name(i, is_layer ? ".layer" : "", name);
+        snapshots_pass_file(copy, name, entry, "copy", fds, count, err);
+        if (is_layer) {
+            snapshot_layers_name(i, ".map", name);
+            snapshots_pass_file(copy, name, entry, "map", fds, count, err);
+            json_object_set(entry, "since", json_object_get(file, "since"));
+        }
+        json_array_append_new(files, entry);
+    }
+    json_object_set_new(params, "files", files);
+    return params;
+}
+
+// Sends the request. Returns this side of its gate (migrate/snapshot.h), or -errno with a message.
+static int snapshots_ask(struct snapshot_copy *copy, struct control_client *client,
+                         struct error *err)
+{
+    int fds[DESCRIPTORS_IN_MESSAGE];
+    unsigned count = 1;
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, fds) != 0)
+        return error_set_errno(err, errno, "making a socket");
+    int gate = fds[1];
+    json_auto_t *params = snapshots_request(copy, fds, &count, err);
+    json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
+    int r = err->code
+                ? -err->code
+                : control_client_send(client, "snapshot", json_incref(params), fds, count, err);
+    while (count > 0)
+        close(fds[--count]);
+    if (r)
+        close(gate);
+    return r ? r : gate;
+}
+
+int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
+                          int (*prepare)(void *opaque, struct error *err), void *opaque,
+                          struct error *err)
+{
+    json_t *result = NULL, *file;
+    char byte = 0;
+    size_t i;
+    if (!control_client_has_feature(client, "snapshot-files"))
+        return error_set(err, EPROTONOSUPPORT,
+                         "'%s' was started by an older version of ferry, which can't copy disks: "
+                         "stop and start it first, or save only its memory (ferry snapshot %s "
+                         "./FILE)",
+                         copy->machine, copy->machine);
+    copy->has_state = memory;
+    // One message has the gate, the state, each file, and the map of each layer.
+    int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);
+    int r = snapshot_plan(copy, client, layers, err);
+    int gate = r ? r : snapshots_ask(copy, client, err);
+    if (gate < 0)
+        return gate;
+    // If the machine closes the gate, its answer has the reason.
+    r = recv(gate, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
+    if (!r)
+        send(gate, &byte, 1, MSG_NOSIGNAL);
+    close(gate);
+    struct error ignored = {0};
+    int answer = control_client_await(client, &result, r ? &ignored : err);
+    copy->was_running = json_is_true(json_object_get(result, "running"));
+    json_array_foreach (copy->files, i, file) {
+        // The machine's process may be hostile: it must not choose what a restore replaces.
+        static const char *const keys[] = {"size", "changed_ns", "point"};
+        const json_t *copied = json_array_get(json_object_get(result, "files"), i);
+        for (size_t k = 0; k < sizeof(keys) / sizeof(keys[0]); k++)
+            json_object_set(file, keys[k], json_object_get(copied, keys[k]));
+    }
+    json_decref(result);
+    return r ? r : answer;
+}
+
+// A layer has all changes already.
+static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, struct error *err)
+{
+    json_t *file = json_array_get(copy->files, number);
+    char name[SNAPSHOT_FILE_NAME_SIZE];
+    struct stat st;
+    auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
+    int r = from < 0 ? from : fstat(from, &st) != 0 ? -errno : 0;
+    if (!r && !snapshot_plan_is_layer(file)) {
+        auto_close int to = snapshots_open_copy(copy, snapshot_layers_name(number, "", name));
+        r = to < 0 ? -errno
+                   : sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
+    }
+    if (r) {
+        error_set_errno(err, -r, "copying '%s'", snapshot_path_of(file));
+        snapshot_explain_lack_of_space(err);
+        return r;
+    }
+    json_object_set_new(file, "size", json_integer(st.st_size));
+    json_object_set_new(file, "changed_ns", json_integer((json_int_t)nanoseconds_of(&st.st_mtim)));
+    return 0;
+}
+
+int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
+{
+    int r = snapshot_plan(copy, NULL, MACHINE_DISKS_LIMIT, err);
+    for (unsigned i = 0; i < json_array_size(copy->files) && !r; i++)
+        r = snapshots_copy_file(copy, i, err);
+    return r;
+}
+
+static int sync_file(int dir, const char *name)
+{
+    auto_close int fd = openat(dir, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
+    return fd < 0 || fsync(fd) != 0 ? -errno : 0;
+}
+
+static int snapshots_complete(struct snapshot_copy *copy)
+{
+    int r = copy->has_state ? sync_file(copy->fd, "state") : 0;
+    for (unsigned i = 0; i < json_array_size(copy->files) && !r; i++) {
+        char name[SNAPSHOT_FILE_NAME_SIZE];
+        json_t *file = json_array_get(copy->files, i);
+        bool is_layer = snapshot_plan_is_layer(file);
+        r = sync_file(copy->fd, snapshot_layers_name(i, is_layer ? ".layer" : "", name));
+        if (!r && is_layer)
+            r = sync_file(copy->fd, snapshot_layers_name(i, ".map", name));
+        json_object_del(file, "layer"); // a merge changes that: only the files say it
+        json_object_del(file, "since");
+    }
+    json_auto_t *record =
+        json_pack("{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:O}", "created", (json_int_t)time(NULL),
+                  "created_ns", (json_int_t)clock_realtime_ns(), "memory", copy->has_state,
+                  "running", copy->was_running, "parent", copy->parent, "parent_created_ns",
+                  json_object_get(copy->parent_record, "created_ns"), "files", copy->files,
+                  "description", copy->description);
+    if (!r)
+        r = snapshot_tree_write(copy->fd, "snapshot.json", record);
+    if (!r && fsync(copy->fd) != 0)
+        r = -errno;
+    if (!r && renameat(copy->snapshots, PARTIAL, copy->snapshots, copy->name) != 0)
+        r = -errno;
+    if (!r)
+        r = fsync(copy->snapshots) != 0 ? -errno : 0;
+    if (!r)
+        r = snapshot_tree_set_present(copy->snapshots, copy->name);
+    return r;
+}
+
+int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
+{
+    int r = result ? result : snapshots_complete(copy);
+    if (r && !result) {
+        error_set_errno(err, -r, "saving the snapshot '%s'", copy->name);
+        snapshot_explain_lack_of_space(err);
+    }
+    if (r && copy->fd >= 0)
+        image_remove_tree(copy->snapshots, PARTIAL);
+    if (copy->fd >= 0)
+        close(copy->fd);
+    snapshot_tree_unlock(copy->layers);
+    snapshot_tree_unlock(copy->snapshots);
+    json_decref(copy->parent_record);
+    json_decref(copy->files);
+    json_decref(copy->description);
+    return r;
+}
+
+// ---- reading a snapshot ----
+
+int snapshot_copy_file(const char *from_path, const char *to_path, struct error *err)
+{
+    auto_close int from = open(from_path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
+    return from < 0 ? error_set_errno(err, errno, "copying '%s'", from_path)
+                    : snapshot_copy_open_file(from, to_path, err);
+}
+
+static int snapshots_write_file(struct snapshot_layers *from, const char *to_path,
+                                const struct timespec *changed, struct error *err)
+{
+    path_remove(to_path); // another process may still write to it
+    auto_close int to = path_open(to_path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int r = to < 0 ? to : snapshot_layers_extract(from, to);
+    if (!r && changed && futimens(to, (const struct timespec[]){*changed, *changed}) != 0)
+        r = -errno;
+    if (!r && fsync(to) != 0)
+        r = -errno;
+    if (!r)
+        r = sync_directory_of(to_path);
+    return r ? error_set_errno(err, -r, "copying to '%s'", to_path) : 0;
+}
+
+int snapshot_copy_open_file(int from, const char *to_path, struct error *err)
+{
+    struct snapshot_layers whole = {.layers = {{.fd = from, .is_whole = true}}, .count = 1};
+    return snapshots_write_file(&whole, to_path, NULL, err);
+}
+
+int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,
+                      const struct timespec *changed, struct error *err)
+{
+    struct snapshot_layers layers = {0};
+    int r = snapshot_tree_open(snapshots, name, path, &layers, err);
+    if (!r)
+        r = snapshots_write_file(&layers, to, changed, err);
+    snapshot_layers_close(&layers);
+    return r;
+}
+
+int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
+                     const char *path, const char *to, struct error *err)
+{
+    auto_close int snapshots = snapshots_open(home, false, err);
+    int lock = snapshots < 0 ? snapshots : snapshot_tree_lock(snapshots, LOCK_SH, err);
+    if (lock < 0)
+        return lock;
+    json_auto_t *now = snapshot_tree_read(snapshots, name, NULL);
+    bool is_same = now && !snapshot_tree_is_removed(snapshots, name) &&
+                   json_integer_value(json_object_get(now, "created_ns")) ==
+                       json_integer_value(json_object_get(record, "created_ns"));
+    int r = is_same ? snapshots_extract(snapshots, name, path, to, NULL, err)
+                    : error_set(err, ENOENT, "the snapshot '%s' has just been removed", name);
+    snapshot_tree_unlock(lock);
+    return r;
+}
+
+json_t *snapshot_read(const struct snapshot_home *home, const char *name,
+                      struct machine_config *config, struct error *err)
+{
+    char path[PATH_MAX];
+    if (!snapshot_is_saved(home, name)) {
+        snapshots_refuse_unknown(home->machine, name, err);
+        return NULL;
+    }
+    int r = snapshot_file_path(home, name, "snapshot.json", path, err);
+    json_t *record = r ? NULL : snapshots_read_record(path, err);
+    json_t *description = json_object_get(record, "description");
+    // Without one, the snapshot is of an older version. The machine has probably not changed.
+    if (record)
+        r = description ? machine_config_from_json(config, description, err)
+                        : saved_machine_read(home->runtime_dir, home->machine, config, err);
+    if (!r)
+        return record;
+    json_decref(record);
+    return NULL;
+}
+
+int snapshot_find_file(const json_t *record, const char *path, struct error *err)
+{
+    const json_t *file;
+    size_t i;
+    json_array_foreach (json_object_get(record, "files"), i, file) {
+        const char *place = snapshot_path_of(file);
+        if (place && strcmp(place, path) == 0)
+            return (int)i;
+    }
+    return error_set(err, ENOENT, "the snapshot has no copy of '%s'", path);
+}
+
+// ---- list and remove ----
+
+json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
+{
+    if (!home->directory && !saved_machine_exists(home->runtime_dir, home->machine)) {
+        error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", home->machine);
+        return NULL;
+    }
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    return snapshots < 0 ? json_array() : snapshot_tree_list(snapshots);
+}
+
+int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err)
+{
+    if (!snapshot_is_saved(home, name))
+        return snapshots_refuse_unknown(home->machine, name, err);
+    int snapshots = snapshots_lock(home, err);
+    if (snapshots < 0)
+        return snapshots;
+    int r = image_remove_tree(snapshots, PARTIAL); // of an interrupted command
+    if (!r)
+        r = snapshot_tree_remove(snapshots, name);
+    snapshot_tree_unlock(snapshots);
+    return r ? error_set_errno(err, -r, "removing the snapshot '%s'", name) : 0;
+}
+
+unsigned snapshot_count_unmerged(const struct snapshot_home *home)
+{
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    return snapshots < 0 ? 0 : snapshot_tree_count_removed(snapshots);
+}
+
+int snapshot_merge(const struct snapshot_home *home, struct error *err)
+{
+    struct error why = {0};
+    auto_close int snapshots = snapshots_open(home, false, &why);
+    if (snapshots == -ENOENT && saved_machine_exists(home->runtime_dir, home->machine))
+        return 0;
+    if (snapshots < 0)
+        return error_set(err, why.code, "%s", why.message);
+    if (snapshot_tree_merge(snapshots, &why) == 0)
+        return 0;
+    return error_set(err, why.code,
+                     "%s. The machine and its other snapshots are as before: %s, and continue with "
+                     "`ferry snapshot rm %s --wait`",
+                     why.message,
+                     why.code == ENOSPC || why.code == EDQUOT
+                         ? "free some space"
+                         : "repair that, or remove the snapshot that it names",
+                     home->machine);
+}
+
+int snapshot_remove(const struct snapshot_home *home, const char *name, struct error *err)
+{
+    int r = snapshot_discard(home, name, err);
+    return r ? r : snapshot_merge(home, err);
+}

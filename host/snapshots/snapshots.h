@@ -1,0 +1,141 @@
+// Named snapshots of a machine, with its disks.
+//
+//   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   what it has
+//                              /state           memory and devices (migrate/snapshot/snapshot.h);
+//                                               missing if only the disks were saved
+//                              /0, 1, ...       the files that the machine writes to, or layers
+//                              with
+//                                               their changes (snapshot_layers.h)
+//                              /removed         it only waits for its merge (snapshot_tree.h)
+//   DIR/NAME/snapshots/.partial                 one that is being made
+//   DIR/NAME/snapshots/.merged                  one that is being deleted
+//   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
+//   DIR/NAME/restoring                          files that an interrupted restore puts in place
+//
+// DIR/NAME is the machine's data directory (saved_machine.h). The machine's disks never depend on a
+// snapshot (docs/internals/disks.md).
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <time.h>
+
+#include "base/control/control_client.h"
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+
+// Where the snapshots of a machine are.
+struct snapshot_home {
+    const char *machine;
+    const char *runtime_dir; // as for saved_machine_path()
+    // Only of a cluster's machine (cluster/worker/cluster_snapshots.h): what takes the place of
+    // DIR/NAME, and its description. The paths may be confined (base/files/confined_path.h).
+    const char *directory;
+    const struct machine_config *config;
+};
+// Those of a machine of this host.
+#define SNAPSHOTS_OF(dir, name)                                                                    \
+    (&(const struct snapshot_home){.runtime_dir = (dir), .machine = (name)})
+
+// Whether the disk is an overlay, whose map belongs to it.
+bool snapshot_has_map(const struct disk_config *disk);
+// Whether `text` can name a snapshot. It has no '.' and no '/': those are files.
+bool snapshot_name_is_valid(const char *text);
+// Whether the machine has the snapshot.
+bool snapshot_is_saved(const struct snapshot_home *home, const char *name);
+// Writes the path of a file of the snapshot to `out`, which has PATH_MAX bytes.
+int snapshot_file_path(const struct snapshot_home *home, const char *name, const char *file,
+                       char *out, struct error *err);
+
+struct snapshot_copy {
+    const char *machine, *name;
+    char directory[PATH_MAX], partial[PATH_MAX]; // for messages
+    int snapshots;                               // the directory of all, locked
+    int layers;                                  // the lock that keeps merges away
+    int fd;                                      // of the incomplete snapshot
+    char parent[NAME_LIMIT + 1];
+    json_t *parent_record; // NULL: it has no parent
+    json_t *files;         // "path", and later "size" and "changed_ns"
+    json_t *description;
+    bool has_state, was_running;
+};
+
+// Prepares a snapshot: finds the files to copy, and waits for merges. Returns 0 or -errno
+// with a message.
+int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
+                        const struct machine_config *config, const char *name, struct error *err);
+// Lets a machine copy its files while it runs, and its memory and devices if `memory` is set. Calls
+// `prepare` when most is copied, just before the snapshot's moment. Its failure is the snapshot's.
+int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
+                          int (*prepare)(void *opaque, struct error *err), void *opaque,
+                          struct error *err);
+// Copies the files of a machine that doesn't run.
+int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err);
+// Makes the snapshot durable, and gives it its name; or removes it if `result` is an error. The
+// machine can run meanwhile. Returns `result`, or -errno with a message.
+int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err);
+
+// Reads a snapshot: its record, and the description that the machine had. Returns NULL with a
+// message if there is none.
+json_t *snapshot_read(const struct snapshot_home *home, const char *name,
+                      struct machine_config *config, struct error *err);
+// Returns the path in an entry of a record's "files", or NULL.
+const char *snapshot_path_of(const json_t *file);
+// Returns the number of a snapshot's copy of `path`, or -ENOENT with a message.
+int snapshot_find_file(const json_t *record, const char *path, struct error *err);
+// Writes what the snapshot of `record` has of the file `path` to the file `to`, which then needs no
+// layer. It is on the disk when this returns 0; otherwise -errno with a message.
+int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
+                     const char *path, const char *to, struct error *err);
+// Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
+// otherwise -errno with a message.
+int snapshot_copy_file(const char *from, const char *to, struct error *err);
+// The same for an open file.
+int snapshot_copy_open_file(int from, const char *to, struct error *err);
+
+struct snapshot_restore {
+    struct snapshot_home home;
+    int snapshots;    // the directory of all, locked
+    int layers;       // the lock that keeps merges away
+    json_t *record;   // snapshot.json
+    int *claims;      // the machine's files, locked; 0 or below: none
+    bool was_running; // at the snapshot
+    bool is_committed;
+};
+
+// Copies the files of a snapshot beside those of the machine, which can still run. So nothing is
+// lost if there is no space. Returns 0 or -errno with a message.
+int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
+                           const char *name, struct error *err);
+// Whether a cluster's machine has used the disks of this snapshot under a later epoch: 1, 0, or
+// -errno with a message if that can't be found out. A restore there notes its "epoch" in its
+// record.
+int snapshot_has_run_since(const struct snapshot_home *home, const json_t *record, uint64_t epoch,
+                           struct error *err);
+// Locks the files that will be replaced. Returns 0 or -errno with a message.
+int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
+// Puts the copies in their place, and first claims them if the caller hasn't. The caller holds the
+// machine's record (saved_migration_open()), and the machine doesn't run. If this is interrupted,
+// the machine has either all its present files or, after its next start, all those of the snapshot.
+int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
+// Unlocks the files, and removes the copies if they weren't used. Call it also after a failure.
+void snapshot_restore_end(struct snapshot_restore *restore);
+// Removes the copies that restores in a cluster have left beside a file, because they were killed.
+void snapshot_remove_copies_of(const char *path);
+// Completes an interrupted restore. Call it before the machine's disks are used.
+int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
+
+// Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
+// oldest first, or NULL with a message.
+json_t *snapshot_list(const struct snapshot_home *home, struct error *err);
+// Removes a snapshot at once. Its files stay until they are merged. Returns 0 or -errno with a
+// message.
+int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err);
+// How many removed snapshots aren't merged yet.
+unsigned snapshot_count_unmerged(const struct snapshot_home *home);
+// Gives what they have to the snapshots after them, and deletes them. The machine may run. Returns
+// 0 or -errno with a message.
+int snapshot_merge(const struct snapshot_home *home, struct error *err);
+// Both steps.
+int snapshot_remove(const struct snapshot_home *home, const char *name, struct error *err);
