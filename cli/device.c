@@ -13,6 +13,7 @@
 #include "cli/text/table.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/machine_files.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
 

@@ -12,6 +12,7 @@
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/machine.h"
 

@@ -17,6 +17,7 @@
 #include "host/disks/disk_guard.h"
 #include "host/machines/image_check.h"
 #include "host/machines/keeper.h"
+#include "host/machines/machine_files.h"
 #include "host/pools/pools.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/machine_lock.h"

@@ -87,46 +87,8 @@ struct machine_files {
     uid_t share_user; // as whom virtiofsd can act; 0: as any user
 };
 
-// Creates the disk images that are missing, and enlarges those that are smaller than their
-// description says. Afterwards the description has no sizes, and a base only where the image needs
-// it. For the start of a machine that isn't restored and doesn't come from another host. `create`
-// has one bit for each disk; without it, a missing image stays missing. Returns one bit for each
-// disk that was created, or -errno with a message.
-int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err);
-// Removes the disks that it has created, after a start that failed.
-void machine_files_undo_disks(const struct machine_config *config, unsigned created);
-// Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named
-// network. Not for a machine that comes from another host, which may still run there.
-int machine_files_check_macs(const struct machine_config *config, struct error *err);
-// Checks what machine_files_open() will need of this host: KVM, firmware, disks, networks, folders,
-// passt and virtiofsd. For callers that have a long download before it. Returns 0 or -errno with a
-// message.
-int machine_files_check_host(const struct machine_config *config, struct error *err);
-// Opens /dev/kvm and all files of the configuration, starts the servers of shared folders, and
-// locks the disks. On failure, the message names the reason, and no file stays open.
-int machine_files_open(struct machine_files *files, const struct machine_config *config,
-                       struct error *err);
-// The same, but without locks on the disks, because another process may still use them for a while.
-// With `at_once`, the host's ports must be free now. Refuses shared folders, which other hosts and
-// earlier processes cannot pass on.
-int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
-                                bool at_once, struct error *err);
-// The same for a machine that comes from another host: without images, and disks are not locked
-// yet.
-int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
-                                struct error *err);
-// Returns -EPERM if a disk of an unmanaged machine has an epoch file, because the disk then belongs
-// to a cluster.
-int machine_files_check_unmanaged(const struct machine_config *config, struct error *err);
+// Closes all descriptors of `files`, and sets them to -1.
 void machine_files_close(struct machine_files *files);
-// Opens the files of one disk, with or without a lock on its image. On failure nothing stays open.
-int machine_files_open_disk(const struct disk_config *disk, bool lock, struct block_files *files,
-                            struct error *err);
-// Opens what one network needs and fills net->queues entries of `fds`. On failure nothing stays
-// open. With `at_once` the host's ports must be free now; otherwise another machine may still use
-// them.
-int machine_files_open_net(const struct net_config *net, bool at_once,
-                           int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err);
 
 // Creates the machine and loads the images, but does not run it. Copies `config`. Connects the
 // serial console to `hub`, which must outlive the machine. On failure, the caller still owns

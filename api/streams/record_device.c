@@ -10,6 +10,7 @@
 #include "cluster/records/origins.h"
 #include "host/disks/disk_guard.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/machine_files.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 #include "vmm/machine.h"

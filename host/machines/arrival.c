@@ -21,6 +21,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/image_store.h"
+#include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"

@@ -12,6 +12,7 @@
 #include "host/disks/disk_guard.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_files.h"
 #include "host/networks/network.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"

@@ -21,6 +21,7 @@
 #include "base/units.h"
 #include "devices/block/block_create.h"
 #include "host/machines/arrival.h"
+#include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/helpers/helper.h"

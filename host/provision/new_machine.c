@@ -10,6 +10,7 @@
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
 #include "host/machines/image_check.h"
+#include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/machine.h"

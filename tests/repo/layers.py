@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 # test: quick
-"""Checks who includes whom: each folder only what LAYERS allows, and no circle between folders; and who starts which
+"""Checks who includes and calls whom: each folder only what LAYERS allows, and no circle between folders; and who starts which
 programs. docs/internals/architecture.md explains the order."""
 
 import pathlib
 import re
+import subprocess
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
@@ -106,6 +107,28 @@ def violations(path, text):
     return [f"{path}: {own} must not include {folder}" for folder in INCLUDE.findall(text)
             if layer_of(folder) and layer_of(folder) not in allowed]
 
+def upward_calls(listing):
+    """The symbols that objects take from a layer that they may not use. `listing` is the output of `nm -gPA`.
+    Includes alone don't show these: a header of a low layer can declare a function of a high one."""
+    symbols = [line.replace(":", "", 1).split()[:3] for line in listing.splitlines()]
+    defined_in = {}
+    for path, name, kind in symbols:
+        if kind not in "Uwv":
+            defined_in.setdefault(name, set()).add(layer_of(path))
+    return [f"{path}: {layer_of(path)} must not use {name} of {min(defined_in[name])}" for path, name, kind in symbols
+            if kind in "Uwv" and name in defined_in and not defined_in[name] & reachable(layer_of(path))]
+
+def check_symbols():
+    """Prints the checks of the linker's symbols. Returns whether they have passed."""
+    works = (upward_calls("vmm/a.o: f U\nhost/disks/b.o: f T 0 1\n")
+             and not upward_calls("vmm/a.o: f T 0 1\nhost/disks/b.o: f U\n"))
+    print(f"{'ok' if works else 'not ok'} - a call that points up is found")
+    objects = sorted({path.relative_to(ROOT).with_suffix(".o") for layer in LAYERS for path in (ROOT / layer).rglob("*.c")
+                      if path.name != "compile_main.c"})  # a tool of the build
+    wrong = upward_calls(subprocess.check_output(["nm", "-gPA", *objects], cwd=ROOT / "build/obj", text=True))
+    print(f"{'not ok' if wrong else 'ok'} - every call points down", *wrong, sep="\n# ")
+    return works and not wrong
+
 def program_faults(path, text):
     """What is wrong with the programs that a file starts."""
     code = re.sub(r"//.*", "", text)
@@ -145,7 +168,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    return 1 if wrong or runners or not works or not counts else 0
+    return 1 if not check_symbols() or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":
     sys.exit(main())
