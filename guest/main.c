@@ -33,6 +33,7 @@ static const struct test tests[] = {
     {"balloon", "gives memory back to the host, and takes it again", test_balloon},
     {"hostile", "attacks every virtio device, and checks whether a reset heals it", test_hostile},
     {"hotplug", "uses disks that come and go", test_hotplug},
+    {"disks", "reads and writes disks as commands on the serial port say", test_disks},
     {"vsock", "connections to and from the host: echo", test_vsock},
     {"power", "waits for the power button", test_power},
     {"reset", "resets the machine", test_reset},

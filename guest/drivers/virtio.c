@@ -46,11 +46,15 @@ static enum virtio_type device_type(uint16_t id)
     }
 }
 
+bool virtio_is(const struct pci_device *device, enum virtio_type type)
+{
+    return device->vendor == VENDOR_VIRTIO && device_type(device->device) == type;
+}
+
 static bool search_visit(const struct pci_device *device, void *argument)
 {
     struct search *search = argument;
-    if (device->vendor != VENDOR_VIRTIO || device_type(device->device) != search->type ||
-        search->index-- != 0)
+    if (!virtio_is(device, search->type) || search->index-- != 0)
         return true;
     *search->found = *device;
     search->success = true;

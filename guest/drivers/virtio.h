@@ -36,6 +36,8 @@ struct virtio_device {
     uint64_t offered, features;
 };
 
+bool virtio_is(const struct pci_device *device, enum virtio_type type);
+
 // Opens the index-th device of a type. Negotiates those features of `wanted` that the device
 // offers, and INDIRECT and EVENT_IDX unless `indirect=0` or `event_idx=0` is on the command line.
 // Prints the reason if it fails.

@@ -39,6 +39,7 @@ void options_set(const char *command_line)
     if (length > sizeof(line) - 1)
         length = sizeof(line) - 1;
     memcpy(line, command_line, length);
+    line[length] = 0;
     memcpy(words, line, sizeof(words));
     option_count = 0;
     for (char *text = words; *text && option_count < WORDS_MAX;) {

@@ -1,6 +1,7 @@
 // hotplug: uses the hot-plug registers as the ACPI methods of a kernel do. In each of rounds=
 // rounds (1) it waits for a new disk, writes and reads it, reports changes of its size, and ejects
 // it when the host asks for that. With late=N it ejects the disk only after N more requests.
+#include "guest/drivers/hotplug.h"
 #include "guest/drivers/pci.h"
 #include "guest/drivers/virtio_blk.h"
 #include "guest/drivers/virtio_common.h"
@@ -14,9 +15,6 @@
 #include "guest/tests/test.h"
 
 enum {
-    INSERTED = 0x640, // as in devices/pci_hotplug.h and the DSDT
-    REMOVAL = 0x644,
-    PRESENT = 0x648,
     EVENT_STATUS = 0x620, // the first byte of GPE0
     EVENT = 1 << 1,
     STATUS_DRIVER_OK = 4,
@@ -55,7 +53,7 @@ static void removal_await(struct blk *blk, unsigned late)
         if (now != sectors)
             console_line("hotplug sectors=%lu", now);
         sectors = now;
-        if (port_read8(EVENT_STATUS) & EVENT && slot_await(REMOVAL))
+        if (port_read8(EVENT_STATUS) & EVENT && slot_await(HOTPLUG_REMOVAL))
             console_line("hotplug asked=%u", ++asked);
         time_sleep_ns(2000000);
     }
@@ -63,10 +61,10 @@ static void removal_await(struct blk *blk, unsigned late)
 
 static bool slot_eject(unsigned slot)
 {
-    port_write32(PRESENT, 1u << slot);
+    port_write32(HOTPLUG_PRESENT, 1u << slot);
     // The device must be gone at the next instruction.
     port_write32(0xcf8, 0x80000000u | slot << 11);
-    uint32_t id = port_read32(0xcfc), present = port_read32(PRESENT);
+    uint32_t id = port_read32(0xcfc), present = port_read32(HOTPLUG_PRESENT);
     console_line("hotplug ejected slot=%u id=0x%x present=0x%x", slot, id, present);
     return id == 0xffffffff && !(present >> slot & 1);
 }
@@ -76,12 +74,12 @@ bool test_hotplug(void)
     uint64_t rounds = option_number("rounds", 1), late = option_number("late", 0);
     cpu_start_all();
     uint8_t *page = pages_allocate(4096, 4096);
-    console_line("hotplug ready present=0x%x", port_read32(PRESENT));
+    console_line("hotplug ready present=0x%x", port_read32(HOTPLUG_PRESENT));
     for (uint64_t i = 0; i < rounds; i++) {
         static struct blk blk;
         static struct virtqueue queue;
-        unsigned slot = slot_await(INSERTED);
-        if (!slot || !(port_read32(PRESENT) >> slot & 1) || !blk_open(&blk, 0) ||
+        unsigned slot = slot_await(HOTPLUG_INSERTED);
+        if (!slot || !(port_read32(HOTPLUG_PRESENT) >> slot & 1) || !blk_open(&blk, 0) ||
             !virtqueue_open(&queue, &blk.device, 0, 0))
             return false;
         virtio_ready(&blk.device);

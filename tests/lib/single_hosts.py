@@ -1,0 +1,120 @@
+"""Hosts without a cluster, for tests in Python. Each is a mount namespace, so all hosts have the same paths, and other files."""
+
+import fcntl
+import os
+import pathlib
+import shlex
+import shutil
+import signal
+import struct
+import subprocess
+import time
+
+from model import Wrong
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+WAIT_SECONDS = 120
+FS_IOC_SHUTDOWN, WITHOUT_JOURNAL = 0x8004587D, 2
+
+# In the place of ssh.
+SSH = """#!/bin/sh
+while [ "$1" != -- ]; do shift; done
+. "${0%/*}/$2.login"
+SSH_CONNECTION="- - 127.0.0.1 -" exec nsenter -m -t "$HOST_PID" sh -c "$3"
+"""
+
+
+def wait_until(condition, what):
+    end, pause = time.monotonic() + WAIT_SECONDS, 0.002
+    while not condition():
+        if time.monotonic() > end:
+            raise Wrong(f"timeout while waiting for {what}")
+        time.sleep(pause)
+        pause = min(1.5 * pause, 0.2)
+
+
+class Host:
+    """The host's programs see its files at `home`, and the test sees them at `outside(path)`.
+    With a `file_system` such as xfs, the files are on a loop device, and the host can lose its power."""
+
+    def __init__(self, name, work, programs, file_system=None):
+        self.name, self.work, self.programs, self.file_system = name, work, programs, file_system
+        self.home, self.storage, self.runtime = work / "home", work / f"{name}.storage", work / f"{name}.run"
+        self.data, self.init, self.environment = self.home / "data", None, {}
+        self.home.mkdir(exist_ok=True)
+        (work / "ssh").write_text(SSH)
+        (work / "ssh").chmod(0o755)
+        if file_system:
+            with open(self.storage, "wb") as storage:
+                storage.truncate(512 << 20)
+            subprocess.run([f"/sbin/mkfs.{file_system}", "-q", self.storage], check=True, capture_output=True)
+        else:
+            self.storage.mkdir()
+        self.boot()
+
+    def __str__(self):
+        return self.name
+
+    def boot(self):
+        mount = f"mount -o {'loop' if self.file_system else 'bind'} {self.storage} {self.home}"
+        self.init = subprocess.Popen(["unshare", "-m", "sh", "-c", f"{mount} && echo up && exec cat"],
+                                     stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        if not self.init.stdout.readline():
+            raise RuntimeError(f"{mount} has failed")
+        self.set_data_directory(self.data)
+
+    def set_data_directory(self, path):
+        self.data = path
+        self.environment = {"HOST_PID": str(self.init.pid), "HOME": str(self.home), "FERRY_DATA_DIR": str(path),
+                            "FERRY_RUNTIME_DIR": str(self.runtime), "FERRY_CLUSTER": "none",
+                            "PATH": f"{self.work}:{self.programs}:/usr/bin:/bin"}
+        if not os.access("/dev/kvm", os.R_OK | os.W_OK):
+            self.environment["LD_PRELOAD"] = str(ROOT / "build/tests/kvm/stand_in.so")
+        exports = (f"export {name}={shlex.quote(value)}\n" for name, value in self.environment.items())
+        (self.work / f"{self.name}.login").write_text("".join(exports))
+
+    def outside(self, path):
+        return pathlib.Path(f"/proc/{self.init.pid}/root{path}")
+
+    def spawn(self, *words):
+        return subprocess.Popen(["/usr/bin/nsenter", "-m", "-t", str(self.init.pid), *words], env=self.environment, text=True,
+                                stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+    def processes(self):
+        """{PID: arguments}. A sandboxed process has left the host's namespace, so the environment identifies it."""
+        found, variable = {}, f"FERRY_RUNTIME_DIR={self.runtime}\0".encode()
+        for pid in filter(str.isdigit, os.listdir("/proc")):
+            try:
+                with open(f"/proc/{pid}/environ", "rb", buffering=0) as environment:
+                    if variable in environment.read():
+                        found[int(pid)] = pathlib.Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+            except OSError:
+                pass
+        return found
+
+    def signal_all(self, number):
+        """Returns whether there was a process."""
+        pids = self.processes()
+        for pid in pids:
+            try:
+                os.kill(pid, number)
+            except ProcessLookupError:
+                pass
+        return bool(pids)
+
+    def sync(self):
+        if self.file_system:
+            subprocess.run(["sync", "-f", self.outside(self.home)], check=True)
+
+    def power_off(self):
+        """Kills all processes. A file system on a loop device loses whatever isn't durable yet."""
+        self.signal_all(signal.SIGSTOP)
+        if self.file_system in ("ext4", "xfs"):
+            directory = os.open(self.outside(self.home), os.O_RDONLY)
+            fcntl.ioctl(directory, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_JOURNAL))
+            os.close(directory)
+        wait_until(lambda: not self.signal_all(signal.SIGKILL), f"the end of all processes of {self}")
+        self.init.communicate()
+        if self.file_system:
+            wait_until(lambda: not subprocess.check_output(["/sbin/losetup", "-j", self.storage]), "a free loop device")
+        shutil.rmtree(self.runtime, ignore_errors=True)
