@@ -74,7 +74,7 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
     if (size < base_size)
         size = base_size + (512 - base_size % 512) % 512;
     r = set_size(fd, path, size, err);
-    return r < 0 ? r : block_overlay_create_map(path, base_fd, size, copied, err);
+    return r < 0 ? r : block_overlay_create_map(path, base_fd, size, copied ? NULL : base, err);
 }
 
 // Fills the new, empty file `fd`.

@@ -24,6 +24,7 @@ enum {
     BASE_SIZE_AT = 40,
     BASE_CHANGED_AT = 48,
     POINT_AT = 56,
+    DIGEST_AT = 512,
     CRC_AT = BLOCK_MAP_PAGE - 4,
 
     BITS_PER_PAGE = 8 * BLOCK_MAP_PAGE,
@@ -32,6 +33,7 @@ enum {
     LARGEST_BYTES = 128 << 20,
 };
 static const char magic[MAGIC_SIZE + 1] = "ferryMAP";
+static const char digest_magic[MAGIC_SIZE + 1] = "ferrySHA";
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the words of the map are its bytes");
 
@@ -50,6 +52,52 @@ uint32_t block_map_cluster_size(uint64_t size)
     return cluster;
 }
 
+// A CRC without the usual inversions. Bytes that end with this CRC count as zeros in the header's
+// CRC. So the record can be replaced by a write to one sector, which a power failure doesn't tear.
+static uint32_t block_digest_crc(const uint8_t *bytes)
+{
+    return ~crc32c(UINT32_MAX, bytes, BLOCK_DIGEST_SIZE - 4);
+}
+
+void block_digest_encode(const struct block_digest *digest, uint8_t bytes[BLOCK_DIGEST_SIZE])
+{
+    struct byte_writer w;
+    memset(bytes, 0, BLOCK_DIGEST_SIZE);
+    if (!digest->is_known)
+        return;
+    byte_writer_init_fixed(&w, bytes, BLOCK_DIGEST_SIZE);
+    byte_writer_bytes(&w, digest_magic, MAGIC_SIZE);
+    byte_writer_bytes(&w, digest->sha256, sizeof(digest->sha256));
+    byte_writer_u64(&w, digest->inode);
+    byte_writer_u64(&w, digest->size);
+    byte_writer_u64(&w, digest->mtime_ns);
+    byte_writer_u64(&w, digest->ctime_ns);
+    byte_writer_u32(&w, block_digest_crc(bytes));
+}
+
+void block_digest_decode(const uint8_t bytes[BLOCK_DIGEST_SIZE], struct block_digest *digest)
+{
+    struct byte_reader r;
+    byte_reader_init(&r, bytes + MAGIC_SIZE, BLOCK_DIGEST_SIZE - MAGIC_SIZE);
+    byte_reader_bytes(&r, digest->sha256, sizeof(digest->sha256));
+    digest->inode = byte_reader_u64(&r);
+    digest->size = byte_reader_u64(&r);
+    digest->mtime_ns = byte_reader_u64(&r);
+    digest->ctime_ns = byte_reader_u64(&r);
+    digest->is_known = memcmp(bytes, digest_magic, MAGIC_SIZE) == 0 &&
+                       byte_reader_u32(&r) == block_digest_crc(bytes);
+}
+
+int block_map_update_digest(int fd, const struct block_digest *digest)
+{
+    uint8_t old[BLOCK_DIGEST_SIZE], bytes[BLOCK_DIGEST_SIZE];
+    block_digest_encode(digest, bytes);
+    int r = file_range_read_all(fd, old, sizeof(old), DIGEST_AT);
+    return r || memcmp(old, bytes, sizeof(old)) == 0
+               ? r
+               : file_range_write(fd, bytes, sizeof(bytes), DIGEST_AT);
+}
+
 int block_map_write_header(int fd, const struct block_map_header *header)
 {
     uint8_t page[BLOCK_MAP_PAGE] = {0};
@@ -61,6 +109,7 @@ int block_map_write_header(int fd, const struct block_map_header *header)
     bytes_put_u64(page + BASE_SIZE_AT, header->base_size);
     bytes_put_u64(page + BASE_CHANGED_AT, header->base_changed_ns);
     memcpy(page + POINT_AT, header->point, strnlen(header->point, BLOCK_MAP_POINT_SIZE - 1));
+    block_digest_encode(&header->base_digest, page + DIGEST_AT);
     bytes_put_u32(page + CRC_AT, crc32c(0, page, CRC_AT));
     ssize_t n = pwrite(fd, page, sizeof(page), 0);
     if (n != (ssize_t)sizeof(page))
@@ -94,6 +143,7 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
                                         .base_size = bytes_get_u64(page + BASE_SIZE_AT),
                                         .base_changed_ns = bytes_get_u64(page + BASE_CHANGED_AT)};
     memcpy(header->id.bytes, page + ID_AT, sizeof(header->id.bytes));
+    block_digest_decode(page + DIGEST_AT, &header->base_digest);
     memcpy(header->point, page + POINT_AT, BLOCK_MAP_POINT_SIZE - 1);
     return 0;
 }

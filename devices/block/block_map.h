@@ -37,7 +37,18 @@ enum block_map_kind {
     BLOCK_MAP_COPY = 2,    // the image has everything. It began as a copy of its base
 };
 
-// The header never changes.
+// The digest of a base, and the status of its file when the digest was computed (block_base.h).
+struct block_digest {
+    bool is_known;
+    uint8_t sha256[32];
+    uint64_t inode, size, mtime_ns, ctime_ns;
+};
+enum { BLOCK_DIGEST_SIZE = 76 }; // in a file
+void block_digest_encode(const struct block_digest *digest, uint8_t bytes[BLOCK_DIGEST_SIZE]);
+// Other bytes than a valid record give a digest that isn't known.
+void block_digest_decode(const uint8_t bytes[BLOCK_DIGEST_SIZE], struct block_digest *digest);
+
+// Only `base_digest` ever changes.
 struct block_map_header {
     enum block_map_kind kind;
     uint32_t cluster_size; // bytes, a power of two
@@ -45,6 +56,7 @@ struct block_map_header {
     char point[BLOCK_MAP_POINT_SIZE];
     // The base as it was at that point: its bytes, and the time of its last change (0: unknown).
     uint64_t base_size, base_changed_ns;
+    struct block_digest base_digest;
 };
 
 // Chooses a cluster size for a new map of a disk with `size` bytes.
@@ -52,6 +64,9 @@ uint32_t block_map_cluster_size(uint64_t size);
 // Writes the header of a new map, whose clusters are all unmarked, to an empty file and syncs it. 0
 // or -errno.
 int block_map_write_header(int fd, const struct block_map_header *header);
+// Replaces the base's digest in a header, if it differs. After a power failure, the header has the
+// old or the new one. 0 or -errno.
+int block_map_update_digest(int fd, const struct block_digest *digest);
 // Reads a header. Errors name the file `name`.
 int block_map_read_header(int fd, const char *name, struct block_map_header *header,
                           struct error *err);

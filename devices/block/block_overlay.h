@@ -24,8 +24,8 @@ int block_overlay_map_path(const char *path, char out[PATH_MAX]);
 // Finds out what the existing image at `path` is. Returns an enum block_overlay_kind or -errno.
 int block_overlay_find_kind(const char *path, struct error *err);
 // Writes the map of a new disk of `size` bytes, whose base is open as `base_fd`, and makes it
-// durable. `copied`: the image has all of the base. 0 or -errno.
-int block_overlay_create_map(const char *path, int base_fd, uint64_t size, bool copied,
+// durable. `base` is the base's path, or NULL if the image has all of the base. 0 or -errno.
+int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
                              struct error *err);
 // Opens the base, locks it shared, and opens the map of an image. Refuses a base that has changed
 // since the disk was made. Fills the last two places of `files`. 0 or -errno.

@@ -3,11 +3,11 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
+#include "devices/block/block_base.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
 #include "devices/block/block_overlay.h"
@@ -17,34 +17,21 @@ int block_overlay_map_path(const char *path, char out[PATH_MAX])
     return snprintf(out, PATH_MAX, "%s.map", path) < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-// What is recorded of a base. Any write changes one of the two. A device has no such time.
-static int read_identity(int fd, struct block_map_header *header)
-{
-    struct stat st;
-    off_t end = lseek(fd, 0, SEEK_END);
-    if (end < 0 || fstat(fd, &st) < 0)
-        return -errno;
-    header->base_size = (uint64_t)end;
-    if (S_ISREG(st.st_mode))
-        header->base_changed_ns =
-            (uint64_t)st.st_mtim.tv_sec * 1000000000u + (uint64_t)st.st_mtim.tv_nsec;
-    return 0;
-}
-
-int block_overlay_create_map(const char *path, int base_fd, uint64_t size, bool copied,
+int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
                              struct error *err)
 {
     char name[PATH_MAX];
-    struct block_map_header header = {.kind = copied ? BLOCK_MAP_COPY : BLOCK_MAP_OVERLAY,
+    struct block_map_header header = {.kind = base ? BLOCK_MAP_OVERLAY : BLOCK_MAP_COPY,
                                       .cluster_size = block_map_cluster_size(size),
                                       .point = "base"};
     int r = block_overlay_map_path(path, name);
     if (r == 0)
         r = uuid_generate_random(&header.id);
-    if (r == 0)
-        r = read_identity(base_fd, &header);
     if (r < 0)
         return error_set_errno(err, -r, "disk image '%s'", path);
+    r = block_base_describe(base_fd, base, &header, err);
+    if (r < 0)
+        return r;
     // There may be one without an image, after a crash.
     if (unlink(name) < 0 && errno != ENOENT)
         return error_set_errno(err, errno, "'%s'", name);
@@ -75,23 +62,7 @@ int block_overlay_find_kind(const char *path, struct error *err)
     return header.kind == BLOCK_MAP_COPY ? BLOCK_OVERLAY_COPY : BLOCK_OVERLAY_NEEDED;
 }
 
-static int check_base(int base_fd, const char *base, const char *path,
-                      const struct block_map_header *map, struct error *err)
-{
-    struct block_map_header now = {0};
-    int r = read_identity(base_fd, &now);
-    if (r < 0)
-        return error_set_errno(err, -r, "disk image '%s'", base);
-    if (now.base_size == map->base_size && now.base_changed_ns == map->base_changed_ns)
-        return 0;
-    return error_set(err, ESTALE,
-                     "the base '%s' of disk '%s' has %s since that disk was made from it, so the "
-                     "disk's contents would be damaged: put the old base back (copies keep their "
-                     "time with cp --preserve=timestamps)",
-                     base, path, now.base_size == map->base_size ? "changed" : "got another size");
-}
-
-static int open_base(const char *path, const char *base, const struct block_map_header *map,
+static int open_base(const char *path, const char *base, struct block_map_header *map,
                      const struct block_file_config *config, struct error *err)
 {
     // Through the page cache even with cache=none: machines with the same base share it there.
@@ -108,7 +79,7 @@ static int open_base(const char *path, const char *base, const struct block_map_
         return fd;
     int r = block_image_lock(fd, base, true, err);
     if (r == 0)
-        r = check_base(fd, base, path, map, err);
+        r = block_base_check(fd, base, path, map, err);
     if (r == 0)
         return fd;
     close(fd);
@@ -136,6 +107,8 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
         close(map_fd);
         return base_fd;
     }
+    if (!config->read_only) // after a failure, the next start reads the base again
+        block_map_update_digest(map_fd, &header.base_digest);
     files->fds[BLOCK_IN_BASE] = base_fd;
     files->fds[BLOCK_IN_MAP] = map_fd;
     return 0;

@@ -6,14 +6,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/bytes.h"
-#include "base/files/file_range.h"
+#include "base/files/digest_input.h"
 #include "base/process/run_program.h"
 #include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
 #include "host/images/worker.h"
-
-enum { DIGEST_PIECE = 64 * 1024 };
 
 // In shared memory (host/images/worker.h).
 struct digest_job {
@@ -34,54 +31,13 @@ static void digest_finish(gnutls_hash_hd_t hash, size_t length, struct checksum 
     hex_format(bytes, length, checksum->digits);
 }
 
-// Whether a piece of the file is in a hole. `data` has where the next data begin.
-static bool digest_is_hole(int fd, uint64_t offset, size_t length, uint64_t *data)
+static int digest_add(void *opaque, const void *bytes, size_t length)
 {
-    if (*data <= offset) {
-        off_t next = lseek(fd, (off_t)offset, SEEK_DATA);
-        *data = next >= 0 ? (uint64_t)next : errno == ENXIO ? UINT64_MAX : offset;
-    }
-    return offset + length <= *data;
-}
-
-static int digest_add(const struct digest_job *job, const void *bytes, size_t length)
-{
+    const struct digest_job *job = opaque;
     return gnutls_hash(job->hash256, bytes, length) != 0 ||
                    (job->hash512 && gnutls_hash(job->hash512, bytes, length) != 0)
                ? -EIO
                : 0;
-}
-
-static int digest_add_number(const struct digest_job *job, uint64_t number)
-{
-    uint8_t bytes[8];
-    bytes_put_u64(bytes, number);
-    return digest_add(job, bytes, sizeof(bytes));
-}
-
-static int digest_add_file(struct digest_job *job)
-{
-    uint8_t piece[DIGEST_PIECE];
-    uint64_t data = 0, size = atomic_load(&job->worker.total);
-    int r = 0;
-    for (uint64_t offset = 0; offset < size && !r; offset += sizeof(piece)) {
-        size_t length = size - offset < sizeof(piece) ? (size_t)(size - offset) : sizeof(piece);
-        bool hole = digest_is_hole(job->fd, offset, length, &data);
-        if (hole && job->of_data)
-            continue;
-        if (hole)
-            memset(piece, 0, length);
-        else
-            r = file_range_read_all(job->fd, piece, length, offset);
-        if (!r && job->of_data && bytes_are_zero(piece, length))
-            continue;
-        if (!r && job->of_data)
-            r = digest_add_number(job, offset);
-        if (!r)
-            r = digest_add(job, piece, length);
-        atomic_store(&job->worker.done, offset + length);
-    }
-    return r || !job->of_data ? r : digest_add_number(job, size);
 }
 
 static int compute(struct image_worker *worker)
@@ -93,7 +49,12 @@ static int compute(struct image_worker *worker)
     if (gnutls_hash_init(&job->hash256, GNUTLS_DIG_SHA256) != 0 ||
         (job->wants_sha512 && gnutls_hash_init(&job->hash512, GNUTLS_DIG_SHA512) != 0))
         return error_set(&worker->error, EIO, "GnuTLS can't compute checksums");
-    r = digest_add_file(job);
+    r = digest_input_read(&(struct digest_input){.fd = job->fd,
+                                                 .size = atomic_load(&worker->total),
+                                                 .of_data = job->of_data,
+                                                 .add = digest_add,
+                                                 .opaque = job,
+                                                 .done = &worker->done});
     digest_finish(job->hash256, 32, &job->sha256);
     if (job->hash512)
         digest_finish(job->hash512, 64, &job->sha512);

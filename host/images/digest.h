@@ -2,9 +2,7 @@
 //
 // An image's digest is the SHA-256 of the file that it was made from. Large raw disks are an
 // exception: they are mostly zeros, and to hash these would take longer than all other work. Their
-// digest is the SHA-256 of their data: of each piece of 64 KiB that has other bytes than zeros,
-// with its offset before it, and of the disk's size at the end (both u64, little-endian). So a copy
-// with other holes has the same digest.
+// digest is the SHA-256 of their data (base/files/digest_input.h).
 #pragma once
 
 #include <stdbool.h>

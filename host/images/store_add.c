@@ -11,6 +11,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/replace_file.h"
+#include "devices/block/block_base.h"
 #include "host/images/store_internal.h"
 #include "vmm/boot/boot_disk.h"
 
@@ -37,9 +38,8 @@ static int store_add_write_record(int dir, const struct image_record *record)
     return text ? replace_file(dir, "image.json", text, 0600) : -ENOMEM;
 }
 
-// A machine's disk records the size and the time of the disk that it begins as
-// (devices/block/block_overlay.h). The time comes from the digest. So if the image is damaged or
-// lost, the disk of the next pull is the same one for the machine.
+// Overlays of version 0.2.0 know their base by its size and time. The time comes from the digest.
+// So if the image is damaged or lost, the disk of the next pull is the same one for them.
 static int store_add_set_time(int disk, const char *digest)
 {
     unsigned seconds = 0, nanoseconds = 0;
@@ -122,6 +122,9 @@ int image_store_add(const struct image_store *store, struct image_work *work,
         error_set_errno(err, -r, "storing the image in '%s'", store->path);
     else
         r = image_store_open_image(store, record->image.digest, image, NULL, err);
+    flock(lock, LOCK_UN); // reading the image takes a while
+    if (!r)
+        block_base_prepare(image->path);
     return r;
 }
 

@@ -348,7 +348,7 @@ static int arrival_create_whole(const struct arrival *arrival, struct migration_
     if (fd < 0)
         return fd;
     int r = arrival->based_disks & 1u << index
-                ? block_overlay_create_map(disk->path, fd, size, true, err)
+                ? block_overlay_create_map(disk->path, fd, size, NULL, err)
                 : 0;
     if (r == 0)
         return migration_target_receive_disk(target, index, fd, -1, false, err);

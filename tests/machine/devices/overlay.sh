@@ -33,9 +33,24 @@ says "a base has no base" 1 "*can't be a base*" ferry run "$GUEST" --name x --di
 check "nothing is left of that" [ ! -e more.img ]
 says "an image of another kind has none either" 1 "*was not made from a base*" ferry run "$GUEST" --name x --disk copy.img,base=base.img
 says "a new disk isn't smaller than its base" 1 "*smaller than its base*" ferry run "$GUEST" --name x --disk more.img,base=base.img,size=1M
-touch -d 2001-01-01 base.img
-says "a base that has changed is refused" 1 "*has changed since*" ferry run "$GUEST" --name x --disk disk.img,base=base.img
+cp base.img same.img && mv same.img base.img
+check "a copy of the base, with another inode and time, is accepted" guest "blk mode=verify" disk.img,base=base.img
+touch -r base.img copy.img
+printf changed | dd of=base.img bs=1 seek=70000 conv=notrunc status=none
 touch -r copy.img base.img
+says "a base that has changed is refused, also with its old time" 1 "*has changed since*" ferry run "$GUEST" --name x --disk disk.img,base=base.img
+cp copy.img base.img
+
+# A map of version 0.2.0 has no digest.
+check "another disk is made" guest "blk mode=write seed=8 size=1M" old.img,base=base.img
+dd if=/dev/zero of=old.img.map bs=512 seek=1 count=1 conv=notrunc status=none
+touch -r base.img copy.img
+touch -d 2001-01-01 base.img
+says "without a digest, the time counts" 1 "*another modification time*" ferry run "$GUEST" --name x --disk old.img,base=base.img
+touch -d "@$(stat -c %Y copy.img)" base.img
+check "whole seconds are enough" guest "blk mode=check seed=8 size=1M" old.img,base=base.img
+touch -d 2001-01-01 base.img
+check "and that start has added the digest" guest "blk mode=check seed=8 size=1M" old.img,base=base.img
 
 # ---- while machines run ----
 run one "blk mode=loop seed=3" --disk one.img,base=base.img >/dev/null

@@ -1,0 +1,216 @@
+#include "devices/block/block_base.h"
+
+#include <fcntl.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/single_threaded.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/confined_path.h"
+#include "base/files/digest_input.h"
+#include "base/files/file_range.h"
+#include "base/process/run_program.h"
+#include "base/tls/gnutls_library.h"
+
+enum { CACHE_WORTH_BYTES = 64 << 20 }; // a base with less data is read in a moment
+
+static uint64_t base_nanoseconds(const struct timespec *time)
+{
+    return (uint64_t)time->tv_sec * NSEC_PER_SEC + (uint64_t)time->tv_nsec;
+}
+
+// Programs can set a file's modification time, but not the time of its last status change.
+static bool base_is_untouched(const struct block_digest *digest, const struct stat *st)
+{
+    return digest->is_known && digest->inode == st->st_ino &&
+           digest->size == (uint64_t)st->st_size &&
+           digest->mtime_ns == base_nanoseconds(&st->st_mtim) &&
+           digest->ctime_ns == base_nanoseconds(&st->st_ctim);
+}
+
+// ---- computing ----
+
+static int base_hash_add(void *hash, const void *bytes, size_t length)
+{
+    return gnutls_hash(hash, bytes, length) == 0 ? 0 : -EIO;
+}
+
+static int base_hash(int fd, struct block_digest *digest, struct error *err)
+{
+    gnutls_hash_hd_t hash;
+    int r = gnutls_library_load(err);
+    if (r)
+        return r;
+    if (gnutls_hash_init(&hash, GNUTLS_DIG_SHA256) != 0)
+        return error_set(err, EIO, "GnuTLS can't compute checksums");
+    r = digest_input_read(&(struct digest_input){
+        .fd = fd, .size = digest->size, .of_data = true, .add = base_hash_add, .opaque = hash});
+    gnutls_hash_deinit(hash, digest->sha256);
+    digest->is_known = r == 0;
+    return r ? error_set_errno(err, -r, "reading the file") : 0;
+}
+
+// A process that becomes a machine would keep GnuTLS in its memory for good.
+static int base_hash_in_child(int fd, struct block_digest *digest, struct error *err)
+{
+    struct {
+        struct block_digest digest;
+        struct error error;
+    } *shared =
+        mmap(NULL, sizeof(*shared), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    if (shared == MAP_FAILED)
+        return error_set(err, ENOMEM, "out of memory");
+    shared->digest = *digest;
+    int status, r = 0;
+    pid_t child = _Fork();
+    if (child == 0) {
+        prctl(PR_SET_PDEATHSIG, SIGKILL); // the child shares the locks of the machine's disks
+        _exit(base_hash(fd, &shared->digest, &shared->error) != 0);
+    }
+    if (child < 0)
+        error_set_errno(&shared->error, errno, "starting a process");
+    else
+        program_wait(child, &status);
+    *digest = shared->digest;
+    if (shared->error.code)
+        r = error_set(err, shared->error.code, "%s", shared->error.message);
+    else if (!digest->is_known)
+        r = error_set(err, ECANCELED, "the process that reads the file was killed");
+    munmap(shared, sizeof(*shared));
+    return r;
+}
+
+static int base_compute(int fd, const struct stat *st, struct block_digest *digest,
+                        struct error *err)
+{
+    struct stat after;
+    *digest = (struct block_digest){.inode = st->st_ino,
+                                    .size = (uint64_t)st->st_size,
+                                    .mtime_ns = base_nanoseconds(&st->st_mtim),
+                                    .ctime_ns = base_nanoseconds(&st->st_ctim)};
+    int r = (__libc_single_threaded ? base_hash_in_child : base_hash)(fd, digest, err);
+    if (!r && (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after)))
+        return error_set(err, EBUSY, "another program is changing the file: wait for its end");
+    return r;
+}
+
+// ---- the cache ----
+
+// Returns -errno also for a file with other contents, which must not be overwritten, and for a
+// stranger's file, which could vouch for a changed base.
+static int base_open_cache(const char *base, const struct stat *of_base, int flags,
+                           struct block_digest *cached)
+{
+    char path[PATH_MAX];
+    uint8_t bytes[BLOCK_DIGEST_SIZE];
+    struct stat st;
+    *cached = (struct block_digest){0};
+    if (snprintf(path, sizeof(path), "%s.ferry-digest", base) >= PATH_MAX)
+        return -ENAMETOOLONG;
+    int fd = path_open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return fd;
+    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) &&
+        (st.st_uid == geteuid() || st.st_uid == of_base->st_uid)) {
+        if (file_range_read_all(fd, bytes, sizeof(bytes), 0) == 0)
+            block_digest_decode(bytes, cached);
+        if (cached->is_known || st.st_size == 0)
+            return fd;
+    }
+    close(fd);
+    return -EEXIST;
+}
+
+static int base_find_digest(int fd, const char *base, const struct stat *st, bool wants_cache,
+                            struct block_digest *digest, struct error *err)
+{
+    uint8_t bytes[BLOCK_DIGEST_SIZE];
+    struct block_digest old;
+    auto_close int cache = base_open_cache(base, st, O_RDONLY, digest);
+    if (cache >= 0 && base_is_untouched(digest, st))
+        return 0;
+    int r = base_compute(fd, st, digest, err);
+    if (r) {
+        error_prefix(err, "computing the digest of the base '%s'", base);
+        return r;
+    }
+    wants_cache |= st->st_blocks >= CACHE_WORTH_BYTES / 512;
+    auto_close int out = base_open_cache(base, st, O_RDWR | (wants_cache ? O_CREAT : 0), &old);
+    block_digest_encode(digest, bytes);
+    if (out >= 0)
+        file_range_write(out, bytes, sizeof(bytes), 0);
+    return 0;
+}
+
+void block_base_prepare(const char *base)
+{
+    struct block_digest digest;
+    struct error ignored = {0};
+    struct stat st;
+    auto_close int fd = path_open(base, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
+    if (fd >= 0 && fstat(fd, &st) == 0)
+        base_find_digest(fd, base, &st, true, &digest, &ignored);
+}
+
+// ---- maps ----
+
+// Nothing shows when a block device has changed, so only its size counts.
+static int base_read_status(int fd, struct stat *st, struct block_map_header *header)
+{
+    off_t end = lseek(fd, 0, SEEK_END);
+    if (end < 0 || fstat(fd, st) < 0)
+        return -errno;
+    header->base_size = (uint64_t)end;
+    header->base_changed_ns = S_ISREG(st->st_mode) ? base_nanoseconds(&st->st_mtim) : 0;
+    return 0;
+}
+
+int block_base_describe(int base_fd, const char *base, struct block_map_header *header,
+                        struct error *err)
+{
+    struct stat st = {0};
+    int r = base_read_status(base_fd, &st, header);
+    if (r)
+        return error_set_errno(err, -r, "reading the size of a disk's base");
+    return base && S_ISREG(st.st_mode)
+               ? base_find_digest(base_fd, base, &st, false, &header->base_digest, err)
+               : 0;
+}
+
+static int base_refuse(const char *base, const char *path, const char *how, struct error *err)
+{
+    return error_set(err, ESTALE,
+                     "the base '%s' of disk '%s' has %s since that disk was made from it, so the "
+                     "disk's contents would be damaged: put the old base back",
+                     base, path, how);
+}
+
+int block_base_check(int base_fd, const char *base, const char *path,
+                     struct block_map_header *header, struct error *err)
+{
+    struct block_map_header now = {0};
+    struct block_digest *known = &header->base_digest, found = {0};
+    struct stat st = {0};
+    uint64_t then = header->base_changed_ns;
+    int r = base_read_status(base_fd, &st, &now);
+    if (r)
+        return error_set_errno(err, -r, "disk image '%s'", base);
+    if (now.base_size != header->base_size)
+        return base_refuse(base, path, "got another size", err);
+    if (base_is_untouched(known, &st))
+        return 0;
+    // A map of version 0.2.0 has only the time, of which tar keeps the seconds.
+    if (!known->is_known && now.base_changed_ns != then &&
+        now.base_changed_ns != then - then % NSEC_PER_SEC)
+        return base_refuse(base, path, "got another modification time", err);
+    r = S_ISREG(st.st_mode) ? base_find_digest(base_fd, base, &st, false, &found, err) : 0;
+    if (!r && known->is_known && memcmp(known->sha256, found.sha256, sizeof(found.sha256)) != 0)
+        r = base_refuse(base, path, "changed", err);
+    if (!r)
+        *known = found;
+    return r;
+}
