@@ -177,6 +177,9 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
     if (request->again)
         return prepare_again(saving, err);
     int r = saved_machine_check_new(request->runtime_dir, saving->config, err);
+    for (unsigned i = 0; i < saving->config->disk_count && !r; i++)
+        if (!disk_identity_is_set(&saving->config->disks[i].identity))
+            r = disk_identity_create(&saving->config->disks[i].identity, err);
     if (r)
         return r;
     saving->is_new = true;

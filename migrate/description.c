@@ -60,11 +60,23 @@ static int cpuid_from_json(struct cpuid_table *table, const json_t *list, struct
 static json_t *disks_to_json(const struct migrate_description *d)
 {
     json_t *list = json_array();
-    for (unsigned i = 0; i < d->config.disk_count; i++)
-        json_array_append_new(
-            list, json_pack("{s:I, s:I, s:I}", "size", (json_int_t)d->disks[i].size, "data",
-                            (json_int_t)d->disks[i].data, "mark", (json_int_t)d->disks[i].mark));
+    for (unsigned i = 0; i < d->config.disk_count; i++) {
+        json_t *disk =
+            json_pack("{s:I, s:I, s:I}", "size", (json_int_t)d->disks[i].size, "data",
+                      (json_int_t)d->disks[i].data, "mark", (json_int_t)d->disks[i].mark);
+        disk_identity_to_json(&d->config.disks[i].identity, disk);
+        json_array_append_new(list, disk);
+    }
     return list;
+}
+
+// The identities of the disks are in the list above, where ferry 0.2.0 ignores them.
+static json_t *description_machine_to_json(const struct machine_config *config)
+{
+    json_t *machine = machine_config_to_json(config);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        disk_identity_strip_json(json_array_get(json_object_get(machine, "disks"), i));
+    return machine;
 }
 
 static int disks_from_json(struct migrate_description *d, const json_t *list, struct error *err)
@@ -76,6 +88,8 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
         json_int_t data = json_integer_value(json_object_get(disk, "data"));
         if (i >= d->config.disk_count || size < 0 || size % 512 || data < 0 || data > size)
             return error_set(err, EPROTO, "disk %zu has an impossible size", i);
+        if (disk_identity_from_json(&d->config.disks[i].identity, disk, NULL) != 0)
+            return error_set(err, EPROTO, "disk %zu has an invalid UUID or history", i);
         d->disks[i].size = (uint64_t)size;
         d->disks[i].data = (uint64_t)data;
         d->disks[i].mark = (uint64_t)json_integer_value(json_object_get(disk, "mark"));
@@ -90,7 +104,7 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
         json_pack("{s:s, s:i, s:[I, I], s:o, s:o, s:o}", "version", FERRY_VERSION, "streams",
                   (int)d->streams, "images", (json_int_t)d->image_size[0],
                   (json_int_t)d->image_size[1], "disks", disks_to_json(d), "cpuid",
-                  cpuid_to_json(&d->cpuid), "machine", machine_config_to_json(&d->config));
+                  cpuid_to_json(&d->cpuid), "machine", description_machine_to_json(&d->config));
     char *text = object ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)

@@ -147,20 +147,6 @@ int block_create_new(const char *path, const char *base, uint64_t size, struct e
     return r ? r : error_set(err, EEXIST, "there is a disk '%s' here already", path);
 }
 
-void block_create_undo(const char *path)
-{
-    char map[PATH_MAX];
-    int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK, 0);
-    if (fd < 0)
-        return;
-    if (block_image_claim(fd, path, false, NULL) == 0) {
-        unlink(path);
-        if (block_overlay_map_path(path, map) == 0)
-            unlink(map);
-    }
-    close(fd);
-}
-
 int block_create(const char *path, const char *base, uint64_t size, struct error *err)
 {
     int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOCTTY, 0);

@@ -13,5 +13,3 @@
 int block_create(const char *path, const char *base, uint64_t size, struct error *err);
 // The same for an image that may not exist yet: returns -EEXIST if it does, and leaves it as it is.
 int block_create_new(const char *path, const char *base, uint64_t size, struct error *err);
-// Removes an image that a failed start has created, unless another process uses it.
-void block_create_undo(const char *path);

@@ -20,6 +20,7 @@
 #include "devices/block/block_map.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
 #include "host/images/image_store.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
@@ -259,7 +260,7 @@ static int arrival_create_disk(struct migration_target *target, unsigned index, 
         return migration_target_receive_disk(target, index, fd, map_fd, is_similar, err);
     if (r > 0) {
         r = error_set_errno(err, errno, "the disk '%s'", disk->path);
-        block_create_undo(disk->path);
+        disk_files_undo_creation(disk->path);
     }
     if (fd >= 0)
         close(fd);
@@ -457,7 +458,7 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
         if (!(arrival->new_disks & 1u << i))
             continue;
         if (arrival->replacements & 1u << i)
-            block_create_undo(disk->path); // of an attempt that a power failure has ended
+            disk_files_undo_creation(disk->path); // of an attempt that a power failure has ended
         if (!arrival->lease && disk->base)
             r = use_image(runtime_dir, config->name, disk->base, err);
         if (!r)

@@ -20,6 +20,7 @@
 #include "base/process/run_program.h"
 #include "base/units.h"
 #include "devices/block/block_create.h"
+#include "host/disks/disk_files.h"
 #include "host/machines/arrival.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
@@ -225,7 +226,7 @@ static void remove_old_disks(const struct keeper_task *task)
         if (!(task->replacements & 1u << i))
             continue;
         arrival_other_path(task->config->disks[i].path, path);
-        block_create_undo(path);
+        disk_files_undo_creation(path);
     }
 }
 

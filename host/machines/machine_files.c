@@ -17,6 +17,7 @@
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
 #include "devices/net/net_tap.h"
+#include "host/disks/disk_files.h"
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disks/disk_epoch.h"
@@ -123,7 +124,7 @@ static int machine_files_create_disk(struct disk_config *disk, bool create, stru
                       : 0;
     int r = created < 0 ? created : settle_base(disk, err);
     if (r < 0 && created > 0)
-        block_create_undo(disk->path);
+        disk_files_undo_creation(disk->path);
     disk->size = 0;
     return r < 0 ? r : created;
 }
@@ -146,7 +147,7 @@ void machine_files_undo_disks(const struct machine_config *config, unsigned crea
 {
     for (unsigned i = 0; i < config->disk_count; i++)
         if (created & 1u << i)
-            block_create_undo(config->disks[i].path);
+            disk_files_undo_creation(config->disks[i].path);
 }
 
 // Opens what the image needs besides: nothing, or the map and the base of an overlay.

@@ -10,6 +10,7 @@
 #include "base/ids.h"
 #include "devices/block/block_backend.h"
 #include "devices/rate_limiter.h"
+#include "vmm/config/disk_identity.h"
 #include "vmm/firmware.h"
 #include "vmm/sched/cpu_settings.h"
 
@@ -28,6 +29,7 @@ enum {
 struct disk_config {
     unsigned number; // unique among the disks
     unsigned slot;   // PCI slot; 0 = the lowest free one
+    struct disk_identity identity;
     char *path;
     char *base;    // a raw image that the disk begins as; NULL for none. The image at `path` then
                    // has only the changes (devices/block/block_overlay.h).

@@ -196,6 +196,8 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
     int r = read_place("disk", key, value, &disk->number, &disk->slot, err);
     if (r)
         return r < 0 ? r : 0;
+    if (strcmp(key, "uuid") == 0 || strcmp(key, "history") == 0)
+        return 0; // disk_identity_from_json() has read them
     if (strcmp(key, "limits") == 0)
         return machine_limits_from_json(&disk->limits, value, err);
     if (strcmp(key, "path") == 0 || strcmp(key, "base") == 0)
@@ -243,7 +245,7 @@ int machine_config_add_disk_json(struct machine_config *config, json_t *value, s
     struct disk_config disk = {.number = NUMBER_ANY, .is_raw = true};
     const char *key;
     json_t *member;
-    int r = 0;
+    int r = disk_identity_from_json(&disk.identity, value, err);
     json_object_foreach (value, key, member) {
         if (!r)
             r = read_disk_key(&disk, key, member, err);
@@ -285,6 +287,7 @@ json_t *machine_config_disk_json(const struct machine_config *config, unsigned i
 {
     const struct disk_config *disk = &config->disks[index];
     json_t *object = write_place("disk", disk->number, disk->slot);
+    disk_identity_to_json(&disk->identity, object);
     json_object_set_new(object, "path", json_string(disk->path));
     if (disk->base)
         json_object_set_new(object, "base", json_string(disk->base));

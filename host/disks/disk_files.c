@@ -1,0 +1,139 @@
+#include "host/disks/disk_files.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/xattr.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
+
+static int disk_files_unlink(const char *path)
+{
+    int r = path_remove(path);
+    return r == -ENOENT ? 0 : r;
+}
+
+// Asks the rules, and locks the image. *fd is negative if there is no file to lock.
+static int disk_files_claim(const char *path, const struct disk_facts *facts, int *fd,
+                            struct error *err)
+{
+    struct error why = {0};
+    const char *refusal = disk_rules_refuse_deletion(facts);
+    if (refusal)
+        return error_set(err, EPERM, "'%s' is not deleted: %s", path, refusal);
+    const int flags = O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK;
+    *fd = path_open(path, O_RDWR | flags, 0);
+    bool read_only = *fd == -EACCES;
+    if (read_only)
+        *fd = path_open(path, O_RDONLY | flags, 0);
+    if (*fd == -ENOENT || *fd == -ELOOP)
+        return 0;
+    if (*fd < 0)
+        return error_set_errno(err, -*fd, "deleting '%s'", path);
+    // Other errors mean that the file system has no locks.
+    return block_image_claim(*fd, path, read_only, &why) == -EAGAIN
+               ? error_set(err, EBUSY, "%s", why.message)
+               : 0;
+}
+
+int disk_files_check_deletion(const char *path, const struct disk_facts *facts, struct error *err)
+{
+    auto_close int fd = -1;
+    return disk_files_claim(path, facts, &fd, err);
+}
+
+// The image goes first: without its map, an overlay would look like a whole disk.
+int disk_files_delete(const char *path, const struct disk_facts *facts, struct error *err)
+{
+    char map[PATH_MAX];
+    auto_close int fd = -1;
+    int r = disk_files_claim(path, facts, &fd, err);
+    if (r)
+        return r;
+    r = disk_files_unlink(path);
+    if (!r && block_overlay_map_path(path, map) == 0)
+        r = disk_files_unlink(map);
+    if (!r && fd >= 0)
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "deleting '%s'", path) : 0;
+}
+
+void disk_files_undo_creation(const char *path)
+{
+    const struct disk_facts facts = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    disk_files_delete(path, &facts, NULL);
+}
+
+// Access control lists and security labels are extended attributes.
+static int disk_files_copy_attributes(int from, int to)
+{
+    auto_free char *names = malloc(XATTR_LIST_MAX + XATTR_SIZE_MAX);
+    if (!names)
+        return -ENOMEM;
+    char *value = names + XATTR_LIST_MAX;
+    ssize_t length = flistxattr(from, names, XATTR_LIST_MAX);
+    for (ssize_t at = 0; at < length; at += (ssize_t)strlen(names + at) + 1) {
+        ssize_t size = fgetxattr(from, names + at, value, XATTR_SIZE_MAX);
+        if (size >= 0 && fsetxattr(to, names + at, value, (size_t)size, 0) != 0 && errno != EPERM &&
+            errno != EACCES && errno != ENOTSUP)
+            return -errno;
+    }
+    return 0;
+}
+
+int disk_files_copy_access(const char *path, const char *staged)
+{
+    struct stat st;
+    auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (from < 0)
+        return from == -ENOENT ? 0 : from;
+    auto_close int to = path_open(staged, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC, 0);
+    if (to < 0)
+        return to;
+    if (fstat(from, &st) != 0 || fchown(to, st.st_uid, st.st_gid) != 0 ||
+        fchmod(to, st.st_mode & 0777) != 0)
+        return -errno;
+    return disk_files_copy_attributes(from, to);
+}
+
+// Another file that happens to have the name of a map stays.
+int disk_files_delete_map(const char *path)
+{
+    char map[PATH_MAX];
+    if (block_overlay_find_kind(path, NULL) <= BLOCK_OVERLAY_NONE)
+        return 0;
+    int r = block_overlay_map_path(path, map);
+    if (!r)
+        r = disk_files_unlink(map);
+    return r ? r : sync_directory_of(map);
+}
+
+static int disk_files_move_map(const char *staged, const char *path)
+{
+    char from[PATH_MAX], to[PATH_MAX];
+    if (block_overlay_map_path(staged, from) != 0 || block_overlay_map_path(path, to) != 0)
+        return -ENAMETOOLONG;
+    int r = path_rename(from, to);
+    return r && r != -ENOENT ? r : sync_directory_of(to);
+}
+
+// The image goes last, so that `staged` exists as long as something is left to do.
+int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err)
+{
+    struct stat st;
+    bool is_link = !strstr(path, CONFINED_MARK) && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
+    auto_free char *target = is_link ? realpath(path, NULL) : NULL;
+    int r = has_map ? disk_files_move_map(staged, path) : disk_files_delete_map(path);
+    if (!r)
+        r = path_rename(staged, target ? target : path);
+    if (!r)
+        r = sync_directory_of(staged);
+    return r ? error_set_errno(err, -r, "putting '%s' in the place of '%s'", staged, path) : 0;
+}

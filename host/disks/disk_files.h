@@ -1,0 +1,28 @@
+// The only code that deletes, renames and replaces the files of disks. tests/repo/layers.py checks
+// that. Paths may be confined (base/files/confined_path.h).
+#pragma once
+
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "host/disks/disk_rules.h"
+
+// Checks what disk_files_delete() checks, and changes nothing.
+int disk_files_check_deletion(const char *path, const struct disk_facts *facts, struct error *err);
+// Deletes an image and its map durably. Follows no symbolic link. Returns 0, also if the image is
+// missing, or -errno with a message: -EPERM if the rules forbid it, -EBUSY if a process uses it.
+int disk_files_delete(const char *path, const struct disk_facts *facts, struct error *err);
+// Deletes an image that the caller has just created, and to which no guest has written, unless
+// another process uses it.
+void disk_files_undo_creation(const char *path);
+
+// Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that
+// exists. Returns 0 or -errno.
+int disk_files_copy_access(const char *path, const char *staged);
+// Puts the complete image `staged` and its map in the place of the image `path`. If `path` is a
+// symbolic link, its target is replaced, and `staged` lies beside the target. `has_map`: the new
+// image has a map. The caller has asked the rules, and has recorded its decision: after a crash it
+// calls this again if `staged` still exists. Returns 0 or -errno with a message.
+int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err);
+// Deletes the map of an image whose contents are about to be overwritten. Returns 0 or -errno.
+int disk_files_delete_map(const char *path);

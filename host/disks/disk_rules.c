@@ -1,0 +1,34 @@
+#include "host/disks/disk_rules.h"
+
+const char *const disk_state_names[] = {
+    [DISK_STATE_UNKNOWN] = "unknown",
+    [DISK_STATE_CURRENT] = "current",
+    [DISK_STATE_SHARED] = "shared",
+    [DISK_STATE_DETACHED] = "detached",
+    [DISK_STATE_OLD] = "old",
+    [DISK_STATE_DIVERGED] = "diverged",
+    [DISK_STATE_INCOMPLETE] = "incomplete",
+    NULL,
+};
+
+const char *disk_rules_refuse_replacement(const struct disk_facts *facts)
+{
+    if (facts->is_needed)
+        return "a machine or a snapshot needs the file";
+    if (facts->is_requested || facts->state == DISK_STATE_INCOMPLETE)
+        return NULL;
+    if (facts->state == DISK_STATE_DIVERGED || facts->relation == DISK_DIVERGED)
+        return "the copies of the disk have diverged";
+    if (facts->relation == DISK_NEWER)
+        return "the file is newer than the other copy of the disk";
+    if (facts->state != DISK_STATE_OLD)
+        return "nothing proves that the file is an old copy";
+    return facts->relation == DISK_UNRELATED ? "nothing proves that a newer copy still exists"
+                                             : NULL;
+}
+
+const char *disk_rules_refuse_deletion(const struct disk_facts *facts)
+{
+    return facts->made_by_ferry ? disk_rules_refuse_replacement(facts)
+                                : "ferry has not made the file";
+}
