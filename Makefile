@@ -157,6 +157,7 @@ install: all
 	if [ -e $(PAGE)/index.html ]; then \
 	    install -d $(DESTDIR)$(PREFIX)/share/ferry/page && install -m 644 $(PAGE)/* $(DESTDIR)$(PREFIX)/share/ferry/page; \
 	fi
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry share/ferry-to-qcow2.py
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/prometheus share/prometheus/ferry.rules.yml
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/grafana share/grafana/ferry.json
 	[ -e $(DESTDIR)$(SYSCONF_DIR)/ferry/ferryd.conf ] || \

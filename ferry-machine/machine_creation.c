@@ -246,7 +246,7 @@ static int create_restored(struct process *p, struct error *err)
         r = open_epochs(p, err);
     if (!r && !p->request->force && !p->request->lease)
         r = machine_files_check_unmanaged(p->config, err);
-    if (!r && !p->request->force)
+    if (!r && !p->request->force && !p->request->again) // a restore has checked the contents
         r = snapshot_check_disks(snapshot, &p->files, err);
     if (!r && !p->request->own_images)
         r = snapshot_give_images(snapshot, &p->files, err);

@@ -13,6 +13,7 @@
 #include "base/options.h"
 #include "ferry-machine/machine_process.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshots.h"
 
 // ---- in a new process ----
 
@@ -148,7 +149,12 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
         error_set(err, ENOMEM, "out of memory");
         return STATUS_FAILED;
     }
-    int r = saved_machine_read(request->runtime_dir, name, &config, err);
+    // An interrupted restore may still change the description.
+    int r = request->record
+                ? 0
+                : snapshot_restore_recover(SNAPSHOTS_OF(request->runtime_dir, name), err);
+    if (!r)
+        r = saved_machine_read(request->runtime_dir, name, &config, err);
     // The machine's process checks this again, when no other process can start the machine. But by
     // then the logs of the last run are gone.
     if (!r && !request->force)
@@ -204,15 +210,14 @@ int machine_launch_snapshot(const char *path, struct start_request *request, str
     if (r)
         return STATUS_FAILED;
     struct machine_config *config = snapshot_config(request->snapshot);
-    if (request->again) {
-        // Since the snapshot, `ferry set` may have changed what doesn't fit the memory.
-        r = saved_machine_write(request->runtime_dir, config, err);
-    } else {
-        r = check_snapshot_cluster(config, request, err);
-        if (!r)
-            r = machine_launch_admit(config, request, "the snapshot", "restore", err);
-    }
-    int status = r ? STATUS_FAILED : machine_launch(config, request, err);
+    int status = STATUS_FAILED;
+    // For a named snapshot, the restore has saved a description that fits the memory. The one in
+    // the file was written by the machine's process, which must not choose files of the host.
+    if (request->again)
+        status = machine_launch_saved(request->name, request, err);
+    else if (check_snapshot_cluster(config, request, err) == 0 &&
+             machine_launch_admit(config, request, "the snapshot", "restore", err) == 0)
+        status = machine_launch(config, request, err);
     snapshot_close(request->snapshot);
     return status;
 }

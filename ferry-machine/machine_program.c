@@ -97,7 +97,8 @@ static int machine_program_read_description(struct machine_order *order, struct 
     grants->net_count = machine_program_read_allowed(granted, "nets", grants->nets);
     order->request.grants = grants;
     // In a cluster, a machine's process has its UUID as name.
-    order->request.name = granted ? text_of(order->document, "name") : grants->devices.name;
+    const char *name = text_of(order->document, "name");
+    order->request.name = granted || (name && !description) ? name : grants->devices.name;
     return r;
 }
 

@@ -19,7 +19,7 @@ void disk_receiver_init(struct disk_receiver *r)
 {
     *r = (struct disk_receiver){0};
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        r->disks[i] = (struct arriving_disk){.fd = -1, .map_fd = -1, .old.files = {{-1, -1, -1}}};
+        r->disks[i] = (struct arriving_disk){.fd = -1, .map_fd = -1};
     pthread_mutex_init(&r->lock, NULL);
 }
 
@@ -213,7 +213,7 @@ static int compare_clusters(struct comparison *c, uint64_t offset, uint64_t leng
         size_t piece =
             end - at < MIGRATE_DISK_DATA_LIMIT ? (size_t)(end - at) : MIGRATE_DISK_DATA_LIMIT;
         rc = compare_piece(c, offset, at, piece, false, err);
-        if (rc > 0 && c->disk->old.files.fds[BLOCK_IN_IMAGE] >= 0)
+        if (rc > 0 && c->disk->old.count > 0)
             rc = compare_piece(c, offset, at, piece, true, err);
     }
     // As for data that arrives: otherwise all of it would wait for the end of the round.

@@ -50,10 +50,17 @@ int file_stream_write(int fd, const void *bytes, size_t length)
     return 0;
 }
 
-bool file_range_is_hole(int fd, uint64_t length, uint64_t offset)
+uint64_t file_range_skip_hole(int fd, uint64_t offset, uint64_t end)
 {
     off_t data = lseek(fd, (off_t)offset, SEEK_DATA);
-    return data < 0 ? errno == ENXIO : (uint64_t)data >= offset + length;
+    if (data < 0)
+        return errno == ENXIO ? end : offset;
+    return (uint64_t)data < end ? (uint64_t)data : end;
+}
+
+bool file_range_is_hole(int fd, uint64_t length, uint64_t offset)
+{
+    return file_range_skip_hole(fd, offset, offset + length) == offset + length;
 }
 
 int file_range_zero(int fd, uint64_t length, uint64_t offset)

@@ -18,5 +18,8 @@ int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset);
 int file_stream_write(int fd, const void *bytes, size_t length);
 // Makes a range read as zeroes, and frees its space if the file system can. Returns 0 or -errno.
 int file_range_zero(int fd, uint64_t length, uint64_t offset);
+// Returns the offset of the first byte from `offset` on that may be data, at most `end`. Moves the
+// file's position.
+uint64_t file_range_skip_hole(int fd, uint64_t offset, uint64_t end);
 // Whether a range is known to be a hole. Moves the file's position.
 bool file_range_is_hole(int fd, uint64_t length, uint64_t offset);

@@ -20,7 +20,7 @@
 struct restore_options {
     struct grant_options granted; // must be the first member
     struct machine_lease_params lease;
-    bool detach, preload, force, keep_clock, yes;
+    bool detach, preload, force, keep_clock, yes, disks_only;
     const char *name;
     int sandbox;
 };
@@ -36,6 +36,8 @@ static const struct option_spec options[] = {
                 "continue the guest's clock from the time of the snapshot, not from now"),
     FLAG_OPTION("yes", struct restore_options, yes,
                 "with MACHINE SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
+    FLAG_OPTION("disks-only", struct restore_options, disks_only,
+                "with MACHINE SNAPSHOT: leave the memory out: the machine is then stopped"),
     TEXT_OPTION(
         "name", "NAME", struct restore_options, name,
         "with MACHINE SNAPSHOT: make a second machine with this name, which boots from copies "
@@ -106,8 +108,9 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
     if (!arguments[1])
         return options_usage_error(command, "name a snapshot of '%s' (ferry snapshot ls %s)",
                                    arguments[0], arguments[0]);
-    if (common->in_cluster && o->name)
-        return options_usage_error(command, "--name is only for machines of this host");
+    if (common->in_cluster && (o->name || o->disks_only))
+        return options_usage_error(command, "%s is only for machines of this host",
+                                   o->name ? "--name" : "--disks-only");
     if (common->in_cluster) {
         const struct vm_options cluster = {.common = *common,
                                            .wait = true,
@@ -118,7 +121,8 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
         return restore_in_cluster(command, &cluster, arguments);
     }
     return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name)
-                   : snapshots_restore(command, common, arguments[0], arguments[1], o->yes);
+                   : snapshots_restore(command, common, arguments[0], arguments[1], o->yes,
+                                       o->disks_only);
 }
 
 static int cli_restore(const struct subcommand *command, int argc, char **argv)
@@ -138,6 +142,9 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
         grants_free(&o.granted.grants);
         return status;
     }
+    if (o.disks_only)
+        return options_usage_error(command,
+                                   "--disks-only needs a named snapshot: a file has no disks");
     const char *name = o.name ? o.name : arguments[1];
     if (name && !(o.lease.epoch ? name_is_valid : name_is_free)(name)) {
         fprintf(stderr, "ferry: restore: '%s' is not a name for a machine\n", name);

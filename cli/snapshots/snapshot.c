@@ -120,6 +120,7 @@ const struct subcommand command_snapshot = {
         "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
         "MACHINE SNAPSHOT`\n"
         "removes one. `ferry snapshot export` and `import` take its disks to another host.\n"
+        "`ferry snapshot verify MACHINE` compares the snapshots with their checksums.\n"
         "A name with a dot or a slash is a file here. It gets the memory and the devices, "
         "but not the disks:\n"
         "copy them while the machine is paused, or `ferry restore` refuses them once they "

@@ -17,25 +17,11 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_clone.h"
+#include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_export.h"
 #include "host/snapshots/snapshots.h"
 
 // ---- ferry snapshot MACHINE SNAPSHOT ----
-
-// Returns the description of the running machine, which devices may have joined since its start; or
-// that of the next start.
-static int find_description(const struct common_options *common, struct control_client *client,
-                            const char *machine, struct machine_config *config, struct error *err)
-{
-    json_auto_t *description = NULL;
-    if (!client)
-        return saved_machine_read(common->runtime_dir, machine, config, err);
-    int r =
-        control_client_call(client, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &description, err);
-    if (!r)
-        r = machine_config_from_json(config, description, err);
-    return r;
-}
 
 static int snapshots_freeze(void *freeze, struct error *err)
 {
@@ -51,9 +37,11 @@ static int copy_machine(struct guest_freeze *freeze, struct control_client *clie
     struct snapshot_copy copy;
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = find_description(common, client, freeze->machine, &config, err);
+    int r = saved_machine_read(common->runtime_dir, freeze->machine, &config, err);
+    if (!r && client)
+        r = snapshot_describe_running(&config, client, err);
     if (!r) {
-        r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(common->runtime_dir, config.name), &config,
+        r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(common->runtime_dir, freeze->machine), &config,
                                 name, err);
         if (!r)
             r = client ? snapshot_copy_running(&copy, client, !disks_only, snapshots_freeze, freeze,
@@ -85,11 +73,14 @@ static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_
                          "a name, or is named by its UUID: name a file (ferry snapshot %s ./%s)",
                          machine, machine, name);
     int r = machine_client_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
-    if (r == -ESRCH) { // no other command may start it meanwhile
+    // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
+    // proves that it is stopped, and keeps it so.
+    if (r == -ESRCH || r == -ENOENT) {
         *err = (struct error){0};
         record = saved_migration_open(common->runtime_dir, machine, false, err);
-        r = record < 0 ? record
-                       : snapshot_restore_finish(SNAPSHOTS_OF(common->runtime_dir, machine), err);
+        r = record < 0 ? record : saved_migration_check(common->runtime_dir, machine, err);
+        if (!r)
+            r = snapshot_restore_finish(SNAPSHOTS_OF(common->runtime_dir, machine), err);
     }
     if (!r)
         r = copy_machine(freeze, client, name, disks_only, err);
@@ -146,6 +137,7 @@ static int launch(const struct common_options *common, const char *machine, cons
     struct start_request request = {.runtime_dir = common->runtime_dir,
                                     .started = output_running,
                                     .opaque = (void *)&common->format,
+                                    .name = machine,
                                     .save = true,
                                     .again = true,
                                     .record = record};
@@ -156,39 +148,56 @@ static int launch(const struct common_options *common, const char *machine, cons
 
 // The machine continues from the snapshot's memory, or stays stopped if there is none.
 static int continue_from(const struct common_options *common, const struct runtime_dir *dir,
-                         const char *machine, const char *name, int record, bool runs,
-                         struct error *err)
+                         const char *machine, const char *name, int record,
+                         const struct snapshot_restore *restore, struct error *err)
 {
     char state[PATH_MAX];
     int r =
         snapshot_file_path(SNAPSHOTS_OF(common->runtime_dir, machine), name, "state", state, err);
-    if (!r && access(state, F_OK) != 0) {
+    if (!r && !restore->has_memory) {
         output_name(machine, "stopped", common->format);
         if (isatty(STDERR_FILENO))
-            fprintf(stderr,
-                    "The snapshot has no memory, so the machine is stopped: ferry start %s\n",
+            fprintf(stderr, "No memory was restored, so the machine is stopped: ferry start %s\n",
                     machine);
         return 0;
     }
     if (!r)
         r = launch(common, machine, state, record, err);
-    if (!r && runs) // it was paused for the snapshot
+    if (!r && restore->was_running) // it was paused for the snapshot
         r = machine_client_call(dir, machine, "resume", NULL, err);
     return r;
 }
 
-static int cli_snapshots_restore(const struct common_options *common, const struct runtime_dir *dir,
-                                 const char *machine, const char *name, bool yes, struct error *err)
+static int snapshots_check_at_home(const struct snapshot_home *home, struct error *err)
 {
+    int r = saved_migration_check(home->runtime_dir, home->machine, err);
+    return r == -EBUSY && home->is_running
+               ? error_set(err, EBUSY,
+                           "'%s' is migrating: wait for the end, or cancel the migration",
+                           home->machine)
+               : r;
+}
+
+static int cli_snapshots_restore(const struct common_options *common, const struct runtime_dir *dir,
+                                 const char *machine, const char *name, bool yes, bool disks_only,
+                                 struct error *err)
+{
+    struct snapshot_home home = {
+        .runtime_dir = common->runtime_dir, .machine = machine, .without_memory = disks_only};
     struct snapshot_restore restore;
     if (!snapshot_is_saved(SNAPSHOTS_OF(common->runtime_dir, machine), name))
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
                          name, machine);
     int r = snapshots_make_sure(machine, name, yes, err);
+    home.is_running = runtime_dir_is_alive(dir, machine) == 1;
+    if (!r)
+        r = snapshots_check_at_home(&home, err);
     if (r)
         return r;
     auto_close int record = -1;
-    r = snapshot_restore_begin(&restore, SNAPSHOTS_OF(common->runtime_dir, machine), name, err);
+    r = snapshot_restore_begin(&restore, &home, name, err);
+    if (!r) // the copying may have taken long
+        r = snapshots_check_at_home(&home, err);
     if (!r && runtime_dir_is_alive(dir, machine) == 1)
         r = kill_machine(dir, machine, err);
     if (!r)
@@ -197,20 +206,23 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         r = saved_migration_check(common->runtime_dir, machine, err);
     if (!r)
         r = snapshot_restore_commit(&restore, err);
+    for (size_t i = 0; !r && i < json_array_size(restore.notes); i++)
+        fprintf(stderr, "ferry: restore: %s\n",
+                json_string_value(json_array_get(restore.notes, i)));
     snapshot_restore_end(&restore);
     if (!r)
-        r = continue_from(common, dir, machine, name, record, restore.was_running, err);
+        r = continue_from(common, dir, machine, name, record, &restore, err);
     return r;
 }
 
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,
-                      const char *machine, const char *name, bool yes)
+                      const char *machine, const char *name, bool yes, bool disks_only)
 {
     struct runtime_dir dir;
     struct error err = {0};
     int r = runtime_dir_open(&dir, common->runtime_dir, &err);
     if (!r) {
-        r = cli_snapshots_restore(common, &dir, machine, name, yes, &err);
+        r = cli_snapshots_restore(common, &dir, machine, name, yes, disks_only, &err);
         runtime_dir_close(&dir);
     }
     return r ? command_fail(command, &err) : STATUS_OK;
@@ -336,6 +348,57 @@ static const struct subcommand snapshot_rm = {
     .act = remove_snapshots,
 };
 
+// ---- ferry snapshot verify, export ----
+
+static int snapshots_verify_one(const struct subcommand *command,
+                                const struct common_options *common, const char *name)
+{
+    struct error why = {0};
+    int r = snapshot_verify(SNAPSHOTS_OF(common->runtime_dir, common->arguments[0]), name, &why);
+    if (r < 0)
+        return command_fail(command, &why);
+    if (common->format == OUTPUT_JSON)
+        output_name(name, r ? "intact" : "readable", common->format);
+    else
+        printf("%s: %s\n", name, r ? "intact" : "readable, but it is too old to have checksums");
+    return STATUS_OK;
+}
+
+static int snapshots_verify(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char **arguments = common->arguments;
+    if (machine_access_find(command, values, arguments[0], err))
+        return -err->code;
+    if (common->in_cluster)
+        return error_set(err, ENOTSUP,
+                         "snapshots of a cluster's machine are only checked by a restore");
+    json_auto_t *names =
+        arguments[1] ? json_array()
+                     : snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
+    if (!names)
+        return -err->code;
+    int status = STATUS_OK;
+    for (char **name = arguments + 1; *name; name++)
+        status |= snapshots_verify_one(command, common, *name);
+    for (size_t i = 0; i < json_array_size(names); i++)
+        status |=
+            snapshots_verify_one(command, common, json_string_value(json_array_get(names, i)));
+    return status;
+}
+
+static const struct subcommand snapshot_verify_command = {
+    .name = "snapshot verify",
+    .arguments = "MACHINE [SNAPSHOT]...",
+    .summary = "compares snapshots with their checksums",
+    .details = "It reads the disks and the memory of each SNAPSHOT, or of all, and checks the "
+               "bases of overlays.\n"
+               "The exit status is 1 if one is damaged. Remove such a snapshot before you take the "
+               "next one.",
+    .options = options_common,
+    .act = snapshots_verify,
+};
+
 static int export_snapshot(const struct subcommand *command, void *values, struct error *err)
 {
     const struct common_options *common = values;
@@ -374,6 +437,7 @@ const struct subcommand *snapshots_command(const char *word)
                     {"list", &snapshot_ls},
                     {"rm", &snapshot_rm},
                     {"delete", &snapshot_rm},
+                    {"verify", &snapshot_verify_command},
                     {"export", &snapshot_export_command},
                     {"import", &command_run}};
     for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]); i++)

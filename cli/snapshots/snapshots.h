@@ -4,8 +4,8 @@
 #include "cli/access/guest_freeze.h"
 #include "cli/options.h"
 
-// Finds `ferry snapshot ls`, `rm`, `export` and `import`. Returns NULL for other words, which may
-// be names of machines.
+// Finds `ferry snapshot ls`, `rm`, `verify`, `export` and `import`. Returns NULL for other words,
+// which may be names of machines.
 const struct subcommand *snapshots_command(const char *word);
 // Makes a snapshot of the machine of `freeze`, wherever it is. Returns the command's exit status.
 int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
@@ -18,4 +18,4 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
 // Brings a machine of this host back to a snapshot. Without `yes`, asks before it throws away what
 // came later.
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,
-                      const char *machine, const char *name, bool yes);
+                      const char *machine, const char *name, bool yes, bool disks_only);

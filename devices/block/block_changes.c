@@ -4,16 +4,23 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 
+enum { GROUP = 512 }; // words
+
 int block_changes_init(struct block_changes *changes, uint64_t size)
 {
     changes->word_count = size / BLOCK_CHANGES_WORD + 1;
     changes->words = calloc(changes->word_count, sizeof(*changes->words));
-    return changes->words ? 0 : -ENOMEM;
+    changes->groups = calloc(changes->word_count / GROUP + 1, sizeof(*changes->groups));
+    if (changes->words && changes->groups)
+        return 0;
+    block_changes_free(changes);
+    return -ENOMEM;
 }
 
 void block_changes_free(struct block_changes *changes)
 {
     free(changes->words);
+    free(changes->groups);
     *changes = (struct block_changes){0};
 }
 
@@ -27,10 +34,31 @@ uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint
         if (at / 64 == last / 64)
             mask &= UINT64_MAX >> (63 - last % 64);
         uint64_t before = atomic_fetch_or(&changes->words[at / 64], mask);
+        if (!atomic_load(&changes->groups[at / 64 / GROUP]))
+            atomic_store(&changes->groups[at / 64 / GROUP], true);
         fresh += (uint64_t)__builtin_popcountll(mask & ~before);
     }
     atomic_fetch_add(&changes->marked, fresh);
     return fresh * BLOCK_CHANGES_CLUSTER;
+}
+
+uint64_t block_changes_next(struct block_changes *changes, uint64_t word)
+{
+    for (uint64_t end; word < changes->word_count; word = end) {
+        _Atomic bool *group = &changes->groups[word / GROUP];
+        end = (word / GROUP + 1) * GROUP;
+        if (!atomic_load(group))
+            continue;
+        // Before the search: a write that the search misses sets the flag again.
+        if (word % GROUP == 0)
+            atomic_store(group, false);
+        for (; word < end && word < changes->word_count; word++)
+            if (atomic_load(&changes->words[word])) {
+                atomic_store(group, true);
+                return word;
+            }
+    }
+    return changes->word_count;
 }
 
 uint64_t block_changes_take(struct block_changes *changes, uint64_t word)

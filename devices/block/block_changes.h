@@ -7,6 +7,7 @@
 // Threads: the disk's I/O thread marks, and any thread takes. There is no lock.
 #pragma once
 
+#include <stdbool.h>
 #include <stdint.h>
 
 enum {
@@ -17,6 +18,7 @@ enum {
 struct block_changes {
     _Atomic uint64_t *words; // cluster n is bit n % 64 of word n / 64
     uint64_t word_count;
+    _Atomic bool *groups;    // whether a page of words may have marks
     _Atomic uint64_t marked; // clusters
 };
 
@@ -26,6 +28,9 @@ void block_changes_free(struct block_changes *changes);
 // Marks a range of the disk. What lies behind its end is ignored. Returns how many bytes had no
 // mark before.
 uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length);
+// Returns the first word from `word` on that has marks, or word_count. It skips the parts of the
+// disk that weren't written. One thread at a time.
+uint64_t block_changes_next(struct block_changes *changes, uint64_t word);
 // Returns the marks of one word and removes them.
 uint64_t block_changes_take(struct block_changes *changes, uint64_t word);
 // The number of marked bytes.

@@ -31,6 +31,10 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
 // since the disk was made. Fills the last two places of `files`. 0 or -errno.
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,
                        struct block_files *files, struct error *err);
+// The same for only the base, by the header of the image's map. Returns a descriptor or -errno.
+struct block_map_header;
+int block_overlay_open_base(const char *path, const char *base, struct block_map_header *map,
+                            const struct block_file_config *config, struct error *err);
 
 // Creates the backend. On success it owns the descriptors. `config` is that of the image.
 int block_overlay_create(struct block_backend **backend, const struct block_files *files,

@@ -4,55 +4,158 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/array.h"
+#include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "devices/block/block_image.h"
+
+enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
+
+int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char *name,
+                     struct error *err)
+{
+    off_t end = lseek(fd, 0, SEEK_END);
+    int r = end < 0 ? -errno : array_reserve(reader->layers, reader->count, reader->capacity);
+    if (r) {
+        close(fd);
+        return error_set_errno(err, -r, "disk image '%s'", name);
+    }
+    struct block_layer *layer = &reader->layers[reader->count++];
+    *layer = (struct block_layer){.fd = fd, .size = (uint64_t)end, .is_whole = map_fd < 0};
+    reader->size = reader->layers[0].size;
+    if (layer->is_whole)
+        return 0;
+    r = block_map_load(&layer->map, map_fd, name, reader->size, err);
+    // A reflink copy of a base has all blocks, although its map marks none.
+    if (!r && layer->map.header.kind != BLOCK_MAP_OVERLAY)
+        r = error_set(err, EBADMSG, "the map of '%s' isn't that of an overlay", name);
+    return r;
+}
+
+int block_reader_add_base(struct block_reader *reader, int fd, int map_fd, const char *name,
+                          struct error *err)
+{
+    int r = block_reader_add(reader, fd, map_fd, name, err);
+    if (r)
+        return r;
+    struct block_layer base = reader->layers[reader->count - 1];
+    base.is_base = true;
+    memmove(reader->layers + 1, reader->layers, (reader->count - 1) * sizeof(base));
+    reader->layers[0] = base;
+    return 0;
+}
+
+bool block_reader_is_complete(const struct block_reader *reader)
+{
+    return reader->count > 0 && reader->layers[reader->count - 1].is_whole;
+}
 
 int block_reader_open(struct block_reader *reader, const struct block_files *files,
                       const char *name, struct error *err)
 {
-    *reader = (struct block_reader){.files = *files};
-    off_t end = lseek(files->fds[BLOCK_IN_IMAGE], 0, SEEK_END);
-    int r = end < 0 ? error_set_errno(err, errno, "disk image '%s'", name) : 0;
-    reader->size = end < 0 ? 0 : (uint64_t)end;
-    if (r == 0 && files->fds[BLOCK_IN_MAP] >= 0)
-        r = block_map_load(&reader->map, files->fds[BLOCK_IN_MAP], name, reader->size, err);
-    if (r < 0)
-        block_reader_close(reader);
-    return r;
-}
-
-// Reads from one file, which may end before the range does.
-static int block_reader_read_file(int fd, uint8_t *buffer, size_t length, uint64_t offset)
-{
-    ssize_t done = file_range_read(fd, buffer, length, offset);
-    if (done < 0)
-        return (int)done;
-    memset(buffer + done, 0, length - (size_t)done);
-    return 0;
-}
-
-int block_reader_read(const struct block_reader *reader, uint8_t *buffer, size_t length,
-                      uint64_t offset)
-{
-    size_t inside = offset >= reader->size           ? 0
-                    : length > reader->size - offset ? (size_t)(reader->size - offset)
-                                                     : length;
-    int r = 0;
-    memset(buffer + inside, 0, length - inside);
-    for (size_t done = 0; done < inside && r == 0;) {
-        size_t run = inside - done;
-        bool in_image = true;
-        if (reader->map.bits)
-            run = block_map_run(&reader->map, offset + done, run, &in_image);
-        r = block_reader_read_file(reader->files.fds[in_image ? BLOCK_IN_IMAGE : BLOCK_IN_BASE],
-                                   buffer + done, run, offset + done);
-        done += run;
+    struct block_files rest = *files;
+    int base = files->fds[BLOCK_IN_BASE], map = files->fds[BLOCK_IN_MAP];
+    *reader = (struct block_reader){0};
+    rest.fds[BLOCK_IN_IMAGE] = -1;
+    int r = block_reader_add(reader, files->fds[BLOCK_IN_IMAGE], -1, name, err);
+    if (!r && base >= 0 && map < 0) // see block_incomplete_open()
+        r = error_set(err, EBUSY, "the image of disk '%s' hasn't arrived completely", name);
+    if (!r && map >= 0) {
+        rest.fds[BLOCK_IN_BASE] = -1;
+        r = base < 0 ? error_set(err, EINVAL, "the overlay '%s' lacks its base", name)
+                     : block_reader_add_base(reader, base, map, name, err);
     }
+    block_files_close(&rest);
+    if (r)
+        block_reader_close(reader);
     return r;
 }
 
 void block_reader_close(struct block_reader *reader)
 {
-    block_map_free(&reader->map);
-    block_files_close(&reader->files);
+    for (size_t i = 0; i < reader->count; i++) {
+        close(reader->layers[i].fd);
+        block_map_free(&reader->layers[i].map);
+    }
+    free(reader->layers);
+    *reader = (struct block_reader){0};
+}
+
+struct block_reader block_reader_below(const struct block_reader *reader)
+{
+    return (struct block_reader){
+        .layers = reader->layers + 1, .count = reader->count - 1, .size = reader->size};
+}
+
+// Zeroes the part of a range that lies behind `size`, and returns the length of the rest.
+static size_t block_reader_clip(uint64_t size, uint8_t *buffer, size_t length, uint64_t offset)
+{
+    size_t inside = offset >= size ? 0 : length > size - offset ? (size_t)(size - offset) : length;
+    memset(buffer + inside, 0, length - inside);
+    return inside;
+}
+
+int block_reader_read(const struct block_reader *reader, uint8_t *buffer, size_t length,
+                      uint64_t offset)
+{
+    int r = 0;
+    length = block_reader_clip(reader->size, buffer, length, offset);
+    for (size_t done = 0, run; done < length && !r; done += run) {
+        const struct block_layer *layer = reader->layers;
+        for (run = length - done; !layer->is_whole; layer++) {
+            bool marked;
+            run = block_map_run(&layer->map, offset + done, run, &marked);
+            if (marked != layer->is_base)
+                break;
+        }
+        // A base may be smaller than the disk.
+        size_t inside = block_reader_clip(layer->size, buffer + done, run, offset + done);
+        r = file_range_read_all(layer->fd, buffer + done, inside, offset + done);
+    }
+    return r;
+}
+
+// If the file system doesn't report holes, everything is data.
+static void block_layer_find_data(struct block_layer *layer, uint64_t offset)
+{
+    if (offset >= layer->hole_begin && offset < layer->data_end)
+        return;
+    off_t data = lseek(layer->fd, (off_t)offset, SEEK_DATA);
+    layer->hole_begin = offset;
+    layer->data_begin = data >= 0        ? (uint64_t)data / BLOCK * BLOCK
+                        : errno == ENXIO ? UINT64_MAX
+                                         : offset;
+    off_t hole = data < 0 ? -1 : lseek(layer->fd, data, SEEK_HOLE);
+    layer->data_end = hole > data ? ((uint64_t)hole + BLOCK - 1) / BLOCK * BLOCK : UINT64_MAX;
+}
+
+size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uint64_t end)
+{
+    uint64_t first = end, last = end;
+    for (size_t i = 0; i < reader->count && *offset < end; i++) {
+        struct block_layer *layer = &reader->layers[i];
+        block_layer_find_data(layer, *offset);
+        uint64_t begin = layer->data_begin > *offset ? layer->data_begin : *offset;
+        if (begin < first || (begin == first && layer->data_end > last)) {
+            first = begin;
+            last = layer->data_end < end ? layer->data_end : end;
+        }
+    }
+    uint64_t in_piece = PIECE - first % PIECE;
+    *offset = first;
+    return last - first < in_piece ? last - first : in_piece;
+}
+
+int block_reader_visit(struct block_reader *reader, uint64_t offset, uint64_t end,
+                       block_reader_visitor *visit, void *opaque)
+{
+    auto_free uint8_t *buffer = malloc(PIECE);
+    int r = buffer ? 0 : -ENOMEM;
+    for (size_t length; !r && (length = block_reader_find_data(reader, &offset, end));
+         offset += length) {
+        r = block_reader_read(reader, buffer, length, offset);
+        if (!r)
+            r = visit(opaque, buffer, length, offset);
+    }
+    return r;
 }

@@ -1,4 +1,10 @@
-// Reads a disk image that no machine uses: an older copy of a disk, with its base if it has one.
+// The one reader of disks that no machine uses: a raw image, an overlay with its base, or the
+// layers of a snapshot. Each is a stack of files. A file with a map has the blocks that the map
+// marks, and the files below it have the others. The lowest file has no map. The base of an overlay
+// lies on top, and has the blocks that the overlay's map doesn't mark. So the overlay's image can
+// consist of layers itself.
+//
+// Threads: one thread at a time.
 #pragma once
 
 #include <stddef.h>
@@ -8,16 +14,57 @@
 #include "devices/block/block_backend.h"
 #include "devices/block/block_map.h"
 
-struct block_reader {
-    struct block_files files; // the image is -1 if the reader isn't open
-    uint64_t size;
-    struct block_map map; // of an overlay
+enum {
+    BLOCK_READER_BLOCK = BLOCK_MAP_LEAST_CLUSTER,
+    BLOCK_READER_PIECE = BLOCK_MAP_LARGEST_CLUSTER,
 };
 
-// Takes over the files, also on failure. 0 or -errno with a message that names `name`.
+struct block_layer {
+    int fd;
+    uint64_t size;
+    bool is_whole; // it has no map
+    bool is_base;
+    struct block_map map;
+    uint64_t hole_begin, data_begin, data_end; // the last hole that was found, and the data behind
+};
+
+// Begins as {0}.
+struct block_reader {
+    struct block_layer *layers; // the newest first
+    size_t count, capacity;
+    uint64_t size; // of the disk
+};
+
+// Puts a file below the others, and takes over `fd`, also on failure. `map_fd` stays the caller's;
+// -1: the file is whole. Returns 0, or -errno with a message that names `name`.
+int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char *name,
+                     struct error *err);
+// Whether the lowest file is whole.
+bool block_reader_is_complete(const struct block_reader *reader);
+// Turns a complete reader of an overlay's image into one of the disk. Otherwise like
+// block_reader_add().
+int block_reader_add_base(struct block_reader *reader, int fd, int map_fd, const char *name,
+                          struct error *err);
+// Makes a complete reader of a disk's files, and takes them over, also on failure. Returns 0, or
+// -errno with a message that names `name`.
 int block_reader_open(struct block_reader *reader, const struct block_files *files,
                       const char *name, struct error *err);
-// What lies behind the end of the image is zero. One thread at a time. 0 or -errno.
+void block_reader_close(struct block_reader *reader);
+
+// The following functions need a complete reader.
+
+// Returns a view of the files below the first one, of which there must be some. Don't close it.
+struct block_reader block_reader_below(const struct block_reader *reader);
+// What lies behind the end of the disk is zero. Returns 0 or -errno.
 int block_reader_read(const struct block_reader *reader, uint8_t *buffer, size_t length,
                       uint64_t offset);
-void block_reader_close(struct block_reader *reader);
+// Skips the holes from *offset on, and returns the length of the data there. Returns 0, with
+// *offset at `end`, if there are only holes up to `end`. The data consists of whole blocks, except
+// at `end`, lies within one piece, and may be zero, too.
+size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uint64_t end);
+
+// Gets data that block_reader_find_data() has found. Returns 0 or -errno.
+typedef int block_reader_visitor(void *opaque, const uint8_t *data, size_t length, uint64_t offset);
+// Reads all data of a range, in ascending order. Returns 0 or the first -errno.
+int block_reader_visit(struct block_reader *reader, uint64_t offset, uint64_t end,
+                       block_reader_visitor *visit, void *opaque);

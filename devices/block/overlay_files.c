@@ -62,8 +62,8 @@ int block_overlay_find_kind(const char *path, struct error *err)
     return header.kind == BLOCK_MAP_COPY ? BLOCK_OVERLAY_COPY : BLOCK_OVERLAY_NEEDED;
 }
 
-static int open_base(const char *path, const char *base, struct block_map_header *map,
-                     const struct block_file_config *config, struct error *err)
+int block_overlay_open_base(const char *path, const char *base, struct block_map_header *map,
+                            const struct block_file_config *config, struct error *err)
 {
     // Through the page cache even with cache=none: machines with the same base share it there.
     const struct block_file_config read_only = {.read_only = true, .no_links = config->no_links};
@@ -102,7 +102,7 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
     r = block_map_read_header(map_fd, name, &header, err);
     if (r == 0 && header.kind != BLOCK_MAP_OVERLAY)
         r = error_set(err, EINVAL, "disk image '%s' has all its contents and needs no base", path);
-    int base_fd = r == 0 ? open_base(path, base, &header, config, err) : r;
+    int base_fd = r == 0 ? block_overlay_open_base(path, base, &header, config, err) : r;
     if (base_fd < 0) {
         close(map_fd);
         return base_fd;

@@ -26,3 +26,12 @@ int disk_files_copy_access(const char *path, const char *staged);
 int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err);
 // Deletes the map of an image whose contents are about to be overwritten. Returns 0 or -errno.
 int disk_files_delete_map(const char *path);
+
+// For the restore of a snapshot, which a user has asked for, and which is recorded: gives one file
+// the contents of `staged`, which lies beside it. With `keep_links`, a file with several hard links
+// is overwritten. Returns 0, also if it has been done before, or -errno with a message.
+int disk_files_restore(const char *staged, const char *path, bool keep_links, struct error *err);
+// Checks that there is space for that.
+int disk_files_check_restore(const char *staged, const char *path, struct error *err);
+// Deletes the staged file of a restore that was given up.
+void disk_files_delete_staged(const char *staged);

@@ -1,31 +1,28 @@
 #include "host/snapshots/snapshot_clone.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/image_store.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/snapshots.h"
+#include "host/snapshots/disk_export.h"
+#include "host/snapshots/snapshot_description.h"
 
 struct clone {
-    const char *runtime_dir, *machine, *snapshot, *name;
+    const char *runtime_dir, *machine, *name;
     char directory[PATH_MAX]; // of the new machine
-    json_t *record;           // of the snapshot
+    struct snapshot_source source;
     struct machine_config config;
+    bool had_seed;
 };
-
-// Copies the snapshot's copy of `path` to `to`.
-static int clone_copy_file(const struct clone *c, const char *path, const char *to,
-                           struct error *err)
-{
-    return snapshot_extract(SNAPSHOTS_OF(c->runtime_dir, c->machine), c->snapshot, c->record, path,
-                            to, err);
-}
 
 // Keeps the image from being removed while the new machine's disk needs it.
 static int clone_use_image(const struct clone *c, const char *base, struct error *err)
@@ -49,22 +46,88 @@ static int clone_use_image(const struct clone *c, const char *base, struct error
     return r;
 }
 
-static int clone_take_disk(struct clone *c, struct disk_config *disk, struct error *err)
+// Whether ferry has made this disk as the first machine's seed. A migration gives the file another
+// name, so its contents decide: the label of the ISO 9660 volume, and the machine's UUID.
+static bool clone_is_seed(const struct clone *c, const struct disk_config *disk)
 {
-    char to[PATH_MAX], map[PATH_MAX], new_map[PATH_MAX], file[24] = "disk";
+    enum { LABEL_AT = 16 * 2048 + 40, HEAD = 64 << 10 };
+    char uuid[UUID_TEXT_SIZE];
+    auto_free char *head = calloc(1, HEAD);
+    auto_close int fd = open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    uuid_format(&c->source.present.uuid, uuid);
+    return head && file_range_read(fd, head, HEAD, 0) > 0 &&
+           memcmp(head + LABEL_AT, "CIDATA", 6) == 0 && memmem(head, HEAD, uuid, strlen(uuid));
+}
+
+// Whether a file is in the first machine's directory, and so is removed with that machine.
+static bool clone_is_of_first(const struct clone *c, const char *path)
+{
+    char directory[PATH_MAX];
+    return saved_machine_path(c->runtime_dir, c->machine, NULL, directory, NULL) == 0 &&
+           strncmp(path, directory, strlen(directory)) == 0 && path[strlen(directory)] == '/';
+}
+
+// Gives `disk` a file and an identity of its own.
+static int clone_copy_disk(struct clone *c, const struct disk_config *then,
+                           struct disk_config *disk, struct error *err)
+{
+    char to[PATH_MAX], map[PATH_MAX], file[24] = "disk";
+    const char *base = NULL;
     if (disk->number)
         snprintf(file, sizeof(file), "disk%u", disk->number);
     int r = saved_machine_path(c->runtime_dir, c->name, file, to, err);
+    if (!r && block_overlay_map_path(to, map))
+        r = error_set(err, ENAMETOOLONG, "'%s' is too long", to);
     if (!r)
-        r = clone_copy_file(c, disk->path, to, err);
-    if (!r && disk->base) {
-        r = clone_use_image(c, disk->base, err);
-        if (!r && (block_overlay_map_path(disk->path, map) || block_overlay_map_path(to, new_map)))
-            r = error_set(err, ENAMETOOLONG, "'%s' is too long", disk->path);
-        if (!r)
-            r = clone_copy_file(c, map, new_map, err);
-    }
+        r = then->read_only ? disk_export_files(disk, to, err)
+                            : snapshot_source_copy_disk(&c->source, then, to, map, &base, err);
+    free(disk->base);
+    disk->base = NULL;
+    if (!r && base && !(r = clone_use_image(c, base, err)))
+        r = machine_option_set_text(&disk->base, base, err);
+    if (!r)
+        r = disk_identity_create(&disk->identity, err);
     return r ? r : machine_option_set_text(&disk->path, to, err);
+}
+
+// Read-only disks are taken as far as the first machine still has them.
+static int clone_take_disk(struct clone *c, const struct disk_config *then, struct error *err)
+{
+    const struct disk_config *from =
+        then->read_only ? snapshot_source_find_disk(&c->source, then) : then;
+    bool is_seed = from && then->read_only && clone_is_seed(c, from);
+    c->had_seed |= is_seed;
+    if (!from || is_seed)
+        return 0;
+    int r = snapshot_describe_disk(&c->config, from, then->number, err);
+    if (r)
+        return r;
+    struct disk_config *disk = &c->config.disks[c->config.disk_count - 1];
+    disk->read_only = then->read_only;
+    return then->read_only && !clone_is_of_first(c, disk->path)
+               ? 0
+               : clone_copy_disk(c, then, disk, err);
+}
+
+// The host's files and networks are those of the first machine's present description.
+static int clone_describe(struct clone *c, struct error *err)
+{
+    const struct machine_config *then = &c->source.then;
+    struct machine_config *config = &c->config;
+    json_auto_t *description = machine_config_to_json(&c->source.present);
+    json_object_del(description, "disks");
+    json_object_del(description, "boot");
+    int r = machine_config_from_json(config, description, err);
+    for (unsigned i = 0; i < then->disk_count && !r; i++)
+        r = clone_take_disk(c, &then->disks[i], err);
+    for (unsigned i = 0; i < then->boot_count; i++)
+        for (unsigned k = 0; k < config->disk_count && config->boot_count < MACHINE_DISKS_LIMIT;
+             k++)
+            if (config->disks[k].number == then->boot[i])
+                config->boot[config->boot_count++] = then->boot[i];
+    config->cpus = then->cpus;
+    config->memory = then->memory;
+    return r ? r : machine_option_set_text(&config->append, then->append, err);
 }
 
 // Copies an image that came with the first machine from another host.
@@ -87,14 +150,11 @@ static int clone_take_files(struct clone *c, struct error *err)
     int r = clone_take_image(c, &config->kernel, "kernel", err);
     if (!r)
         r = clone_take_image(c, &config->initrd, "initrd", err);
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (!config->disks[i].read_only)
-            r = clone_take_disk(c, &config->disks[i], err);
     if (r || !config->firmware_vars)
         return r;
     r = saved_machine_path(c->runtime_dir, c->name, "uefi-variables", to, err);
-    if (!r)
-        r = clone_copy_file(c, config->firmware_vars, to, err);
+    if (!r && snapshot_source_has_variables(&c->source))
+        r = snapshot_source_copy_file(&c->source, c->source.then.firmware_vars, to, err);
     return r ? r : machine_option_set_text(&config->firmware_vars, to, err);
 }
 
@@ -110,24 +170,18 @@ static int clone_renew_identity(struct clone *c, struct error *err)
                : 0;
 }
 
-// Replaces the seed of the first machine, which is in its data directory.
 static int clone_renew_login(struct clone *c, struct error *err)
 {
-    char seed[PATH_MAX], user[LOGIN_USER_SIZE];
-    struct login_options options = {.user = user};
-    struct machine_config *config = &c->config;
-    int r = saved_machine_path(c->runtime_dir, c->machine, "seed.iso", seed, err);
-    unsigned i = 0;
-    while (i < config->disk_count && strcmp(config->disks[i].path, seed) != 0)
-        i++;
-    if (r || i == config->disk_count)
+    char first[PATH_MAX], user[LOGIN_USER_SIZE];
+    struct error why = {0};
+    int r = saved_machine_path(c->runtime_dir, c->machine, NULL, first, err);
+    // A machine may have arrived with its seed, but without the files for `ferry ssh`.
+    struct login_options options = {.user = !r && login_read_user(first, user, &why) == 0 ? user
+                                                                                          : NULL};
+    if (r || (!c->had_seed && !options.user))
         return r;
-    machine_config_remove_disk(config, i);
-    machine_config_clear_oem_strings(config); // with the first one's keys
-    *strrchr(seed, '/') = 0;
-    r = login_read_user(seed, user, err);
-    if (!r)
-        r = login_create(config, c->directory, &options, err);
+    machine_config_clear_oem_strings(&c->config); // with the first machine's keys
+    r = login_create(&c->config, c->directory, &options, err);
     login_keys_free(&options.keys);
     return r;
 }
@@ -135,6 +189,8 @@ static int clone_renew_login(struct clone *c, struct error *err)
 static int clone_make(struct clone *c, struct error *err)
 {
     int r = saved_machine_path(c->runtime_dir, c->name, NULL, c->directory, err);
+    if (!r)
+        r = clone_describe(c, err);
     if (!r)
         r = clone_take_files(c, err);
     if (!r)
@@ -147,7 +203,7 @@ static int clone_make(struct clone *c, struct error *err)
 int snapshot_clone(const char *runtime_dir, const char *machine, const char *snapshot,
                    const char *name, struct error *err)
 {
-    struct clone c = {runtime_dir, machine, snapshot, .name = name};
+    struct clone c = {runtime_dir, machine, .name = name};
     if (!name_is_free(name))
         return error_set(err, EINVAL, "'%s' is not a name for a machine", name);
     if (saved_machine_has_directory(runtime_dir, name))
@@ -155,8 +211,7 @@ int snapshot_clone(const char *runtime_dir, const char *machine, const char *sna
                          "there is already a machine named '%s': choose another --name", name);
     if (machine_config_init(&c.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    c.record = snapshot_read(SNAPSHOTS_OF(runtime_dir, machine), snapshot, &c.config, err);
-    int r = c.record ? 0 : -err->code;
+    int r = snapshot_source_open(&c.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
     int lock = r ? -1 : saved_migration_open(runtime_dir, name, true, err);
     if (!r)
         r = lock < 0 ? lock : clone_make(&c, err);
@@ -164,7 +219,7 @@ int snapshot_clone(const char *runtime_dir, const char *machine, const char *sna
         close(lock);
     if (r && lock >= 0)
         saved_machine_remove(runtime_dir, name, NULL);
-    json_decref(c.record);
+    snapshot_source_close(&c.source);
     machine_config_free(&c.config);
     return r;
 }

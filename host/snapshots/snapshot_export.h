@@ -5,6 +5,7 @@
 
 #include "base/error.h"
 
-// Replaces `file`, which appears when it is complete. Returns 0 or -errno with a message.
+// `file` appears when it is complete, and replaces only an earlier export. Returns 0 or -errno with
+// a message.
 int snapshot_export(const char *runtime_dir, const char *machine, const char *snapshot,
                     const char *file, struct error *err);

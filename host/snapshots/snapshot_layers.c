@@ -1,16 +1,17 @@
 #include "host/snapshots/snapshot_layers.h"
 
 #include <fcntl.h>
+#include <linux/fs.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/stat.h>
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
-#include "host/images/sparse.h"
 
-enum { BLOCK = BLOCK_MAP_LEAST_CLUSTER, PIECE = BLOCK_MAP_LARGEST_CLUSTER };
+enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
 
 static uint64_t layers_least(uint64_t a, uint64_t b)
 {
@@ -49,45 +50,37 @@ int snapshot_layers_is_layer(int dir, unsigned number)
     return layer >= 0 ? 1 : layer == -ENOENT ? 0 : layer;
 }
 
-static int layers_load_map(struct snapshot_layer *layer, int dir, uint64_t size, struct error *err)
-{
-    char name[SNAPSHOT_FILE_NAME_SIZE];
-    auto_close int fd = layers_open(dir, layer->number, ".map", O_RDONLY);
-    snapshot_layers_name(layer->number, ".map", name);
-    return fd < 0 ? error_set_errno(err, -fd, "its file '%s'", name)
-                  : block_map_load(&layer->map, fd, name, size, err);
-}
-
 int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number, int flags,
                         struct error *err)
 {
-    struct stat st;
-    if (layers->count == SNAPSHOT_LAYERS_LIMIT)
+    struct block_reader *reader = &layers->reader;
+    char name[SNAPSHOT_FILE_NAME_SIZE];
+    if (reader->count == SNAPSHOT_LAYERS_LIMIT)
         return error_set(err, ELOOP, "it has more than %d layers", SNAPSHOT_LAYERS_LIMIT);
     int fd = layers_open(dir, number, "", flags);
-    bool is_whole = fd != -ENOENT;
-    if (!is_whole)
+    bool is_layer = fd == -ENOENT;
+    if (is_layer)
         fd = layers_open(dir, number, ".layer", flags);
     if (fd < 0)
         return error_set_errno(err, -fd, "its file '%u'", number);
-    struct snapshot_layer *layer = &layers->layers[layers->count++];
-    *layer = (struct snapshot_layer){.fd = fd, .number = number, .is_whole = is_whole};
-    if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "its file '%u'", number);
-    if (layers->count > 1 && layers->size != (uint64_t)st.st_size)
-        return error_set(err, EBADMSG, "its file '%u' hasn't the size of the layer above it",
-                         number);
-    layers->size = (uint64_t)st.st_size;
-    return is_whole ? 0 : layers_load_map(layer, dir, layers->size, err);
+    snapshot_layers_name(number, is_layer ? ".map" : "", name);
+    auto_close int map = is_layer ? layers_open(dir, number, ".map", O_RDONLY) : -1;
+    if (is_layer && map < 0) {
+        close(fd);
+        return error_set_errno(err, -map, "its file '%s'", name);
+    }
+    layers->numbers[reader->count] = number;
+    int r = block_reader_add(reader, fd, map, name, err);
+    if (!r && reader->layers[reader->count - 1].size != reader->size)
+        r = error_set(err, EBADMSG, "its file '%u' hasn't the size of the layer above it", number);
+    return r;
 }
 
 void snapshot_layers_close(struct snapshot_layers *layers)
 {
-    while (layers->count > 0) {
-        struct snapshot_layer *layer = &layers->layers[--layers->count];
-        close(layer->fd);
-        block_map_free(&layer->map);
-    }
+    block_reader_close(&layers->reader);
+    snapshot_sums_free(&layers->sums);
+    layers->has_sums = false;
 }
 
 int snapshot_layers_create(int dir, unsigned number, uint64_t size)
@@ -109,40 +102,30 @@ void snapshot_layers_remove(int dir, unsigned number)
     unlinkat(dir, snapshot_layers_name(number, ".map", name), 0);
 }
 
-// ---- reading and writing ----
-
-// A large disk is mostly holes. So each one is looked up only once.
-static bool layers_is_hole(struct snapshot_layer *layer, uint64_t offset, uint64_t length)
+int snapshot_layers_add_warning(const struct block_layer *layer)
 {
-    if (offset < layer->hole_begin || offset >= layer->hole_end) {
-        off_t data = lseek(layer->fd, (off_t)offset, SEEK_DATA);
-        layer->hole_begin = offset;
-        layer->hole_end = data >= 0 ? (uint64_t)data : errno == ENXIO ? UINT64_MAX : offset;
-    }
-    return offset + length <= layer->hole_end;
+    // The numbers of qcow2 are big-endian. qemu-img prints the name of the feature.
+    static const struct {
+        uint8_t header[104], extension[10];
+        char feature[46];
+    } warning = {
+        .header = {'Q', 'F', 'I', 0xfb, [7] = 3 /* version */, [23] = 12 /* cluster bits */,
+                   [72] = 0x80 /* incompatible feature 63 */, [99] = 4 /* refcount order */,
+                   [103] = sizeof(warning.header)},
+        .extension = {0x68, 0x03, 0xf8, 0x57 /* names of features */, [7] = 48, [9] = 63},
+        .feature = "only part of a disk: use ferry disk export",
+    };
+    return layer->size < BLOCK || block_map_has(&layer->map, 0)
+               ? 0
+               : file_range_write(layer->fd, &warning, sizeof(warning), 0);
 }
 
-// Reads a range from the first layer on that has it. Returns 1, -errno, or 0 if all of it is a
-// hole. Then `buffer` stays as it was.
-static int layers_read(struct snapshot_layer *first, uint8_t *buffer, uint64_t offset,
-                       uint64_t length)
+// ---- reading and writing ----
+
+// file_range_zero() would do the same, but most ranges are empty.
+static int layers_zero(int fd, uint64_t length, uint64_t offset)
 {
-    bool has_data = false;
-    for (uint64_t at = 0, run; at < length; at += run) {
-        struct snapshot_layer *layer = first;
-        bool has = false;
-        run = length - at;
-        while (!layer->is_whole && (run = block_map_run(&layer->map, offset + at, run, &has), !has))
-            layer++;
-        bool is_hole = layers_is_hole(layer, offset + at, run);
-        if (!is_hole && !has_data)
-            memset(buffer, 0, length);
-        has_data |= !is_hole;
-        int r = is_hole ? 0 : file_range_read_all(layer->fd, buffer + at, run, offset + at);
-        if (r)
-            return r;
-    }
-    return has_data;
+    return length ? file_range_zero(fd, length, offset) : 0;
 }
 
 // Blocks of zeroes become holes.
@@ -162,37 +145,47 @@ static int layers_write(int fd, const uint8_t *buffer, uint64_t offset, uint64_t
 }
 
 struct layers_copy {
-    struct snapshot_layer *from;
-    int to;
+    struct block_reader *from;
+    int to;                         // -1: the data is only read
     const struct block_map *except; // its marked clusters are left out; NULL: none
-    uint8_t *buffer;                // of a piece
+    struct snapshot_sums *sums;     // gets the data, too; may be NULL
+    uint64_t done;                  // the offset up to which `to` is written
 };
 
-static int layers_copy_range(const struct layers_copy *copy, uint64_t offset, uint64_t end)
+static int layers_copy_data(void *opaque, const uint8_t *data, size_t length, uint64_t offset)
 {
-    struct snapshot_layer target = {.fd = copy->to};
+    struct layers_copy *copy = opaque;
+    int r = copy->sums ? snapshot_sums_add(copy->sums, data, length, offset) : 0;
+    if (r || copy->to < 0)
+        return r;
+    r = layers_zero(copy->to, offset - copy->done, copy->done);
+    copy->done = offset + length;
+    return r ? r : layers_write(copy->to, data, offset, length);
+}
+
+static int layers_copy_range(struct layers_copy *copy, uint64_t offset, uint64_t end)
+{
     int r = 0;
-    for (uint64_t run; offset < end && r >= 0; offset += run) {
+    for (uint64_t run; offset < end && !r; offset += run) {
         bool is_left_out = false;
-        run = layers_least(PIECE, end - offset);
+        run = end - offset;
         if (copy->except)
             run = block_map_run(copy->except, offset, run, &is_left_out);
         if (is_left_out)
             continue;
-        r = layers_read(copy->from, copy->buffer, offset, run);
-        if (r > 0)
-            r = layers_write(copy->to, copy->buffer, offset, run);
-        else if (r == 0 && !layers_is_hole(&target, offset, run))
-            r = file_range_zero(copy->to, run, offset);
+        copy->done = offset;
+        r = block_reader_visit(copy->from, offset, offset + run, layers_copy_data, copy);
+        if (!r)
+            r = layers_zero(copy->to, offset + run - copy->done, copy->done);
     }
     return r;
 }
 
 // Copies the clusters that `only` marks, or all if it is NULL.
-static int layers_copy(struct layers_copy copy, const struct block_map *only, uint64_t size)
+static int layers_copy(struct layers_copy copy, const struct block_map *only)
 {
-    auto_free uint8_t *buffer = copy.buffer = malloc(PIECE);
-    int r = buffer ? 0 : -ENOMEM;
+    const uint64_t size = copy.from->size;
+    int r = 0;
     for (uint64_t at = 0, run; at < size && !r; at += run) {
         bool is_wanted = true;
         run = only ? block_map_run(only, at, size - at, &is_wanted) : size;
@@ -201,20 +194,24 @@ static int layers_copy(struct layers_copy copy, const struct block_map *only, ui
     return r;
 }
 
-int snapshot_layers_extract(struct snapshot_layers *layers, int to)
+int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error *err)
 {
-    if (layers->count == 1)
-        return sparse_copy(layers->layers[0].fd,
-                           &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
-    if (ftruncate(to, (off_t)layers->size) != 0)
-        return -errno;
-    return layers_copy((struct layers_copy){.from = layers->layers, .to = to}, NULL, layers->size);
+    struct block_reader *reader = &layers->reader;
+    auto_sums struct snapshot_sums found = {0};
+    bool shares = to >= 0 && reader->count == 1 && ioctl(to, FICLONE, reader->layers[0].fd) == 0;
+    struct layers_copy copy = {.to = shares ? -1 : to, .sums = layers->has_sums ? &found : NULL};
+    int r = copy.to >= 0 && ftruncate(to, (off_t)reader->size) != 0 ? -errno : 0;
+    if (!r && (!shares || copy.sums))
+        r = block_reader_visit(reader, 0, reader->size, layers_copy_data, &copy);
+    if (r)
+        return error_set_errno(err, -r, "%s the data", to < 0 ? "reading" : "copying");
+    return copy.sums ? snapshot_sums_compare(&found, &layers->sums, err) : 0;
 }
 
 // ---- a new layer ----
 
 // Gives the layer the clusters of a piece that differ.
-static int layers_store_differences(struct snapshot_layer *layer, const uint8_t *now,
+static int layers_store_differences(struct block_layer *layer, const uint8_t *now,
                                     const uint8_t *before, uint64_t offset, uint64_t length)
 {
     const uint64_t cluster = layer->map.header.cluster_size;
@@ -230,33 +227,49 @@ static int layers_store_differences(struct snapshot_layer *layer, const uint8_t 
     return r;
 }
 
-static int layers_compare_all(struct snapshot_layers *below, int disk, struct snapshot_layer *layer)
+// Finds the next clusters in which one of two disks has data, like block_reader_find_data().
+static size_t layers_find_data(struct block_reader *a, struct block_reader *b, uint64_t cluster,
+                               uint64_t *offset)
 {
-    struct snapshot_layer present = {.fd = disk, .is_whole = true};
-    auto_free uint8_t *buffers = calloc(3, PIECE);
-    if (!buffers)
+    uint64_t in_a = *offset, in_b = *offset;
+    size_t length_a = block_reader_find_data(a, &in_a, a->size);
+    size_t length_b = block_reader_find_data(b, &in_b, a->size);
+    if (!length_a && !length_b)
+        return 0;
+    uint64_t end = in_a < in_b ? in_a + length_a : in_b + length_b;
+    *offset = layers_least(in_a, in_b) / cluster * cluster;
+    return layers_least((end + cluster - 1) / cluster * cluster, a->size) - *offset;
+}
+
+static int layers_compare_all(struct snapshot_layers *below, int disk, struct block_layer *layer)
+{
+    const uint64_t cluster = layer->map.header.cluster_size;
+    auto_layers struct snapshot_layers present = {0};
+    auto_sums struct snapshot_sums found = {0};
+    auto_free uint8_t *now = malloc(PIECE), *before = malloc(PIECE);
+    if (!now || !before)
         return -ENOMEM;
-    uint8_t *now = buffers, *before = now + PIECE, *zeroes = before + PIECE;
-    int r = 0;
-    for (uint64_t at = 0; at < below->size && !r; at += PIECE) {
-        uint64_t length = layers_least(PIECE, below->size - at);
-        int has = layers_read(&present, now, at, length);
-        int had = has < 0 ? has : layers_read(below->layers, before, at, length);
-        if (had < 0)
-            return had;
-        if (has || had)
-            r = layers_store_differences(layer, has ? now : zeroes, had ? before : zeroes, at,
-                                         length);
+    int r = block_reader_add(&present.reader, fcntl(disk, F_DUPFD_CLOEXEC, 0), -1, "", NULL);
+    for (uint64_t at = 0, length;
+         !r && (length = layers_find_data(&below->reader, &present.reader, cluster, &at));
+         at += length) {
+        if (block_reader_read(&below->reader, before, length, at) != 0)
+            return -EBADMSG;
+        r = block_reader_read(&present.reader, now, length, at);
+        if (!r)
+            r = snapshot_sums_add(&found, before, length, at);
+        if (!r)
+            r = layers_store_differences(layer, now, before, at, length);
     }
-    return r;
+    return r || !below->has_sums ? r : snapshot_sums_compare(&found, &below->sums, NULL);
 }
 
 int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number)
 {
     auto_close int fd = layers_open(dir, number, ".layer", O_RDWR);
     auto_close int map = fd < 0 ? fd : layers_open(dir, number, ".map", O_RDWR);
-    struct snapshot_layer layer = {.fd = fd};
-    int r = map < 0 ? map : block_map_load(&layer.map, map, "", below->size, NULL);
+    struct block_layer layer = {.fd = fd};
+    int r = map < 0 ? map : block_map_load(&layer.map, map, "", below->reader.size, NULL);
     if (!r)
         r = layers_compare_all(below, disk, &layer);
     if (!r)
@@ -271,17 +284,19 @@ int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, un
 // count. If the space runs out, it is freed: a running machine may need it.
 static int layers_fill(struct snapshot_layers *layers)
 {
-    struct snapshot_layer *top = layers->layers, *below = top + 1;
-    const struct layers_copy copy = {.from = below, .to = top->fd, .except = &top->map};
+    struct block_layer *top = layers->reader.layers, *below = top + 1;
+    struct block_reader rest = block_reader_below(&layers->reader);
+    const struct layers_copy copy = {.from = &rest, .to = top->fd, .except = &top->map};
     // On NFS, a process whose host has lost its locks can't write to a file that it had locked.
     fcntl(top->fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK});
-    int r = layers_copy(copy, below->is_whole ? NULL : &below->map, layers->size);
+    int r = layers_copy(copy, below->is_whole ? NULL : &below->map);
     if (!r && fsync(top->fd) != 0)
         r = -errno;
     // After other errors, this process may have lost its lock, and the map may be outdated.
-    for (uint64_t at = 0, run; (r == -ENOSPC || r == -EDQUOT) && at < layers->size; at += run) {
+    for (uint64_t at = 0, run; (r == -ENOSPC || r == -EDQUOT) && at < layers->reader.size;
+         at += run) {
         bool marked;
-        run = block_map_run(&top->map, at, layers->size - at, &marked);
+        run = block_map_run(&top->map, at, layers->reader.size - at, &marked);
         if (!marked)
             fallocate(top->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)at, (off_t)run);
     }
@@ -291,14 +306,14 @@ static int layers_fill(struct snapshot_layers *layers)
 // Marks are only added, and their data is durable. So any part of them may reach the disk.
 static int layers_add_marks(struct snapshot_layers *layers, int dir)
 {
-    struct snapshot_layer *top = layers->layers, *below = top + 1;
-    for (uint64_t at = 0, run; at < layers->size; at += run) {
+    struct block_layer *top = layers->reader.layers, *below = top + 1;
+    for (uint64_t at = 0, run; at < layers->reader.size; at += run) {
         bool marked;
-        run = block_map_run(&below->map, at, layers->size - at, &marked);
+        run = block_map_run(&below->map, at, layers->reader.size - at, &marked);
         if (marked)
             block_map_mark(&top->map, at, run);
     }
-    auto_close int fd = layers_open(dir, top->number, ".map", O_RDWR);
+    auto_close int fd = layers_open(dir, layers->numbers[0], ".map", O_RDWR);
     int r = fd < 0 ? fd : block_map_save(&top->map, fd);
     return r || fsync(fd) == 0 ? r : -errno;
 }
@@ -306,9 +321,8 @@ static int layers_add_marks(struct snapshot_layers *layers, int dir)
 // Writes the first layer into the whole copy below it. This changes only what that layer hides.
 static int layers_sink(struct snapshot_layers *layers)
 {
-    struct snapshot_layer *top = layers->layers, *below = top + 1;
-    int r =
-        layers_copy((struct layers_copy){.from = top, .to = below->fd}, &top->map, layers->size);
+    struct block_layer *top = layers->reader.layers, *below = top + 1;
+    int r = layers_copy((struct layers_copy){.from = &layers->reader, .to = below->fd}, &top->map);
     return r || fsync(below->fd) == 0 ? r : -errno;
 }
 
@@ -325,7 +339,7 @@ static int layers_make_whole(int from, const char *name, int dir, unsigned numbe
 
 int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir, bool is_last)
 {
-    const struct snapshot_layer *top = layers->layers, *below = top + 1;
+    const struct block_layer *top = layers->reader.layers, *below = top + 1;
     char name[SNAPSHOT_FILE_NAME_SIZE];
     // Otherwise the oldest snapshot could only go if there were space for a second whole disk.
     bool sinks = below->is_whole && is_last;
@@ -336,6 +350,7 @@ int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir
         return r;
     if (!below->is_whole)
         return layers_add_marks(layers, dir);
-    snapshot_layers_name(sinks ? below->number : top->number, sinks ? "" : ".layer", name);
-    return layers_make_whole(sinks ? below_dir : dir, name, dir, top->number);
+    snapshot_layers_name(sinks ? layers->numbers[1] : layers->numbers[0], sinks ? "" : ".layer",
+                         name);
+    return layers_make_whole(sinks ? below_dir : dir, name, dir, layers->numbers[0]);
 }

@@ -3,6 +3,7 @@
 //
 //   N                  a whole copy. If it exists, the other two mean nothing
 //   N.layer, N.map     the clusters that the map marks, each at its offset. A hole there is zero
+//   N.sums             the checksums of the contents (snapshot_sums.h)
 //
 // N is the file's number in its snapshot. A layer has the size of what is below it.
 #pragma once
@@ -11,24 +12,17 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "devices/block/block_map.h"
+#include "host/snapshots/snapshot_sums.h"
 
 // Each open layer takes a descriptor. After so many, the next snapshot is a whole copy.
 enum { SNAPSHOT_LAYERS_LIMIT = 256, SNAPSHOT_FILE_NAME_SIZE = 32 };
 
-struct snapshot_layer {
-    int fd;
-    unsigned number;
-    bool is_whole;
-    struct block_map map;
-    uint64_t hole_begin, hole_end; // the last hole that was found
-};
-
-// Begins as {0}. It is complete when its last layer is whole.
+// Begins as {0}.
 struct snapshot_layers {
-    struct snapshot_layer layers[SNAPSHOT_LAYERS_LIMIT]; // the newest first
-    unsigned count;
-    uint64_t size;
+    struct block_reader reader;
+    unsigned numbers[SNAPSHOT_LAYERS_LIMIT]; // N of each layer
+    struct snapshot_sums sums;               // that the contents must have
+    bool has_sums;                           // snapshots of ferry 0.2 have none
 };
 
 // Writes "N" with a suffix to `out`, and returns `out`.
@@ -40,15 +34,21 @@ int snapshot_layers_is_layer(int dir, unsigned number);
 int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number, int flags,
                         struct error *err);
 void snapshot_layers_close(struct snapshot_layers *layers);
+#define auto_layers __attribute__((cleanup(snapshot_layers_close)))
 
 // The following functions take complete layers, and return 0 or -errno.
 
-// Writes the contents to an empty file.
-int snapshot_layers_extract(struct snapshot_layers *layers, int to);
+// Writes the contents to the empty file `to`, and checks them. With -1, it only checks them. Fails
+// with a message; -EBADMSG if a checksum is wrong.
+int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error *err);
 // Makes the files of a layer without clusters in `dir`, for a disk of `size` bytes.
 int snapshot_layers_create(int dir, unsigned number, uint64_t size);
-// Gives that layer each cluster of `disk` that differs from `below`. It isn't synced.
+// Gives that layer each cluster of `disk` that differs from `below`. It isn't synced. Returns
+// -EBADMSG if `below` is damaged.
 int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number);
+// Makes qemu-img refuse a complete layer, which it would take for a raw disk: puts a qcow2 header
+// with an unknown feature into the first block, unless the layer uses that block.
+int snapshot_layers_add_warning(const struct block_layer *layer);
 // Makes the first layer, of the snapshot in `dir`, independent of the second one, of the snapshot
 // in `below_dir`. Both are open for writing. Its contents stay the same at every moment, also after
 // a power failure. `is_last`: nothing else needs the second one, which may be used up.

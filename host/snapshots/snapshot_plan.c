@@ -59,15 +59,19 @@ static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *c
     struct error why = {0}; // a damaged parent must not prevent a snapshot
     int r = snapshot_tree_open(copy->snapshots, copy->parent, snapshot_path_of(file), &below,
                                &why) == 0 &&
-            below.count < SNAPSHOT_LAYERS_LIMIT;
+            below.reader.count < SNAPSHOT_LAYERS_LIMIT;
     if (r && client)
         r = plan_ask_for_marks(client, file, disk, err);
-    if (r > 0 && lseek(disk, 0, SEEK_END) != (off_t)below.size)
+    if (r > 0 && lseek(disk, 0, SEEK_END) != (off_t)below.reader.size)
         r = 0;
-    int failed = r > 0 ? snapshot_layers_create(copy->fd, number, below.size) : 0;
+    int failed = r > 0 ? snapshot_layers_create(copy->fd, number, below.reader.size) : 0;
     if (r > 0 && !failed && !plan_marks_suffice(copy, file))
         failed = snapshot_layers_compare(&below, disk, copy->fd, number);
     snapshot_layers_close(&below);
+    if (failed == -EBADMSG) {
+        snapshot_layers_remove(copy->fd, number);
+        return 0;
+    }
     if (!failed && r > 0 && json_object_set_new(file, "layer", json_true()) != 0)
         failed = -ENOMEM;
     return failed ? error_set_errno(err, -failed, "copying the changes of '%s'",

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
+#include "base/crc32c.h"
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
@@ -16,7 +16,9 @@
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "vmm/disks/disk_epoch.h"
@@ -68,12 +70,13 @@ static const char *snapshots_place_of(const struct snapshot_home *home, const js
         return home->config->firmware_vars;
     const json_t *then = snapshots_find_disk(description, path);
     const char *image = json_field_text(then, "path");
-    for (unsigned i = 0; then && i < home->config->disk_count; i++) {
+    struct disk_config recorded = {.path = (char *)(uintptr_t)image};
+    if (sscanf(json_field_text(then, "id"), "disk%u", &recorded.number) != 1 ||
+        disk_identity_from_json(&recorded.identity, then, NULL) != 0)
+        return NULL;
+    for (unsigned i = 0; i < home->config->disk_count; i++) {
         const struct disk_config *disk = &home->config->disks[i];
-        char id[24];
-        snprintf(id, sizeof(id), "disk%u", disk->number);
-        if (snapshots_is_plain_file(disk) && strcmp(id, json_field_text(then, "id")) == 0 &&
-            strcmp(basename(disk->path), basename(image)) == 0 &&
+        if (snapshots_is_plain_file(disk) && snapshot_is_same_disk(home, &recorded, disk) &&
             snprintf(out, PATH_MAX, "%s%s", disk->path, path + strlen(image)) < PATH_MAX)
             return out;
     }
@@ -94,38 +97,6 @@ static bool snapshots_replaces(const struct snapshot_home *home, const json_t *r
     return false;
 }
 
-// The copy gets the owner and the mode of the file that it replaces, if there is one.
-static int snapshots_copy_access(const char *from_path, const char *to_path)
-{
-    struct stat st;
-    auto_close int from = path_open(from_path, O_PATH | O_CLOEXEC, 0);
-    if (from < 0 || fstat(from, &st) != 0)
-        return 0;
-    auto_close int to = path_open(to_path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC, 0);
-    if (to < 0)
-        return to;
-    return fchown(to, st.st_uid, st.st_gid) != 0 || fchmod(to, st.st_mode & 07777) != 0 ? -errno
-                                                                                        : 0;
-}
-
-// Copies a file beside the one that it will replace. Snapshots of memory know their disks by size
-// and time (migrate/snapshot/snapshot.h).
-static int copy_back(const struct snapshot_restore *restore, const char *name, const json_t *file,
-                     const char *place, struct error *err)
-{
-    char path[PATH_MAX];
-    uint64_t changed = (uint64_t)json_integer_value(json_object_get(file, "changed_ns"));
-    const struct timespec time = {(time_t)(changed / NSEC_PER_SEC), (long)(changed % NSEC_PER_SEC)};
-    if (!snapshots_name_copy(restore->record, place, path))
-        return error_set(err, EINVAL, "the snapshot's record is damaged");
-    if (restore->home.config)
-        snapshot_remove_copies_of(place);
-    int r = snapshots_extract(restore->snapshots, name, snapshot_path_of(file), path, &time, err);
-    if (!r && (r = snapshots_copy_access(place, path)))
-        error_set_errno(err, -r, "copying to '%s'", path);
-    return r;
-}
-
 static void remove_copies(const struct snapshot_home *home, const json_t *record)
 {
     const json_t *files = json_object_get(record, "files");
@@ -133,7 +104,7 @@ static void remove_copies(const struct snapshot_home *home, const json_t *record
         char path[PATH_MAX], buffer[PATH_MAX];
         const char *place = snapshots_place_of(home, record, json_array_get(files, i), buffer);
         if (snapshots_name_copy(record, place, path))
-            path_remove(path);
+            disk_files_delete_staged(path);
     }
 }
 
@@ -148,9 +119,11 @@ void snapshot_remove_copies_of(const char *path)
     size_t length = (size_t)snprintf(prefix, sizeof(prefix), "%.*s" NEW, NAME_MAX, name);
     for (int i = 0; entries[i]; i++) {
         const char *entry = entries[i];
+        char copy[PATH_MAX];
         if (strncmp(entry, prefix, length) == 0 && entry[length] &&
-            !entry[length + strspn(entry + length, "0123456789")])
-            unlinkat(dir, entry, 0);
+            !entry[length + strspn(entry + length, "0123456789")] &&
+            snprintf(copy, sizeof(copy), "%s" NEW "%s", path, entry + length) < PATH_MAX)
+            disk_files_delete_staged(copy);
     }
 }
 
@@ -164,6 +137,7 @@ static int replace_text(char **text, const char *with, struct error *err)
     return 0;
 }
 
+// A marker of ferry 0.2 has the description from the time of the snapshot.
 static int take_disk_paths(struct machine_config *config, void *opaque, struct error *err)
 {
     const struct machine_config *snapshot = opaque;
@@ -171,7 +145,7 @@ static int take_disk_paths(struct machine_config *config, void *opaque, struct e
     for (unsigned i = 0; i < config->disk_count; i++)
         for (unsigned k = 0; k < snapshot->disk_count && !r; k++) {
             const struct disk_config *disk = &snapshot->disks[k];
-            if (disk->number != config->disks[i].number)
+            if (disk->number != config->disks[i].number || disk->read_only)
                 continue;
             r = replace_text(&config->disks[i].path, disk->path, err);
             if (!r)
@@ -180,27 +154,22 @@ static int take_disk_paths(struct machine_config *config, void *opaque, struct e
     return r;
 }
 
-// After a migration to another host and back, the machine's disks have other paths than those of
-// the snapshot (host/machines/arrival.h).
-static int use_restored_disks(const struct snapshot_home *home, const json_t *record,
-                              struct error *err)
+static int restore_save_description(const struct snapshot_home *home, const json_t *marker,
+                                    struct error *err)
 {
-    const json_t *description = json_object_get(record, "description");
-    struct machine_config snapshot, config;
-    if (!description || home->config) // the snapshot is of an older version, or of a cluster
+    const json_t *description = json_object_get(marker, "description");
+    auto_config struct machine_config next = {0}, config = {0};
+    if (!description || home->config) // a cluster's machine keeps its description
         return 0;
-    if (machine_config_init(&snapshot) != 0)
+    if (machine_config_init(&next) != 0 || machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&snapshot, description, err);
-    if (!r && machine_config_init(&config) != 0)
-        r = error_set(err, ENOMEM, "out of memory");
-    else if (!r) {
-        r = saved_machine_edit(home->runtime_dir, home->machine, &config, take_disk_paths,
-                               &snapshot, err);
-        machine_config_free(&config);
-    }
-    machine_config_free(&snapshot);
-    return r;
+    int r = machine_config_from_json(&next, description, err);
+    if (r)
+        return r;
+    return json_is_true(json_object_get(marker, "planned"))
+               ? saved_machine_write(home->runtime_dir, &next, err)
+               : saved_machine_edit(home->runtime_dir, home->machine, &config, take_disk_paths,
+                                    &next, err);
 }
 
 int snapshot_has_run_since(const struct snapshot_home *home, const json_t *record, uint64_t epoch,
@@ -242,15 +211,10 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
         const char *place = snapshots_place_of(home, record, file, buffer);
         if (r || !snapshots_name_copy(record, place, path))
             continue;
-        // It may be in place already. If neither is there, their storage is missing.
-        int failed = path_rename(path, place);
-        if (failed && (failed != -ENOENT || access(place, F_OK) != 0))
-            r = error_set_errno(err, -failed, "putting '%s' in its place", path);
-        if (!r)
-            r = sync_directory_of(place);
+        r = disk_files_restore(path, place, !home->config, err);
     }
     if (!r)
-        r = use_restored_disks(home, record, err);
+        r = restore_save_description(home, record, err);
     auto_close int snapshots = r ? -1 : snapshots_open(home, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)
@@ -277,69 +241,212 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
     return r ? error_set_errno(err, -r, "removing '%s'", marker) : 0;
 }
 
-// A cluster's machine keeps its description. An overlay without its map would be damaged.
-static int snapshots_check_disks(const struct snapshot_restore *restore, const char *name,
-                                 struct error *err)
+int snapshot_restore_recover(const struct snapshot_home *home, struct error *err)
 {
-    const struct machine_config *config = restore->home.config;
+    char marker[PATH_MAX];
+    if (home->config)
+        return snapshot_restore_finish(home, err);
+    if (snapshots_path(home, RESTORING, marker, NULL) != 0 || access(marker, F_OK) != 0)
+        return 0;
+    auto_close int record = saved_migration_open(home->runtime_dir, home->machine, false, err);
+    return record < 0 ? record : snapshot_restore_finish(home, err);
+}
+
+// ---- before anything changes ----
+
+// A cluster's machine keeps its description. So only the disks that it still has are restored.
+static int restore_plan_in_cluster(struct restore_plan *plan, const struct snapshot_source *source,
+                                   struct error *err)
+{
     bool any = false;
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        char map[PATH_MAX];
-        if (!snapshots_replaces(&restore->home, restore->record, disk->path))
+    for (unsigned i = 0; i < source->then.disk_count; i++) {
+        const struct disk_config *then = &source->then.disks[i];
+        const struct disk_config *now = snapshot_source_find_disk(source, then);
+        if (then->read_only || !now || !snapshots_is_plain_file(now))
             continue;
+        plan->from[now - source->present.disks] = then;
         any = true;
-        if (block_overlay_map_path(disk->path, map) != 0 ||
-            snapshot_has_map(disk) != snapshots_replaces(&restore->home, restore->record, map))
-            return error_set(err, ESTALE,
-                             "disk%u has got or lost its base since the snapshot '%s', so that "
-                             "doesn't fit any more",
-                             disk->number, name);
     }
-    return any ? 0
-               : error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks", name);
+    if (!any)
+        return error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks",
+                         source->name);
+    if (machine_config_init(&plan->config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = snapshots_read_description(&source->home, &plan->config, err);
+    return r || !source->has_memory ? r : snapshot_source_check_state(source, err);
+}
+
+// Adds the file `path` to the marker, and names the copy that will replace it. A symbolic link
+// stays, and its target is replaced.
+static int restore_add_file(struct snapshot_restore *restore, const char *path, char copy[PATH_MAX],
+                            struct error *err)
+{
+    const struct snapshot_home *home = &restore->home;
+    struct stat st;
+    bool is_link = !home->config && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
+    auto_free char *target = is_link ? realpath(path, NULL) : strdup(path);
+    if (!target || (access(path, W_OK) != 0 && errno != ENOENT))
+        return error_set_errno(err, errno, "'%s' can't be replaced", path);
+    if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
+        return error_set(err, EINVAL, "'%s' is no regular file, so it can't be replaced", path);
+    int r =
+        home->config ? 0 : saved_machine_check_file(home->runtime_dir, home->machine, path, err);
+    if (r)
+        return r;
+    if (!snapshots_name_copy(restore->record, target, copy) ||
+        json_array_append_new(json_object_get(restore->record, "files"),
+                              json_pack("{s:s}", "path", target)))
+        return error_set(err, EINVAL, "the path '%s' is too long, or isn't UTF-8", target);
+    if (home->config)
+        snapshot_remove_copies_of(path);
+    disk_files_delete_staged(copy); // of a restore that was killed
+    return 0;
+}
+
+static int restore_copy_access(const char *path, const char *copy, struct error *err)
+{
+    int r = disk_files_copy_access(path, copy);
+    return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of '%s'", copy, path)
+             : disk_files_check_restore(copy, path, err);
+}
+
+// Writes a map which says that its image has everything.
+static int restore_write_whole_map(const char *path, struct error *err)
+{
+    const struct block_map_header header = {.kind = BLOCK_MAP_COPY,
+                                            .cluster_size = BLOCK_MAP_LEAST_CLUSTER};
+    auto_close int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int r = fd < 0 ? fd : block_map_write_header(fd, &header);
+    if (!r)
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
+}
+
+// An image and its map are always replaced together. The disk may be an overlay only now, or only
+// in the snapshot.
+static int restore_stage_disk(struct snapshot_restore *restore,
+                              const struct snapshot_source *source, const struct disk_config *then,
+                              struct disk_config *disk, struct error *err)
+{
+    char map[PATH_MAX], image_copy[PATH_MAX], map_copy[PATH_MAX] = "";
+    const char *base = NULL;
+    int kind = block_overlay_find_kind(disk->path, NULL);
+    bool has_map = then->base || disk->base || kind == BLOCK_OVERLAY_NEEDED;
+    int r = restore_add_file(restore, disk->path, image_copy, err);
+    if (!r && has_map && block_overlay_map_path(disk->path, map) == 0)
+        r = restore_add_file(restore, map, map_copy, err);
+    if (!r)
+        r = snapshot_source_copy_disk(source, then, image_copy, map_copy, &base, err);
+    if (!r && has_map && !base)
+        r = restore_write_whole_map(map_copy, err);
+    if (!r)
+        r = restore_copy_access(disk->path, image_copy, err);
+    if (!r && has_map)
+        r = restore_copy_access(kind == BLOCK_OVERLAY_NONE ? disk->path : map, map_copy, err);
+    return r ? r : replace_text(&disk->base, base, err);
+}
+
+static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,
+                         struct restore_plan *plan, struct error *err)
+{
+    char copy[PATH_MAX];
+    const char *variables = plan->config.firmware_vars;
+    int r = 0;
+    for (unsigned i = 0; i < plan->config.disk_count && !r; i++)
+        if (plan->from[i])
+            r = restore_stage_disk(restore, source, plan->from[i], &plan->config.disks[i], err);
+    if (r || !variables || !snapshot_source_has_variables(source))
+        return r;
+    r = restore_add_file(restore, variables, copy, err);
+    if (!r)
+        r = snapshot_source_copy_file(source, source->then.firmware_vars, copy, err);
+    return r ? r : restore_copy_access(variables, copy, err);
+}
+
+static int restore_make_plan(struct restore_plan *plan, const struct snapshot_source *source,
+                             json_t *notes, struct error *err)
+{
+    bool memory = source->has_memory && !source->home.without_memory;
+    return source->home.config ? restore_plan_in_cluster(plan, source, err)
+                               : snapshot_describe_restored(plan, source, memory, notes, err);
+}
+
+int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err)
+{
+    struct restore_plan plan = {0};
+    const char *base;
+    auto_source struct snapshot_source source;
+    int r = snapshot_source_open(&source, home, name, err);
+    if (!r)
+        r = restore_make_plan(&plan, &source, NULL, err);
+    for (unsigned i = 0; i < plan.config.disk_count && !r; i++)
+        if (plan.from[i])
+            r = snapshot_source_copy_disk(&source, plan.from[i], NULL, NULL, &base, err);
+    if (!r && snapshot_source_has_variables(&source))
+        r = snapshot_source_copy_file(&source, source.then.firmware_vars, NULL, err);
+    machine_config_free(&plan.config);
+    return r;
+}
+
+static int restore_prepare(struct snapshot_restore *restore, const struct snapshot_source *source,
+                           struct error *err)
+{
+    struct restore_plan plan = {0};
+    // The number keeps the copies' names apart from those of the user's files.
+    uint32_t attempt = crc32c(0, &source->present.uuid, sizeof(source->present.uuid));
+    if (restore->home.config && random_bytes(&attempt, sizeof(attempt)))
+        return error_set(err, EIO, "getrandom() failed");
+    restore->was_running = json_is_true(json_object_get(source->record, "running"));
+    restore->has_memory = source->has_memory && !restore->home.without_memory;
+    restore->before = machine_config_to_json(&source->present);
+    restore->notes = json_array();
+    restore->record = json_pack("{s:s, s:b, s:I, s:[], s:O}", "snapshot", source->name, "planned",
+                                true, "attempt", (json_int_t)(attempt | 1u << 31), "files",
+                                "description", restore->before);
+    int r = restore->record ? restore_make_plan(&plan, source, restore->notes, err)
+                            : error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = restore_stage(restore, source, &plan, err);
+    if (!r &&
+        json_object_set_new(restore->record, "description", machine_config_to_json(&plan.config)))
+        r = error_set(err, ENOMEM, "out of memory");
+    machine_config_free(&plan.config);
+    return r;
+}
+
+// Copying takes long. A disk that was removed from the machine meanwhile must not be replaced.
+static int restore_check_unchanged(const struct snapshot_restore *restore, struct error *err)
+{
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = snapshots_read_description(&restore->home, &config, err);
+    json_auto_t *now = r ? NULL : machine_config_to_json(&config);
+    return r || json_equal(now, restore->before)
+               ? r
+               : error_set(err, EBUSY,
+                           "another command has changed '%s' during the restore: try it again",
+                           restore->home.machine);
 }
 
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err)
 {
-    char path[PATH_MAX];
-    *restore = (struct snapshot_restore){.home = *home, .layers = -1};
-    restore->snapshots = snapshots_lock(home, err);
+    *restore = (struct snapshot_restore){.home = *home, .snapshots = snapshots_lock(home, err)};
     if (restore->snapshots < 0)
         return restore->snapshots;
-    if (!snapshot_is_saved(home, name))
-        return snapshots_refuse_unknown(home->machine, name, err);
-    restore->layers = snapshot_tree_lock(restore->snapshots, LOCK_SH, err);
-    if (restore->layers < 0)
-        return restore->layers;
-    // Its copies have the same names. While it isn't finished, the machine doesn't run.
-    int r = snapshot_restore_finish(home, err);
+    // The copies of an interrupted restore have the same names.
+    int r = snapshot_restore_recover(home, err);
+    if (r)
+        return r;
+    auto_source struct snapshot_source source;
+    r = snapshot_source_open(&source, home, name, err);
     if (!r)
-        r = snapshot_file_path(home, name, "snapshot.json", path, err);
-    restore->record = r ? NULL : snapshots_read_record(path, err);
-    if (!restore->record)
-        return r ? r : -EINVAL;
-    restore->was_running = json_is_true(json_object_get(restore->record, "running"));
-    json_object_set_new(restore->record, "snapshot", json_string(name));
-    const json_t *files = json_object_get(restore->record, "files");
-    uint32_t attempt = 0;
-    if (home->config && random_bytes(&attempt, sizeof(attempt)))
-        return error_set(err, EIO, "this host gives no random bytes");
-    json_object_set_new(restore->record, "attempt", json_integer(home->config ? attempt | 1 : 0));
-    r = home->config ? snapshots_check_disks(restore, name, err) : 0;
-    for (size_t i = 0; i < json_array_size(files) && !r; i++) {
-        const json_t *file = json_array_get(files, i);
-        const char *place = snapshots_place_of(home, restore->record, file, path);
-        if (!place && home->config) // the machine has lost this disk since
-            continue;
-        if (place && !home->config)
-            r = saved_machine_check_file(home->runtime_dir, home->machine, place, err);
-        if (!r)
-            r = copy_back(restore, name, file, place, err);
-    }
-    return r;
+        r = restore_prepare(restore, &source, err);
+    return r ? r : restore_check_unchanged(restore, err);
 }
+
+// ---- the change ----
 
 int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
 {
@@ -367,6 +474,8 @@ int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
     char directory[PATH_MAX];
     int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
     if (!r)
+        r = restore_check_unchanged(restore, err);
+    if (!r)
         r = snapshots_path(&restore->home, NULL, directory, err);
     if (r)
         return r;
@@ -391,6 +500,7 @@ void snapshot_restore_end(struct snapshot_restore *restore)
             close(restore->claims[i]);
     free(restore->claims);
     json_decref(restore->record);
-    snapshot_tree_unlock(restore->layers);
+    json_decref(restore->before);
+    json_decref(restore->notes);
     snapshot_tree_unlock(restore->snapshots);
 }

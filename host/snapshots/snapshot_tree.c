@@ -10,6 +10,7 @@
 #include "base/files/directory_names.h"
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
+#include "base/json_fields.h"
 #include "host/images/store_internal.h"
 #include "host/snapshots/snapshots.h"
 
@@ -48,7 +49,7 @@ static char *tree_entry(const char *name, const char *file, char out[ENTRY_SIZE]
     return out;
 }
 
-static int tree_open_directory(int snapshots, const char *name)
+int snapshot_tree_open_directory(int snapshots, const char *name)
 {
     int fd = openat(snapshots, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     return fd < 0 ? -errno : fd;
@@ -73,7 +74,7 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
 
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
 {
-    auto_close int dir = tree_open_directory(snapshots, name);
+    auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     if (dir >= 0)
         return snapshot_tree_read_file(dir, RECORD, err);
     error_set_errno(err, -dir, "reading '%s/" RECORD "'", name);
@@ -153,7 +154,7 @@ static uint64_t tree_bytes_of(int snapshots, const char *name)
 {
     uint64_t bytes = 0;
     struct stat st;
-    auto_close int dir = tree_open_directory(snapshots, name);
+    auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     json_auto_t *files = dir < 0 ? NULL : tree_names(dir, name_is_valid);
     for (size_t i = 0; i < json_array_size(files); i++)
         if (fstatat(dir, tree_name_at(files, i), &st, AT_SYMLINK_NOFOLLOW) == 0)
@@ -230,43 +231,72 @@ static json_t *tree_add_layer(int snapshots, const char *name, const json_t *chi
     int number = snapshot_find_file(record, path, err);
     if (number < 0)
         return NULL;
-    auto_close int dir = tree_open_directory(snapshots, name);
+    auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     int r = dir < 0 ? error_set_errno(err, -dir, "its directory")
                     : snapshot_layers_add(layers, dir, (unsigned)number, flags, err);
     return r ? NULL : json_incref(record);
 }
 
-// The first `writable` layers can be changed.
-static int tree_open_layers(int snapshots, const char *first, const char *path, unsigned writable,
-                            struct snapshot_layers *layers, struct error *err)
+int snapshot_tree_add_parents(int snapshots, json_t *top, const char *path, int flags,
+                              struct snapshot_layers *layers, struct error *err)
 {
-    char name[NAME_LIMIT + 1];
-    json_auto_t *record = NULL;
-    snprintf(name, sizeof(name), "%s", first);
-    while (*name) {
+    json_auto_t *record = json_incref(top);
+    for (; !block_reader_is_complete(&layers->reader); flags = O_RDONLY) {
+        const char *name = tree_parent_of(record);
+        if (!*name)
+            return error_set(err, EBADMSG, "it is damaged: a layer has no parent");
         json_auto_t *child = record;
-        int flags = layers->count < writable ? O_RDWR : O_RDONLY;
         record = tree_add_layer(snapshots, name, child, path, flags, layers, err);
         if (!record)
-            return error_prefix(err, "the snapshot '%s'", name);
-        if (layers->layers[layers->count - 1].is_whole)
-            return 0;
-        snprintf(name, sizeof(name), "%s", tree_parent_of(record));
+            return error_prefix(err, "the earlier snapshot '%s'", name);
     }
-    return error_set(err, EBADMSG, "the snapshot '%s' is damaged: a layer has no parent", first);
+    return 0;
+}
+
+int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,
+                            struct snapshot_layers *layers, struct error *err)
+{
+    const uint64_t size = layers->reader.size;
+    if (json_object_get(entry, "size") && json_field_number(entry, "size") != size)
+        return error_set(err, EBADMSG, "it is damaged: a file hasn't the recorded size");
+    layers->has_sums = json_object_get(entry, "sums") || faccessat(dir, name, F_OK, 0) == 0;
+    int r = layers->has_sums ? snapshot_sums_load(&layers->sums, dir, name, size,
+                                                  (uint32_t)json_field_number(entry, "sums"))
+                             : 0;
+    if (r == -EBADMSG)
+        return error_set(err, EBADMSG, "its checksums in '%s' are damaged", name);
+    return r ? error_set_errno(err, -r, "its checksums in '%s'", name) : 0;
+}
+
+// With O_RDWR, the first two layers can be changed, and the checksums aren't needed.
+static int tree_open_layers(int snapshots, const char *name, const char *path, int flags,
+                            struct snapshot_layers *layers, struct error *err)
+{
+    char sums[SNAPSHOT_FILE_NAME_SIZE];
+    json_auto_t *record = tree_add_layer(snapshots, name, NULL, path, flags, layers, err);
+    int r =
+        record ? snapshot_tree_add_parents(snapshots, record, path, flags, layers, err) : -EINVAL;
+    if (!r && flags == O_RDONLY) {
+        auto_close int dir = snapshot_tree_open_directory(snapshots, name);
+        unsigned number = layers->numbers[0];
+        r = snapshot_tree_load_sums(dir, snapshot_layers_name(number, ".sums", sums),
+                                    json_array_get(json_object_get(record, "files"), number),
+                                    layers, err);
+    }
+    return r ? error_prefix(err, "the snapshot '%s'", name) : 0;
 }
 
 int snapshot_tree_open(int snapshots, const char *name, const char *path,
                        struct snapshot_layers *layers, struct error *err)
 {
-    return tree_open_layers(snapshots, name, path, 0, layers, err);
+    return tree_open_layers(snapshots, name, path, O_RDONLY, layers, err);
 }
 
 // ---- removing ----
 
 int snapshot_tree_remove(int snapshots, const char *name)
 {
-    auto_close int dir = tree_open_directory(snapshots, name);
+    auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     if (dir < 0)
         return dir;
     auto_close int fd =
@@ -322,8 +352,8 @@ static int tree_merge_file(const struct tree_merge *m, unsigned number, const ch
     if (r <= 0)
         return r ? error_set_errno(err, -r, "the snapshot '%s'", m->child) : 0;
     struct snapshot_layers layers = {0};
-    r = tree_open_layers(m->snapshots, m->child, path ? path : "", 2, &layers, err);
-    if (!r && layers.count > 1 &&
+    r = tree_open_layers(m->snapshots, m->child, path ? path : "", O_RDWR, &layers, err);
+    if (!r && layers.reader.count > 1 &&
         (r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last)))
         error_set_errno(err, -r, "giving its data to '%s'", m->child);
     snapshot_layers_close(&layers);
@@ -336,7 +366,7 @@ static int tree_merge_child(struct tree_merge *m, struct error *err)
     json_auto_t *record = snapshot_tree_read(m->snapshots, m->child, err);
     if (!record)
         return -err->code;
-    auto_close int dir = m->child_dir = tree_open_directory(m->snapshots, m->child);
+    auto_close int dir = m->child_dir = snapshot_tree_open_directory(m->snapshots, m->child);
     const json_t *files = json_object_get(record, "files");
     int r = dir < 0 ? error_set_errno(err, -dir, "the snapshot '%s'", m->child) : 0;
     for (unsigned i = 0; i < json_array_size(files) && !r; i++)
@@ -380,7 +410,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
 {
     json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);
     json_auto_t *children = json_array();
-    auto_close int dir = tree_open_directory(snapshots, name);
+    auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     struct tree_merge m = {.snapshots = snapshots, .dir = dir, .record = record};
     if (dir < 0)
         return error_set_errno(err, -dir, "its directory");

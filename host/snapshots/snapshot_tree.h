@@ -21,6 +21,8 @@ int snapshot_tree_lock(int snapshots, int how, struct error *err);
 // Unlocks and closes a descriptor, unless it is negative.
 void snapshot_tree_unlock(int fd);
 
+// Opens the directory of a snapshot. Returns a descriptor or -errno.
+int snapshot_tree_open_directory(int snapshots, const char *name);
 // Reads a record, by its path in `dir`. Returns NULL with a message if that fails.
 json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err);
 // The same for that of a snapshot, which may be removed.
@@ -39,6 +41,13 @@ json_t *snapshot_tree_list(int snapshots);
 // after a failure. Returns 0 or -errno with a message.
 int snapshot_tree_open(int snapshots, const char *name, const char *path,
                        struct snapshot_layers *layers, struct error *err);
+// The parts of that. The first one completes `layers`, which has the file of the snapshot whose
+// record is `top`, and opens the parent's file with `flags`. The second one loads the checksums
+// from the file `name`, and checks them and the size against the file's `entry` in the record.
+int snapshot_tree_add_parents(int snapshots, json_t *top, const char *path, int flags,
+                              struct snapshot_layers *layers, struct error *err);
+int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,
+                            struct snapshot_layers *layers, struct error *err);
 
 // The first step of a removal. It needs no space for data. Returns 0 or -errno.
 int snapshot_tree_remove(int snapshots, const char *name);

@@ -15,12 +15,15 @@
 #include "base/control/descriptor_message.h"
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
+#include "base/files/directory_names.h"
 #include "base/files/sync_directory.h"
+#include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_plan.h"
+#include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
@@ -134,19 +137,35 @@ bool snapshot_has_map(const struct disk_config *disk)
     return disk->base && block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0;
 }
 
+// The map says whether a disk needs its base. A description names the base of a reflink copy, too.
+static int snapshots_add_disk(struct snapshot_copy *copy, const struct disk_config *disk,
+                              json_t *described, struct error *err)
+{
+    char map[PATH_MAX];
+    int r = snapshots_add_file(copy, disk->path, "disk", true, err);
+    int kind = r ? r : block_overlay_find_kind(disk->path, err);
+    if (kind < 0)
+        return kind;
+    if (kind == BLOCK_OVERLAY_NEEDED && !disk->base)
+        return error_set(err, EINVAL,
+                         "disk '%s' is an overlay, and the machine's description lacks its base",
+                         disk->path);
+    if (kind == BLOCK_OVERLAY_COPY || !disk->base) {
+        json_object_del(described, "base");
+        return 0;
+    }
+    block_overlay_map_path(disk->path, map);
+    return snapshots_add_file(copy, map, "disk", false, err);
+}
+
 static int find_files(struct snapshot_copy *copy, const struct machine_config *config,
                       struct error *err)
 {
+    const json_t *disks = json_object_get(copy->description, "disks");
     int r = 0;
-    for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        char map[PATH_MAX];
-        if (disk->read_only)
-            continue;
-        r = snapshots_add_file(copy, disk->path, "disk", true, err);
-        if (!r && disk->base && snprintf(map, sizeof(map), "%s.map", disk->path) < PATH_MAX)
-            r = snapshots_add_file(copy, map, "disk", false, err);
-    }
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (!config->disks[i].read_only)
+            r = snapshots_add_disk(copy, &config->disks[i], json_array_get(disks, i), err);
     if (!r && config->firmware_vars && access(config->firmware_vars, F_OK) == 0)
         r = snapshots_add_file(copy, config->firmware_vars, "UEFI variables", false, err);
     return r;
@@ -310,7 +329,7 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     copy->was_running = json_is_true(json_object_get(result, "running"));
     json_array_foreach (copy->files, i, file) {
         // The machine's process may be hostile: it must not choose what a restore replaces.
-        static const char *const keys[] = {"size", "changed_ns", "point"};
+        static const char *const keys[] = {"changed_ns", "point"};
         const json_t *copied = json_array_get(json_object_get(result, "files"), i);
         for (size_t k = 0; k < sizeof(keys) / sizeof(keys[0]); k++)
             json_object_set(file, keys[k], json_object_get(copied, keys[k]));
@@ -337,62 +356,62 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
         snapshot_explain_lack_of_space(err);
         return r;
     }
-    json_object_set_new(file, "size", json_integer(st.st_size));
     json_object_set_new(file, "changed_ns", json_integer((json_int_t)nanoseconds_of(&st.st_mtim)));
     return 0;
 }
 
 int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
 {
-    int r = snapshot_plan(copy, NULL, MACHINE_DISKS_LIMIT, err);
-    for (unsigned i = 0; i < json_array_size(copy->files) && !r; i++)
+    int locks[SNAPSHOT_FILES_LIMIT], r = 0;
+    unsigned count = 0;
+    // Another machine or host may use the same files.
+    while (count < json_array_size(copy->files) && !r) {
+        const char *path = snapshot_path_of(json_array_get(copy->files, count));
+        int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+        r = fd < 0 ? error_set_errno(err, -fd, "copying '%s'", path)
+                   : block_image_claim(locks[count++] = fd, path, true, err);
+    }
+    if (!r)
+        r = snapshot_plan(copy, NULL, MACHINE_DISKS_LIMIT, err);
+    for (unsigned i = 0; i < count && !r; i++)
         r = snapshots_copy_file(copy, i, err);
+    while (count > 0)
+        close(locks[--count]);
     return r;
 }
 
-static int sync_file(int dir, const char *name)
+static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
 {
-    auto_close int fd = openat(dir, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
-    return fd < 0 || fsync(fd) != 0 ? -errno : 0;
-}
-
-static int snapshots_complete(struct snapshot_copy *copy)
-{
-    int r = copy->has_state ? sync_file(copy->fd, "state") : 0;
-    for (unsigned i = 0; i < json_array_size(copy->files) && !r; i++) {
-        char name[SNAPSHOT_FILE_NAME_SIZE];
+    for (unsigned i = 0; i < json_array_size(copy->files); i++) {
         json_t *file = json_array_get(copy->files, i);
-        bool is_layer = snapshot_plan_is_layer(file);
-        r = sync_file(copy->fd, snapshot_layers_name(i, is_layer ? ".layer" : "", name));
-        if (!r && is_layer)
-            r = sync_file(copy->fd, snapshot_layers_name(i, ".map", name));
         json_object_del(file, "layer"); // a merge changes that: only the files say it
         json_object_del(file, "since");
     }
     json_auto_t *record =
-        json_pack("{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:O}", "created", (json_int_t)time(NULL),
-                  "created_ns", (json_int_t)clock_realtime_ns(), "memory", copy->has_state,
-                  "running", copy->was_running, "parent", copy->parent, "parent_created_ns",
-                  json_object_get(copy->parent_record, "created_ns"), "files", copy->files,
-                  "description", copy->description);
-    if (!r)
-        r = snapshot_tree_write(copy->fd, "snapshot.json", record);
-    if (!r && fsync(copy->fd) != 0)
-        r = -errno;
-    if (!r && renameat(copy->snapshots, PARTIAL, copy->snapshots, copy->name) != 0)
+        json_pack("{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:O, s:b}", "created",
+                  (json_int_t)time(NULL), "created_ns", (json_int_t)clock_realtime_ns(), "memory",
+                  copy->has_state, "running", copy->was_running, "parent", copy->parent,
+                  "parent_created_ns", json_object_get(copy->parent_record, "created_ns"), "files",
+                  copy->files, "description", copy->description, "own_paths", true);
+    if (copy->has_state)
+        snapshot_seal_read_only_disks(record, copy->parent_record);
+    int r = snapshot_seal(copy->snapshots, PARTIAL, record, err);
+    if (r)
+        return r;
+    if (renameat(copy->snapshots, PARTIAL, copy->snapshots, copy->name) != 0)
         r = -errno;
     if (!r)
         r = fsync(copy->snapshots) != 0 ? -errno : 0;
     if (!r)
         r = snapshot_tree_set_present(copy->snapshots, copy->name);
-    return r;
+    return r ? error_set_errno(err, -r, "'%s'", copy->directory) : 0;
 }
 
 int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 {
-    int r = result ? result : snapshots_complete(copy);
+    int r = result ? result : snapshots_complete(copy, err);
     if (r && !result) {
-        error_set_errno(err, -r, "saving the snapshot '%s'", copy->name);
+        error_prefix(err, "saving the snapshot '%s'", copy->name);
         snapshot_explain_lack_of_space(err);
     }
     if (r && copy->fd >= 0)
@@ -416,15 +435,18 @@ int snapshot_copy_file(const char *from_path, const char *to_path, struct error 
                     : snapshot_copy_open_file(from, to_path, err);
 }
 
-static int snapshots_write_file(struct snapshot_layers *from, const char *to_path,
-                                const struct timespec *changed, struct error *err)
+int snapshots_write_file(struct snapshot_layers *from, const char *to_path, uint64_t changed_ns,
+                         struct error *err)
 {
-    path_remove(to_path); // another process may still write to it
+    const struct timespec time = {(time_t)(changed_ns / NSEC_PER_SEC),
+                                  (long)(changed_ns % NSEC_PER_SEC)};
     auto_close int to = path_open(to_path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    int r = to < 0 ? to : snapshot_layers_extract(from, to);
-    if (!r && changed && futimens(to, (const struct timespec[]){*changed, *changed}) != 0)
-        r = -errno;
-    if (!r && fsync(to) != 0)
+    if (to < 0)
+        return error_set_errno(err, -to, "copying to '%s'", to_path);
+    int r = snapshot_layers_extract(from, to, err);
+    if (r)
+        return r == -EBADMSG ? r : error_prefix(err, "writing '%s'", to_path);
+    if ((changed_ns && futimens(to, (const struct timespec[]){time, time}) != 0) || fsync(to) != 0)
         r = -errno;
     if (!r)
         r = sync_directory_of(to_path);
@@ -433,36 +455,20 @@ static int snapshots_write_file(struct snapshot_layers *from, const char *to_pat
 
 int snapshot_copy_open_file(int from, const char *to_path, struct error *err)
 {
-    struct snapshot_layers whole = {.layers = {{.fd = from, .is_whole = true}}, .count = 1};
-    return snapshots_write_file(&whole, to_path, NULL, err);
-}
-
-int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,
-                      const struct timespec *changed, struct error *err)
-{
-    struct snapshot_layers layers = {0};
-    int r = snapshot_tree_open(snapshots, name, path, &layers, err);
+    auto_layers struct snapshot_layers whole = {0};
+    int r = block_reader_add(&whole.reader, fcntl(from, F_DUPFD_CLOEXEC, 0), -1, to_path, err);
     if (!r)
-        r = snapshots_write_file(&layers, to, changed, err);
-    snapshot_layers_close(&layers);
-    return r;
+        path_remove(to_path); // another process may still use it
+    return r ? r : snapshots_write_file(&whole, to_path, 0, err);
 }
 
-int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
-                     const char *path, const char *to, struct error *err)
+int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
+                               struct error *err)
 {
-    auto_close int snapshots = snapshots_open(home, false, err);
-    int lock = snapshots < 0 ? snapshots : snapshot_tree_lock(snapshots, LOCK_SH, err);
-    if (lock < 0)
-        return lock;
-    json_auto_t *now = snapshot_tree_read(snapshots, name, NULL);
-    bool is_same = now && !snapshot_tree_is_removed(snapshots, name) &&
-                   json_integer_value(json_object_get(now, "created_ns")) ==
-                       json_integer_value(json_object_get(record, "created_ns"));
-    int r = is_same ? snapshots_extract(snapshots, name, path, to, NULL, err)
-                    : error_set(err, ENOENT, "the snapshot '%s' has just been removed", name);
-    snapshot_tree_unlock(lock);
-    return r;
+    if (!home->config)
+        return saved_machine_read(home->runtime_dir, home->machine, config, err);
+    json_auto_t *description = machine_config_to_json(home->config);
+    return machine_config_from_json(config, description, err);
 }
 
 json_t *snapshot_read(const struct snapshot_home *home, const char *name,
@@ -508,6 +514,22 @@ json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
     }
     auto_close int snapshots = snapshots_open(home, false, NULL);
     return snapshots < 0 ? json_array() : snapshot_tree_list(snapshots);
+}
+
+json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err)
+{
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    if (snapshots == -ENOENT)
+        return snapshot_list(home, err); // which is empty, if the machine exists
+    auto_free char **all = snapshots < 0 ? NULL : directory_names(snapshots, ".");
+    json_t *names = all ? json_array() : NULL;
+    if (!names)
+        error_set_errno(err, snapshots < 0 ? -snapshots : errno, "listing the snapshots of '%s'",
+                        home->machine);
+    for (char **name = all; names && *name; name++)
+        if (snapshot_name_is_valid(*name) && !snapshot_tree_is_removed(snapshots, *name))
+            json_array_append_new(names, json_string(*name));
+    return names;
 }
 
 int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err)

@@ -4,8 +4,8 @@
 //                              /state           memory and devices (migrate/snapshot/snapshot.h);
 //                                               missing if only the disks were saved
 //                              /0, 1, ...       the files that the machine writes to, or layers
-//                              with
-//                                               their changes (snapshot_layers.h)
+//                                               with their changes (snapshot_layers.h)
+//                              /*.sums          their checksums (snapshot_sums.h)
 //                              /removed         it only waits for its merge (snapshot_tree.h)
 //   DIR/NAME/snapshots/.partial                 one that is being made
 //   DIR/NAME/snapshots/.merged                  one that is being deleted
@@ -33,6 +33,8 @@ struct snapshot_home {
     // DIR/NAME, and its description. The paths may be confined (base/files/confined_path.h).
     const char *directory;
     const struct machine_config *config;
+    // Only for the restore of a single host's machine.
+    bool is_running, without_memory;
 };
 // Those of a machine of this host.
 #define SNAPSHOTS_OF(dir, name)                                                                    \
@@ -70,7 +72,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
 int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
                           int (*prepare)(void *opaque, struct error *err), void *opaque,
                           struct error *err);
-// Copies the files of a machine that doesn't run.
+// Copies the files of a machine that doesn't run. Fails if another process writes to them.
 int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err);
 // Makes the snapshot durable, and gives it its name; or removes it if `result` is an error. The
 // machine can run meanwhile. Returns `result`, or -errno with a message.
@@ -84,10 +86,9 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
 const char *snapshot_path_of(const json_t *file);
 // Returns the number of a snapshot's copy of `path`, or -ENOENT with a message.
 int snapshot_find_file(const json_t *record, const char *path, struct error *err);
-// Writes what the snapshot of `record` has of the file `path` to the file `to`, which then needs no
-// layer. It is on the disk when this returns 0; otherwise -errno with a message.
-int snapshot_extract(const struct snapshot_home *home, const char *name, const json_t *record,
-                     const char *path, const char *to, struct error *err);
+// Reads all data of a snapshot, and checks the bases of its overlays. Returns 1 if the data has its
+// checksums, 0 if the snapshot is too old to have any, or -errno with a message.
+int snapshot_verify(const struct snapshot_home *home, const char *name, struct error *err);
 // Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
 // otherwise -errno with a message.
 int snapshot_copy_file(const char *from, const char *to, struct error *err);
@@ -97,15 +98,20 @@ int snapshot_copy_open_file(int from, const char *to, struct error *err);
 struct snapshot_restore {
     struct snapshot_home home;
     int snapshots;    // the directory of all, locked
-    int layers;       // the lock that keeps merges away
-    json_t *record;   // snapshot.json
+    json_t *record;   // the marker: the "files" to replace, and the machine's next "description"
+    json_t *before;   // the description that was current when that was planned
+    json_t *notes;    // sentences for the user, about disks that come or go
     int *claims;      // the machine's files, locked; 0 or below: none
     bool was_running; // at the snapshot
+    bool has_memory;  // from which the machine continues
     bool is_committed;
 };
 
-// Copies the files of a snapshot beside those of the machine, which can still run. So nothing is
-// lost if there is no space. Returns 0 or -errno with a message.
+// Makes the checks of snapshot_restore_begin(), and writes nothing. Returns 0 or -errno with a
+// message.
+int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err);
+// Checks all that the restored machine needs, and copies the files of the snapshot beside those of
+// the machine, which can still run. Returns 0 or -errno with a message.
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err);
 // Whether a cluster's machine has used the disks of this snapshot under a later epoch: 1, 0, or
@@ -125,10 +131,16 @@ void snapshot_restore_end(struct snapshot_restore *restore);
 void snapshot_remove_copies_of(const char *path);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
+// The same for a caller that doesn't hold the machine's record, and hasn't read its description
+// yet.
+int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
 
 // Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
 // oldest first, or NULL with a message.
 json_t *snapshot_list(const struct snapshot_home *home, struct error *err);
+// Returns an array of only their names, or NULL with a message. It also has the snapshots whose
+// record is damaged or lost.
+json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err);
 // Removes a snapshot at once. Its files stay until they are merged. Returns 0 or -errno with a
 // message.
 int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err);

@@ -1,7 +1,11 @@
-// What snapshots.c offers to snapshot_restore.c. Functions with `err` fail with a message.
+// What snapshots.c offers to the other files of this folder. Functions with `err` fail with a
+// message.
 #pragma once
 
+#include "host/snapshots/snapshot_layers.h"
 #include "host/snapshots/snapshots.h"
+
+#define auto_config __attribute__((cleanup(machine_config_free)))
 
 // `file` may be NULL.
 int snapshots_path(const struct snapshot_home *home, const char *file, char *out,
@@ -12,6 +16,9 @@ int snapshots_refuse_unknown(const char *machine, const char *name, struct error
 int snapshots_open(const struct snapshot_home *home, bool create, struct error *err);
 // Only one command works on the snapshots of a machine at a time.
 int snapshots_lock(const struct snapshot_home *home, struct error *err);
-// The caller keeps merges away.
-int snapshots_extract(int snapshots, const char *name, const char *path, const char *to,
-                      const struct timespec *changed, struct error *err);
+// Reads the machine's present description into an initialised `config`.
+int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
+                               struct error *err);
+// Writes the contents to a new file, durably, which gets the time `changed_ns` unless that is 0.
+int snapshots_write_file(struct snapshot_layers *from, const char *to, uint64_t changed_ns,
+                         struct error *err);

@@ -65,6 +65,9 @@ int snapshot_give_images(struct snapshot_file *file, struct machine_files *files
 // has.
 int snapshot_check_disks(const struct snapshot_file *file, const struct machine_files *files,
                          struct error *err);
+// Returns what machine_file_fingerprint() gave for a disk of the snapshot's description.
+void snapshot_disk_fingerprint(const struct snapshot_file *file, unsigned index, uint64_t *size,
+                               uint64_t *changed_ns);
 // Loads RAM and state into a machine of machine_create_incoming(). RAM is mapped from the file, or
 // read completely if `whole`. The guest's clock advances by the time since the snapshot, unless
 // `keep_clock`. The guest gets a new generation ID, because it is a copy.

@@ -138,7 +138,11 @@ static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output 
     end = end < file->size ? end : file->size;
     while (offset < end && r == 0) {
         size_t length = end - offset < PIECE ? (size_t)(end - offset) : PIECE;
-        bool is_hole = length > file->unit && file_range_is_hole(file->from, length, offset);
+        uint64_t hole =
+            length > file->unit ? file_range_skip_hole(file->from, offset, end) - offset : 0;
+        bool is_hole = hole >= length;
+        if (hole > PIECE)
+            length = hole / PIECE * PIECE;
         r = is_hole ? 0 : machine_file_read(file->from, d->buffer, length, offset);
         if (r == 0 && !is_hole && !bytes_are_zero(d->buffer, length))
             r = snapshot_output_write(output, file->fd, d->buffer, length, offset);
@@ -172,8 +176,10 @@ static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output
                         struct snapshot_file_copy *file)
 {
     int r = 0;
-    for (uint64_t word = 0; word < file->changes->word_count && r == 0; word++) {
-        uint64_t begin = 0, end = 0; // neighbours are copied together
+    uint64_t begin = 0, end = 0; // neighbours are copied together
+    for (uint64_t word = 0;
+         r == 0 && (word = block_changes_next(file->changes, word)) < file->changes->word_count;
+         word++) {
         uint64_t marks = block_changes_take(file->changes, word);
         for (; marks && r == 0; marks &= marks - 1) {
             uint64_t at = word * BLOCK_CHANGES_WORD +
@@ -185,10 +191,8 @@ static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output
             }
             end = at + file->unit;
         }
-        if (r == 0 && end)
-            r = snapshot_disks_copy(d, output, file, begin, end);
     }
-    return r;
+    return r ? r : snapshot_disks_copy(d, output, file, begin, end);
 }
 
 static int snapshot_disks_round_of(struct snapshot_disks *d, struct snapshot_output *output,
@@ -234,8 +238,11 @@ static int snapshot_disks_finish_file(struct snapshot_disks *d, struct snapshot_
 {
     uint64_t size = file->size;
     int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
-    if (r == 0 && file->size != size)
+    if (r == 0 && file->size != size && file->changes)
         return -ESTALE;
+    // The pause has saved an overlay's map, which grows with the guest's writes.
+    if (r == 0 && file->size != size && ftruncate(file->fd, (off_t)file->size) < 0)
+        r = -errno;
     if (r < 0)
         return r;
     return file->changes ? copy_changes(d, output, file) : copy_data(d, output, file);

@@ -179,6 +179,13 @@ int snapshot_give_images(struct snapshot_file *f, struct machine_files *files, s
     return 0;
 }
 
+void snapshot_disk_fingerprint(const struct snapshot_file *f, unsigned index, uint64_t *size,
+                               uint64_t *changed_ns)
+{
+    *size = f->layout.disks[index].size;
+    *changed_ns = f->layout.disks[index].changed_ns;
+}
+
 int snapshot_check_disks(const struct snapshot_file *f, const struct machine_files *files,
                          struct error *err)
 {

@@ -15,7 +15,7 @@
 #include "host/images/store_internal.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/snapshot_layers.h"
+#include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshots.h"
 #include "tests/unit/run_suite.h"
 
@@ -189,14 +189,10 @@ static void restore(unsigned i)
 
 static int extract(const char *name)
 {
-    struct machine_config then;
-    ck_assert_int_eq(machine_config_init(&then), 0);
-    json_auto_t *record = snapshot_read(SNAPSHOTS_OF(root, "web"), name, &then, &err);
-    machine_config_free(&then);
+    auto_source struct snapshot_source source;
+    int r = snapshot_source_open(&source, SNAPSHOTS_OF(root, "web"), name, &err);
     unlink(copy_path);
-    return record ? snapshot_extract(SNAPSHOTS_OF(root, "web"), name, record, disk_path, copy_path,
-                                     &err)
-                  : -1;
+    return r ? r : snapshot_source_copy_file(&source, disk_path, copy_path, &err);
 }
 
 static void check_snapshot(const char *name, const uint8_t *expected)

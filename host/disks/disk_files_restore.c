@@ -1,0 +1,50 @@
+// Puts the files of a restored snapshot in their place (disk_files.h).
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/sync_directory.h"
+#include "host/disks/disk_files.h"
+#include "host/images/sparse.h"
+
+void disk_files_delete_staged(const char *staged)
+{
+    path_remove(staged);
+}
+
+int disk_files_check_restore(const char *staged, const char *path, struct error *err)
+{
+    struct stat now, next;
+    struct statvfs space;
+    if (stat(path, &now) != 0 || now.st_nlink == 1 || stat(staged, &next) != 0 ||
+        statvfs(path, &space) != 0 ||
+        next.st_blocks - now.st_blocks <= (int64_t)(space.f_bavail * space.f_frsize / 512))
+        return 0;
+    return error_set_errno(err, ENOSPC, "overwriting '%s', which has several hard links", path);
+}
+
+// `staged` goes last, so that this can be repeated after a crash.
+static int disk_files_overwrite(const char *staged, const char *path)
+{
+    auto_close int from = path_open(staged, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
+    auto_close int to =
+        from < 0 ? from : path_open(path, O_RDWR | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0);
+    int r = to < 0 ? to : sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
+    if (!r && fsync(to) != 0)
+        r = -errno;
+    return r ? r : path_remove(staged);
+}
+
+int disk_files_restore(const char *staged, const char *path, bool keep_links, struct error *err)
+{
+    struct stat st;
+    bool exists = lstat(path, &st) == 0;
+    int r = keep_links && exists && st.st_nlink > 1 ? disk_files_overwrite(staged, path)
+                                                    : path_rename(staged, path);
+    // If neither file is there, their storage is missing.
+    if (!r || (r == -ENOENT && exists))
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "putting '%s' in its place", staged) : 0;
+}

@@ -1,0 +1,12 @@
+// Checks that a machine could continue from saved memory on this host, while the machine that it
+// replaces may still run.
+#pragma once
+
+#include "vmm/config/machine_config.h"
+#include "vmm/cpu/cpuid.h"
+
+// Checks KVM, the processor, the networks and the sockets; the caller checks the disks' files.
+// `running` is the description of the machine that will end first, or NULL. Returns 0 or -errno
+// with a message.
+int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
+                       const struct machine_config *running, struct error *err);

@@ -1,0 +1,145 @@
+#include "host/snapshots/disk_export.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/files/sync_directory.h"
+#include "base/process/run_program.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
+#include "devices/block/rbd_address.h"
+#include "host/images/store_internal.h"
+#include "host/machines/machine_files.h"
+#include "host/snapshots/snapshot_source.h"
+#include "host/snapshots/snapshots_internal.h"
+
+struct export_format {
+    const char *name, *options; // as qemu-img calls them
+};
+
+// Returns NULL for a raw file.
+static const struct export_format *disk_export_format_of(const char *file)
+{
+    static const struct export_format formats[] = {{"qcow2", "compat=1.1"},
+                                                   {"vmdk", "subformat=streamOptimized"},
+                                                   {"vdi", "static=off"},
+                                                   {"vhdx", "subformat=dynamic"}};
+    const char *dot = strrchr(file, '.');
+    for (size_t i = 0; dot && i < sizeof(formats) / sizeof(formats[0]); i++)
+        if (strcasecmp(dot + 1, formats[i].name) == 0)
+            return &formats[i];
+    return NULL;
+}
+
+static int disk_export_publish(const char *complete, const char *file, struct error *err)
+{
+    auto_close int fd = open(complete, O_RDONLY | O_CLOEXEC);
+    if (fd >= 0)
+        fchmod(fd, 0600); // not every file system has modes
+    // NFS has no flags for a rename.
+    bool failed = fd < 0 || fsync(fd) != 0 ||
+                  (renameat2(AT_FDCWD, complete, AT_FDCWD, file, RENAME_NOREPLACE) != 0 &&
+                   (errno != EINVAL || link(complete, file) != 0));
+    int r = failed ? -errno : sync_directory_of(file);
+    return r ? error_set_errno(err, -r, "exporting to '%s'", file) : 0;
+}
+
+int disk_export_reader(const struct block_reader *disk, const char *file, struct error *err)
+{
+    const struct export_format *format = disk_export_format_of(file);
+    char folder[PATH_MAX], raw[PATH_MAX + 16], converted[PATH_MAX + 16];
+    if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
+        return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
+    // qemu-img would take the beginning of a relative path for an option or a protocol.
+    if (snprintf(folder, sizeof(folder), "%s%s.XXXXXX", *file == '/' ? "" : "./", file) >= PATH_MAX)
+        return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
+    if (!mkdtemp(folder))
+        return error_set_errno(err, errno, "exporting to '%s'", file);
+    snprintf(raw, sizeof(raw), "%s/raw", folder);
+    snprintf(converted, sizeof(converted), "%s/converted", folder);
+    int r = snapshots_write_file(&(struct snapshot_layers){.reader = *disk}, raw, 0, err);
+    if (!r && format)
+        r = run_program((const char *const[]){"qemu-img", "convert", "-f", "raw", "-O",
+                                              format->name, "-o", format->options, raw, converted,
+                                              NULL},
+                        "qemu-utils", err);
+    if (!r)
+        r = disk_export_publish(format ? converted : raw, file, err);
+    image_remove_tree(AT_FDCWD, folder);
+    return r;
+}
+
+int disk_export_files(const struct disk_config *disk, const char *file, struct error *err)
+{
+    struct disk_config reading = {
+        .path = disk->path, .base = disk->base, .no_links = disk->no_links, .read_only = true};
+    struct block_files files;
+    struct block_reader reader;
+    if (block_nbd_is_address(disk->path) || rbd_address_is(disk->path))
+        return error_set(err, ENOTSUP,
+                         "'%s' is a whole disk on a server: copy it with qemu-img convert",
+                         disk->path);
+    if (block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_COPY)
+        reading.base = NULL;
+    int r = machine_files_open_disk(&reading, true, &files, err);
+    if (r == -EAGAIN)
+        return error_set(err, EBUSY,
+                         "a machine writes to '%s': stop the machine, or take a snapshot "
+                         "and export that with --snapshot",
+                         disk->path);
+    if (r || (r = block_reader_open(&reader, &files, disk->path, err)))
+        return r;
+    r = disk_export_reader(&reader, file, err);
+    block_reader_close(&reader);
+    return r;
+}
+
+static const struct disk_config *disk_export_find(const struct machine_config *config,
+                                                  const char *id)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        char own[24];
+        snprintf(own, sizeof(own), "disk%u", config->disks[i].number);
+        if (strcmp(own, id) == 0)
+            return &config->disks[i];
+    }
+    return NULL;
+}
+
+static int disk_export_snapshot(const struct snapshot_home *home, const char *snapshot,
+                                const char *id, const char *file, struct error *err)
+{
+    struct block_reader reader = {0};
+    auto_source struct snapshot_source source;
+    int r = snapshot_source_open(&source, home, snapshot, err);
+    if (r)
+        return r;
+    const struct disk_config *disk = disk_export_find(&source.then, id);
+    if (!disk || disk->read_only)
+        return error_set(err, ENOENT, "the snapshot '%s' has no copy of %s%s", snapshot, id,
+                         disk ? ", which was read-only" : "");
+    r = snapshot_source_open_disk(&source, disk, true, &reader, err);
+    if (!r)
+        r = disk_export_reader(&reader, file, err);
+    block_reader_close(&reader);
+    return r;
+}
+
+int disk_export(const struct snapshot_home *home, const char *snapshot, const char *id,
+                const char *file, struct error *err)
+{
+    if (snapshot)
+        return disk_export_snapshot(home, snapshot, id, file, err);
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = snapshot_restore_recover(home, err);
+    if (r || (r = snapshots_read_description(home, &config, err)))
+        return r;
+    const struct disk_config *disk = disk_export_find(&config, id);
+    return disk ? disk_export_files(disk, file, err)
+                : error_set(err, ENOENT, "'%s' has no %s", home->machine, id);
+}

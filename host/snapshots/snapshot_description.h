@@ -1,0 +1,29 @@
+// The descriptions that go into a snapshot of a single host's machine, and come out of it.
+//
+// A machine's process may be hostile. So its answers and the memory that it has saved only say
+// what hardware the guest sees. Files and networks of the host come from the host's own records.
+//
+// Functions return 0 or -errno with a message.
+#pragma once
+
+#include "host/snapshots/snapshot_source.h"
+
+// Gives a running machine's saved description the disks that the machine has now. A disk that isn't
+// saved, as after a hot plug, counts only if the process has really opened its files.
+int snapshot_describe_running(struct machine_config *config, struct control_client *client,
+                              struct error *err);
+
+struct restore_plan {
+    struct machine_config config; // the machine after the restore
+    // For each of its disks: the snapshot's disk whose contents it gets. NULL: it stays as it is.
+    const struct disk_config *from[MACHINE_DISKS_LIMIT];
+};
+
+// Plans the restore of a snapshot, and changes nothing. With `memory`, it also checks all that the
+// machine needs to continue. Adds a sentence to the array `notes` for each disk that comes or goes.
+// The caller frees plan->config, also after a failure.
+int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
+                               bool memory, json_t *notes, struct error *err);
+// Appends a copy of `disk` with this number and without a fixed PCI slot.
+int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
+                           unsigned number, struct error *err);

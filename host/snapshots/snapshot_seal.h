@@ -1,0 +1,19 @@
+// Completes the directory of a new snapshot, whose data is written.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+
+// Syncs the files in `directory` of `snapshots`, and writes their checksums. Adds the sizes and the
+// CRCs to `record`, and saves it. The caller keeps merges away, and then gives the directory its
+// name. Returns 0 or -errno with a message.
+int snapshot_seal(int snapshots, const char *directory, json_t *record, struct error *err);
+
+// A guest's memory only fits the read-only disks that the guest has seen. These aren't copied, and
+// a migration changes their times. So this function adds their checksums to `record`, except for
+// very large ones. It reads only disks that have changed since `parent`, which may be NULL.
+void snapshot_seal_read_only_disks(json_t *record, const json_t *parent);
+// Whether the file `fd` has the recorded contents of the read-only disk with this number.
+bool snapshot_seal_fits_read_only_disk(const json_t *record, unsigned number, int fd);

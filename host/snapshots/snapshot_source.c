@@ -1,0 +1,227 @@
+#include "host/snapshots/snapshot_source.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/mman.h>
+
+#include "base/cleanup.h"
+#include "base/files/regular_file.h"
+#include "base/json_fields.h"
+#include "devices/block/block_overlay.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_tree.h"
+#include "host/snapshots/snapshots_internal.h"
+
+int snapshot_source_open(struct snapshot_source *source, const struct snapshot_home *home,
+                         const char *name, struct error *err)
+{
+    *source = (struct snapshot_source){.home = *home, .name = name, .snapshots = -1, .lock = -1};
+    if (machine_config_init(&source->then) != 0 || machine_config_init(&source->present) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (!snapshot_is_saved(home, name))
+        return snapshots_refuse_unknown(home->machine, name, err);
+    source->snapshots = snapshots_open(home, false, err);
+    source->lock = source->snapshots < 0 ? source->snapshots
+                                         : snapshot_tree_lock(source->snapshots, LOCK_SH, err);
+    if (source->lock < 0)
+        return source->lock;
+    source->record = snapshot_read(home, name, &source->then, err);
+    if (!source->record)
+        return -err->code;
+    source->has_memory = json_is_true(json_object_get(source->record, "memory"));
+    // Guests may be able to write to a cluster's pool.
+    source->has_own_paths =
+        !home->config && json_is_true(json_object_get(source->record, "own_paths"));
+    return snapshots_read_description(home, &source->present, err);
+}
+
+void snapshot_source_close(struct snapshot_source *source)
+{
+    snapshot_tree_unlock(source->lock);
+    if (source->snapshots >= 0)
+        close(source->snapshots);
+    json_decref(source->record);
+    machine_config_free(&source->then);
+    machine_config_free(&source->present);
+}
+
+bool snapshot_is_same_disk(const struct snapshot_home *home, const struct disk_config *then,
+                           const struct disk_config *now)
+{
+    if (disk_identity_is_set(&then->identity) && disk_identity_is_set(&now->identity))
+        return disk_identity_same_disk(&then->identity, &now->identity);
+    // The hosts of a cluster have a pool at different paths.
+    return home->config ? then->number == now->number &&
+                              strcmp(basename(then->path), basename(now->path)) == 0
+                        : strcmp(then->path, now->path) == 0;
+}
+
+const struct disk_config *snapshot_source_find_disk(const struct snapshot_source *source,
+                                                    const struct disk_config *then)
+{
+    for (unsigned i = 0; i < source->present.disk_count; i++)
+        if (snapshot_is_same_disk(&source->home, then, &source->present.disks[i]))
+            return &source->present.disks[i];
+    return NULL;
+}
+
+bool snapshot_source_has_variables(const struct snapshot_source *source)
+{
+    const char *path = source->then.firmware_vars;
+    return path && snapshot_find_file(source->record, path, NULL) >= 0;
+}
+
+// ---- files ----
+
+static int source_explain(const struct snapshot_source *source, const char *path, int result,
+                          struct error *err)
+{
+    return result ? error_prefix(err, "'%s' in the snapshot '%s'", path, source->name) : 0;
+}
+
+int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,
+                              const char *to, struct error *err)
+{
+    const json_t *entry = json_list_find(json_object_get(source->record, "files"), "path", path);
+    auto_layers struct snapshot_layers file = {0};
+    int r = snapshot_tree_open(source->snapshots, source->name, path, &file, err);
+    if (r)
+        return r;
+    r = to ? snapshots_write_file(&file, to, json_field_number(entry, "changed_ns"), err)
+           : snapshot_layers_extract(&file, -1, err);
+    return source_explain(source, path, r, err);
+}
+
+int snapshot_source_open_state(const struct snapshot_source *source, struct snapshot_layers *state,
+                               struct error *err)
+{
+    auto_close int dir = snapshot_tree_open_directory(source->snapshots, source->name);
+    int fd = dir < 0 ? dir : regular_file_open(dir, "state");
+    int r = fd < 0 ? error_set_errno(err, -fd, "its file 'state'")
+                   : block_reader_add(&state->reader, fd, -1, "state", err);
+    return r ? r
+             : snapshot_tree_load_sums(dir, "state.sums", json_object_get(source->record, "state"),
+                                       state, err);
+}
+
+int snapshot_source_check_state(const struct snapshot_source *source, struct error *err)
+{
+    auto_layers struct snapshot_layers state = {0};
+    if (snapshot_source_open_state(source, &state, err) || snapshot_layers_extract(&state, -1, err))
+        return error_prefix(err, "the memory in the snapshot '%s'", source->name);
+    return 0;
+}
+
+// ---- disks ----
+
+struct source_overlay {
+    char map_path[PATH_MAX];
+    int map, base_fd;
+    const char *base; // NULL: the disk is no overlay
+};
+
+static void source_overlay_close(struct source_overlay *overlay)
+{
+    if (overlay->map >= 0)
+        close(overlay->map);
+    if (overlay->base_fd >= 0)
+        close(overlay->base_fd);
+}
+#define auto_overlay __attribute__((cleanup(source_overlay_close)))
+
+// The base may have moved since the snapshot. The map's header tells the right one.
+static int source_find_base(const struct snapshot_source *source, const struct disk_config *then,
+                            struct block_map_header *header, struct source_overlay *overlay,
+                            struct error *err)
+{
+    const struct disk_config *now = snapshot_source_find_disk(source, then);
+    const char *const bases[] = {now ? now->base : NULL, source->home.config ? NULL : then->base};
+    const struct block_file_config config = {.read_only = true};
+    struct error why = {0};
+    error_set(&why, ESTALE, "it is an overlay, and the machine no longer has its base");
+    for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++)
+        if ((overlay->base = bases[i]))
+            overlay->base_fd = block_overlay_open_base(then->path, bases[i], header, &config, &why);
+    return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
+}
+
+// Checks a disk's map and base, if it has them.
+static int source_open_overlay(const struct snapshot_source *source, const struct disk_config *then,
+                               struct source_overlay *overlay, struct error *err)
+{
+    auto_layers struct snapshot_layers map = {0};
+    struct block_map_header header;
+    *overlay = (struct source_overlay){.map = -1, .base_fd = -1};
+    if (block_overlay_map_path(then->path, overlay->map_path) != 0)
+        return error_set(err, ENAMETOOLONG, "the record of the snapshot '%s' is damaged",
+                         source->name);
+    if (!then->base && snapshot_find_file(source->record, overlay->map_path, NULL) < 0)
+        return 0;
+    int r = snapshot_tree_open(source->snapshots, source->name, overlay->map_path, &map, err);
+    if (r)
+        return r;
+    overlay->map = memfd_create("map", MFD_CLOEXEC);
+    r = overlay->map < 0 ? error_set_errno(err, errno, "reading its map")
+                         : snapshot_layers_extract(&map, overlay->map, err);
+    if (!r)
+        r = block_map_read_header(overlay->map, overlay->map_path, &header, err);
+    if (!r && header.kind == BLOCK_MAP_OVERLAY)
+        r = source_find_base(source, then, &header, overlay, err);
+    return source_explain(source, then->path, r, err);
+}
+
+int snapshot_source_copy_disk(const struct snapshot_source *source, const struct disk_config *then,
+                              const char *to, const char *map_to, const char **base,
+                              struct error *err)
+{
+    auto_overlay struct source_overlay overlay;
+    int r = source_open_overlay(source, then, &overlay, err);
+    *base = overlay.base;
+    if (!r && overlay.base && to)
+        r = snapshot_source_copy_file(source, overlay.map_path, map_to, err);
+    return r ? r : snapshot_source_copy_file(source, then->path, to, err);
+}
+
+int snapshot_source_open_disk(const struct snapshot_source *source, const struct disk_config *then,
+                              bool check, struct block_reader *reader, struct error *err)
+{
+    auto_layers struct snapshot_layers image = {0};
+    auto_overlay struct source_overlay overlay;
+    int r = source_open_overlay(source, then, &overlay, err);
+    if (!r)
+        r = snapshot_tree_open(source->snapshots, source->name, then->path, &image, err);
+    if (!r && check)
+        r = source_explain(source, then->path, snapshot_layers_extract(&image, -1, err), err);
+    if (!r && overlay.base) {
+        r = block_reader_add_base(&image.reader, overlay.base_fd, overlay.map, overlay.map_path,
+                                  err);
+        overlay.base_fd = -1;
+    }
+    if (r)
+        return r;
+    *reader = image.reader;
+    image.reader = (struct block_reader){0};
+    return 0;
+}
+
+int snapshot_verify(const struct snapshot_home *home, const char *name, struct error *err)
+{
+    auto_source struct snapshot_source source;
+    int r = snapshot_source_open(&source, home, name, err);
+    for (unsigned i = 0; !r && i < source.then.disk_count; i++) {
+        struct block_reader disk = {0};
+        if (!source.then.disks[i].read_only)
+            r = snapshot_source_open_disk(&source, &source.then.disks[i], true, &disk, err);
+        block_reader_close(&disk);
+    }
+    if (!r && snapshot_source_has_variables(&source))
+        r = snapshot_source_copy_file(&source, source.then.firmware_vars, NULL, err);
+    if (!r && source.has_memory)
+        r = snapshot_source_check_state(&source, err);
+    if (r)
+        return r;
+    const json_t *file = json_array_get(json_object_get(source.record, "files"), 0);
+    return file ? json_object_get(file, "sums") != NULL
+                : !source.has_memory || json_object_get(source.record, "state");
+}

@@ -1,0 +1,56 @@
+// A snapshot that is open for reading. Restores, copies, exports and checks all read through it.
+//
+// A path in a snapshot's record is a label, and never names a file to write to. Disks are found by
+// their UUID in the machine's present description.
+//
+// Functions with `err` return 0, or -errno with a message: -EBADMSG if data is damaged.
+#pragma once
+
+#include "host/snapshots/snapshot_layers.h"
+#include "host/snapshots/snapshots.h"
+
+struct snapshot_source {
+    struct snapshot_home home;
+    const char *name;
+    int snapshots; // the directory of all
+    int lock;      // keeps merges away
+    json_t *record;
+    struct machine_config then, present; // the machine's descriptions
+    bool has_memory;
+    bool has_own_paths; // this host has checked the files and networks of `then`
+};
+
+// Call snapshot_source_close() also after a failure.
+int snapshot_source_open(struct snapshot_source *source, const struct snapshot_home *home,
+                         const char *name, struct error *err);
+void snapshot_source_close(struct snapshot_source *source);
+#define auto_source __attribute__((cleanup(snapshot_source_close)))
+
+// Whether a disk of a record is this disk of the machine. If one of them has no UUID, as in ferry
+// 0.2, their paths decide.
+bool snapshot_is_same_disk(const struct snapshot_home *home, const struct disk_config *then,
+                           const struct disk_config *now);
+// Returns the disk of source->present that is this disk of source->then, or NULL.
+const struct disk_config *snapshot_source_find_disk(const struct snapshot_source *source,
+                                                    const struct disk_config *then);
+// Opens a writable disk of source->then as its guest saw it, with its base. `check`: first compares
+// all of its data with the checksums.
+int snapshot_source_open_disk(const struct snapshot_source *source, const struct disk_config *then,
+                              bool check, struct block_reader *reader, struct error *err);
+// Opens the file with the memory and the devices. The caller closes it also after a failure.
+int snapshot_source_open_state(const struct snapshot_source *source, struct snapshot_layers *state,
+                               struct error *err);
+// Compares that file with its checksums.
+int snapshot_source_check_state(const struct snapshot_source *source, struct error *err);
+
+// Writes the copy of the file `path` to the new file `to`, durably, and with the time that it had.
+// If `to` is NULL, the copy is only checked.
+int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,
+                              const char *to, struct error *err);
+// The same for a writable disk. If it is an overlay, its map is written to `map_to`, and *base
+// returns the path of its base, which is checked, and belongs to `source`. Otherwise *base is NULL.
+int snapshot_source_copy_disk(const struct snapshot_source *source, const struct disk_config *then,
+                              const char *to, const char *map_to, const char **base,
+                              struct error *err);
+// Whether the snapshot has UEFI variables, under the path source->then.firmware_vars.
+bool snapshot_source_has_variables(const struct snapshot_source *source);
