@@ -1,6 +1,6 @@
 # ferry: build, run, test.
 #
-#   make            release build: build/ferry, ferry-machine and ferryd
+#   make            release build: build/ferry, ferry-machine, ferryd and ferry-heartbeat
 #   make run        set up, build, boot guests (ends by itself without a terminal)
 #   make demo       a cluster of three hosts at work, in a quarter of a minute
 #   make demo-images   an image spreads among eight hosts
@@ -107,7 +107,7 @@ run: setup-run
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c $(shell find guest tests bench -name '*.c')
+LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest tests bench -name '*.c')
 LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests bench -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
@@ -150,7 +150,7 @@ install: all
 	install -d $(addprefix $(DESTDIR),$(PREFIX)/bin $(PREFIX)/share/man/man1 $(UNIT_DIR) $(SYSCONF_DIR)/ferry \
 	    $(BASH_DIR) $(ZSH_DIR) $(FISH_DIR))
 	install -m 755 $(PROGRAMS) $(DESTDIR)$(PREFIX)/bin
-	install -D -m 755 -t $(DESTDIR)$(PREFIX)/libexec/ferry $(MACHINE_PROGRAM)
+	install -D -m 755 -t $(DESTDIR)$(PREFIX)/libexec/ferry $(MACHINE_PROGRAM) $(HEARTBEAT_PROGRAM)
 	install -m 644 docs/man/*.1 $(DESTDIR)$(PREFIX)/share/man/man1
 	install -m 644 $(UNITS) $(DESTDIR)$(UNIT_DIR)
 	sed -i 's,/usr/bin/,$(PREFIX)/bin/,' $(UNITS:packaging/systemd/%=$(DESTDIR)$(UNIT_DIR)/%)

@@ -117,7 +117,7 @@ static const struct api_field migration_fields[] = {
 
 static const struct api_field host_fields[] = {
     {"name", API_STRING, "its name"},
-    {"state", API_STRING, "", .values = "alive|drained|dead|unreported|unknown"},
+    {"state", API_STRING, "", .values = "alive|drained|unmanaged|dead|unreported|unknown"},
     {"role", API_STRING,
      "in the store: leader, voter, learner, leaving, joining, client, witness or \"\"", OPTIONAL},
     {"incarnation", API_INTEGER, "grows when the host registers again", OPTIONAL},
@@ -150,6 +150,9 @@ static const struct api_field settings_fields[] = {
     {"renew_ns", API_INTEGER, "between renewals"},
     {"stop_ns", API_INTEGER, "for a machine to stop"},
     {"drift_ppm", API_INTEGER, "how much clocks may differ"},
+    {"next_lease_ns", API_INTEGER, "while the times change: the new lease; else 0"},
+    {"next_deadline_ns", API_INTEGER, "the same for the deadline"},
+    {"next_renew_ns", API_INTEGER, "the same for the time between renewals"},
     {"failsafe", API_BOOLEAN, "machines may continue without the store"},
     {0},
 };

@@ -643,11 +643,22 @@ const struct api_method_entry api_methods[] = {
      .summary = "Lets machines start after a restore: ends `held` of the settings. `wrong-state` "
                 "while old leases may be valid."},
     {"cluster.set", CHANGE(api_cluster_set, NULL), API_LOCAL, API_MEMBERS_ONLY,
-     .summary = "Changes the cluster's settings: the [failsafe mode](../internals/failsafe.md).",
+     .summary = "Changes the cluster's settings: the [failsafe mode](../internals/failsafe.md), "
+                "and the [times of the lease](../internals/heartbeat.md#changing-the-times).",
      PARAMS(
          {"failsafe", API_BOOLEAN,
           "machines continue without the store while all hosts that could take them over confirm "
-          "their host"})},
+          "their host",
+          OPTIONAL, .is_setting = true},
+         {"lease_ns", API_INTEGER, "a host that is silent for longer is fenced", OPTIONAL,
+          .min = 1},
+         {"deadline_ns", API_INTEGER, "how long machines run after a renewal", OPTIONAL, .min = 1},
+         {"renew_ns", API_INTEGER, "time between two renewals", OPTIONAL, .min = 1})},
+    {"cluster.revoke-lease", CHANGE(api_cluster_revoke_lease, NULL), API_LOCAL, API_MEMBERS_ONLY,
+     .summary =
+         "Ends the lease of a host whose ferryd is dead. Its machines stop, and start on other "
+         "hosts after the usual wait. `wrong-state` if its ferryd answers.",
+     PARAMS(HOST)},
     {"cluster.clients", METHOD(api_cluster_clients), API_LOCAL, API_MEMBERS_ONLY, .reads = true,
      .summary = "Lists the certificates of clients.",
      RESULT({"clients", API_OBJECTS, "", .fields = client_fields})},

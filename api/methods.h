@@ -27,6 +27,7 @@ struct api_field {
     bool nullable;                  // may be null
     int64_t min, max;               // of a number, or a string's length; max 0: no upper limit
     bool is_size;                   // the number counts bytes
+    bool is_setting;                // an optional boolean that stays as it is if it is left out
     const char *values;             // the only values of a string: "always|never"
     const struct api_field *fields; // of an object, or of the objects in a list; NULL: not listed
 };
@@ -161,7 +162,7 @@ int api_departure_take_back(struct api_call *call, const struct machine_entry *e
 int api_arrival_connect(struct record_client *records, const char *host, const char *uuid,
                         const char *ticket);
 
-api_fill api_cluster_set, api_cluster_drain, api_cluster_undrain;
+api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_cluster_undrain;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
 api_fill api_vm_start, api_vm_restore, api_vm_stop, api_vm_delete;
 api_fill api_vm_migrate, api_vm_cancel_migration;

@@ -104,7 +104,7 @@ sample() {
     while [ "$i" -le "$hosts" ]; do
         p=$(ferryd_pid "$i")
         role=$(jq -r ".[] | select(.name == \"h$i\").role" "$work/roles")
-        echo "${role:-unknown} $(cat /proc/"$p"/task/*/schedstat | awk '{s += $1} END {printf "%.0f", s}')" \
+        echo "${role:-unknown} $(cat /proc/"$p"/task/*/schedstat /proc/"$(heartbeat_pid "$i")"/task/*/schedstat | awk '{s += $1} END {printf "%.0f", s}')" \
             "$(awk '/^write_bytes/ {print $2}' /proc/"$p"/io)" \
             "$(ip netns exec "$net-$i" awk '/eth0/ {print $2, $10}' /proc/net/dev)"
         i=$((i + 1))

@@ -31,6 +31,8 @@ while [ "$i" -le "$machines" ]; do
 done
 sleep 10 # until nothing is left to do
 echo "ferryd with them: $(cpu_use 1 "$(ferryd_pid 1)") ms"
+echo "the heartbeat: $(cpu_use 1 "$(heartbeat_pid 1)") ms, and" \
+    "$(awk '/^Private/ {sum += $2} END {print sum}' "/proc/$(heartbeat_pid 1)/smaps_rollup") KiB of its own"
 echo "each machine: $(cpu_use "$machines" $(pgrep --ns "$(ferryd_pid 1)" --nslist pid -x ferry)) ms"
 strace -f -qq -c -o "$work/calls" -p "$(ferryd_pid 1)" &
 tracer=$!

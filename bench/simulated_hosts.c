@@ -160,7 +160,7 @@ static bool simulated_agent_poll(struct simulated_host *host)
     if (r)
         abort();
     host->has_view = true;
-    host_lease_learn(&host->lease, &host->view);
+    host_lease_learn(&host->lease, &host->view, 0);
     bool settled = true;
     if (!simulated_time_left_ns(host))
         return false;

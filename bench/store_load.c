@@ -104,7 +104,7 @@ static void nth_address(unsigned n, char out[64])
     snprintf(out, 64, "%.*s", (int)strcspn(at, ","), at);
 }
 
-// The transaction is that of a host's agent (cluster/agent/renewal.c).
+// The transaction is that of a host's agent (cluster/heartbeat/renewal.c).
 static void run_renewals(struct load *load, unsigned hosts)
 {
     char where[64], status[32], renewal[32], value[128];

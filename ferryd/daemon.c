@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "api/api.h"
-#include "api/confirmations.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
 #include "api/remote.h"
@@ -27,6 +26,7 @@
 #include "cluster/images/image_site.h"
 #include "cluster/manager/manager_driver.h"
 #include "cluster/manager/record_cleaner.h"
+#include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/member.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/origins.h"
@@ -52,7 +52,6 @@ struct host_daemon {
     struct image_driver *images;
     struct api api;
     struct remote remote;
-    struct confirmations confirmations;
     struct control_service streams;
     struct metrics metrics;
     struct web *web, *metrics_port;
@@ -98,7 +97,7 @@ static int daemon_read_word(const char *path, char *out, size_t size)
 // runtime directories, so the lock there isn't enough.
 static int lock_identity(struct host_daemon *daemon, const char *path, struct error *err)
 {
-    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
+    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_len = HEARTBEAT_LOCK_BYTE};
     daemon->identity_fd = open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     if (daemon->identity_fd < 0)
         return error_set_errno(err, errno, "'%s'", path);
@@ -116,7 +115,7 @@ static int obtain_identity(struct host_daemon *daemon, struct error *err)
 {
     char path[PATH_MAX], text[UUID_TEXT_SIZE + 1];
     struct uuid uuid;
-    snprintf(path, sizeof(path), "%s/host-id", daemon->options.data);
+    snprintf(path, sizeof(path), "%s/" HOST_IDENTITY_FILE, daemon->options.data);
     int r = daemon_read_word(path, daemon->identity, sizeof(daemon->identity));
     if (r == 0 && uuid_parse(daemon->identity, &uuid) == 0)
         return lock_identity(daemon, path, err);
@@ -126,7 +125,7 @@ static int obtain_identity(struct host_daemon *daemon, struct error *err)
         return error_set(err, EIO, "this host gives no random bytes");
     uuid_format(&uuid, daemon->identity);
     snprintf(text, sizeof(text), "%s\n", daemon->identity);
-    r = replace_file_in(daemon->options.data, "host-id", text, 0600);
+    r = replace_file_in(daemon->options.data, HOST_IDENTITY_FILE, text, 0600);
     return r ? error_set_errno(err, -r, "writing '%s'", path) : lock_identity(daemon, path, err);
 }
 
@@ -328,6 +327,10 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.boot_id = daemon->boot_id;
     daemon->lease.data = daemon->options.data;
     daemon->lease.address = daemon->options.address;
+    daemon->lease.listen = daemon->options.listen;
+    daemon->lease.runtime_dir = daemon->agent.local.dir.path;
+    daemon->lease.in_etcd = etcd_file_exists(daemon->options.data);
+    daemon->manager.heartbeat = &daemon->lease.link;
     describe_place(daemon->boot_id, daemon->lease.place);
     daemon->agent.local.host = daemon->identity;
     daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
@@ -369,18 +372,13 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     return r;
 }
 
-// No host gets an answer after host_daemon_stop(), which ends the streams first.
-static bool confirm_host(void *context, const char *host, const char *store)
+void host_daemon_member_ended(struct host_daemon *daemon, int error)
 {
-    struct host_daemon *daemon = context;
-    char own[STORE_ID_SIZE];
-    if (!daemon->manager.thread.running)
-        return false;
-    host_lease_store(&daemon->lease, own);
-    if (strcmp(own, store) != 0)
-        return false;
-    manager_driver_confirm(&daemon->manager, host);
-    return true;
+    // A failure of the member's own disk is no reason to stop machines.
+    if (error && abs(error) != ENOTUNIQ && !etcd_file_exists(daemon->options.data))
+        return;
+    atomic_store(&daemon->lease.is_abandoned, true);
+    heartbeat_kill(daemon->options.data);
 }
 
 static void read_settings(uv_work_t *work)
@@ -414,9 +412,6 @@ static void settings_read(uv_work_t *work, int status)
         return;
     }
     daemon->api.lease = &daemon->lease;
-    daemon->confirmations.lease = &daemon->lease;
-    daemon->confirmations.streams = &daemon->remote.streams;
-    confirmations_start(&daemon->confirmations, daemon->loop);
 }
 
 static void daemon_poll(uv_timer_t *timer)
@@ -544,8 +539,6 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
                                               .records = daemon->api.records,
                                               .dial = daemon->options.dial,
                                               .fault = daemon->options.fault,
-                                              .confirm = confirm_host,
-                                              .confirm_context = daemon,
                                               .context = daemon->options.context};
     daemon->streams = (struct control_service){
         .methods = stream_methods, .features = stream_features, .opaque = &daemon->remote.streams};
@@ -588,8 +581,7 @@ void host_daemon_accept(void *daemon, struct connection *connection,
 static void join_threads(uv_work_t *work)
 {
     struct host_daemon *daemon = work->data;
-    // Requests of clients can take a minute. The host's lease is renewed until they have ended,
-    // because its machines would stop otherwise.
+    // Requests of clients can take a minute, and need the other threads.
     events_stop(daemon->api.events);
     web_stop(daemon->web);
     web_stop(daemon->metrics_port);
@@ -629,7 +621,6 @@ void host_daemon_stop(struct host_daemon *daemon, void (*stopped)(void *context)
     daemon->stopping = true;
     close_timer(daemon);
     optional_parts_stop(&daemon->optional);
-    confirmations_stop(&daemon->confirmations);
     remote_stop(&daemon->remote);
     api_stop(&daemon->api);
     daemon->stopped = stopped;

@@ -2,7 +2,7 @@
 // each with its own thread, and the socket for clients.
 //
 // The threads start once the cluster is initialised (`ferry cluster init`). Machines outlive this
-// process: if it restarts before their deadlines, it finds them running.
+// process: the heartbeat, which outlives it too, gives them their deadlines.
 #pragma once
 
 #include <jansson.h>
@@ -28,6 +28,7 @@ struct host_daemon_options {
     const char *web_certificate, *web_key; // its own; NULL: this host's
     const char *trace;                     // NULL; for tests (docs/internals/leases.md)
     const char *address;         // the address of this host's member for clients on other hosts
+    const char *listen;          // the address at which it listens for them
     const char *migration_ports; // at which incoming migrations listen: "7100-7163", or "0"
     uint32_t cpus;               // 0: all CPUs of the host
     uint64_t memory;             // for machines; 0: three quarters of the host's memory
@@ -67,6 +68,9 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
                       struct error *err);
 // Records that another computer was refused, because it has a copy of a host's disk.
 void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const char *address);
+// Ends the heartbeat if the reason for the member's end also voids the host's lease: the host was
+// removed (`error` is 0) or is a copy, or etcd has lost changes.
+void host_daemon_member_ended(struct host_daemon *daemon, int error);
 // Takes over `facts`, `cpus`, `memory` and `stop_timeout_ns`, which may change while it runs.
 int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_options *options,
                        struct error *err);

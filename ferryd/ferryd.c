@@ -192,6 +192,8 @@ static void member_ended(void *context, int error)
     const char *data = daemon->host_options.data;
     struct error err = {0};
     daemon->exit_code = error ? 1 : 0;
+    if (daemon->host)
+        host_daemon_member_ended(daemon->host, error);
     // The member was removed. The lease's thread may have missed the answer to its request.
     if (!error && daemon->host && host_file_exists(data, HOST_LEAVING_FILE) &&
         host_file_write(data, HOST_LEFT_FILE, "", &err))
@@ -254,6 +256,8 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
     o->host = options->name;
     o->data = options->directory;
     o->address = options->advertise_client ? options->advertise_client : options->listen_client[0];
+    for (unsigned i = 0; i < options->listen_client_count && !o->listen; i++)
+        o->listen = is_unix(options->listen_client[i]) ? NULL : options->listen_client[i];
     o->election_max_ns = options->election_max_ns;
     o->certificate = options->tls_certificate;
     o->key = options->tls_key;

@@ -92,3 +92,6 @@ soak: setup-soak
 	@$(PYTEST) -m soak $(T)
 
 .PHONY: unit fuzz cli-tests mutants test-programs check-programs test check soak
+
+# This test lets the heartbeat stand still in recvfrom().
+%/tests/unit/test_host_lease_thread: private LDLIBS += -Wl,--wrap=recvfrom

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "api/methods/api_lease.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
@@ -29,6 +30,7 @@ int api_take_settings(const json_t *params, uint64_t election_max_ns,
                       struct settings_record *settings, struct error *err)
 {
     settings_default(settings);
+    settings->failsafe = FAILSAFE_ON;
     api_cluster_take_time(params, "lease_ns", &settings->lease_ns);
     api_cluster_take_time(params, "deadline_ns", &settings->deadline_ns);
     if (settings->renew_ns > settings->deadline_ns / 4)
@@ -75,6 +77,9 @@ static json_t *settings_json(const struct settings_record *s)
         {"lease_ns", json_integer(s->lease_ns)},
         {"deadline_ns", json_integer(s->deadline_ns)},
         {"renew_ns", json_integer(s->renew_ns)},
+        {"next_lease_ns", json_integer(s->next_lease_ns)},
+        {"next_deadline_ns", json_integer(s->next_deadline_ns)},
+        {"next_renew_ns", json_integer(s->next_renew_ns)},
         {"stop_ns", json_integer(s->stop_ns)},
         {"drift_ppm", json_integer(s->drift_ppm)},
         {"failsafe", json_boolean(s->failsafe == FAILSAFE_ON)},
@@ -90,6 +95,8 @@ static const char *host_state(const struct host_entry *host)
         return "unreported";
     if (host->status.fenced)
         return "dead";
+    if (host->host.unattended)
+        return "unmanaged";
     return host->host.draining ? "drained" : "alive";
 }
 
@@ -326,19 +333,8 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
                              const struct machine_counts *counts)
 {
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
-    const struct settings_record *settings = &call->view.settings;
     json_t *list = json_array();
-    struct error err = {0};
-    uint64_t revision, began = clock_monotonic_ns();
-    if (!call->records.stale && record_client_revision(&call->records, &revision, &err) == 0) {
-        uint64_t took = clock_monotonic_ns() - began;
-        if (took > settings_pace_ns(settings) / 4)
-            json_array_append_new(
-                list,
-                json_sprintf("the store is too slow for these settings: it has answered after "
-                             "%lu ms, so a lost host's machines start late elsewhere",
-                             took / NSEC_PER_MSEC));
-    }
+    api_lease_add_warnings(call, json_object_get(members, "etcd") != NULL, list);
     if (lost)
         json_array_append_new(
             list,
@@ -348,8 +344,6 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
                          lost));
     if (call->api->unprotected)
         json_array_append_new(list, json_string(API_UNPROTECTED));
-    if (settings->failsafe == FAILSAFE_ON && settings_check_failsafe(settings, &err))
-        json_array_append_new(list, json_string(err.message));
     for (size_t i = 0; i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         if (host->host.problems[0] && !host->status.fenced)
@@ -444,24 +438,6 @@ int api_cluster_release(struct api_call *call)
                             "leases of the old cluster may still be valid: try again in %.1f s",
                             (double)(settings->lease_ns - up) / 1e9);
     return api_change(call, fill_release);
-}
-
-// ---- settings ----
-
-int api_cluster_set(struct api_call *call, struct change *change)
-{
-    const struct settings_record *old = &call->view.settings;
-    bool on = json_is_true(json_object_get(call->params, "failsafe"));
-    if (on == (old->failsafe == FAILSAFE_ON))
-        return 1;
-    int r = on ? settings_check_failsafe(old, &call->err) : 0;
-    if (r)
-        return r;
-    change_compare(change, RECORD_SETTINGS, "", old->mod);
-    struct settings_record *new = &change_put(change, RECORD_SETTINGS, "")->settings;
-    *new = *old;
-    new->failsafe = on ? FAILSAFE_ON : FAILSAFE_OFF;
-    return 0;
 }
 
 // ---- members and drains ----

@@ -476,6 +476,8 @@ static int refuse_migration(struct api_call *call, const struct machine_entry *e
     if (target->status.fenced || target->host.draining)
         return error_set(&call->err, EBUSY, "host '%s' is %s", to,
                          target->status.fenced ? "dead" : "drained");
+    if (target->host.unattended)
+        return error_set(&call->err, EBUSY, "host '%s' is unmanaged: restart its ferryd", to);
     if (machine->host[0] && strcmp(machine->host, to) != 0)
         return error_set(&call->err, EINVAL,
                          "'%s' may run on '%s' only (`ferry vm set %s --any-host` changes that)",

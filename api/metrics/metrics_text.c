@@ -50,6 +50,7 @@ static uint64_t host_number(const struct host_entry *host, const struct host_sum
     const uint64_t numbers[] = {
         host->status.mod && !host->status.fenced,
         about->draining,
+        about->unattended,
         host->status.incarnation,
         about->cpus,
         about->memory,
@@ -67,6 +68,7 @@ static void put_hosts(FILE *out, const struct record_view *view)
     } series[] = {
         {"ferry_host_up", "Whether the host counts as alive."},
         {"ferry_host_draining", "Whether the host is drained."},
+        {"ferry_host_unmanaged", "Whether the host is alive, but its ferryd is dead or hangs."},
         {"ferry_host_incarnation", "How often the host has registered."},
         {"ferry_host_cpus", "CPUs that the host has for machines."},
         {"ferry_host_memory_bytes", "Memory that the host has for machines."},

@@ -316,25 +316,6 @@ static int stream_open_source(struct stream *stream, const char *machine, const 
     return stream_start_process(stream, machine, question, pair[1]);
 }
 
-// Confirms another host, which can't renew its lease.
-static void stream_confirm(struct stream *stream, const json_t *question)
-{
-    const struct streams *streams = stream->streams;
-    const char *store = json_string_value(json_object_get(question, "store"));
-    if (stream->subject.client) {
-        api_stream_refuse(stream, "not-allowed", "only hosts may ask for this");
-        return;
-    }
-    if (!store || !streams->confirm(streams->confirm_context, stream->subject.name, store)) {
-        api_stream_refuse(stream, "wrong-state", "this host hasn't read the same store");
-        return;
-    }
-    connection_send_bytes(stream->connection, "{\"ok\":true}\n", 12);
-    connection_finish(stream->connection);
-    stream->connection = NULL;
-    stream_release(stream);
-}
-
 // Connects another host with the server of this host's images.
 static void stream_serve_image(struct stream *stream, const json_t *question)
 {
@@ -369,9 +350,7 @@ static void stream_serve(struct stream *stream)
     bool migrates = what && strcmp(what, "migration") == 0;
     char text[160];
     int r;
-    if (what && strcmp(what, "confirm") == 0)
-        stream_confirm(stream, question);
-    else if (what && strcmp(what, "image") == 0)
+    if (what && strcmp(what, "image") == 0)
         stream_serve_image(stream, question);
     else if (!is_valid(question))
         api_stream_refuse(stream, "invalid-request",
@@ -518,7 +497,7 @@ void streams_accept(struct streams *streams, struct connection *connection,
                       "too many consoles and logs are open with this certificate");
         return;
     }
-    unsigned most = subject->client ? STREAMS_MAX : STREAMS_MAX + STREAMS_CONFIRM_MAX;
+    unsigned most = subject->client ? STREAMS_MAX : STREAMS_MAX + STREAMS_HOSTS_MAX;
     struct stream *stream = streams->count < most ? stream_create(streams) : NULL;
     if (!stream) {
         log_warning("'%s' at %s was refused: too many consoles and logs are open", subject->name,

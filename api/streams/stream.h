@@ -5,8 +5,8 @@
 //   caller: {"machine": UUID, "what": "console" | "log" | "vmm-log" | "control", "follow": true}
 //   host:   {"ok": true}   or   {"error": {"code": "...", "message": "..."}}, and it closes
 //
-// Another host may also send {"what": "confirm", ...} (confirmations.h), or
-// {"what": "image", ...} (cluster/images/image_wire.h). Another cluster sends
+// Another host may also send {"what": "image", ...} (cluster/images/image_wire.h). Another cluster
+// sends
 // {"machine": UUID, "what": "migration", "ticket": ...} for each connection of a machine that it
 // has offered, and reaches its receiver.
 //
@@ -32,8 +32,8 @@
 enum {
     STREAMS_MAX = 320, // at a time: all consoles of the web server, and others. Each machine has
                        // its part
-    // Further ones of hosts, which may only confirm each other. So clients can't prevent that.
-    STREAMS_CONFIRM_MAX = 64,
+    // Further ones of hosts, for images. So clients can't prevent their transfer.
+    STREAMS_HOSTS_MAX = 64,
     STREAMS_EACH_MAX = 16, // with one client's certificate, or those of one tenant
 };
 
@@ -52,10 +52,6 @@ struct streams {
                                const struct connection_callbacks *callbacks, void *owner);
     // Returns why a certificate isn't valid any more, or NULL if it is.
     const char *(*fault)(void *context, const struct tls_subject *subject);
-    // Promises another host not to fence it for the length of a lease. Returns false if this host
-    // can't, because it belongs to another cluster or generation than `store`.
-    bool (*confirm)(void *context, const char *host, const char *store);
-    void *confirm_context;
     struct image_server *images; // NULL: this host serves none
     void *context;
     uv_timer_t *timer; // calls streams_check() while there are streams

@@ -118,6 +118,11 @@ static void cluster_print_status(const json_t *result)
     printf("lease     %.1f s, machines stop after %.1f s\n",
            (double)output_number_of(settings, "lease_ns") / 1e9,
            (double)output_number_of(settings, "deadline_ns") / 1e9);
+    if (output_number_of(settings, "next_lease_ns"))
+        printf(
+            "          changing to %.1f s and %.1f s, when all hosts have taken the first step\n",
+            (double)output_number_of(settings, "next_lease_ns") / 1e9,
+            (double)output_number_of(settings, "next_deadline_ns") / 1e9);
     if (json_is_true(json_object_get(result, "on_confirmations")))
         printf("failsafe  %sthe machines of '%s' run on confirmations of all other hosts%s; this "
                "status may be old\n",
@@ -382,6 +387,17 @@ static const struct subcommand cluster_undrain = {
     .calls = &(const struct method_command){.method = "cluster.undrain"},
 };
 
+static const struct subcommand cluster_revoke_lease = {
+    .name = "cluster revoke-lease",
+    .arguments = "HOST",
+    .summary = "takes the machines from a host whose ferryd is dead",
+    .details = "Machines run on without ferryd, but can't be managed. If ferryd can't be started "
+               "again, this lets\nthem stop and reboot on other hosts. Machines that can't start "
+               "elsewhere run on. If ferryd comes\nback before the host is fenced, the host keeps "
+               "its machines.",
+    .calls = &(const struct method_command){.method = "cluster.revoke-lease"},
+};
+
 static const struct subcommand cluster_remove = {
     .name = "cluster remove",
     .arguments = "HOST",
@@ -412,10 +428,11 @@ static const struct subcommand cluster_set = {
     .arguments = "",
     .summary = "changes settings of the cluster",
     .details =
-        "Without the store, machines stop after some seconds. With --failsafe=on they continue, as "
-        "long as\nevery other host that could take them over confirms their host. The price: while "
-        "the store is down,\none unreachable host stops the machines of all others "
-        "(docs/internals/failsafe.md).",
+        "In the failsafe mode, which is the default, machines continue without the store as long "
+        "as "
+        "every\nother host that could take them over confirms their host.\n\nLonger times put less "
+        "load on the store, but a lost host's machines return later. The cluster\nchanges them in "
+        "two steps while machines run; `ferry cluster status` shows when it has finished.",
     .calls = &(const struct method_command){.method = "cluster.set"},
 };
 
@@ -427,6 +444,7 @@ static const struct subcommand *const subcommands[] = {
     &cluster_hosts,
     &cluster_drain,
     &cluster_undrain,
+    &cluster_revoke_lease,
     &cluster_shutdown,
     &cluster_remove,
     &cluster_leave,

@@ -34,7 +34,7 @@ static bool param_option_describe(struct param_option *option, struct option_spe
         option->argument[i] = (char)toupper((unsigned char)option->name[i]);
     }
     *row = (struct option_spec){.name = option->name, .help = param->help};
-    if (param->type == API_BOOLEAN && param->optional) {
+    if (param->type == API_BOOLEAN && param->optional && !param->is_setting) {
         row->kind = OPTION_FLAG;
     } else if (param->type == API_BOOLEAN) {
         param_option_set_choices(option, row, "on|off");

@@ -3,7 +3,8 @@
 //
 //   - The arguments are the method's first parameters.
 //   - Each further parameter is an option, with the table's text and limits: `read_only` is
-//     --read-only, and `ttl_ns` is --ttl TIME. A boolean is a flag, or on|off if it is required.
+//     --read-only, and `ttl_ns` is --ttl TIME. A boolean is a flag, or on|off if it is required
+//     or a setting.
 //     Objects and lists have no option.
 //   - The command's own options follow. If it has none, it gets the common ones: with --cluster,
 //     unless only users of a host may call the method.

@@ -122,8 +122,10 @@ static bool may_run_out_of_sight(const struct step *s)
     if (!s->machine->unseen_at || !s->self->deadline)
         s->machine->unseen_at = s->now;
     const struct settings_record *settings = &s->view->settings;
-    return s->owner->unbounded ||
-           s->now < s->machine->unseen_at + settings->deadline_ns + settings->stop_ns;
+    // While the times change, the process may have a longer deadline than the present one.
+    const uint64_t longest =
+        settings->next_lease_ns ? settings->lease_ns : settings->deadline_ns + settings->stop_ns;
+    return s->owner->unbounded || s->now < s->machine->unseen_at + longest;
 }
 
 // ---- changes of the owner record ----

@@ -505,32 +505,34 @@ static void publish_targets(struct agent_driver *driver, const struct agent_self
 {
     size_t count = 0, capacity = 0;
     struct lease_target *targets = NULL;
+    bool has_machines = false;
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         char path[PATH_MAX];
         const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+        has_machines = has_machines || slot->unread || slot->report.view.process != LOCAL_NONE;
         if (!agent_machine_is_renewed(self, entry, &slot->report.view) ||
             slot->report.view.process == LOCAL_NONE ||
             local_control_path(&driver->local, slot->uuid, path))
             continue;
         if (array_reserve(targets, count, capacity))
             break;
+        memset(&targets[count], 0, sizeof(*targets)); // their bytes are compared
+        targets[count].owner_mod = entry->owner.mod;
+        targets[count].owner_epoch = entry->owner.epoch;
         snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);
         snprintf(targets[count].path, sizeof(targets[count].path), "%.*s",
                  LOCAL_SOCKET_PATH_LIMIT - 1, path);
         targets[count++].epoch = slot->report.view.epoch;
     }
-    host_lease_set_targets(driver->lease, targets, count);
+    host_lease_set_targets(driver->lease, targets, count, has_machines);
     free(targets);
 }
 
 static void learn(struct agent_driver *driver)
 {
     struct error err;
-    if (record_client_learn(&driver->records, &driver->view, &err))
-        return;
-    pthread_mutex_lock(&driver->lease->lock);
-    memcpy(driver->lease->learned, driver->records.addresses, sizeof(driver->lease->learned));
-    pthread_mutex_unlock(&driver->lease->lock);
+    if (record_client_learn(&driver->records, &driver->view, &err) == 0)
+        host_lease_set_members(driver->lease, driver->records.addresses);
 }
 
 static void agent_free_options(struct agent_options *options)
@@ -621,6 +623,7 @@ static void agent_poll(struct agent_driver *driver)
     driver->busy = true;
     local_reap(&driver->local);
     local_list(&driver->local, mark_local, driver, &err);
+    const uint64_t read_at = clock_boottime_ns();
     if (refresh_view(driver, &err)) {
         if (strncmp(driver->trouble, err.message, sizeof(driver->trouble) - 1) != 0)
             log_warning("the agent can't read the store: %s", err.message);
@@ -628,7 +631,6 @@ static void agent_poll(struct agent_driver *driver)
                  err.message);
         return;
     }
-    host_lease_learn(driver->lease, &driver->view);
     // A store that was restored from a backup knows nothing about the processes on this host.
     if (driver->view.settings.generation != driver->settings.generation) {
         if (!driver->trouble[0])
@@ -638,6 +640,7 @@ static void agent_poll(struct agent_driver *driver)
         return;
     }
     driver->trouble[0] = 0;
+    host_lease_learn(driver->lease, &driver->view, read_at);
     host_lease_self(driver->lease, &self, trouble);
     if (!self.incarnation)
         return;

@@ -1,176 +1,45 @@
 #include "cluster/agent/host_lease.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
-#include <time.h>
-#include <unistd.h>
+#include <sys/stat.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
-#include "base/control/local_socket.h"
+#include "base/files/bounded_read.h"
 #include "base/log.h"
+#include "cluster/heartbeat/confirmations.h"
 #include "cluster/records/host_directory.h"
 #include "store/client/store_admin.h"
 
-// A connection to one machine. If a machine doesn't read, so that a line can't be sent as a whole,
-// the connection is closed. The next deadline then goes over a new one.
-struct lease_link {
-    struct lease_link *next;
-    struct lease_target target;
-    int fd;
-    bool wanted;
-};
+enum { PEM_LIMIT = 1 << 20 };
+#define GRACE_NS (750 * NSEC_PER_MSEC) // for a late report of the heartbeat; it is given twice
 
-#define LAST_RENEWAL_NS NSEC_PER_SEC // for its answer, while ferryd stops
-
-static void take_confirmations(struct host_lease *lease);
-static void host_lease_serve_new_targets(struct host_lease *lease);
-
-static void pause_until(struct host_lease *lease, uint64_t when)
-{
-    take_confirmations(lease);
-    while (!atomic_load(&lease->thread.stop) && clock_boottime_ns() < when) {
-        sleeper_sleep(&lease->thread.sleeper, when);
-        take_confirmations(lease);
-        host_lease_serve_new_targets(lease);
-    }
-}
-
-// ---- machines ----
-
-static void drop_answers(struct lease_link *link)
-{
-    char buffer[4096];
-    ssize_t n;
-    while ((n = recv(link->fd, buffer, sizeof(buffer), MSG_DONTWAIT)) > 0)
-        ;
-    if (n == 0 || (errno != EAGAIN && errno != EINTR)) {
-        close(link->fd);
-        link->fd = -1;
-    }
-}
-
-static void send_deadline(const struct host_lease *lease, struct lease_link *link)
-{
-    char line[512];
-    uint64_t deadline = lease->renewal.deadline;
-    if (link->fd >= 0)
-        drop_answers(link);
-    if (link->fd < 0)
-        link->fd = local_socket_connect_now(link->target.path);
-    if (link->fd < 0)
-        return; // it doesn't listen yet, or has ended, which the agent notices
-    int length = snprintf(line, sizeof(line),
-                          "{\"method\":\"lease.renew\",\"params\":{\"quiet\":true,\"uuid\":\"%s\","
-                          "\"boot_id\":\"%s\",\"epoch\":%lu,\"deadline_ns\":%lu}}\n",
-                          link->target.uuid, lease->boot_id, link->target.epoch, deadline);
-    ssize_t n = send(link->fd, line, (size_t)length, MSG_DONTWAIT | MSG_NOSIGNAL);
-    if (n != length) {
-        close(link->fd);
-        link->fd = -1;
-    }
-}
-
-static struct lease_link *host_lease_find_link(struct host_lease *lease, const char *uuid)
-{
-    struct lease_link *link = lease->links;
-    while (link && strcmp(link->target.uuid, uuid) != 0)
-        link = link->next;
-    if (link)
-        return link;
-    link = calloc(1, sizeof(*link));
-    if (!link)
-        return NULL;
-    snprintf(link->target.uuid, sizeof(link->target.uuid), "%s", uuid);
-    link->fd = -1;
-    link->next = lease->links;
-    lease->links = link;
-    return link;
-}
-
-static void drop_unwanted_links(struct host_lease *lease)
-{
-    for (struct lease_link **at = &lease->links; *at;) {
-        struct lease_link *link = *at;
-        if (link->wanted) {
-            link->wanted = false;
-            at = &link->next;
-            continue;
-        }
-        *at = link->next;
-        if (link->fd >= 0)
-            close(link->fd);
-        free(link);
-    }
-}
-
-// An idle agent would notice it only after the machine's deadline.
-static void host_lease_report_missing_socket(struct host_lease *lease)
-{
-    atomic_store(&lease->misses_socket, true);
-    pthread_mutex_lock(&lease->lock);
-    if (lease->agent)
-        sleeper_wake(lease->agent);
-    pthread_mutex_unlock(&lease->lock);
-}
-
-static void forward(struct host_lease *lease)
-{
-    pthread_mutex_lock(&lease->lock);
-    lease->has_new_targets = false;
-    for (size_t i = 0; i < lease->target_count; i++) {
-        struct lease_link *link = host_lease_find_link(lease, lease->targets[i].uuid);
-        if (!link)
-            continue;
-        link->target = lease->targets[i];
-        link->wanted = true;
-    }
-    pthread_mutex_unlock(&lease->lock);
-    for (struct lease_link *link = lease->links; link; link = link->next) {
-        if (!link->wanted)
-            continue;
-        send_deadline(lease, link);
-        if (link->fd == -ENOENT)
-            host_lease_report_missing_socket(lease);
-    }
-    drop_unwanted_links(lease);
-}
-
-// After a start of ferryd, the first renewal comes before the agent has found the machines. They
-// may not have the time to wait for the second one.
-static void host_lease_serve_new_targets(struct host_lease *lease)
-{
-    pthread_mutex_lock(&lease->lock);
-    bool waits = lease->has_new_targets;
-    pthread_mutex_unlock(&lease->lock);
-    if (waits && lease->renewal.deadline && !lease->renewal.over)
-        forward(lease);
-}
-
-// ---- the store ----
+// ---- registration ----
 
 // `trouble` is NULL if it is the same as before.
 static void host_lease_publish(struct host_lease *lease, const char *trouble)
 {
-    const struct renewal *renewal = &lease->renewal;
-    uint64_t now = clock_boottime_ns();
+    const struct renewal *renewal = &lease->grant.renewal;
     pthread_mutex_lock(&lease->lock);
     // When trouble begins, the agent reads the store. That shows whether the watch still works.
     bool begins = trouble && trouble[0] && !lease->trouble[0];
     if (lease->agent &&
-        (begins || lease->self.incarnation != renewal->incarnation ||
+        (begins || atomic_load(&lease->misses_socket) ||
+         !lease->self.deadline != !renewal->deadline ||
+         lease->self.incarnation != renewal->incarnation ||
          lease->self.status_mod != renewal->status_mod || lease->self.over != renewal->over))
         sleeper_wake(lease->agent);
-    lease->published = *renewal;
-    lease->confirmed =
-        now < renewal->deadline && renewal->deadline > renewal->renewed + renewal->deadline_ns;
+    lease->confirmed = renewal->is_confirmed;
+    lease->least_seen = renewal->seen;
     lease->self = (struct agent_self){
         .host = lease->host,
-        .incarnation = lease->renewal.incarnation,
-        .status_mod = lease->renewal.status_mod,
-        .deadline = lease->renewal.deadline,
-        .over = lease->renewal.over,
+        .incarnation = renewal->incarnation,
+        .status_mod = renewal->status_mod,
+        .deadline = renewal->deadline,
+        .over = renewal->over,
         .place = lease->place,
     };
     if (trouble)
@@ -180,12 +49,17 @@ static void host_lease_publish(struct host_lease *lease, const char *trouble)
 }
 
 // Returns an error if the store was restored from a backup since this host joined.
-static int check_generation(struct host_lease *lease, struct error *err)
+static int host_lease_read_settings(struct host_lease *lease, struct error *err)
 {
     struct record settings;
     int r = record_client_get(&lease->records, RECORD_SETTINGS, "", &settings, err);
-    if (r || settings.value.settings.generation == lease->settings.generation)
+    if (r)
         return r;
+    if (settings.value.settings.generation == lease->settings.generation) {
+        lease->settings = settings.value.settings;
+        return 0;
+    }
+    heartbeat_link_end(&lease->link);
     return error_set(err, ESTALE,
                      "the store was restored from a backup: this host must join it again, with an "
                      "empty data directory");
@@ -196,7 +70,8 @@ static int check_generation(struct host_lease *lease, struct error *err)
 static int end_as_copy(struct host_lease *lease, struct error *err)
 {
     const struct error found = *err;
-    lease->is_copy = true;
+    atomic_store(&lease->is_abandoned, true);
+    heartbeat_link_end(&lease->link);
     if (record_client_report_copy(&lease->records, lease->host, lease->address, err))
         log_warning("the cluster doesn't know yet that this host is a copy: %s", err->message);
     host_copy_found(lease->data, found.message, err);
@@ -242,16 +117,23 @@ static int host_lease_remove_client_mark(struct host_lease *lease, struct change
     return 0;
 }
 
+static void host_lease_send_grant(struct host_lease *lease)
+{
+    struct heartbeat_grant *grant = &lease->grant;
+    grant->number = clock_boottime_ns();
+    grant->renewal.count = heartbeat_link_sent(&lease->link);
+    if (heartbeat_link_set(&lease->link, HEARTBEAT_GRANT, grant, sizeof(*grant), 0) < 0)
+        grant->renewal.over = true;
+}
+
 static int do_register(struct host_lease *lease, struct error *err)
 {
     struct registration *registration = &lease->registration;
     struct record record, last;
     struct change change;
     uint64_t revision;
-    if (lease->is_copy)
-        return -ENOTUNIQ;
     const bool was_leaving = host_file_exists(lease->data, HOST_LEAVING_FILE);
-    int r = check_generation(lease, err);
+    int r = host_lease_read_settings(lease, err);
     if (!r)
         r = record_client_get(&lease->records, RECORD_HOST_STATUS, lease->host, &record, err);
     if (!r)
@@ -265,6 +147,7 @@ static int do_register(struct host_lease *lease, struct error *err)
         atomic_store(&lease->leaves, HOST_HAS_LEFT);
         return error_set(err, ECANCELED, "it goes on leaving its cluster");
     }
+    registration->sent = heartbeat_link_sent(&lease->link);
     r = renewal_register(registration, status, &last.value.renewal, &lease->settings,
                          clock_boottime_ns(), &change, err);
     if (r < 0)
@@ -274,6 +157,7 @@ static int do_register(struct host_lease *lease, struct error *err)
             host_starts_begin(&lease->starts, lease->data, last.value.renewal.start);
         registration->start_is_old = registration->start == last.value.renewal.start;
     }
+    const uint64_t before = status->incarnation;
     if (r > 0) {
         if (!lease->client_host && host_lease_remove_client_mark(lease, &change, err))
             return -err->code;
@@ -284,77 +168,18 @@ static int do_register(struct host_lease *lease, struct error *err)
     }
     if (was_leaving && host_file_remove(lease->data, HOST_LEAVING_FILE, err))
         log_warning("%s", err->message);
-    log_info("this host is '%s', %s incarnation %lu", lease->host, r ? "new" : "still",
-             status->incarnation);
+    log_info("this host is '%s', %s incarnation %lu", lease->host,
+             status->incarnation > before ? "new" : "still", status->incarnation);
     if (r > 0 && status->first == status->incarnation && lease->member)
         remove_replaced_members(lease);
-    renewal_init(&lease->renewal, registration, status, &lease->settings);
+    renewal_init(&lease->grant.renewal, registration, status, &lease->settings);
+    // The hosts that could fence this one before can still do so if it dies before its first view.
+    // A renewal from a backup has revisions of another store.
+    if (last.value.renewal.seen < last.value.mod)
+        lease->grant.renewal.seen = last.value.renewal.seen;
+    host_lease_send_grant(lease);
+    record_client_close(&lease->records); // the heartbeat has its own connection
     return 0;
-}
-
-// The store doesn't answer. Perhaps the other hosts have confirmed this one.
-static void take_confirmations(struct host_lease *lease)
-{
-    if (!renewal_needs_confirmation(&lease->renewal, clock_boottime_ns(), lease->settings.renew_ns))
-        return;
-    pthread_mutex_lock(&lease->lock);
-    uint64_t since = failsafe_since(&lease->failsafe, clock_boottime_ns());
-    pthread_mutex_unlock(&lease->lock);
-    // The clock is read again afterwards. Otherwise, if this thread was stopped in between, it
-    // could take confirmations that came after the deadline.
-    uint64_t now = clock_boottime_ns();
-    if (!renewal_needs_confirmation(&lease->renewal, now, lease->settings.renew_ns) ||
-        !renewal_confirmed(&lease->renewal, since, now))
-        return;
-    if (!lease->confirmed)
-        log_warning("the store doesn't answer, but all hosts that could take over this host's "
-                    "machines confirm it, so they continue");
-    forward(lease);
-    host_lease_publish(lease, NULL);
-}
-
-// The store's client may wait for a slow leader until after the deadline. But the leader may be
-// dead. A new connection costs a slow one a handshake, so there is only one for each deadline.
-// docs/internals/leases.md has the times.
-static void host_lease_leave_silent_relay(struct host_lease *lease)
-{
-    const struct renewal *renewal = &lease->renewal;
-    if (!lease->records.client || lease->left_relay_for == renewal->deadline ||
-        clock_boottime_ns() + renewal->deadline_ns / 2 < renewal->deadline)
-        return;
-    lease->left_relay_for = renewal->deadline;
-    store_client_leave_silent_relay(lease->records.client);
-}
-
-static void host_lease_renew(struct host_lease *lease)
-{
-    struct change change;
-    struct error err;
-    uint64_t revision = 0;
-    // The clock is read before the first attempt to send, because the deadline counts from then.
-    uint64_t now = clock_boottime_ns();
-    pthread_mutex_lock(&lease->lock);
-    uint64_t seen = lease->failsafe.seen;
-    pthread_mutex_unlock(&lease->lock);
-    renewal_attempt(&lease->renewal, now, clock_realtime_ns() / NSEC_PER_MSEC,
-                    record_client_time_ms(&lease->records), seen, &change);
-    lease->registration.sent = lease->renewal.count;
-    enum change_outcome outcome = record_client_commit(&lease->records, &change, &revision, &err);
-    renewal_outcome(&lease->renewal, outcome, revision);
-    if (outcome == CHANGE_COMMITTED)
-        forward(lease);
-    else if (outcome == CHANGE_REFUSED)
-        log_warning("this host was fenced, or another process has renewed its lease: it registers "
-                    "again");
-    else
-        take_confirmations(lease);
-    if (outcome == CHANGE_UNKNOWN)
-        host_lease_leave_silent_relay(lease);
-    host_lease_publish(lease, outcome == CHANGE_UNKNOWN ? err.message : "");
-    if (outcome != CHANGE_COMMITTED || !lease->route || atomic_load(&lease->thread.stop))
-        return;
-    store_client_share_route(lease->records.client, lease->route, lease->settings.deadline_ns);
-    store_client_keep_spares(lease->records.client);
 }
 
 static void learn_addresses(struct host_lease *lease)
@@ -368,7 +193,8 @@ static void learn_addresses(struct host_lease *lease)
 static void agent_host_lease_leave(struct host_lease *lease)
 {
     struct error err = {0};
-    lease->renewal = (struct renewal){0};
+    heartbeat_link_end(&lease->link);
+    lease->grant = (struct heartbeat_grant){0};
     host_lease_publish(lease, "this host leaves its cluster");
     if (atomic_load(&lease->leaves) != HOST_HAS_LEFT)
         return;
@@ -392,53 +218,182 @@ static void agent_host_lease_leave(struct host_lease *lease)
     }
 }
 
-// Whether the last attempt to renew the lease was committed.
-static bool host_lease_is_renewed(const struct host_lease *lease)
+// ---- the heartbeat ----
+
+static bool host_lease_is_granted(const struct host_lease *lease)
 {
-    return lease->renewal.record_mod != 0;
+    return lease->grant.renewal.incarnation && !lease->grant.renewal.over;
 }
 
-// ferryd stops, and may start again. The machines get as much time for that as they can have.
-static void host_lease_renew_last(struct host_lease *lease)
+// The heartbeat reads no files. It gets the certificates at its start, and when they were renewed.
+static void host_lease_send_certificates(struct host_lease *lease)
 {
-    if (!lease->links || !host_lease_is_renewed(lease) || !lease->records.client ||
-        atomic_load(&lease->leaves) != HOST_STAYS ||
-        clock_boottime_ns() < lease->renewal.renewed + settings_pace_ns(&lease->settings))
+    const char *const paths[] = {lease->records.ca, lease->records.key, lease->records.certificate};
+    struct stat file;
+    if (!lease->records.ca || stat(lease->records.certificate, &file) ||
+        (file.st_mtim.tv_sec == lease->certificate_time.tv_sec &&
+         file.st_mtim.tv_nsec == lease->certificate_time.tv_nsec))
         return;
-    lease->records.timeout_ns = LAST_RENEWAL_NS;
-    store_client_set_timeout(lease->records.client, LAST_RENEWAL_NS);
-    host_lease_renew(lease);
+    // The files may be half replaced. Then the heartbeat keeps the old ones for now.
+    struct tls_credentials *credentials = NULL;
+    struct error err;
+    if (tls_credentials_load(&credentials, tls_source(paths[2]), tls_source(paths[1]),
+                             tls_source(paths[0]), &err))
+        return;
+    tls_credentials_free(credentials);
+    for (int kind = HEARTBEAT_CA; kind <= HEARTBEAT_CERTIFICATE; kind++) {
+        auto_close int fd = open(paths[kind - HEARTBEAT_CA], O_RDONLY | O_CLOEXEC);
+        auto_free char *text = NULL;
+        size_t length;
+        if (fd < 0 || bounded_read(fd, PEM_LIMIT, &text, &length) ||
+            heartbeat_link_set(&lease->link, kind, text, length, 0) < 0)
+            return;
+    }
+    lease->certificate_time = file.st_mtim;
+}
+
+static void host_lease_expect_report(struct host_lease *lease)
+{
+    const uint64_t now = clock_boottime_ns(), next_by = lease->link.report.next_by;
+    lease->report_by = (next_by > now ? next_by : now) + GRACE_NS;
+    lease->is_overdue = false;
+}
+
+static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err)
+{
+    struct heartbeat_setup setup = {.client_host = lease->client_host, .in_etcd = lease->in_etcd};
+    snprintf(setup.identity, sizeof(setup.identity), "%s", lease->identity);
+    snprintf(setup.boot_id, sizeof(setup.boot_id), "%s", lease->boot_id);
+    snprintf(setup.place, sizeof(setup.place), "%s", lease->place);
+    if (lease->records.local)
+        snprintf(setup.local, sizeof(setup.local), "%s", lease->records.local);
+    else
+        host_lease_set_members(lease, lease->records.addresses);
+    if (lease->listen && !lease->client_host)
+        confirmations_resolve(lease->listen, &setup.listen);
+    int r = heartbeat_link_open(&lease->link, &setup, err);
+    if (r)
+        return r;
+    if (sleeper_add(&lease->thread.sleeper, lease->link.fd)) {
+        heartbeat_link_end(&lease->link);
+        return error_set(err, ENOMEM, "out of memory");
+    }
+    // A successor goes on with the last deadline, so it needs no store for that.
+    if (host_lease_is_granted(lease))
+        host_lease_send_grant(lease);
+    host_lease_expect_report(lease);
+    return 0;
+}
+
+static void host_lease_take_report(struct host_lease *lease)
+{
+    const struct heartbeat_report *report = &lease->link.report;
+    const struct renewal *new = &report->renewal, *old = &lease->grant.renewal;
+    host_lease_expect_report(lease);
+    if (report->listen_error && report->listen_error != lease->listen_error)
+        log_warning("the heartbeat can't listen at %s (UDP), so it confirms no other host: %s",
+                    lease->listen, strerror(report->listen_error));
+    lease->listen_error = report->listen_error;
+    if (!host_lease_is_granted(lease) || report->grant != lease->grant.number)
+        return;
+    if (new->over)
+        log_warning("%s: it registers again",
+                    report->trouble[0]
+                        ? report->trouble
+                        : "this host was fenced, or another process has renewed its lease");
+    if (new->is_confirmed && !old->is_confirmed)
+        log_warning("the store doesn't answer, but all hosts that could take over this host's "
+                    "machines confirm it, so they continue");
+    if (lease->route && report->member[0] && new->renewed != old->renewed)
+        store_route_set(lease->route, report->member, new->times.deadline_ns);
+    if (report->misses_socket) // an idle agent would notice it only after the machine's deadline
+        atomic_store(&lease->misses_socket, true);
+    lease->grant.renewal = *new;
+    host_lease_publish(lease, report->trouble);
+}
+
+// The whole computer may have stood still. So the heartbeat gets some more time first.
+static bool host_lease_heartbeat_hangs(struct host_lease *lease)
+{
+    const uint64_t now = clock_boottime_ns();
+    const bool was_overdue = lease->is_overdue;
+    if (now < lease->report_by)
+        return false;
+    lease->report_by = now + GRACE_NS;
+    lease->is_overdue = true;
+    return was_overdue && lease->runtime_dir;
+}
+
+// A heartbeat is upgraded just after a renewal, when ferryd knows all that the new one needs.
+static bool host_lease_may_upgrade_heartbeat(struct host_lease *lease)
+{
+    return lease->link.is_outdated && lease->grant.renewal.record_mod &&
+           heartbeat_link_has(&lease->link, HEARTBEAT_TARGETS) &&
+           heartbeat_link_has(&lease->link, HEARTBEAT_VIEW);
+}
+
+static void host_lease_supervise(struct host_lease *lease)
+{
+    host_lease_send_certificates(lease);
+    if (lease->records.clock_offset)
+        atomic_store(&lease->link.page->clock_offset, atomic_load(lease->records.clock_offset));
+    const int reports = heartbeat_link_exchange(&lease->link);
+    if (reports)
+        host_lease_take_report(lease);
+    if (reports < 0 || atomic_load(&lease->is_abandoned))
+        log_warning("the heartbeat has ended");
+    else if (host_lease_heartbeat_hangs(lease))
+        log_warning("the heartbeat hangs, and is replaced");
+    else if (reports && host_lease_may_upgrade_heartbeat(lease))
+        log_info("the heartbeat is replaced by that of the new version");
+    else
+        return;
+    heartbeat_link_end(&lease->link);
+}
+
+// ---- the thread ----
+
+static bool host_lease_has_work(const struct host_lease *lease)
+{
+    return lease->link.fd < 0 || !host_lease_is_granted(lease) ||
+           atomic_load(&lease->leaves) != HOST_STAYS;
+}
+
+static void host_lease_work(struct host_lease *lease)
+{
+    struct error err = {0};
+    learn_addresses(lease);
+    if (atomic_load(&lease->leaves) != HOST_STAYS) {
+        agent_host_lease_leave(lease);
+        return;
+    }
+    if (atomic_load(&lease->is_abandoned))
+        return;
+    int r = lease->link.fd < 0 ? host_lease_open_heartbeat(lease, &err) : 0;
+    if (!r && !host_lease_is_granted(lease))
+        r = do_register(lease, &err);
+    if (r == -ESTALE)
+        atomic_store(&lease->is_abandoned, true);
+    if (!r || !err.message[0])
+        return;
+    if (strncmp(lease->trouble, err.message, sizeof(lease->trouble) - 1) != 0)
+        log_warning("this host isn't registered: %s", err.message);
+    host_lease_publish(lease, err.message);
 }
 
 static void *host_lease_main(void *opaque)
 {
     struct host_lease *lease = opaque;
-    const uint64_t pace = settings_pace_ns(&lease->settings);
-    char logged[RECORD_TEXT_SIZE] = "";
     while (!atomic_load(&lease->thread.stop)) {
-        uint64_t time_of_day = clock_realtime_ns(), began = clock_boottime_ns();
-        uint64_t next = renewal_next_at(began, time_of_day, lease->settings.renew_ns);
-        struct error err = {0};
-        learn_addresses(lease);
-        if (atomic_load(&lease->leaves) != HOST_STAYS) {
-            agent_host_lease_leave(lease);
-            pause_until(lease, began + pace);
-            continue;
+        if (host_lease_has_work(lease) && clock_boottime_ns() >= lease->try_at) {
+            lease->try_at = clock_boottime_ns() + settings_pace_ns(&lease->settings);
+            host_lease_work(lease);
         }
-        if (!lease->renewal.incarnation || lease->renewal.over) {
-            int r = do_register(lease, &err);
-            if (r && err.message[0] && strncmp(logged, err.message, sizeof(logged) - 1) != 0) {
-                log_warning("this host isn't registered: %s", err.message);
-                snprintf(logged, sizeof(logged), "%.*s", RECORD_TEXT_SIZE - 1, err.message);
-            }
-            if (r)
-                host_lease_publish(lease, logged);
-        }
-        if (lease->renewal.incarnation && !lease->renewal.over)
-            host_lease_renew(lease);
-        pause_until(lease, host_lease_is_renewed(lease) ? next : began + pace);
+        if (lease->link.fd >= 0)
+            host_lease_supervise(lease);
+        sleeper_sleep(&lease->thread.sleeper,
+                      host_lease_has_work(lease) ? lease->try_at : lease->report_by);
     }
-    host_lease_renew_last(lease);
     return NULL;
 }
 
@@ -447,11 +402,9 @@ int host_lease_start(struct host_lease *lease, struct error *err)
     pthread_mutex_init(&lease->lock, NULL);
     pthread_cond_init(&lease->published_self, NULL);
     lease->records.timeout_ns = settings_renewal_timeout_ns(&lease->settings);
-    lease->records.patches = true;
-    if (lease->records.client) {
+    if (lease->records.client)
         store_client_set_timeout(lease->records.client, lease->records.timeout_ns);
-        store_client_use_patches(lease->records.client);
-    }
+    heartbeat_link_init(&lease->link, lease->data, lease->runtime_dir);
     host_starts_read(&lease->starts, lease->data);
     lease->registration = (struct registration){.host = lease->host,
                                                 .identity = lease->identity,
@@ -471,10 +424,10 @@ void host_lease_stop(struct host_lease *lease)
     pthread_cond_signal(&lease->published_self);
     pthread_mutex_unlock(&lease->lock);
     sleeping_thread_stop(&lease->thread);
-    drop_unwanted_links(lease);
+    if (lease->link.fd >= 0) // the agent may have started a machine in its last step
+        heartbeat_link_exchange(&lease->link);
+    heartbeat_link_free(&lease->link);
     record_client_close(&lease->records);
-    free(lease->targets);
-    lease->targets = NULL;
     failsafe_free(&lease->failsafe);
     pthread_mutex_destroy(&lease->lock);
 }
@@ -482,6 +435,8 @@ void host_lease_stop(struct host_lease *lease)
 void host_lease_leave(struct host_lease *lease, enum host_leaves leaves)
 {
     atomic_store(&lease->leaves, leaves);
+    if (leaves == HOST_LEAVES)
+        sleeper_wake(&lease->thread.sleeper);
     pthread_mutex_lock(&lease->lock);
     while (leaves == HOST_LEAVES && lease->self.incarnation && !atomic_load(&lease->thread.stop))
         pthread_cond_wait(&lease->published_self, &lease->lock);
@@ -500,91 +455,106 @@ void host_lease_self(struct host_lease *lease, struct agent_self *self,
 {
     pthread_mutex_lock(&lease->lock);
     *self = lease->self;
+    if (lease->starts_until && self->deadline > lease->starts_until)
+        self->deadline = lease->starts_until;
     memcpy(trouble, lease->trouble, RECORD_TEXT_SIZE);
     pthread_mutex_unlock(&lease->lock);
 }
 
-int host_lease_set_targets(struct host_lease *lease, const struct lease_target *targets,
-                           size_t count)
+// ---- what the agent passes to the heartbeat ----
+
+static int host_lease_set_input(struct host_lease *lease, enum heartbeat_input kind,
+                                const void *bytes, size_t size, size_t ignored)
 {
-    int r = 0;
-    pthread_mutex_lock(&lease->lock);
-    if (count > lease->target_capacity) {
-        struct lease_target *grown = realloc(lease->targets, count * sizeof(*grown));
-        if (grown) {
-            lease->targets = grown;
-            lease->target_capacity = count;
-        } else {
-            r = -ENOMEM;
-        }
-    }
-    if (!r) {
-        if (count)
-            memcpy(lease->targets, targets, count * sizeof(*targets));
-        lease->has_new_targets = lease->has_new_targets || count > lease->target_count;
-        lease->target_count = count;
-    }
-    if (lease->has_new_targets)
+    int r = heartbeat_link_set(&lease->link, kind, bytes, size, ignored);
+    if (r > 0)
         sleeper_wake(&lease->thread.sleeper);
-    pthread_mutex_unlock(&lease->lock);
-    return r;
+    return r < 0 ? r : 0;
 }
 
-// ---- the failsafe mode ----
-
-void host_lease_learn(struct host_lease *lease, const struct record_view *view)
+int host_lease_set_targets(struct host_lease *lease, const struct lease_target *targets,
+                           size_t count, bool has_machines)
 {
-    pthread_mutex_lock(&lease->lock);
-    if (failsafe_learn(&lease->failsafe, view, lease->host, lease->self.incarnation))
-        log_warning("out of memory: this host's machines stop if the store doesn't answer");
-    pthread_mutex_unlock(&lease->lock);
+    const size_t size = sizeof(struct heartbeat_targets) + count * sizeof(*targets);
+    auto_free struct heartbeat_targets *input = calloc(1, size);
+    if (!input)
+        return -ENOMEM;
+    input->has_machines = has_machines;
+    input->count = count;
+    if (count)
+        memcpy(input->targets, targets, count * sizeof(*targets));
+    return host_lease_set_input(lease, HEARTBEAT_TARGETS, input, size, 0);
 }
 
-uint64_t host_lease_asks_from(struct host_lease *lease)
+void host_lease_set_members(struct host_lease *lease, const char *addresses)
 {
     pthread_mutex_lock(&lease->lock);
-    uint64_t from = renewal_overdue_at(&lease->published, lease->settings.renew_ns);
+    snprintf(lease->learned, sizeof(lease->learned), "%s", addresses);
     pthread_mutex_unlock(&lease->lock);
-    return from;
+    host_lease_set_input(lease, HEARTBEAT_MEMBERS, addresses, strlen(addresses), 0);
 }
 
-struct failsafe_peer *host_lease_peers(struct host_lease *lease, size_t *count)
+// The peers of `failsafe` are in the order of the view. No host asks a client host, so such a host
+// needs only its peers.
+static void host_lease_describe_hosts(const struct host_lease *lease,
+                                      const struct record_view *view, struct heartbeat_view *input)
 {
-    struct failsafe_peer *peers = NULL;
-    *count = 0;
-    pthread_mutex_lock(&lease->lock);
     const struct failsafe *failsafe = &lease->failsafe;
-    bool asks = renewal_needs_confirmation(&lease->published, clock_boottime_ns(),
-                                           lease->settings.renew_ns);
-    if (asks && failsafe->on && failsafe->count)
-        peers = calloc(failsafe->count, sizeof(*peers));
-    if (peers) {
-        *count = failsafe->count;
-        memcpy(peers, failsafe->peers, failsafe->count * sizeof(*peers));
+    for (size_t i = 0, peers = 0; i < view->host_count; i++) {
+        const struct host_entry *entry = &view->hosts[i];
+        const bool is_self = strcmp(entry->name, lease->host) == 0;
+        const bool is_peer =
+            peers < failsafe->count && strcmp(failsafe->peers[peers].host, entry->name) == 0;
+        if (is_self)
+            snprintf(input->key, sizeof(input->key), "%s", entry->host.heartbeat_key);
+        if (is_self || (lease->client_host && !is_peer))
+            continue;
+        struct heartbeat_host *host = &input->hosts[input->count++];
+        snprintf(host->name, sizeof(host->name), "%s", entry->name);
+        host->least_incarnation = failsafe_least_incarnation(&entry->status);
+        if (!is_peer)
+            continue;
+        host->status_mod = entry->status.mod;
+        snprintf(host->key, sizeof(host->key), "%s", entry->host.heartbeat_key);
+        snprintf(host->address, sizeof(host->address), "%s", failsafe->peers[peers++].address);
     }
-    pthread_mutex_unlock(&lease->lock);
-    return peers;
 }
 
-void host_lease_store(struct host_lease *lease, char store[STORE_ID_SIZE])
+// Without memory the heartbeat keeps its last view, which is safe. The caller holds the lock.
+static void host_lease_send_view(struct host_lease *lease, const struct record_view *view)
 {
-    pthread_mutex_lock(&lease->lock);
-    memcpy(store, lease->failsafe.store, STORE_ID_SIZE);
-    pthread_mutex_unlock(&lease->lock);
+    struct failsafe *failsafe = &lease->failsafe;
+    auto_free struct heartbeat_view *input =
+        calloc(1, sizeof(*input) + view->host_count * sizeof(*input->hosts));
+    if (!input || failsafe_learn(failsafe, view, lease->host, lease->self.incarnation) ||
+        failsafe->seen != view->revision)
+        return;
+    input->seen = failsafe->seen;
+    input->incarnation = failsafe->incarnation;
+    input->times = lease_times_of(&view->settings);
+    input->failsafe = failsafe->on;
+    snprintf(input->store, sizeof(input->store), "%s", failsafe->store);
+    host_lease_describe_hosts(lease, view, input);
+    host_lease_set_input(lease, HEARTBEAT_VIEW, input,
+                         sizeof(*input) + input->count * sizeof(*input->hosts),
+                         sizeof(input->seen));
 }
 
-void host_lease_confirmed(struct host_lease *lease, const char *host, uint64_t asked_at)
+void host_lease_learn(struct host_lease *lease, const struct record_view *view, uint64_t read_at)
 {
     pthread_mutex_lock(&lease->lock);
-    failsafe_confirmed(&lease->failsafe, host, asked_at);
+    // While ferryd hangs, etcd may lose the start of a machine that the heartbeat doesn't know yet.
+    if (lease->in_etcd)
+        lease->starts_until = read_at + view->settings.deadline_ns;
+    if (lease->self.incarnation && view->revision >= lease->least_seen)
+        host_lease_send_view(lease, view);
     pthread_mutex_unlock(&lease->lock);
-    sleeper_wake(&lease->thread.sleeper);
 }
 
 bool host_lease_is_confirmed(struct host_lease *lease)
 {
     pthread_mutex_lock(&lease->lock);
-    bool confirmed = lease->confirmed;
+    bool confirmed = lease->confirmed && clock_boottime_ns() < lease->self.deadline;
     pthread_mutex_unlock(&lease->lock);
     return confirmed;
 }

@@ -1,6 +1,5 @@
-// The thread that keeps the host's lease. It registers this host, renews its lease, and sends each
-// new deadline to the machines here, over connections of its own. It waits only for the store's
-// answer to a renewal, and never for a machine.
+// ferryd's thread for the host's lease. It registers this host, and supervises the heartbeat, which
+// renews the lease and sends the deadlines to the machines (cluster/heartbeat/heartbeat.h).
 //
 // The lock guards what this thread shares with the agent's. It is held only while data is copied.
 #pragma once
@@ -8,27 +7,20 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
-#include "base/control/local_socket.h"
 #include "base/sleeper.h"
 #include "cluster/agent/agent.h"
-#include "cluster/agent/failsafe.h"
-#include "cluster/agent/renewal.h"
+#include "cluster/heartbeat/heartbeat_link.h"
 #include "cluster/records/host_copy.h"
 #include "cluster/records/record_client.h"
-
-struct lease_target {
-    char uuid[UUID_TEXT_SIZE];
-    uint64_t epoch;
-    char path[LOCAL_SOCKET_PATH_LIMIT]; // of its control socket
-};
-
-struct lease_link; // the connection to one machine
 
 struct host_lease {
     // Set before the start.
     const char *host, *identity, *boot_id;
     const char *data;              // ferryd's data directory
     const char *address;           // of this host, for others
+    const char *listen;            // where the heartbeat answers other hosts, or NULL
+    const char *runtime_dir;       // see struct heartbeat_link
+    bool in_etcd;                  // this host's member keeps the data there
     bool alone;                    // see struct registration
     char place[RECORD_PLACE_SIZE]; // whose processes this host sees
     uint64_t member;               // ID of this host's member of the store; 0: it has none
@@ -41,31 +33,33 @@ struct host_lease {
     atomic_int leaves; // enum host_leaves
     // A machine's socket is missing. The agent clears this, and looks for another way to it.
     atomic_bool misses_socket;
+    atomic_bool is_abandoned; // the host gets no heartbeat any more
+    struct heartbeat_link link;
     pthread_mutex_t lock;
     // Guarded by the lock.
     const struct sleeper *agent;    // sleeps until this host registers, or its lease ends; or NULL
     struct agent_self self;         // incarnation 0: not registered
     pthread_cond_t published_self;  // for host_lease_leave()
     char trouble[RECORD_TEXT_SIZE]; // why it isn't registered or renewed
-    struct lease_target *targets;
-    size_t target_count, target_capacity;
-    bool has_new_targets; // they haven't got the present deadline
-    char learned[2048];   // addresses of the other members, from the agent
+    char learned[HEARTBEAT_ADDRESSES_SIZE]; // of the members, from the agent
     struct failsafe failsafe;
-    bool confirmed;           // the deadline is from the confirmations of other hosts
-    struct renewal published; // a copy of `renewal`
+    uint64_t least_seen;   // views before this revision are older than what renewals have claimed
+    uint64_t starts_until; // with etcd: no machine starts with a later deadline; 0: no limit
+    bool confirmed;        // the deadline is from the confirmations of other hosts
 
     // Only for the thread.
     struct registration registration;
     struct host_starts starts;
-    bool is_copy; // another computer has the same data: this one never registers
-    struct renewal renewal;
-    uint64_t left_relay_for; // the last deadline for which a silent relay was given up
-    struct lease_link *links;
+    struct heartbeat_grant grant; // with the heartbeat's last report about it
+    uint64_t try_at;    // the next attempt to start the heartbeat, to register or to leave
+    uint64_t report_by; // the heartbeat hangs if it is silent until then
+    bool is_overdue;    // that time has passed once
+    int listen_error;   // the last one that was logged
+    struct timespec certificate_time;
 };
 
 int host_lease_start(struct host_lease *lease, struct error *err);
-// If machines depend on a lease that wasn't renewed just now, it is renewed once more.
+// The heartbeat runs on.
 void host_lease_stop(struct host_lease *lease);
 enum host_leaves {
     HOST_STAYS,
@@ -79,21 +73,13 @@ void host_lease_set_agent(struct host_lease *lease, const struct sleeper *agent)
 // Copies the present state.
 void host_lease_self(struct host_lease *lease, struct agent_self *self,
                      char trouble[RECORD_TEXT_SIZE]);
-// Sets the machines that get deadlines from now on. Returns 0, or -ENOMEM and keeps the old ones.
+// Sets the machines that get deadlines from now on. `has_machines` also counts those without one.
+// Returns 0, or -ENOMEM and keeps the old ones.
 int host_lease_set_targets(struct host_lease *lease, const struct lease_target *targets,
-                           size_t count);
-
-// ---- the failsafe mode ----
-
-// Takes the other hosts from a view that has just been read.
-void host_lease_learn(struct host_lease *lease, const struct record_view *view);
-// No host has to be asked before this time (CLOCK_BOOTTIME).
-uint64_t host_lease_asks_from(struct host_lease *lease);
-// Returns a copy of the hosts to ask, which the caller frees, or NULL if none must be asked now.
-struct failsafe_peer *host_lease_peers(struct host_lease *lease, size_t *count);
-// Copies failsafe.store. It is "" until this host has read the store.
-void host_lease_store(struct host_lease *lease, char store[STORE_ID_SIZE]);
-// `host` has confirmed the question that was sent after `asked_at`.
-void host_lease_confirmed(struct host_lease *lease, const char *host, uint64_t asked_at);
+                           size_t count, bool has_machines);
+// Sets the addresses of the store, beginning with the local one.
+void host_lease_set_members(struct host_lease *lease, const char *addresses);
+// Takes the times and the other hosts from a view whose read began at `read_at` (CLOCK_BOOTTIME).
+void host_lease_learn(struct host_lease *lease, const struct record_view *view, uint64_t read_at);
 // Whether the machines here run only because the other hosts confirm this one.
 bool host_lease_is_confirmed(struct host_lease *lease);

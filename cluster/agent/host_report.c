@@ -1,9 +1,11 @@
 #include "cluster/agent/host_report.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/text/hex.h"
 #include "cluster/agent/host_networks.h"
 
 static bool same_about(const struct host_record *a, const struct host_record *b)
@@ -11,8 +13,22 @@ static bool same_about(const struct host_record *a, const struct host_record *b)
     return strcmp(a->address, b->address) == 0 && strcmp(a->version, b->version) == 0 &&
            a->cpus == b->cpus && a->memory == b->memory && a->client == b->client &&
            a->format == b->format && strcmp(a->certificate, b->certificate) == 0 &&
+           strcmp(a->heartbeat_key, b->heartbeat_key) == 0 &&
            strcmp(a->problems, b->problems) == 0 &&
            strcmp(a->facts ? a->facts : "", b->facts ? b->facts : "") == 0;
+}
+
+// The key stays for a whole incarnation, because hosts whose ferryd is dead can't learn a new one.
+static void host_report_choose_key(const struct host_entry *entry, uint64_t incarnation,
+                                   char key[HEARTBEAT_KEY_SIZE])
+{
+    uint8_t bytes[16];
+    char text[2 * sizeof(bytes) + 1];
+    if (entry && strtoul(entry->host.heartbeat_key, NULL, 10) == incarnation)
+        memcpy(key, entry->host.heartbeat_key, HEARTBEAT_KEY_SIZE);
+    else if (random_bytes(bytes, sizeof(bytes)) == 0)
+        snprintf(key, HEARTBEAT_KEY_SIZE, "%lu:%s", incarnation,
+                 hex_format(bytes, sizeof(bytes), text));
 }
 
 void host_report_commit(struct agent_driver *driver, const struct agent_self *self)
@@ -24,6 +40,8 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
     bool known = entry && entry->host.mod;
     bool has_booted =
         known && entry->host.drain_incarnation && entry->host.drain_incarnation < self->incarnation;
+    if (!driver->options->about.client)
+        host_report_choose_key(entry, self->incarnation, driver->options->about.heartbeat_key);
     if (known && !has_booted && same_about(&entry->host, &driver->options->about))
         return;
     driver->busy = true;

@@ -91,7 +91,8 @@ void manager_confirm(struct manager *manager, const char *host, uint64_t now)
 {
     for (size_t i = 0; i < manager->count; i++) {
         struct manager_watch *watch = &manager->watches[i];
-        if (strcmp(watch->host, host) == 0 && now > watch->observed_at && watch->observed_at)
+        if ((!host || strcmp(watch->host, host) == 0) && now > watch->observed_at &&
+            watch->observed_at)
             watch->observed_at = now;
     }
 }
@@ -183,6 +184,28 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
         *status = host->status;
         status->fenced = true;
         status->stopped_ms = renewal_end_ms(&host->renewal, &view->settings);
+    }
+}
+
+static void manager_follow_renewals(struct manager *manager, const struct record_view *view,
+                                    uint64_t now, struct manager_changes *changes)
+{
+    struct settings_record next;
+    struct change *change;
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        if (!host->host.mod || host->host.unattended == lease_upkeep_is_unattended(host) ||
+            !(change = next_change(changes, view)))
+            continue;
+        change_compare(change, RECORD_HOST, host->name, host->host.mod);
+        struct host_record *marked = &change_put(change, RECORD_HOST, host->name)->host;
+        *marked = host->host;
+        marked->unattended = !host->host.unattended;
+    }
+    if (lease_upkeep_step(&manager->upkeep, view, now, &next) &&
+        (change = next_change(changes, view))) {
+        change_compare(change, RECORD_SETTINGS, "", view->settings.mod);
+        change_put(change, RECORD_SETTINGS, "")->settings = next;
     }
 }
 
@@ -586,8 +609,10 @@ void manager_step_hosts(struct manager *manager, const struct record_view *view,
                         struct manager_changes *changes)
 {
     changes->count = changes->shown_count = 0;
-    if (view->settings.mod && view->manager.mod)
-        fence_silent_hosts(manager, view, now, changes);
+    if (!view->settings.mod || !view->manager.mod)
+        return;
+    fence_silent_hosts(manager, view, now, changes);
+    manager_follow_renewals(manager, view, now, changes);
 }
 
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,

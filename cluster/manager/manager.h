@@ -19,6 +19,7 @@
 //     process had a deadline, or if an operator has declared the host dead.
 #pragma once
 
+#include "cluster/manager/lease_upkeep.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/records/view.h"
 
@@ -44,6 +45,7 @@ struct manager {
     uint64_t held_at;  // time of the first view of a cluster that is held; 0: none
     uint64_t manager_mod, manager_seen_at;
     uint64_t drain_tried_at; // when an aborted migration was last tried again
+    struct lease_upkeep upkeep;
     // Chooses the host for a machine, or the target if it runs on a host already. The incarnation
     // of the chosen host isn't over. Returns false, with a reason, if no host fits. The view
     // includes what this step has placed so far.
@@ -82,9 +84,9 @@ void manager_free(struct manager *manager);
 // view. Returns 0, or -ENOMEM, after which all hosts are observed from the beginning.
 int manager_observe(struct manager *manager, const struct record_view *view, uint64_t now);
 
-// Promises another host, which doesn't reach the store, not to fence it for the length of a lease
-// (docs/internals/failsafe.md). This also holds after a restart, because a new manager begins to
-// count with its first view.
+// This host's heartbeat has confirmed another host (NULL: any host) at `now`, and so has promised
+// that it isn't fenced for the length of a lease (docs/internals/failsafe.md). The caller passes
+// all such promises after manager_observe(), and before a step.
 void manager_confirm(struct manager *manager, const char *host, uint64_t now);
 
 // Returns true if *change should be committed, to become the manager or to renew that. This only
@@ -99,6 +101,7 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,
                   const char *(*new_id)(void *opaque), void *id_opaque,
                   struct manager_changes *changes);
-// Does only that part of a step which visits no machines: it fences silent hosts.
+// Does only that part of a step which visits no machines: it fences silent hosts, and does
+// what lease_upkeep.h describes.
 void manager_step_hosts(struct manager *manager, const struct record_view *view, uint64_t now,
                         struct manager_changes *changes);

@@ -140,7 +140,6 @@ static uint64_t manager_rest_ns(const struct manager *manager, const struct reco
 // for a change of the records, or for the few decisions that depend on the time.
 static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
-    pthread_mutex_lock(&driver->lock);
     if (driver->rest_changes == driver->shared->changes && now < driver->rest_until) {
         manager_step_hosts(&driver->core, view, now, driver->changes);
     } else {
@@ -149,7 +148,11 @@ static void manager_take_step(struct manager_driver *driver, struct record_view 
         driver->rest_until =
             driver->changes->count ? 0 : now + manager_rest_ns(&driver->core, view, now);
     }
-    pthread_mutex_unlock(&driver->lock);
+}
+
+static void manager_take_promise(void *core, const char *host, uint64_t at)
+{
+    manager_confirm(core, host, at);
 }
 
 // Decides what to change. The caller locks the view, and commits the changes later.
@@ -158,11 +161,16 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     struct manager_changes *changes = driver->changes;
     changes->count = 0;
     view->time_ms = record_client_time_ms(&driver->records);
-    pthread_mutex_lock(&driver->lock);
     int r = manager_observe(&driver->core, view, now);
+    // The promises are read after `now`, so none from before that time is missed.
+    const uint64_t lease_ns = view->settings.lease_ns;
+    if (driver->heartbeat)
+        heartbeat_link_promises(driver->heartbeat, now > lease_ns ? now - lease_ns : 0,
+                                manager_take_promise, &driver->core);
+    if (view->settings.mod)
+        driver->settings = view->settings;
     bool lead_now = !r && manager_lead(&driver->core, view, driver->host, driver->instance, now,
                                        &changes->changes[0]);
-    pthread_mutex_unlock(&driver->lock);
     if (r)
         return;
     bool own = view->manager.mod && strcmp(view->manager.instance, driver->instance) == 0;
@@ -219,12 +227,12 @@ static void manager_manage(struct manager_driver *driver)
 static void *manager_main(void *opaque)
 {
     struct manager_driver *driver = opaque;
-    // manager_observe() doesn't count long gaps, so poll more often.
-    uint64_t pause = settings_pace_ns(&driver->settings) / 4;
-    if (pause > 250 * NSEC_PER_MSEC)
-        pause = 250 * NSEC_PER_MSEC;
     while (!atomic_load(&driver->thread.stop)) {
         manager_manage(driver);
+        // manager_observe() doesn't count long gaps, so poll more often.
+        uint64_t pause = settings_pace_ns(&driver->settings) / 4;
+        if (pause > 250 * NSEC_PER_MSEC)
+            pause = 250 * NSEC_PER_MSEC;
         // The others only have to notice when the manager is lost.
         sleeper_await_changes(&driver->thread.sleeper,
                               clock_boottime_ns() + (atomic_load(&driver->leads) ? 1 : 2) * pause);
@@ -241,7 +249,6 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     driver->changes = malloc(sizeof(*driver->changes));
     if (!driver->changes)
         return error_set(err, ENOMEM, "out of memory");
-    pthread_mutex_init(&driver->lock, NULL);
     open_operations_init(&driver->operations);
     int r =
         sleeping_thread_start(&driver->thread, manager_main, driver, "the manager's thread", err);
@@ -251,13 +258,6 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     }
     shared_view_report_operations(driver->shared, take_operation, driver);
     return 0;
-}
-
-void manager_driver_confirm(struct manager_driver *driver, const char *host)
-{
-    pthread_mutex_lock(&driver->lock);
-    manager_confirm(&driver->core, host, clock_boottime_ns());
-    pthread_mutex_unlock(&driver->lock);
 }
 
 void manager_driver_stop(struct manager_driver *driver)
@@ -272,5 +272,4 @@ void manager_driver_stop(struct manager_driver *driver)
     manager_free(&driver->core);
     record_client_close(&driver->records);
     free(driver->changes);
-    pthread_mutex_destroy(&driver->lock);
 }

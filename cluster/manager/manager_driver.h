@@ -2,9 +2,9 @@
 // the changes of manager_step(). It runs on every host, so that each can take over.
 #pragma once
 
-#include <pthread.h>
 #include <stdatomic.h>
 
+#include "cluster/heartbeat/heartbeat_link.h"
 #include "cluster/manager/manager.h"
 #include "cluster/manager/operations.h"
 #include "cluster/manager/placement_cache.h"
@@ -15,14 +15,14 @@ struct manager_driver {
     const char *host;
     struct record_client records;
     struct shared_view *shared;
-    struct placement_cache *cache; // of that view
-    struct settings_record settings;
+    struct placement_cache *cache;    // of that view
+    struct heartbeat_link *heartbeat; // has the promises of the failsafe mode; may be NULL
+    struct settings_record settings;  // the thread keeps them up to date
 
     struct sleeping_thread thread;
     atomic_bool leads;
-    pthread_mutex_t lock; // guards `core`, which the thread and manager_driver_confirm() use
-    struct manager core;
     // Only for the thread.
+    struct manager core;
     struct placement *placement; // that of the cache, once the present step has needed it
     uint64_t rest_changes;       // the view's counter at the last whole step
     uint64_t rest_until;         // the next one can wait so long, unless the counter changes
@@ -35,6 +35,3 @@ struct manager_driver {
 
 int manager_driver_start(struct manager_driver *driver, struct error *err);
 void manager_driver_stop(struct manager_driver *driver);
-// Promises another host not to fence it for the length of a lease (manager_confirm()). For any
-// thread, while the driver runs. It waits for at most one step of the manager.
-void manager_driver_confirm(struct manager_driver *driver, const char *host);

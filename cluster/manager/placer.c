@@ -75,7 +75,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     struct placement_space space[FACTS_WORDS_LIMIT];
     const struct placement_host host = {
         .name = entry->name,
-        .healthy = entry->status.mod && !entry->status.fenced,
+        .healthy = entry->status.mod && !entry->status.fenced && !about->unattended,
         .draining = about->draining,
         .cpus = about->cpus,
         .memory = about->memory,

@@ -91,6 +91,9 @@ static const struct field settings_fields[] = {
     FIELD("stop_ns", settings_record, stop_ns, FIELD_NUMBER, false),
     FIELD("drift_ppm", settings_record, drift_ppm, FIELD_SMALL, false),
     FIELD("held", settings_record, held, FIELD_BOOL, true),
+    FIELD("next_lease_ns", settings_record, next_lease_ns, FIELD_NUMBER, true),
+    FIELD("next_deadline_ns", settings_record, next_deadline_ns, FIELD_NUMBER, true),
+    FIELD("next_renew_ns", settings_record, next_renew_ns, FIELD_NUMBER, true),
     {"failsafe", FIELD_NAME, offsetof(struct settings_record, failsafe), sizeof(enum failsafe_mode),
      .optional = true, .names = failsafe_modes},
     {0},
@@ -116,6 +119,8 @@ static const struct field host_fields[] = {
     FIELD("certificate", host_record, certificate, FIELD_TEXT, true),
     FIELD("format", host_record, format, FIELD_SMALL, true),
     FIELD("problems", host_record, problems, FIELD_TEXT, true),
+    FIELD("unattended", host_record, unattended, FIELD_BOOL, true),
+    FIELD("heartbeat_key", host_record, heartbeat_key, FIELD_TEXT, true),
     {0},
 };
 
@@ -124,6 +129,7 @@ static const struct field host_status_fields[] = {
     FIELD("identity", host_status_record, identity, FIELD_TEXT, false),
     FIELD("boot_id", host_status_record, boot_id, FIELD_TEXT, false),
     FIELD("fenced", host_status_record, fenced, FIELD_BOOL, false),
+    FIELD("revoked", host_status_record, revoked, FIELD_BOOL, true),
     FIELD("declared_dead", host_status_record, declared_dead, FIELD_BOOL, true),
     FIELD("unreported", host_status_record, unreported, FIELD_BOOL, true),
     FIELD("since", host_status_record, since, FIELD_NUMBER, true),
@@ -139,6 +145,9 @@ static const struct field renewal_fields[] = {
     FIELD("common_ms", renewal_record, common_ms, FIELD_NUMBER, true),
     FIELD("seen", renewal_record, seen, FIELD_NUMBER, true),
     FIELD("start", renewal_record, start, FIELD_NUMBER, true),
+    FIELD("settings_mod", renewal_record, settings_mod, FIELD_NUMBER, true),
+    FIELD("unattended", renewal_record, unattended, FIELD_BOOL, true),
+    FIELD("unreached", renewal_record, unreached, FIELD_TEXT, true),
     {0},
 };
 
@@ -651,6 +660,10 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
     // Renewals are most of what an idle cluster writes, so they have nothing that is known anyway.
     if (kind == RECORD_RENEWAL && !value->renewal.common_ms)
         json_object_del(object, "common_ms");
+    if (kind == RECORD_RENEWAL && !value->renewal.unattended)
+        json_object_del(object, "unattended");
+    if (kind == RECORD_RENEWAL && !value->renewal.unreached[0])
+        json_object_del(object, "unreached");
     if (written_ms && kind != RECORD_RENEWAL)
         json_object_set_new(object, "written_ms", json_integer((json_int_t)written_ms));
     if (json_object_set_new(object, "v", json_integer(format_of(kind, value))) == 0 &&

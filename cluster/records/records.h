@@ -71,6 +71,7 @@ enum { FAILSAFE_ASK_MS = 500 }; // between two questions to another host
 
 // Whether machines continue without the store while all hosts that could fence theirs confirm it
 // (docs/internals/failsafe.md). Hosts that haven't heard yet that it is off still rely on it.
+// NEVER is for clusters of versions without a heartbeat. It becomes ON after their upgrade.
 enum failsafe_mode { FAILSAFE_NEVER, FAILSAFE_ON, FAILSAFE_OFF };
 
 struct settings_record {
@@ -84,6 +85,8 @@ struct settings_record {
     // has joined again, or an operator has declared it dead.
     bool held;
     enum failsafe_mode failsafe;
+    // The times after the second step of their change (cluster/manager/lease_upkeep.h), or 0.
+    uint64_t next_lease_ns, next_deadline_ns, next_renew_ns;
 };
 
 // The epochs of a generation are larger than those of all earlier generations.
@@ -99,6 +102,8 @@ struct manager_record {
     uint64_t count;                // grows with each renewal
     uint64_t time_ms;              // the common time (common_clock.h); 0: not known
 };
+
+enum { HEARTBEAT_KEY_SIZE = 64 };
 
 struct host_record {
     uint64_t mod;
@@ -119,6 +124,11 @@ struct host_record {
     // or if the host runs an older version.
     char certificate[80];
     char problems[2 * RECORD_TEXT_SIZE]; // what doesn't run there, though machines do; or ""
+    // Its ferryd is dead or hangs. The manager copies this from the renewals, which placement and
+    // client hosts don't follow.
+    bool unattended;
+    // The secret for questions to its heartbeat, "INCARNATION:RANDOM"; "" from older versions.
+    char heartbeat_key[HEARTBEAT_KEY_SIZE];
     char *facts; // further input for placement (facts.h): a JSON object; owned, may be NULL
 };
 
@@ -128,6 +138,7 @@ struct host_status_record {
     char identity[UUID_TEXT_SIZE]; // of its data directory, so that no other host can take its name
     char boot_id[UUID_TEXT_SIZE];
     bool fenced;
+    bool revoked; // by an operator: the heartbeat can't renew the lease, so a fence will follow
     // After the fence an operator has confirmed that nothing runs there any more, not even machines
     // without a deadline. The host's next registration ends this.
     bool declared_dead;
@@ -156,6 +167,9 @@ struct renewal_record {
     uint64_t seen; // revision up to which the host knows which others could fence it
     // The number of ferryd's start there (struct registration); 0 from older versions.
     uint64_t start;
+    uint64_t settings_mod;          // of the times that the host uses; 0 from older versions
+    bool unattended;                // ferryd is dead or hangs
+    char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this one, or ""
 };
 
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
@@ -600,6 +614,12 @@ static inline bool incarnation_is_over(const struct host_status_record *status,
            (status->incarnation == incarnation && status->fenced);
 }
 
+// The revision since which the host has been registered without a fence.
+static inline uint64_t host_status_since(const struct host_status_record *status)
+{
+    return status->since ? status->since : status->mod;
+}
+
 // When the deadline of a host's machines passes if it isn't renewed any more (CLOCK_REALTIME). 0:
 // not known.
 static inline uint64_t renewal_end_ms(const struct renewal_record *last,
@@ -672,5 +692,11 @@ int settings_check_failsafe(const struct settings_record *settings, struct error
 // versions have accepted more.
 int settings_check_new(const struct settings_record *settings, uint64_t election_max_ns,
                        struct error *err);
+// Returns the settings as they will be when a change of the times is complete.
+struct settings_record settings_after_change(const struct settings_record *settings);
+// Returns true, and longer times in whole seconds, if the store is too slow for the settings: for
+// the renewals of so many hosts, or because a read has taken `answer_ns`.
+bool settings_propose(const struct settings_record *settings, size_t hosts, bool in_etcd,
+                      uint64_t answer_ns, struct settings_record *proposed);
 // Lease 10 s, deadline 8 s, stop time 1 s, drift 0.1 %, a renewal every 2 s.
 void settings_default(struct settings_record *settings);

@@ -1,6 +1,8 @@
 // The cluster's timeouts: their defaults, and which ones are safe together.
 #include "cluster/records/records.h"
 
+#include <sys/param.h>
+
 void settings_default(struct settings_record *settings)
 {
     *settings = (struct settings_record){
@@ -54,12 +56,11 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
 //   s + 2 R: the host asks the others, because two renewals are missing
 //   (renewal_needs_confirmation)
 //   + FAILSAFE_ASK_MS: the first question is sent, and a working network answers in the time below
-//   + R: the lease's thread takes the answers, after the attempt that is under way
+//   + R: time to repeat questions that got lost
 // This must be before s + D.
 enum { CONFIRMATION_MS = FAILSAFE_ASK_MS + 100 }; // until other hosts have answered
 
-// Confirmations are taken between renewals. So a longer wait may only use time that the failsafe
-// mode doesn't need.
+// A longer wait may only use a part of the time that is left after three intervals.
 uint64_t settings_renewal_timeout_ns(const struct settings_record *s)
 {
     uint64_t needed = 3 * s->renew_ns + CONFIRMATION_MS * UINT64_C(1000000);
@@ -93,4 +94,34 @@ int settings_check_new(const struct settings_record *s, uint64_t election_max_ns
             "a machine can need 100 ms to stop, and so can a renewal: the stop time and "
             "the renewal interval must be at least that long");
     return settings_check_failsafe(s, err);
+}
+
+struct settings_record settings_after_change(const struct settings_record *s)
+{
+    struct settings_record after = *s;
+    if (s->next_lease_ns) {
+        after.lease_ns = s->next_lease_ns;
+        after.deadline_ns = s->next_deadline_ns;
+        after.renew_ns = s->next_renew_ns;
+    }
+    after.next_lease_ns = after.next_deadline_ns = after.next_renew_ns = 0;
+    return after;
+}
+
+// The proposal has the proportions of the defaults: a deadline of four intervals, and a lease of
+// five. Its pace is half an interval, and a read should take a quarter of that at most.
+bool settings_propose(const struct settings_record *s, size_t hosts, bool in_etcd,
+                      uint64_t answer_ns, struct settings_record *proposed)
+{
+    // Renewals a second that leave a store time for other work (docs/reference/benchmarks.md).
+    const uint64_t rate = in_etcd ? 70 : 600, second = UINT64_C(1000000000);
+    const uint64_t for_hosts = hosts * second / rate;
+    if (for_hosts <= s->renew_ns && answer_ns <= settings_pace_ns(s) / 4)
+        return false;
+    *proposed = *s;
+    proposed->renew_ns = roundup(MAX(MAX(for_hosts, 10 * answer_ns), s->renew_ns), second);
+    proposed->deadline_ns = roundup(MAX(4 * proposed->renew_ns, s->deadline_ns), second);
+    const uint64_t margin = MAX(proposed->deadline_ns / 4, 2 * s->stop_ns);
+    proposed->lease_ns = roundup(MAX(proposed->deadline_ns + margin, s->lease_ns), second);
+    return true;
 }

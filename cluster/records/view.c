@@ -325,5 +325,7 @@ bool record_view_may_fence(const struct record_view *view, const struct host_ent
         return false;
     if (by == host)
         return false; // a host doesn't ask itself
-    return (by->status.since ? by->status.since : by->status.mod) <= seen;
+    // Each view in which a host finds itself registered has the hosts that were there before it.
+    const uint64_t since = host_status_since(&by->status);
+    return since <= seen || since < host_status_since(&host->status);
 }

@@ -1,51 +1,9 @@
 // This is a file of its own, so that callers don't link the machine's code.
 #include "host/machines/machine_program.h"
 
-#include <errno.h>
-#include <stdbool.h>
-#include <stdio.h>
-#include <string.h>
-#include <sys/stat.h>
-#include <unistd.h>
-
-#include "base/process/run_program.h"
-
-static bool machine_program_has_trusted_owner(const char *path)
-{
-    struct stat own, found;
-    return stat(PROGRAM_SELF, &own) == 0 && lstat(path, &found) == 0 &&
-           (found.st_uid == own.st_uid || found.st_uid == 0 || found.st_uid == geteuid());
-}
-
-// If this program lies in a folder such as /tmp, any user could put a file or a folder beside it.
-// So each part of `path` after this program's own folder, which has `length` bytes, is checked.
-static bool machine_program_is_installed(char *path, int length)
-{
-    for (char *slash = path + length; (slash = strchr(slash + 1, '/'));) {
-        *slash = 0;
-        bool trusted = machine_program_has_trusted_owner(path);
-        *slash = '/';
-        if (!trusted)
-            return false;
-    }
-    return machine_program_has_trusted_owner(path);
-}
+#include "base/process/own_program.h"
 
 int machine_program_find(char path[PATH_MAX], struct error *err)
 {
-    static const char *const places[] = {"", "../libexec/ferry/"};
-    char own[PATH_MAX];
-    ssize_t n = readlink(PROGRAM_SELF, own, sizeof(own));
-    const char *slash = n > 0 ? memrchr(own, '/', (size_t)n) : NULL;
-    if (!slash)
-        return error_set(err, ENOENT, "can't find " MACHINE_PROGRAM ": is /proc mounted?");
-    int length = (int)(slash + 1 - own);
-    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++)
-        if (snprintf(path, PATH_MAX, "%.*s%s" MACHINE_PROGRAM, length, own, places[i]) < PATH_MAX &&
-            machine_program_is_installed(path, length))
-            return 0;
-    return error_set(err, ENOENT,
-                     "the program " MACHINE_PROGRAM ", which runs machines, is neither in '%.*s' "
-                     "nor in '%.*s%s': install it with ferry (make install)",
-                     length, own, length, own, places[1]);
+    return own_program_find(MACHINE_PROGRAM, "runs machines", path, err);
 }

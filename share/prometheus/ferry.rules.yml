@@ -16,6 +16,15 @@ groups:
             Its machines start on other hosts, except those without a deadline. If it never comes
             back: ferry cluster remove {{ $labels.host }}
 
+      - alert: FerryHostUnmanaged
+        expr: min by (host) (ferry_host_unmanaged) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: ferryd on host {{ $labels.host }} is dead or hangs
+          description: Its machines run on, but can't be managed. Restart ferryd there.
+
       - alert: FerryNoMajority
         expr: max(ferry_store_reachable) == 0
         for: 30s
@@ -24,8 +33,8 @@ groups:
         annotations:
           summary: The cluster has no majority
           description: >-
-            No host reaches the store, so nothing can change, and machines with a deadline have
-            stopped. Start the lost voters again (ferry cluster status).
+            No host reaches the store, so nothing can change. Machines with a deadline run only while
+            all hosts reach each other. Start the lost voters again (ferry cluster status).
 
       - alert: FerrySilent
         expr: absent(ferry_store_reachable)

@@ -106,11 +106,15 @@ void store_client_follow_route(struct store_client *client, struct store_route *
     client->route = route;
 }
 
-void store_client_share_route(const struct store_client *client, struct store_route *route,
-                              uint64_t ns)
+const char *store_client_member(const struct store_client *client)
+{
+    return client->link.address;
+}
+
+void store_route_set(struct store_route *route, const char *address, uint64_t ns)
 {
     pthread_mutex_lock(&route->lock);
-    memcpy(route->address, client->link.address, sizeof(route->address));
+    snprintf(route->address, sizeof(route->address), "%s", address);
     // A relay doesn't say where it leads.
     route->until = store_address_is_local(route->address) ? 0 : clock_monotonic_ns() + ns;
     route->lost_at = 0;

@@ -53,9 +53,10 @@ void store_client_use_patches(struct store_client *client);
 // costs no handshake, while thousands of other clients wait for theirs. Call it after each request
 // that has succeeded. Now and then it opens one connection, for an eighth of the timeout at most.
 void store_client_keep_spares(struct store_client *client);
-// Writes the member that has just answered into the route, where it is valid for `ns`.
-void store_client_share_route(const struct store_client *client, struct store_route *route,
-                              uint64_t ns);
+// Returns the address of the member that has just answered, which is valid until the next call.
+const char *store_client_member(const struct store_client *client);
+// Writes such an address into the route, where it is valid for `ns`.
+void store_route_set(struct store_route *route, const char *address, uint64_t ns);
 // While the route is valid, the client connects only to its member, or to a leader which that
 // names. If that member is lost, it waits up to 5 s for the next route. Without a route, it waits
 // up to 30 s for a handshake, before it begins one with another member. This is for work that can

@@ -88,6 +88,7 @@ class Lane:
         self.folder = tempfile.mkdtemp(prefix="ferry-points.")
         atexit.register(shutil.rmtree, self.folder, ignore_errors=True)  # also after SIGTERM
         shutil.copy(f"{BUILD}/defects/ferryd", self.folder)
+        shutil.copy(f"{BUILD}/defects/ferry-heartbeat", self.folder)
         with open(f"{self.folder}/ferry-machine", "w", encoding="ascii") as file:
             file.write(WRAPPER.format(folder=self.folder, program=f"{BUILD}/defects/ferry-machine"))
         os.chmod(f"{self.folder}/ferry-machine", 0o755)

@@ -22,7 +22,7 @@ import sys
 import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
-from hosts import HostError, Hosts, Skipped, end_properly, is_stopped, report, send_signal
+from hosts import HostError, Hosts, Skipped, end_properly, report, send_signal
 import random_runs
 
 HOSTS = 4  # the last one is no voter
@@ -119,7 +119,7 @@ class Stage:
         self.hosts.heal_links()
 
     def stop(self, host):
-        self.hosts.signal_ferryd(host, signal.SIGSTOP)
+        self.hosts.sh(f"daemons_stop {host}")
 
     def go_on(self, host):
         self.hosts.signal_ferryd(host, signal.SIGCONT)
@@ -171,7 +171,8 @@ class Stage:
         self.armed, self.has_come = host, self.hosts.arm(host, f"{point}:{action}")
 
     def await_point(self, host):
-        until(lambda: self.has_come() and is_stopped(self.hosts.ferryd(host)), f"h{host} comes to its failure point")
+        until(lambda: self.has_come() and self.hosts.is_at_point(host), f"h{host} comes to its failure point")
+        self.hosts.signal_ferryd(host, signal.SIGSTOP)  # it would replace a stopped heartbeat
 
     # ---- judging
 
@@ -342,7 +343,7 @@ def old_memory(stage):
     stage.lead(1)
     stage.isolate(home)
     stage.await_elsewhere(home, "idle1")
-    stage.hosts.sh(f"ferryd_kill {home}")
+    stage.hosts.sh(f"daemons_kill {home}")
     stage.heal_links()
     second = stage.home("idle1")
     others = [one for one in range(1, HOSTS) if one != second]
@@ -350,7 +351,7 @@ def old_memory(stage):
         stage.hosts.call(others[0], "cluster.drain", host=f"h{one}")
     stage.hosts.power_off(second)
     until(lambda: stage.host_state(second, others[0]) == "dead", "the second host is lost")
-    stage.arm(home, "lease-after-renewal")  # registered, and it hasn't looked
+    stage.arm(home, "lease-after-registration")  # registered, and it hasn't looked
     stage.hosts.ferryd_start(home)
     stage.await_point(home)
     until(lambda: stage.show("idle1", (home, second)).get("host") == f"h{home}", "it goes to where it stands")

@@ -83,12 +83,13 @@ class Fault:
         host, pair = self.victim, (self.victim - 1 + self.other) % self.count + 1
         if self.kind in ("kill-ferryd", "restart-ferryd", "power-off", "stop-ferryd") and host in hosts.off:
             return
+        victims = "daemons" if self.pick < 0.5 else "ferryd"  # with or without the heartbeat
         if self.kind in ("kill-ferryd", "restart-ferryd"):
-            hosts.sh(f"ferryd_kill {host}")
+            hosts.sh(f"{victims}_kill {host}")
             if self.kind == "restart-ferryd":
                 hosts.ferryd_start(host)
         elif self.kind == "stop-ferryd":
-            hosts.signal_ferryd(host, signal.SIGSTOP)
+            hosts.sh(f"{victims}_stop {host} 2>/dev/null")
         elif self.kind == "sleep-at":
             hosts.arm(host, f"{self.point}:stop")
         elif self.kind == "power-off":

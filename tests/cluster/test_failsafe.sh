@@ -22,11 +22,10 @@ for one in 2 3; do
     host_boot "$one" --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 done
 check "three hosts are alive" await hosts_alive 3
-check "it can be switched on" on 1 cluster set --failsafe on
 shows_mode() {
     on 2 cluster status | grep -q "^failsafe  on"
 }
-check "the status shows it" shows_mode
+check "the status shows the mode" shows_mode
 on 1 vm create web --wait --host h2 --kernel "$guest" --append "test=idle" --memory 16M --restart always >/dev/null
 check "a machine runs" await machine_is web running
 
@@ -55,9 +54,9 @@ check "also about a machine" refuses "run on confirmations of all other hosts" o
 await is_later $((without_store + 2500 * deadline_seconds))
 check "long after its deadline the machine runs" state_is running
 
-ferryd_stop 3
+daemons_stop 3
 check "one host is silent, and the machine stops" await state_is lease-lost
-ferryd_continue 3
+daemons_continue 3
 for one in 1 2 3; do
     etcd_start "$one"
 done

@@ -100,9 +100,9 @@ check "and its old process is gone" await only_one
 # ferryd is stopped for longer than the lease: the machine stops itself, and goes on somewhere.
 stopped=$(machine_field a host "$other" | tr -d h)
 other=$((stopped % 3 + 1))
-ferryd_stop "$stopped"
-check "a machine whose ferryd is stopped runs elsewhere" await machine_runs_off a "h$stopped" "$other"
-ferryd_continue "$stopped"
+daemons_stop "$stopped"
+check "a machine whose ferryd and heartbeat are stopped runs elsewhere" await machine_runs_off a "h$stopped" "$other"
+daemons_continue "$stopped"
 lost=$stopped
 check "that ferryd finds its way back" await host_is_alive
 

@@ -5,7 +5,7 @@
 
 # ferryd starts machines with the ferry-machine beside it. Here that one is slow, as on a busy host.
 mkdir "$work/slow"
-cp "$ferryd" "$work/slow"
+cp "$ferryd" "$build/ferry-heartbeat" "$work/slow"
 printf '#!/bin/sh\nsleep 1\nexec "%s" "$@"\n' "$build/ferry-machine" >"$work/slow/ferry-machine"
 chmod +x "$work/slow/ferry-machine"
 ferryd=$work/slow/ferryd
@@ -122,7 +122,7 @@ on 1 vm stop web --wait >/dev/null
 check "its log is there after its end" answers "beat=" on 1 vm logs web
 on 1 vm delete web --wait >/dev/null
 check "a deletion is an event" await stream_has ".event == \"gone\" and .uuid == \"$uuid\""
-ferryd_kill 2
+daemons_kill 2
 ended() { ! kill -0 "$events_pid" 2>/dev/null; }
 check "a stream ends with its ferryd" await ended
 host_events() { # EVENT HOST

@@ -80,7 +80,7 @@ target=$(on 1 cluster hosts --format json |
     jq -r "[.[] | select(.role != \"leader\" and .name != \"$manager\")][0].name" | tr -d h)
 [ "$(machine_field idle host)" != "h$target" ] || move idle
 ask=$((target % 3 + 1))
-ferryd_stop "$target"
+daemons_stop "$target"
 on "$ask" vm migrate idle --to "h$target" --wait >"$work/waited" 2>&1 &
 waiter=$!
 reserved() { [ "$(machine_field idle migration.stage "$ask")" = reserved ]; }
@@ -93,7 +93,7 @@ wait "$waiter"
 check "who waits for it gets an error" test $? = 1
 check "with the reason" grep -q "its migration to 'h$target' failed: .*cancelled.* 'idle' runs on" "$work/waited"
 passing || sed 's/^/# /' "$work/waited"
-ferryd_continue "$target"
+daemons_continue "$target"
 await hosts_alive_at "$ask" 3
 on "$ask" vm migrate idle --cancel >"$work/output" 2>&1
 check "one that isn't migrating gets that error" grep -q "isn't migrating" "$work/output"

@@ -61,8 +61,8 @@ on "$ask" vm migrate n --wait >/dev/null
 check "it migrates to another host" test "$(machine_field n host "$ask")" != "h$home"
 find_home "$ask"
 epoch=$(machine_field n epoch "$ask")
-ferryd_kill "$home"
-check "its new host counts as dead without ferryd" await host_state_is "$home" dead
+daemons_kill "$home"
+check "its new host counts as dead without ferryd and heartbeat" await host_state_is "$home" dead
 check "it runs on there too" process_runs "$home"
 ferryd_start "$home"
 check "and is found again" await is_again "$epoch"
@@ -109,7 +109,7 @@ EOF
 chmod +x "$work/contained"
 outside=$ferryd
 epoch=$(machine_field n epoch "$ask")
-ferryd_kill "$home"
+daemons_kill "$home" # else the new ferryd would wait for the heartbeat's end
 ferryd=$work/contained
 ferryd_start "$home" --runtime-dir "$work/other"
 ferryd=$outside

@@ -71,7 +71,7 @@ ip netns exec "$net-2" socat TCP-LISTEN:9101,bind=10.77.0.2,fork,reuseaddr EXEC:
 taker=$!
 await ip netns exec "$net-2" socat -u /dev/null TCP:10.77.0.2:9101 2>/dev/null
 epoch=$(machine_field stays epoch)
-ferryd_kill 2 # its machines run on until their deadline, so the next one must follow at once
+ferryd_kill 2
 ferryd_start 2
 has_problems() { # JQ-CONDITION
     on 1 cluster status --format json | jq -e ".warnings | map(select(startswith(\"h2: \"))) | join(\"\") | $1" >/dev/null

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check namespaces leases
 # A cluster of the previous release is upgraded host by host, while machines run, migrate, start and end. Hosts and
 # machines of both versions work together, in both directions.
 security=
@@ -7,7 +7,8 @@ security=
 old=$("$root/scripts/previous-release" 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
 new_ferry=$ferry new_ferryd=$ferryd
 ferry=$old/ferry ferryd=$old/ferryd
-lease_times="--lease 20s --deadline 15s --renew 400ms" # machines outlive a restart of ferryd on a busy host
+lease_times= # the defaults
+election_times=
 at_exit 'kill "$load"'
 
 require "three hosts of the previous release form a cluster" hosts_start 3
@@ -79,6 +80,8 @@ for i in 3 2 1; do
     created=$(done_so_far created)
     upgrade "$i"
     check "host $i is back" await hosts_alive_at $((i % 3 + 1)) 4
+    [ "$i" != 3 ] || check "the lease's times can't change yet" \
+        await refuses "upgrade or remove" "$new_ferry" cluster set --lease 20s --runtime-dir "$work/run3"
     check "with host $i upgraded, machines migrate" await more_than migrated $((migrated + 2))
     check "and new ones start" await more_than created $((created + 2))
 done
@@ -86,6 +89,8 @@ ferry=$new_ferry
 touch "$work/enough"
 wait "$load"
 check "the machines that stayed have run through all of it" test "$(epochs)" = "$before"
+has_failsafe() { on 1 cluster status | grep -q "^failsafe  on"; }
+check "the failsafe mode is on now" await has_failsafe
 check "the one that migrated runs" await machine_is mover running
 check "all hosts vote as before" await hosts_vote 3
 check "and have the new version" await versions_are "$new_ferry"

@@ -6,7 +6,7 @@ security=
 . tests/lib/hosts.sh
 # ferryd finds the page beside itself.
 mkdir -p "$work/bin/page/assets"
-cp "$build/ferry" "$build/ferry-machine" "$build/ferryd" "$work/bin"
+cp "$build/ferry" "$build/ferry-machine" "$build/ferryd" "$build/ferry-heartbeat" "$work/bin"
 ferryd=$work/bin/ferryd
 
 page=$work/bin/page

@@ -115,13 +115,21 @@ class Hosts:
         """Its process, or None."""
         return next((pid for pid, line in self.processes(host) if line[0].endswith("/ferryd")), None)
 
+    def heartbeat(self, host):
+        """Its process, or None."""
+        return next((pid for pid, line in self.processes(host) if line[0].endswith("/ferry-heartbeat")), None)
+
+    def is_at_point(self, host):
+        """Whether ferryd or the heartbeat is stopped."""
+        return is_stopped(self.ferryd(host)) or is_stopped(self.heartbeat(host))
+
     def ferryd_start(self, host):
         if host not in self.off:
             self.sh(f"ferryd_runs {host} || ferryd_start {host}")
 
     def signal_ferryd(self, host, number):
         if number == signal.SIGCONT:  # nsenter stops with what it started
-            self.sh(f'ferryd_continue {host} 2>/dev/null')
+            self.sh(f'daemons_continue {host} 2>/dev/null')
         elif pid := self.ferryd(host):
             send_signal(pid, number)
 
@@ -140,7 +148,7 @@ class Hosts:
             os.unlink(f"{self.work}/point{host}")
         except FileNotFoundError:
             end = time.monotonic() + 2  # or it was continued already
-            while time.monotonic() < end and (pid := self.ferryd(host)) and not is_stopped(pid):
+            while time.monotonic() < end and self.ferryd(host) and not self.is_at_point(host):
                 time.sleep(0.02)
 
     def heal_links(self):

@@ -5,7 +5,8 @@
 #
 #   hosts_start N [V]    a cluster of N hosts, set up, V of them voters (all); of two hosts, one votes
 #   host_boot I          powers host I on; power_off I: all its processes die at once
-#   ferryd_kill I, ferryd_stop I, ferryd_continue I, ferryd_runs I
+#   ferryd_kill I, ferryd_stop I, ferryd_continue I, ferryd_runs I   the heartbeat runs on, and with it the machines
+#   daemons_kill I, daemons_stop I, daemons_continue I   ferryd and the heartbeat: the host is silent; heartbeat_pid I
 #   on I COMMAND...      `ferry COMMAND` with host I's ferryd
 #   facts I OPTION...   options that describe host I to its ferryd at each start
 #   FERRY_TEST_STORE=etcd  the cluster keeps its data in three members of etcd, at the hub (etcd_start, etcd_kill I,
@@ -142,6 +143,30 @@ ferryd_stop() {
 # nsenter stops with what it started.
 ferryd_continue() {
     kill -CONT "$(cat "$work/nsenter$1")" "$(ferryd_pid "$1")"
+}
+
+heartbeat_pid() {
+    pgrep -f "^[^ ]*/ferry-heartbeat $work/data$1 "
+}
+
+heartbeat_signal() { # NAME I
+    heartbeat_pid "$2" | xargs -r kill "-$1"
+}
+
+# ferryd comes first, because it would replace the heartbeat.
+daemons_kill() {
+    ferryd_kill "$1"
+    heartbeat_signal KILL "$1"
+}
+
+daemons_stop() {
+    ferryd_stop "$1"
+    heartbeat_signal STOP "$1"
+}
+
+daemons_continue() {
+    heartbeat_signal CONT "$1"
+    ferryd_continue "$1"
 }
 
 host_boot() {

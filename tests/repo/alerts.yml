@@ -25,6 +25,22 @@ tests:
                 Its machines start on other hosts, except those without a deadline. If it never comes
                 back: ferry cluster remove h2
 
+  - name: a ferryd restarts, and later stays dead
+    interval: 30s
+    input_series:
+      - series: 'ferry_host_unmanaged{host="h2", instance="a"}'
+        values: "0 1 0 0 1x10"
+    alert_rule_test:
+      - alertname: FerryHostUnmanaged
+        eval_time: 30s
+      - alertname: FerryHostUnmanaged
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical, host: h2}
+            exp_annotations:
+              summary: ferryd on host h2 is dead or hangs
+              description: Its machines run on, but can't be managed. Restart ferryd there.
+
   - name: all hosts are switched off
     interval: 30s
     input_series:
@@ -71,8 +87,8 @@ tests:
             exp_annotations:
               summary: The cluster has no majority
               description: >-
-                No host reaches the store, so nothing can change, and machines with a deadline have
-                stopped. Start the lost voters again (ferry cluster status).
+                No host reaches the store, so nothing can change. Machines with a deadline run only while
+                all hosts reach each other. Start the lost voters again (ferry cluster status).
 
   - name: machines that fail, wait, run and are stopped
     interval: 30s

@@ -38,8 +38,9 @@ LAYERS = {
     "cluster/worker": ["host"],
     "ferry-machine": ["cluster/worker"],
     "cluster/records": ["store/client", "cluster/placement", "cluster/worker"],
-    "cluster/agent": ["cluster/records"],
-    "cluster/manager": ["cluster/records"],
+    "cluster/heartbeat": ["cluster/records"],
+    "cluster/agent": ["cluster/heartbeat"],
+    "cluster/manager": ["cluster/heartbeat"],
     "cluster/images": ["cluster/records"],
     "cluster/member": ["store/etcd", "store/wal", "cluster/records"],
     "cluster": ["cluster/agent", "cluster/images", "cluster/manager", "cluster/member"],
@@ -58,6 +59,7 @@ STARTS_PROGRAMS = {
     "cli/screen.c": "xtigervncviewer",
     "cli/ssh.c": "ssh scp",
     "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
+    "cluster/heartbeat/heartbeat_link.c": "HEARTBEAT_PROGRAM",
     "cluster/images/image_driver.c": "WORKER_PROGRAM",
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import.c": "tar",
@@ -77,6 +79,8 @@ STARTS_PROGRAMS = {
 # These files find ferry's own program, and don't start it.
 FINDS_OWN_PROGRAM = {
     "api/web/files.c": "the page is beside it",
+    "base/process/own_program.c": "the other programs are beside it",
+    "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
     "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
 START = re.compile(r"\b(run_program\w*|program_start|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
@@ -84,7 +88,7 @@ OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
 OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
 OWN_MACHINE = re.compile(r"\bmachine_program_find\b|\bmachines->program\b")
-ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM)_PROGRAM\b")
+ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM|HEARTBEAT)_PROGRAM\b")
 
 def layer_of(folder):
     """The most exact entry of LAYERS for a folder, or None for what is no layer (guest/, tests/)."""

@@ -106,6 +106,8 @@ survives() {
     [ "$(machines)" = "$before" ] && ok "and the machines run on" || not_ok "and the machines run on" "$before" "$(machines)"
 }
 survives "a restart" inside systemctl restart ferryd
+stop_for_long() { inside systemctl stop ferryd && sleep 10 && [ "$(machines)" = "$before" ] && inside systemctl start ferryd; }
+survives "a stop for longer than the deadline" stop_for_long
 survives "a crash" inside systemctl kill -s KILL --kill-who=main ferryd
 dpkg-deb -R "$package" "$work/next"
 sed -i 's/^Version: .*/&+next/' "$work/next/DEBIAN/control"

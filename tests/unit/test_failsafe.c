@@ -1,10 +1,10 @@
-// The failsafe mode (cluster/agent/failsafe.h): which hosts must confirm this one, and since when
-// all of them have.
+// The failsafe mode (cluster/heartbeat/failsafe.h): which hosts must confirm this one, and since
+// when all of them have.
 #include <check.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "cluster/agent/failsafe.h"
+#include "cluster/heartbeat/failsafe.h"
 #include "tests/unit/run_suite.h"
 
 static struct failsafe failsafe;

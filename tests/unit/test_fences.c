@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "cluster/agent/failsafe.h"
+#include "cluster/heartbeat/failsafe.h"
 #include "cluster/manager/manager.h"
 #include "cluster/records/pending_cleanup.h"
 #include "tests/unit/run_suite.h"

@@ -1,6 +1,6 @@
-// The thread that keeps a host's lease (cluster/agent/host_lease.h), with a real store and the
-// control socket of a machine: which deadlines reach the machine, and when the host must register
-// again.
+// The thread for a host's lease (cluster/agent/host_lease.h) and its heartbeat, with a real store,
+// another host and the control socket of a machine: which deadlines reach the machine, and when the
+// host must register again.
 #include <check.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -8,12 +8,14 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "cluster/agent/host_lease.h"
+#include "cluster/heartbeat/confirmations.h"
 #include "cluster/records/host_directory.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
@@ -59,13 +61,21 @@ static void set_target(uint64_t of_epoch)
 {
     struct lease_target target = {.uuid = UUID, .epoch = of_epoch};
     snprintf(target.path, sizeof(target.path), "%s/control", server.directory);
-    ck_assert_int_eq(host_lease_set_targets(&lease, &target, 1), 0);
+    ck_assert_int_eq(host_lease_set_targets(&lease, &target, 1, true), 0);
+}
+
+// The host reads the times from the store, and tests may have changed them.
+static void start_without_machine(void)
+{
+    struct error err;
+    store_server_put(&server, RECORD_SETTINGS, "",
+                     &(union record_value){.settings = lease.settings});
+    ck_assert_int_eq(host_lease_start(&lease, &err), 0);
 }
 
 static void start(void)
 {
-    struct error err;
-    ck_assert_int_eq(host_lease_start(&lease, &err), 0);
+    start_without_machine();
     set_target(7);
 }
 
@@ -155,7 +165,7 @@ START_TEST(test_machines_get_their_own_epoch)
     set_target(8);
     AWAIT_WHILE (epoch != 8)
         next_deadline();
-    ck_assert_int_eq(host_lease_set_targets(&lease, NULL, 0), 0);
+    ck_assert_int_eq(host_lease_set_targets(&lease, NULL, 0, false), 0);
     AWAIT_WHILE (fgets(line, sizeof(line), connection)) // until the thread closes it
         ;
 }
@@ -163,42 +173,61 @@ END_TEST
 
 START_TEST(test_the_store_has_new_addresses)
 {
-    char addresses[200];
+    char path[100];
+    struct error err;
     next_deadline();
-    snprintf(addresses, sizeof(addresses), "%s,unix:%s/other", server.address, server.directory);
-    pthread_mutex_lock(&lease.lock);
-    snprintf(lease.learned, sizeof(lease.learned), "%s", addresses);
-    pthread_mutex_unlock(&lease.lock);
-    for (int i = 0; i < 3; i++)
-        next_deadline();
-    host_lease_stop(&lease);
-    ck_assert_str_eq(lease.records.addresses, addresses);
+    snprintf(path, sizeof(path), "unix:%s/other", server.directory);
+    int other = local_socket_listen(path + strlen("unix:"), &err), fd = -1;
+    host_lease_set_members(&lease, path);
+    store_server_set(&server, true, 0);
+    AWAIT((fd = local_socket_accept(other)) >= 0);
+    close(fd);
+    close(other);
 }
 END_TEST
 
 // Starts a host whose second renewal would only come after an hour.
 static void start_slow(void)
 {
-    struct error err;
     lease.settings.renew_ns = 3600 * NSEC_PER_SEC;
     lease.settings.deadline_ns = 4 * lease.settings.renew_ns;
-    ck_assert_int_eq(host_lease_start(&lease, &err), 0);
+    start_without_machine();
 }
 
-// The agent finds the machines after the first renewal. And ferryd renews once more at its end.
+// The agent finds the machines after the first renewal.
 START_TEST(test_a_restart_keeps_its_time)
 {
     start_slow();
-    uint64_t first = self_when(1).deadline;
+    AWAIT(self_when(1).deadline);
     set_target(7);
-    ck_assert_uint_eq(next_deadline(), first);
-    AWAIT(clock_boottime_ns() + lease.settings.deadline_ns > first + NSEC_PER_SEC);
-    host_lease_stop(&lease);
-    union record_value renewal;
-    store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
-    ck_assert_uint_eq(renewal.renewal.count, 2);
-    if (!lease.trouble[0]) // else this host was too busy for the answer
-        ck_assert_uint_gt(next_deadline(), first);
+    ck_assert_uint_eq(next_deadline(), self_when(1).deadline);
+}
+END_TEST
+
+// etcd was restored, and the member that answers hasn't noticed it. It has the machine's start (0),
+// another change with that revision (1), or not even the revision (2).
+START_TEST(test_a_lost_start_gets_no_deadline)
+{
+    union record_value owner = {.owner = {.stage = OWNER_STARTED, .epoch = _i == 1 ? 6 : 7}};
+    struct lease_target target = {.uuid = UUID, .epoch = 7, .owner_epoch = 7};
+    char trouble[RECORD_TEXT_SIZE] = "";
+    struct agent_self self;
+    store_server_put(&server, RECORD_OWNER, UUID, &owner);
+    store_server_get(&server, RECORD_OWNER, UUID, &owner);
+    target.owner_mod = owner.mod + (_i == 2 ? 1000000 : 0);
+    snprintf(target.path, sizeof(target.path), "%s/control", server.directory);
+    lease.in_etcd = true;
+    start_without_machine();
+    AWAIT(self_when(1).deadline);
+    ck_assert_int_eq(host_lease_set_targets(&lease, &target, 1, true), 0);
+    if (_i == 0) {
+        next_deadline();
+        return;
+    }
+    AWAIT_WHILE (!strstr(trouble, "has lost the start"))
+        host_lease_self(&lease, &self, trouble);
+    ck_assert_int_eq(fcntl(machine, F_SETFL, O_NONBLOCK), 0);
+    ck_assert_int_eq(local_socket_accept(machine), -EAGAIN);
 }
 END_TEST
 
@@ -516,119 +545,153 @@ START_TEST(test_a_host_that_stays_is_no_copy)
 }
 END_TEST
 
-static void learn_peer(uint64_t incarnation, enum failsafe_mode mode)
+// ---- the failsafe mode ----
+
+// One side of the questions and answers, which the test drives itself.
+struct side {
+    struct heartbeat_page page;
+    struct confirmations confirmations;
+    char address[32];
+};
+static struct side side_a, side_b;
+
+// Each side has the key "key", and knows one other host.
+static void side_open(struct side *side, const char *store, struct heartbeat_host other)
 {
-    struct record_view view;
-    struct change change;
-    record_view_init(&view);
-    change_clear(&change);
-    struct settings_record *settings = &change_put(&change, RECORD_SETTINGS, "")->settings;
-    *settings = lease.settings;
-    settings->failsafe = mode;
-    snprintf(settings->cluster, sizeof(settings->cluster), "cluster");
-    change_put(&change, RECORD_HOST_STATUS, "a")->host_status.incarnation = incarnation;
-    change_put(&change, RECORD_HOST_STATUS, "b")->host_status.incarnation = 1;
-    ck_assert_int_eq(record_view_apply(&view, &change, 1000), 0);
-    host_lease_learn(&lease, &view);
-    record_view_free(&view);
+    struct heartbeat_view *view = calloc(1, sizeof(*view) + sizeof(other));
+    union heartbeat_address address;
+    socklen_t size = sizeof(address);
+    *view = (struct heartbeat_view){.incarnation = 1, .failsafe = true, .key = "key", .count = 1};
+    snprintf(view->store, sizeof(view->store), "%s", store);
+    view->hosts[0] = other;
+    side->page.promise_count = 0;
+    confirmations_resolve("127.0.0.1:0", &address);
+    ck_assert_int_eq(confirmations_open(&side->confirmations, &side->page), 0);
+    ck_assert_int_eq(confirmations_listen(&side->confirmations, &address), 0);
+    ck_assert_int_eq(getsockname(side->confirmations.answering, &address.any, &size), 0);
+    snprintf(side->address, sizeof(side->address), "127.0.0.1:%u", ntohs(address.v4.sin_port));
+    confirmations_set_view(&side->confirmations, view, confirmations_find_peers(view));
 }
 
-// Other hosts are asked only while their confirmations could count.
-START_TEST(test_when_others_are_asked)
+static void await_datagram(int fd)
 {
-    enum { NOW = 100 }; // seconds
+    AWAIT(recv(fd, &(char){0}, 1, MSG_PEEK) > 0);
+}
+
+START_TEST(test_who_is_confirmed)
+{
     static const struct {
-        struct renewal renewal; // with times in seconds
-        uint64_t incarnation;   // in the view
-        enum failsafe_mode mode;
-        bool asks;
+        const char *store, *name; // of the host that is asked
+        const char *key;          // that the asker uses
+        uint64_t least_incarnation;
+        bool probes;
     } cases[] = {
-        {{.deadline = NOW + 50, .renewed = NOW - 10}, 1, FAILSAFE_ON, true},
-        {{.deadline = NOW + 50, .renewed = NOW - 10}, 2, FAILSAFE_ON, false},
-        {{.deadline = NOW + 50, .renewed = NOW - 10}, 1, FAILSAFE_OFF, false},
-        {{.deadline = NOW + 50, .renewed = NOW}, 1, FAILSAFE_ON, false},
-        {{.deadline = NOW - 1, .renewed = NOW - 10}, 1, FAILSAFE_ON, false},
-        {{.deadline = NOW + 50, .renewed = NOW - 10, .over = true}, 1, FAILSAFE_ON, false},
+        {"cluster/3", "b", "key", 1, false}, // only this one
+        {"another/3", "b", "key", 1, false}, {"cluster/4", "b", "key", 1, false},
+        {"cluster/3", "c", "key", 1, false}, {"cluster/3", "b", "guess", 1, false},
+        {"cluster/3", "b", "key", 2, false}, {"cluster/3", "b", "key", 1, true},
     };
-    size_t count;
-    char store[STORE_ID_SIZE];
-    uint64_t start_ns = clock_boottime_ns() - NOW * NSEC_PER_SEC;
-    lease.settings.renew_ns = 4 * NSEC_PER_SEC;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        lease.self.incarnation = 1;
-        lease.published = cases[i].renewal;
-        lease.published.deadline = start_ns + cases[i].renewal.deadline * NSEC_PER_SEC;
-        lease.published.renewed = start_ns + cases[i].renewal.renewed * NSEC_PER_SEC;
-        learn_peer(cases[i].incarnation, cases[i].mode);
-        struct failsafe_peer *peers = host_lease_peers(&lease, &count);
-        ck_assert_msg((peers != NULL) == cases[i].asks, "case %zu", i);
-        ck_assert_uint_eq(count, cases[i].asks);
-        free(peers);
-    }
-    host_lease_store(&lease, store);
-    ck_assert_str_eq(store, "cluster/3");
-    failsafe_free(&lease.failsafe);
+    struct heartbeat_host a = {.name = "a", .least_incarnation = cases[_i].least_incarnation};
+    struct heartbeat_host b = {.name = "b", .status_mod = 1};
+    side_open(&side_b, cases[_i].store, a);
+    snprintf(b.address, sizeof(b.address), "%s", side_b.address);
+    snprintf(b.key, sizeof(b.key), "%s", cases[_i].key);
+    side_open(&side_a, "cluster/3", b);
+    if (cases[_i].probes)
+        confirmations_probe(&side_a.confirmations, "a");
+    else
+        confirmations_ask(&side_a.confirmations, "a");
+    await_datagram(side_b.confirmations.answering);
+    const uint64_t between = clock_boottime_ns();
+    confirmations_receive(&side_b.confirmations, cases[_i].name);
+    ck_assert_uint_eq(side_b.page.promise_count, _i == 0);
+    if (_i == 0 || cases[_i].probes)
+        await_datagram(side_a.confirmations.asking);
+    confirmations_receive(&side_a.confirmations, "a");
+    const uint64_t since = failsafe_since(&side_a.confirmations.failsafe, clock_boottime_ns());
+    ck_assert_int_eq(since != 0, _i == 0);
+    ck_assert_uint_le(since, between);
+    ck_assert(_i || side_b.page.promises[0].at >= between);
+    confirmations_close(&side_a.confirmations);
+    confirmations_close(&side_b.confirmations);
 }
 END_TEST
 
-// Waits until the other hosts must be asked, because the store doesn't answer.
+// Waits until the host asks "b", because the store doesn't answer.
 static void lose_store(void)
 {
-    struct failsafe_peer *peers = NULL;
-    size_t count = 0;
-    union record_value renewal = {0};
-    next_deadline();
+    union record_value renewal = {0}, settings;
+    struct record_view view;
+    struct change change;
+    lease.settings.deadline_ns = 3000 * MS;
+    lease.settings.failsafe = FAILSAFE_ON;
+    snprintf(lease.settings.cluster, sizeof(lease.settings.cluster), "cluster");
+    start();
     self_when(1);
-    learn_peer(1, FAILSAFE_ON);
-    ck_assert_ptr_null(host_lease_peers(&lease, &count)); // the store answers
-    AWAIT_WHILE (renewal.renewal.seen != 1000)            // the revision of that view
+    side_open(&side_b, "cluster/3", (struct heartbeat_host){.name = "a"});
+    store_server_get(&server, RECORD_SETTINGS, "", &settings);
+    record_view_init(&view);
+    change_clear(&change);
+    change_put(&change, RECORD_HOST_STATUS, "a")->host_status.incarnation = 1;
+    change_put(&change, RECORD_HOST_STATUS, "b")->host_status.incarnation = 1;
+    struct host_record *b = &change_put(&change, RECORD_HOST, "b")->host;
+    snprintf(b->address, sizeof(b->address), "%s", side_b.address);
+    snprintf(b->heartbeat_key, sizeof(b->heartbeat_key), "key");
+    ck_assert_int_eq(record_view_apply(&view, &change, 1000), 0);
+    view.settings = settings.settings;
+    host_lease_learn(&lease, &view, 0);
+    record_view_free(&view);
+    AWAIT_WHILE (renewal.renewal.seen != 1000) // the revision of that view
         store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+    AWAIT(self_when(1).deadline);
     store_server_set(&server, true, 0);
-    AWAIT_WHILE (!peers)
-        peers = host_lease_peers(&lease, &count);
-    ck_assert_uint_eq(count, 1);
-    ck_assert_str_eq(peers[0].host, "b");
-    free(peers);
 }
 
-static void pass(uint64_t deadline)
+static bool answer_as_b(uint64_t asked_after)
 {
-    AWAIT(clock_boottime_ns() > deadline);
+    confirmations_receive(&side_b.confirmations, "b");
+    return side_b.page.promises[0].asked_at > asked_after;
 }
 
 // Without the store, the deadline follows from the time of the question that others have confirmed.
 START_TEST(test_confirmations_replace_renewals)
 {
     lose_store();
-    uint64_t asked_at = clock_boottime_ns();
-    host_lease_confirmed(&lease, "c", asked_at + 1); // it wasn't asked
-    host_lease_confirmed(&lease, "b", asked_at);
+    const uint64_t lost_at = clock_boottime_ns();
+    AWAIT(answer_as_b(lost_at));
+    const uint64_t expected = side_b.page.promises[0].asked_at + lease.settings.deadline_ns;
     uint64_t deadline = 0;
-    AWAIT_WHILE (deadline < asked_at + lease.settings.deadline_ns)
+    AWAIT_WHILE (deadline < expected)
         deadline = next_deadline();
-    ck_assert_uint_eq(deadline, asked_at + lease.settings.deadline_ns);
+    ck_assert_uint_eq(deadline, expected);
     AWAIT(host_lease_is_confirmed(&lease)); // the machines come first
-    // A deadline that has passed is final.
-    pass(deadline);
-    host_lease_confirmed(&lease, "b", clock_boottime_ns());
-    nanosleep(&(struct timespec){.tv_nsec = 300 * (long)MS}, NULL); // some attempts to renew
-    struct agent_self self = self_when(1);
-    ck_assert_uint_eq(self.deadline, deadline);
-    ck_assert(!host_lease_is_confirmed(&lease));
+    confirmations_close(&side_b.confirmations);
 }
 END_TEST
 
-// The thread is held up at the lock while it takes confirmations. The deadline passes meanwhile.
+static atomic_ulong stalls_until; // the heartbeat stands still when it has got an answer
+
+ssize_t stalling_recvfrom(int fd, void *bytes, size_t size, int flags, void *from,
+                          void *from_size) __asm__("__wrap_recvfrom");
+ssize_t stalling_recvfrom(int fd, void *bytes, size_t size, int flags, void *from, void *from_size)
+{
+    ssize_t n = syscall(SYS_recvfrom, fd, bytes, size, flags, from, from_size);
+    while (n > 0 && gettid() != getpid() && clock_boottime_ns() < stalls_until)
+        nanosleep(&(struct timespec){.tv_nsec = 20 * (long)MS}, NULL);
+    return n;
+}
+
+// The deadline passes while the heartbeat takes a confirmation. It must read the clock afterwards.
 START_TEST(test_confirmations_come_too_late)
 {
     lose_store();
-    pthread_mutex_lock(&lease.lock);
-    uint64_t deadline = lease.published.deadline;
-    pass(deadline);
-    failsafe_confirmed(&lease.failsafe, "b", clock_boottime_ns());
-    pthread_mutex_unlock(&lease.lock);
-    nanosleep(&(struct timespec){.tv_nsec = 300 * (long)MS}, NULL); // some attempts to renew
-    ck_assert_uint_eq(self_when(1).deadline, deadline);
+    const uint64_t lost_at = clock_boottime_ns();
+    stalls_until = lost_at + lease.settings.deadline_ns;
+    AWAIT(clock_boottime_ns() > lost_at + 800 * MS); // a question waits by then
+    answer_as_b(lost_at);
+    AWAIT(clock_boottime_ns() > stalls_until + 300 * MS);
+    ck_assert_uint_le(self_when(1).deadline, stalls_until);
+    confirmations_close(&side_b.confirmations);
 }
 END_TEST
 
@@ -645,8 +708,6 @@ int main(void)
     tcase_add_test(tc, test_a_host_that_stays_is_no_copy);
     tcase_add_test(tc, test_machines_get_their_own_epoch);
     tcase_add_test(tc, test_the_store_has_new_addresses);
-    tcase_add_test(tc, test_confirmations_replace_renewals);
-    tcase_add_test(tc, test_confirmations_come_too_late);
     suite_add_tcase(suite, tc);
     tc = tcase_create("first registration");
     tcase_add_checked_fixture(tc, prepare, tear_down);
@@ -661,7 +722,10 @@ int main(void)
     tcase_add_test(tc, test_a_failure_is_followed_by_an_attempt);
     tcase_add_test(tc, test_a_lost_leader_costs_one_attempt);
     tcase_add_test(tc, test_a_slow_leader_keeps_its_connection);
-    tcase_add_test(tc, test_when_others_are_asked);
+    tcase_add_loop_test(tc, test_a_lost_start_gets_no_deadline, 0, 3);
+    tcase_add_loop_test(tc, test_who_is_confirmed, 0, 7);
+    tcase_add_test(tc, test_confirmations_replace_renewals);
+    tcase_add_test(tc, test_confirmations_come_too_late);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -7,8 +7,8 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "cluster/agent/failsafe.h"
-#include "cluster/agent/renewal.h"
+#include "cluster/heartbeat/failsafe.h"
+#include "cluster/heartbeat/renewal.h"
 #include "cluster/manager/declare.h"
 #include "cluster/manager/manager.h"
 #include "tests/unit/run_suite.h"
@@ -59,21 +59,22 @@ START_TEST(test_renewal)
     ck_assert_uint_eq(registration.incarnation, 4);
     ck_assert_uint_eq(renewal.deadline, 0);
     renewal_attempt(&renewal, 1000, 5, 4, 9, &change);
-    ck_assert_uint_eq(change.compare_count, 1);
+    ck_assert_uint_eq(change.compare_count, 2);
+    ck_assert_int_eq(change.compares[1].key.kind, RECORD_SETTINGS); // until one is committed
     ck_assert_int_eq(change.compares[0].key.kind, RECORD_HOST_STATUS);
     ck_assert_uint_eq(change.compares[0].mod, 77);
     ck_assert_uint_eq(change.puts[0].value.renewal.incarnation, 4);
     ck_assert_uint_eq(change.puts[0].value.renewal.time_ms, 5);
     ck_assert_uint_eq(change.puts[0].value.renewal.start, 12);
     char *text = record_encode(RECORD_RENEWAL, &change.puts[0].value, 6);
-    ck_assert_str_eq(
-        text, "{\"count\":1,\"incarnation\":4,\"seen\":9,\"start\":12,\"time_ms\":5,\"v\":1}");
+    ck_assert_str_eq(text, "{\"count\":1,\"incarnation\":4,\"seen\":9,\"settings_mod\":0,\"start\":"
+                           "12,\"time_ms\":5,\"v\":1}");
     free(text);
     renewal_outcome(&renewal, CHANGE_UNKNOWN, 0);
     ck_assert_uint_eq(renewal.deadline, 0);
     renewal_attempt(&renewal, 3000, 5, 70000, 9, &change);
     ck_assert_uint_eq(change.puts[0].value.renewal.common_ms, 70000); // this host's clock is wrong
-    ck_assert_uint_eq(change.compare_count, 1);
+    ck_assert_uint_eq(change.compare_count, 2);
     renewal_outcome(&renewal, CHANGE_COMMITTED, 80);
     ck_assert_uint_eq(renewal.deadline, 3000 + settings.deadline_ns);
     renewal_attempt(&renewal, 10000, 5, 4, 9, &change);
@@ -178,7 +179,8 @@ START_TEST(test_register_after_a_boot)
     r.last.mod = 4;
     ck_assert_int_eq(register_at(&r, 99 + 2 * lease), -EAGAIN);
     ck_assert_int_eq(register_at(&r, 100 + 2 * lease), 1);
-    ck_assert_uint_eq(r.change.compare_count, 2);
+    ck_assert_uint_eq(r.change.compare_count, 3);
+    ck_assert_int_eq(r.change.compares[2].key.kind, RECORD_SETTINGS);
     ck_assert_uint_eq(r.change.compares[0].mod, 5);
     ck_assert_uint_eq(r.change.compares[1].mod, 4);
     const struct host_status_record *new = &r.change.puts[0].value.host_status;

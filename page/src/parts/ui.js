@@ -60,6 +60,7 @@ const TONES = {
     pending: 'warn',
     paused: 'warn',
     drained: 'warn',
+    unmanaged: 'warn',
     draining: 'busy',
     unreported: 'warn',
     failed: 'bad',

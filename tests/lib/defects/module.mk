@@ -38,7 +38,9 @@ $(B)/tests/unit/test_migrate $(B)/tests/unit/test_migrate_arbiter: $(filter-out 
     $(FAILURE_POINT_OBJS)
 
 # The programs with the defects, for tests that make processes fail, and tests/cluster/mutants.py.
-DEFECT_PROGRAMS := $(B)/defects/ferry $(B)/defects/ferry-machine $(B)/defects/ferryd
+DEFECT_PROGRAMS := $(B)/defects/ferry $(B)/defects/ferry-machine $(B)/defects/ferryd $(B)/defects/ferry-heartbeat
+$(B)/defects/ferry-heartbeat: $(HEARTBEAT_MAIN)
+$(B)/defects/ferryd: | $(B)/defects/ferry-heartbeat
 $(B)/defects/ferry-machine: $(MACHINE_MAIN)
 $(B)/defects/ferry $(B)/defects/ferryd: | $(B)/defects/ferry-machine
 $(B)/defects/ferry: $(CLI_OBJS)

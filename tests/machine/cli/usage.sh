@@ -115,7 +115,7 @@ says "a choice that has no default" 2 "*'boss' isn't one of: viewer, operator, a
 says "options come from the table of methods" 0 "*--ttl TIME*--read-only *--tenant TENANT*--out DIR*" \
     ferry cluster client-certificate --help
 says "and so do their limits" 2 "*--ttl: '4000d' is too long*" ferry cluster token create --role admin --ttl 4000d
-says "and which ones are needed" 2 "*--failsafe on|off is missing*" ferry cluster set
+says "and which ones are needed" 2 "*--role * is missing*" ferry cluster token create
 says "a method for users of a host has no --cluster" 2 "*unknown option --cluster*" ferry cluster release --cluster x
 says "a name that isn't UTF-8" 2 "*isn't valid UTF-8*" ferry cluster tenant show "$(printf '\377')"
 check "a cluster's machine takes the --restart of ferry run" sh -c \

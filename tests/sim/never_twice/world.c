@@ -338,6 +338,8 @@ static void choose_settings(struct world *world)
 {
     struct settings_record *s = &world->settings;
     settings_default(s);
+    s->mod = 1;
+    s->failsafe = FAILSAFE_OFF;
     s->lease_ns = 4 * UINT64_C(1000000000);
     s->stop_ns = UINT64_C(400000000);
     s->renew_ns = UINT64_C(400000000);

@@ -9,8 +9,8 @@
 #pragma once
 
 #include "cluster/agent/agent.h"
-#include "cluster/agent/failsafe.h"
-#include "cluster/agent/renewal.h"
+#include "cluster/heartbeat/failsafe.h"
+#include "cluster/heartbeat/renewal.h"
 #include "cluster/manager/manager.h"
 #include "tests/lib/defects/mutant.h"
 #include "tests/sim/events.h"

@@ -7,6 +7,7 @@
 // This code has no clock and no I/O. The caller passes times and answers.
 #pragma once
 
+#include "cluster/heartbeat/renewal.h"
 #include "cluster/records/view.h"
 
 // A host that could fence this one.
@@ -35,6 +36,11 @@ void failsafe_free(struct failsafe *failsafe);
 // 0, or -ENOMEM, after which the mode is off until the next call.
 int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, const char *host,
                    uint64_t incarnation);
+// Whether confirmations of these peers can extend this lease: they are of its incarnation, and no
+// renewal has claimed a later view.
+bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal);
+// The first incarnation of another host that may be confirmed: it is neither over nor revoked.
+uint64_t failsafe_least_incarnation(const struct host_status_record *status);
 // A peer has confirmed the question that was sent after `asked_at`.
 void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at);
 // Returns the time since which all peers have confirmed this host, or 0. That is `now` if there are

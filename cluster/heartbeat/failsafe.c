@@ -1,4 +1,4 @@
-#include "cluster/agent/failsafe.h"
+#include "cluster/heartbeat/failsafe.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -65,6 +65,17 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
     failsafe->on = view->settings.failsafe == FAILSAFE_ON && self && self->status.mod &&
                    self->status.incarnation == incarnation && !self->status.fenced;
     return 0;
+}
+
+bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal)
+{
+    return failsafe->on && failsafe->incarnation == renewal->incarnation &&
+           failsafe->seen >= renewal->seen;
+}
+
+uint64_t failsafe_least_incarnation(const struct host_status_record *status)
+{
+    return status->incarnation + (status->fenced || status->revoked);
 }
 
 void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at)

@@ -1,9 +1,18 @@
-#include "cluster/agent/renewal.h"
+#include "cluster/heartbeat/renewal.h"
 
 #include <stdio.h>
 #include <string.h>
 
 enum { RENEWALS_OF_COPY = 3, CLOCKS_AGREE_MS = 100 };
+
+struct lease_times lease_times_of(const struct settings_record *settings)
+{
+    return (struct lease_times){.settings_mod = settings->mod,
+                                .deadline_ns = settings->deadline_ns,
+                                .renew_ns = settings->renew_ns,
+                                .pace_ns = settings_pace_ns(settings),
+                                .timeout_ns = settings_renewal_timeout_ns(settings)};
+}
 
 void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings)
@@ -12,12 +21,32 @@ void renewal_init(struct renewal *renewal, struct registration *registration,
     *renewal = (struct renewal){
         .incarnation = status->incarnation,
         .status_mod = status->mod,
-        .deadline_ns = settings->deadline_ns,
+        .times = lease_times_of(settings),
         .count = registration->sent,
         .start = registration->start,
         .over = status->fenced,
     };
     snprintf(renewal->host, sizeof(renewal->host), "%s", registration->host);
+}
+
+bool renewal_take_grant(struct renewal *renewal, const struct renewal *grant)
+{
+    const struct renewal old = *renewal;
+    const bool is_new = old.over || old.status_mod != grant->status_mod;
+    if (is_new) {
+        *renewal = *grant;
+        renewal->record_mod = 0; // an earlier heartbeat may have sent another renewal since
+    }
+    renewal->start = grant->start;
+    renewal->count = old.count > grant->count ? old.count : grant->count;
+    renewal->seen = old.seen > grant->seen ? old.seen : grant->seen;
+    return is_new;
+}
+
+void renewal_take_times(struct renewal *renewal, const struct lease_times *times)
+{
+    if (times->settings_mod > renewal->times.settings_mod)
+        renewal->times = *times;
 }
 
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
@@ -30,6 +59,10 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     // A copy of this host, which runs in the same boot, doesn't change that record.
     if (renewal->record_mod)
         change_compare(change, RECORD_RENEWAL, renewal->host, renewal->record_mod);
+    // The times may be from a stale read, and older than those that this host has confirmed. Later
+    // renewals must succeed also if no ferryd brings new settings.
+    if (!renewal->renewed)
+        change_compare(change, RECORD_SETTINGS, "", renewal->times.settings_mod);
     struct renewal_record *record = &change_put(change, RECORD_RENEWAL, renewal->host)->renewal;
     record->incarnation = renewal->incarnation;
     record->count = ++renewal->count;
@@ -37,7 +70,12 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     // The two clocks are read one after the other, and differ a little even if they agree.
     bool agree = common_ms + CLOCKS_AGREE_MS > time_ms && common_ms < time_ms + CLOCKS_AGREE_MS;
     record->common_ms = agree ? 0 : common_ms;
-    record->seen = seen;
+    if (seen > renewal->seen)
+        renewal->seen = seen;
+    record->seen = renewal->seen;
+    record->settings_mod = renewal->times.settings_mod;
+    record->unattended = renewal->unattended;
+    memcpy(record->unreached, renewal->unreached, sizeof(record->unreached));
     record->start = renewal->start;
 }
 
@@ -49,8 +87,9 @@ void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint6
     if (outcome != CHANGE_COMMITTED)
         return;
     renewal->renewed = renewal->began;
-    if (renewal->began + renewal->deadline_ns > renewal->deadline)
-        renewal->deadline = renewal->began + renewal->deadline_ns;
+    renewal->is_confirmed = false;
+    if (renewal->began + renewal->times.deadline_ns > renewal->deadline)
+        renewal->deadline = renewal->began + renewal->times.deadline_ns;
 }
 
 uint64_t renewal_next_at(uint64_t began, uint64_t time_of_day_ns, uint64_t renew_ns)
@@ -71,11 +110,12 @@ bool renewal_needs_confirmation(const struct renewal *renewal, uint64_t now, uin
 
 bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now)
 {
-    if (renewal->over || !since || since + renewal->deadline_ns <= renewal->deadline)
+    if (renewal->over || !since || since + renewal->times.deadline_ns <= renewal->deadline)
         return false;
     if (now >= renewal->deadline)
         return false;
-    renewal->deadline = since + renewal->deadline_ns;
+    renewal->deadline = since + renewal->times.deadline_ns;
+    renewal->is_confirmed = true;
     return true;
 }
 
@@ -129,6 +169,18 @@ static int await_lease(struct registration *registration, const struct renewal_r
                      settings->lease_ns / 1000000000);
 }
 
+// ferryd is back before the fence, so the reason for the revocation is gone.
+static int renewal_cancel_revocation(const char *host, const struct host_status_record *status,
+                                     struct change *change)
+{
+    change_clear(change);
+    change_compare(change, RECORD_HOST_STATUS, host, status->mod);
+    struct host_status_record *new = &change_put(change, RECORD_HOST_STATUS, host)->host_status;
+    *new = *status;
+    new->revoked = false;
+    return 1;
+}
+
 int renewal_register(struct registration *registration, const struct host_status_record *status,
                      const struct renewal_record *last, const struct settings_record *settings,
                      uint64_t now, struct change *change, struct error *err)
@@ -151,7 +203,7 @@ int renewal_register(struct registration *registration, const struct host_status
     if (known && !replaces && (replaced || !is_own_renewal(registration, last)))
         return refuse_copy(registration, "has run", err);
     if (known && !status->fenced && same_boot)
-        return 0;
+        return status->revoked ? renewal_cancel_revocation(host, status, change) : 0;
     int r = known && !status->fenced ? await_lease(registration, last, settings, now, err) : 0;
     if (r)
         return r;
@@ -163,12 +215,13 @@ int renewal_register(struct registration *registration, const struct host_status
     new->first = replaces ? new->incarnation : status->first;
     if (!status->fenced) { // a fence has compared the last renewal, too
         change_compare(change, RECORD_RENEWAL, host, last->mod);
+        change_compare(change, RECORD_SETTINGS, "", settings->mod); // the length of the wait
         new->stopped_ms = renewal_end_ms(last, settings);
     }
     // Hosts that relied on this one during an outage go on to do so after its boot, but not after a
     // fence.
     if (status->mod && !status->fenced)
-        new->since = status->since ? status->since : status->mod;
+        new->since = host_status_since(status);
     snprintf(new->identity, sizeof(new->identity), "%s", registration->identity);
     snprintf(new->boot_id, sizeof(new->boot_id), "%s", boot_id);
     return 1;

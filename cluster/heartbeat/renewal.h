@@ -13,23 +13,41 @@
 
 #include "cluster/records/records.h"
 
+// What renewals need of the cluster's settings.
+struct lease_times {
+    uint64_t settings_mod;
+    uint64_t deadline_ns; // D
+    uint64_t renew_ns, pace_ns, timeout_ns;
+};
+struct lease_times lease_times_of(const struct settings_record *settings);
+
 struct renewal {
     char host[NAME_LIMIT + 1];
     uint64_t incarnation, status_mod;
-    uint64_t deadline_ns; // D
-    uint64_t deadline;    // absolute; 0: none yet
-    uint64_t began;       // s of the present attempt
-    uint64_t renewed;     // s of the last attempt that was committed
+    struct lease_times times;
+    uint64_t deadline; // absolute; 0: none yet
+    uint64_t began;    // s of the present attempt
+    uint64_t renewed;  // s of the last attempt that was committed
     uint64_t count;
     uint64_t record_mod; // revision of the last renewal; 0: its outcome isn't known
     uint64_t start;      // see struct registration
+    uint64_t seen;       // of its last renewal, or of an earlier process; it only grows
+    bool is_confirmed;   // the deadline is from the confirmations of other hosts
     bool over;
+    // The caller sets these for the next renewal_record.
+    bool unattended;
+    char unreached[NAME_LIMIT + 1];
 };
 
 struct registration;
 // Begins with the incarnation in `status`, the host's status record.
 void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings);
+// A heartbeat takes the result of a registration. If that is the lease which it has anyway, it goes
+// on. Otherwise this returns true, and the outcome of an attempt that is under way must be dropped.
+bool renewal_take_grant(struct renewal *renewal, const struct renewal *grant);
+// Takes the times if they are newer. No attempt may be under way.
+void renewal_take_times(struct renewal *renewal, const struct lease_times *times);
 // Fills in the transaction to send. The caller must have read `now`, and then the times of the
 // renewal_record, before. `seen` is that of its struct failsafe.
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
@@ -75,8 +93,8 @@ struct registration {
 };
 
 // Decides how this host registers. `last` is the host's last renewal, and `now` is read after it.
-// Returns 1 if *change must be committed first: at the first registration, after a boot, or after a
-// fence. Returns 0 if `status` is still valid. Errors:
+// Returns 1 if *change must be committed first: at the first registration, after a boot, a fence or
+// a revocation. Returns 0 if `status` is still valid. Errors:
 //   -EEXIST    The name belongs to another host, which isn't fenced. Its place is free after that.
 //   -EAGAIN    After a boot, the lease of the last incarnation isn't over yet. The disk may be a
 //              copy, and the other computer may still run. So only a fence, or the time of a lease

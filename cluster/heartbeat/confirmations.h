@@ -1,0 +1,44 @@
+// The questions and answers of the failsafe mode, which heartbeats exchange as UDP datagrams.
+// docs/internals/failsafe.md has the format. Nothing here blocks, except confirmations_resolve().
+#pragma once
+
+#include "cluster/heartbeat/messages.h"
+
+struct confirmation_peer {
+    const struct heartbeat_host *host; // in the view
+    union heartbeat_address address;
+    unsigned unanswered; // probes in a row
+};
+
+struct confirmations {
+    int asking, answering; // sockets; `answering` may be -1
+    uint64_t nonce;        // so that answers to an earlier process don't count
+    struct heartbeat_page *page;
+    struct heartbeat_view *view; // owned; NULL: none yet
+    struct failsafe failsafe;
+    struct confirmation_peer *peers; // in the order of failsafe.peers
+    uint64_t probe_at;               // CLOCK_BOOTTIME
+};
+
+// Turns "HOST:PORT" into an address, or into AF_UNSPEC. It may wait for a name server.
+void confirmations_resolve(const char *text, union heartbeat_address *address);
+// Returns the hosts of the view that must be asked, which the caller frees; NULL without memory. It
+// may wait for a name server.
+struct confirmation_peer *confirmations_find_peers(const struct heartbeat_view *view);
+
+// These return 0 or -errno.
+int confirmations_open(struct confirmations *confirmations, struct heartbeat_page *page);
+int confirmations_listen(struct confirmations *confirmations,
+                         const union heartbeat_address *address);
+void confirmations_close(struct confirmations *confirmations);
+// Takes ownership of the view and its peers. Earlier confirmations don't count any more.
+void confirmations_set_view(struct confirmations *confirmations, struct heartbeat_view *view,
+                            struct confirmation_peer *peers);
+
+// Asks all peers to confirm this host, whose name is `self`.
+void confirmations_ask(struct confirmations *confirmations, const char *self);
+// Checks now and then whether the peers would answer. Call it with each renewal. Returns the name
+// of a peer that doesn't, or "".
+const char *confirmations_probe(struct confirmations *confirmations, const char *self);
+// Answers questions, and notes answers in `failsafe`. Returns true if more may be waiting.
+bool confirmations_receive(struct confirmations *confirmations, const char *self);

@@ -1,0 +1,48 @@
+// The state of the heartbeat. It has two threads: the renewer waits for the store (renewer.c), and
+// the main thread serves ferryd and the other hosts (heartbeat.c).
+#pragma once
+
+#include "base/sleeper.h"
+#include "cluster/heartbeat/confirmations.h"
+#include "cluster/heartbeat/deadlines.h"
+#include "cluster/records/record_client.h"
+
+enum { HEARTBEAT_TLS_FILES = HEARTBEAT_CERTIFICATE - HEARTBEAT_CA + 1 };
+
+struct heartbeat {
+    int listener, identity, page_fd;
+    struct heartbeat_page *page;
+    struct sleeper sleeper; // of the main thread
+    struct sleeping_thread renewer;
+
+    // Guards the fields below. A thread releases it whenever it waits.
+    pthread_mutex_t lock;
+    int link;              // to ferryd, or -1
+    uint64_t unread_since; // ferryd hasn't read the reports since then; 0: it has
+    struct heartbeat_report state;
+    uint64_t term;     // grows when a grant replaces `state.renewal`
+    uint64_t renew_at; // the next attempt; 0: at once
+    uint64_t ask_at;   // the next questions to other hosts
+    uint64_t verified; // the store is known to have the owner records up to this revision
+    bool is_empty;     // ferryd has reported that the host has no machines
+    bool rests;        // without ferryd and machines, it lets the lease run out
+    bool ends;
+    struct deadlines deadlines;
+    struct confirmations confirmations;
+    struct heartbeat_view *next_view; // for the renewer, which may wait for a name server
+    char members[HEARTBEAT_ADDRESSES_SIZE];
+    int tls[HEARTBEAT_TLS_FILES]; // memory files, or -1
+    bool has_new_tls;
+
+    // Only for the renewer.
+    struct record_client records;
+    char tls_paths[HEARTBEAT_TLS_FILES][32];
+    uint64_t left_relay_for; // the last deadline for which a silent relay was given up
+};
+
+// The caller of these two holds the lock.
+void heartbeat_send_report(struct heartbeat *heartbeat);
+// Sends the present deadline to the machines.
+void heartbeat_forward(struct heartbeat *heartbeat);
+
+void *renewer_main(void *opaque);

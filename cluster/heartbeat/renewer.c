@@ -1,0 +1,226 @@
+// The heartbeat's thread that renews the lease. Its functions are called with the lock, and release
+// it while they wait for the store.
+#include <linux/sockios.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
+
+#include "base/clock.h"
+#include "cluster/heartbeat/heartbeat_internal.h"
+
+#define HANG_NS (2 * NSEC_PER_SEC) // a ferryd that reads no report for longer counts as hung
+
+static bool renewer_is_unattended(struct heartbeat *heartbeat)
+{
+    const uint64_t now = clock_boottime_ns();
+    int unread = 0;
+    if (heartbeat->link < 0)
+        return true;
+    if (ioctl(heartbeat->link, SIOCOUTQ, &unread) || !unread)
+        heartbeat->unread_since = 0;
+    else if (!heartbeat->unread_since)
+        heartbeat->unread_since = now;
+    return heartbeat->unread_since && now - heartbeat->unread_since >= HANG_NS;
+}
+
+static void renewer_take_view(struct heartbeat *heartbeat)
+{
+    struct heartbeat_view *view = heartbeat->next_view;
+    heartbeat->next_view = NULL;
+    pthread_mutex_unlock(&heartbeat->lock);
+    struct confirmation_peer *peers = confirmations_find_peers(view);
+    pthread_mutex_lock(&heartbeat->lock);
+    confirmations_set_view(&heartbeat->confirmations, view, peers);
+}
+
+static void renewer_update_client(struct heartbeat *heartbeat)
+{
+    struct record_client *records = &heartbeat->records;
+    const struct heartbeat_report *state = &heartbeat->state;
+    const char *addresses = heartbeat->members[0] ? heartbeat->members : state->setup.local;
+    // The first address is that of ferryd. If it hangs, it would cost a whole attempt.
+    if (state->renewal.unattended && strchr(addresses, ','))
+        addresses = strchr(addresses, ',') + 1;
+    if (heartbeat->has_new_tls) {
+        heartbeat->has_new_tls = false;
+        record_client_close(records);
+        for (int i = 0; i < HEARTBEAT_TLS_FILES; i++)
+            snprintf(heartbeat->tls_paths[i], sizeof(heartbeat->tls_paths[i]), "/proc/self/fd/%d",
+                     heartbeat->tls[i]);
+        records->ca = heartbeat->tls_paths[0];
+        records->key = heartbeat->tls_paths[HEARTBEAT_KEY - HEARTBEAT_CA];
+        records->certificate = heartbeat->tls_paths[HEARTBEAT_CERTIFICATE - HEARTBEAT_CA];
+    }
+    if (strcmp(addresses, records->addresses) != 0)
+        record_client_set_addresses(records, addresses);
+    records->timeout_ns = state->renewal.times.timeout_ns;
+    if (records->client)
+        store_client_set_timeout(records->client, records->timeout_ns);
+}
+
+// ---- changes that etcd has lost ----
+
+static int renewer_copy_owner(void *opaque, const struct record *record, struct error *err)
+{
+    struct lease_target *found = opaque;
+    found->owner_mod = record->value.mod;
+    found->owner_epoch = record->value.owner.epoch;
+    return 1;
+}
+
+// The member that has answered may never have seen what etcd has lost. So a renewal at `revision`
+// counts only if the store's history still has the newest owner record of this host's machines.
+static enum change_outcome renewer_verify(struct record_client *records,
+                                          const struct lease_target *newest, uint64_t revision,
+                                          struct error *err)
+{
+    struct lease_target found = {0};
+    char end[UUID_TEXT_SIZE + 1];
+    snprintf(end, sizeof(end), "%s!", newest->uuid);
+    int r = revision <= newest->owner_mod
+                ? 0
+                : record_client_visit(records, RECORD_OWNER, newest->uuid, end, newest->owner_mod,
+                                      renewer_copy_owner, &found, err);
+    if (r) // -ENODATA: the record is older than the history that members keep
+        return r == -ENODATA ? CHANGE_COMMITTED : CHANGE_UNKNOWN;
+    if (found.owner_mod == newest->owner_mod && found.owner_epoch == newest->owner_epoch)
+        return CHANGE_COMMITTED;
+    error_set(err, EUCLEAN, "the store has lost the start of machine %s", newest->uuid);
+    return CHANGE_REFUSED;
+}
+
+// Returns the machine whose record the next renewal must verify, or one without `owner_mod`. A
+// renewal that compares the one before it needn't repeat what that one has verified.
+static struct lease_target renewer_find_unverified(const struct heartbeat *heartbeat)
+{
+    const struct lease_target *newest = deadlines_newest(&heartbeat->deadlines);
+    if (!heartbeat->state.setup.in_etcd || !newest ||
+        (heartbeat->state.renewal.record_mod && newest->owner_mod <= heartbeat->verified))
+        return (struct lease_target){0};
+    return *newest;
+}
+
+// ---- renewals ----
+
+// The store's client may wait for a slow leader until after the deadline. But the leader may be
+// dead. A new connection costs a slow one a handshake, so there is only one for each renewal that
+// has succeeded. docs/internals/leases.md has the times.
+static void renewer_leave_silent_relay(struct heartbeat *heartbeat)
+{
+    const struct renewal *renewal = &heartbeat->state.renewal;
+    const uint64_t deadline = renewal->renewed + renewal->times.deadline_ns;
+    if (!heartbeat->records.client || heartbeat->left_relay_for == deadline ||
+        clock_boottime_ns() + renewal->times.deadline_ns / 2 < deadline)
+        return;
+    heartbeat->left_relay_for = deadline;
+    store_client_leave_silent_relay(heartbeat->records.client);
+}
+
+static void renewer_renew(struct heartbeat *heartbeat)
+{
+    struct heartbeat_report *state = &heartbeat->state;
+    struct renewal *renewal = &state->renewal;
+    struct record_client *records = &heartbeat->records;
+    const struct lease_target unverified = renewer_find_unverified(heartbeat);
+    const uint64_t term = heartbeat->term;
+    struct change change;
+    struct error err;
+    uint64_t revision = 0;
+    snprintf(renewal->unreached, sizeof(renewal->unreached), "%s",
+             confirmations_probe(&heartbeat->confirmations, renewal->host));
+    // The clock is read before the first attempt to send, because the deadline counts from then.
+    const uint64_t now = clock_boottime_ns();
+    renewal_attempt(renewal, now, clock_realtime_ns() / NSEC_PER_MSEC,
+                    record_client_time_ms(records), heartbeat->confirmations.failsafe.seen,
+                    &change);
+    atomic_store(&heartbeat->page->sent, renewal->count);
+    pthread_mutex_unlock(&heartbeat->lock);
+    enum change_outcome outcome = record_client_commit(records, &change, &revision, &err);
+    if (outcome == CHANGE_COMMITTED && unverified.owner_mod)
+        outcome = renewer_verify(records, &unverified, revision, &err);
+    pthread_mutex_lock(&heartbeat->lock);
+    if (term != heartbeat->term)
+        return;
+    renewal_outcome(renewal, outcome, revision);
+    snprintf(state->trouble, sizeof(state->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
+             outcome == CHANGE_COMMITTED ? "" : err.message);
+    if (outcome == CHANGE_COMMITTED && unverified.owner_mod)
+        heartbeat->verified = unverified.owner_mod;
+    if (outcome == CHANGE_REFUSED)
+        record_client_close(records);
+    if (outcome == CHANGE_UNKNOWN)
+        renewer_leave_silent_relay(heartbeat);
+    heartbeat_forward(heartbeat);
+}
+
+static void renewer_keep_spares(struct heartbeat *heartbeat)
+{
+    snprintf(heartbeat->state.member, sizeof(heartbeat->state.member), "%s",
+             store_client_member(heartbeat->records.client));
+    pthread_mutex_unlock(&heartbeat->lock);
+    store_client_keep_spares(heartbeat->records.client);
+    pthread_mutex_lock(&heartbeat->lock);
+}
+
+// Until this host is fenced, the others may need its confirmations.
+static void renewer_await_fence(struct heartbeat *heartbeat)
+{
+    const struct renewal renewal = heartbeat->state.renewal;
+    const uint64_t term = heartbeat->term;
+    struct record status;
+    struct error err;
+    pthread_mutex_unlock(&heartbeat->lock);
+    int r = record_client_get(&heartbeat->records, RECORD_HOST_STATUS, renewal.host, &status, &err);
+    pthread_mutex_lock(&heartbeat->lock);
+    if (!r && term == heartbeat->term && status.value.mod != renewal.status_mod)
+        heartbeat->state.renewal.over = true;
+}
+
+// Returns the time for the next step.
+static uint64_t renewer_step(struct heartbeat *heartbeat)
+{
+    const uint64_t time_of_day = clock_realtime_ns(), began = clock_boottime_ns();
+    struct renewal *renewal = &heartbeat->state.renewal;
+    if (!renewal->incarnation || renewal->over)
+        return began + NSEC_PER_SEC;
+    // One renewal reports that ferryd is gone, so that the host gets no machines until its fence.
+    const bool reported = renewal->unattended && renewal->record_mod;
+    renewal->unattended = renewer_is_unattended(heartbeat);
+    heartbeat->rests = reported && renewal->unattended && heartbeat->is_empty;
+    if (heartbeat->confirmations.view)
+        renewal_take_times(renewal, &heartbeat->confirmations.view->times);
+    renewer_update_client(heartbeat);
+    if (heartbeat->rests)
+        renewer_await_fence(heartbeat);
+    else
+        renewer_renew(heartbeat);
+    if (!renewal->record_mod)
+        return began + renewal->times.pace_ns;
+    if (heartbeat->state.setup.client_host && heartbeat->records.client)
+        renewer_keep_spares(heartbeat);
+    return renewal_next_at(began, time_of_day, renewal->times.renew_ns);
+}
+
+void *renewer_main(void *opaque)
+{
+    struct heartbeat *heartbeat = opaque;
+    while (!atomic_load(&heartbeat->renewer.stop)) {
+        pthread_mutex_lock(&heartbeat->lock);
+        if (heartbeat->next_view)
+            renewer_take_view(heartbeat);
+        if (clock_boottime_ns() >= heartbeat->renew_at) {
+            heartbeat->renew_at = UINT64_MAX;
+            const uint64_t next = renewer_step(heartbeat), now = clock_boottime_ns();
+            if (heartbeat->renew_at) // else the main thread wants another renewal at once
+                heartbeat->renew_at = next;
+            heartbeat->state.next_by = (next > now ? next : now) + heartbeat->records.timeout_ns;
+            heartbeat_send_report(heartbeat);
+        }
+        const uint64_t until = heartbeat->renew_at;
+        pthread_mutex_unlock(&heartbeat->lock);
+        if (until)
+            sleeper_sleep(&heartbeat->renewer.sleeper, until);
+    }
+    record_client_close(&heartbeat->records);
+    return NULL;
+}
