@@ -14,6 +14,7 @@
 #include "cluster/worker/cluster_machine.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/machine_options.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
 
@@ -49,8 +50,10 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
         return r;
     snprintf(o->config.name, sizeof(o->config.name), "%s", name);
     int created = machine_config_add_macs(&o->config, err);
+    if (!created && o->config.disk_count)
+        created = machine_options_make_absolute(&o->config, err);
     if (!created)
-        created = device_create_disks(&o->config, err);
+        created = device_create_disks(o->common.runtime_dir, &o->config, err);
     r = created < 0 ? created
         : o->config.disk_count
             ? device_call_add_disk(client, &o->config, 0, false, false, &result, err)
@@ -60,6 +63,8 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
         machine_files_undo_disks(&o->config, (unsigned)created);
     if (r)
         return error_prefix(err, "'%s'", name);
+    if (device_record_disks(o->common.runtime_dir, &o->config, err) != 0)
+        return error_prefix(err, "'%s' has got the disk, but `ferry disk ls` won't list it", name);
     if (o->common.format == OUTPUT_JSON)
         output_json_line(result);
     else

@@ -50,6 +50,7 @@ static const struct subcommand *const commands[] = {
     &command_receive,
 
     &command_net,
+    &command_disk,
     &command_ssh_config,
     &command_doctor,
     &command_version,

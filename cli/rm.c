@@ -1,8 +1,10 @@
 // ferry rm
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/ids.h"
+#include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
@@ -12,7 +14,7 @@
 
 struct rm_options {
     struct vm_options vm;
-    bool all;
+    bool all, yes;
     bool stops; // `ferry vm delete` also removes machines that run
 };
 
@@ -21,6 +23,9 @@ static const struct option_spec options[] = {
         "all", struct rm_options, all,
         "every machine that isn't running and has no disk of its own, except those of a cluster",
         .letter = 'a', .scope = OPTION_HERE),
+    FLAG_OPTION("yes", struct rm_options, yes,
+                "don't ask before snapshots are deleted, or disks that may be the only copy",
+                .letter = 'y'),
     FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
                 "keep the disks that were made from images, too", .scope = OPTION_IN_CLUSTER),
     VM_OPTION_WAIT,
@@ -29,10 +34,109 @@ static const struct option_spec options[] = {
     {0},
 };
 
+// Whether the disk may have data that the user doesn't expect to lose with this machine.
+static bool rm_is_surprising(const struct inventory_disk *disk)
+{
+    // The machine has come back to another file, so the user's own file lacks the latest data.
+    if (!disk->made_by_ferry)
+        return disk->number < 0 && !disk->read_only && disk->state != DISK_STATE_DETACHED &&
+               disk->state != DISK_STATE_CURRENT;
+    if (disk->state == DISK_STATE_UNKNOWN)
+        return disk->number < 0 || disk->is_touched;
+    return disk->state == DISK_STATE_DETACHED || disk->state == DISK_STATE_DIVERGED ||
+           disk->state == DISK_STATE_SHARED;
+}
+
+static void rm_print_plan(const struct inventory_machine *machine)
+{
+    char size[32];
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        json_auto_t *path = json_string(disk->path);
+        if (disk->is_forgotten || disk->is_missing)
+            continue;
+        // A file of the user is only mentioned if it may lack the guest's latest data.
+        if (disk->made_by_ferry ||
+            (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED &&
+             disk->state != DISK_STATE_SHARED))
+            fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
+                    disk->made_by_ferry ? "deleting the disk" : "keeping your file",
+                    output_text(path),
+                    units_format_size(disk_stamp_read(disk->path).size, size, sizeof(size)),
+                    disk_state_names[disk->state]);
+    }
+    for (size_t i = 0; i < json_array_size(machine->snapshots); i++)
+        fprintf(stderr, "%s: deleting the snapshot %s\n", machine->name,
+                output_text(json_array_get(machine->snapshots, i)));
+}
+
+static int rm_refuse(const char *name, const struct inventory_disk *disk, struct error *err)
+{
+    if (!disk->made_by_ferry)
+        return error_set(
+            err, EPERM,
+            "'%s' no longer uses '%s', and has its latest data in a file that would be "
+            "deleted (see `ferry disk ls`): say --yes if you are sure",
+            name, disk->path);
+    return error_set(err, EPERM,
+                     "'%s' may be the only copy of its data, because its state is '%s' (see `ferry "
+                     "disk ls`): say --yes to delete it with '%s'",
+                     disk->path, disk_state_names[disk->state], name);
+}
+
+// Says what will be deleted, and asks if necessary. The removal checks again, under its locks.
+static int rm_confirm(const struct rm_options *o, const char *name, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    const struct inventory_disk *surprise = NULL;
+    bool has_disks = false, has_current = false;
+    char line[16] = "";
+    int r = saved_machine_inventory(o->vm.common.runtime_dir, name, INVENTORY_EVERYTHING,
+                                    &inventory, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    if (r || !machine)
+        return r;
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        if (disk->is_forgotten || disk->is_missing)
+            continue;
+        has_disks |= disk->made_by_ferry;
+        has_current |= disk->made_by_ferry && disk->state == DISK_STATE_CURRENT;
+        if (rm_is_surprising(disk) && (!surprise || disk->made_by_ferry))
+            surprise = disk;
+    }
+    // Without a description, there is only what an interrupted command has left.
+    if ((surprise && !surprise->made_by_ferry && !has_current) ||
+        !saved_machine_exists(o->vm.common.runtime_dir, name))
+        surprise = NULL;
+    r = inventory_check_removal(&inventory, machine, err);
+    // Two damaged machines must not keep each other from being removed.
+    if (!r && has_disks && !machine->has_unknown_needs)
+        r = inventory_check_readable(&inventory, machine, err);
+    if (r)
+        return r;
+    bool can_ask = !o->yes && isatty(STDIN_FILENO);
+    if (surprise && !o->yes && !can_ask)
+        return rm_refuse(name, surprise, err);
+    if (o->vm.common.format == OUTPUT_TEXT || can_ask)
+        rm_print_plan(machine);
+    if (!can_ask || (!surprise && !json_array_size(machine->snapshots)))
+        return 0;
+    fprintf(stderr, "Continue? [y/N] ");
+    return fgets(line, sizeof(line), stdin) && (line[0] == 'y' || line[0] == 'Y')
+               ? 0
+               : error_set(err, ECANCELED, "nothing was deleted");
+}
+
 static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
     const struct common_options *common = &((const struct rm_options *)opaque)->vm.common;
-    int r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
+    int r =
+        runtime_dir_is_alive(dir, name) == 1
+            ? error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name)
+            : rm_confirm(opaque, name, err);
+    if (!r)
+        r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;
@@ -121,6 +225,8 @@ const struct subcommand command_rm = {
     .name = "rm",
     .arguments = "NAME... | --all",
     .summary = "removes ended machines, with their logs and their own disks",
+    .details = "Lists the disks and snapshots that it deletes. Files that you have named with "
+               "--disk stay.",
     .options = options,
     .hints = hints,
     OPTION_VALUES(struct rm_options),

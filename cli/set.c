@@ -24,8 +24,10 @@ struct change {
     int restart; // enum restart_policy, or UNCHANGED
     unsigned restart_limit;
     struct machine_config config;  // the saved description with the changes
+    struct machine_config before;  // and without them
     const struct runtime_dir *dir; // of this host
     struct control_client *client; // NULL: the machine doesn't run
+    unsigned removed, plugged;     // how many devices the running machine has lost and got so far
     unsigned new_disks;            // one bit for each of `added` whose image was created
     json_t *report;
     const char *name;
@@ -149,42 +151,94 @@ static int set_cpu_time(struct change *change, struct error *err)
     return r;
 }
 
-static int remove_devices(struct change *change, struct error *err)
+// A disk or network of a description.
+struct set_device {
+    const struct machine_config *config;
+    bool is_disk;
+    unsigned index;
+    char id[16];
+};
+
+static struct set_device set_device_at(const struct machine_config *config, bool is_disk,
+                                       unsigned index)
 {
-    int r = 0;
-    for (unsigned i = 0; i < change->set->removal_count && !r; i++) {
-        const char *id = change->set->removals[i];
-        if (change->client)
-            r = device_call_remove(change->client, id, false, DEVICE_REMOVE_NS, err);
-        if (!r)
-            set_options_report(change->set, change->report, change->name, change->client,
-                               "%.10s removed", id);
-    }
-    return r;
+    struct set_device device = {.config = config, .is_disk = is_disk, .index = index};
+    snprintf(device.id, sizeof(device.id), "%s%u", is_disk ? "disk" : "net",
+             is_disk ? config->disks[index].number : config->nets[index].number);
+    return device;
 }
 
-static int plug_devices(struct change *change, struct error *err)
+static unsigned set_count_added(const struct change *change)
+{
+    return change->set->added.disk_count + change->set->added.net_count;
+}
+
+// The added devices are the last ones of their kind.
+static struct set_device set_find_added(const struct change *change, unsigned i)
 {
     const struct machine_config *config = &change->config;
-    unsigned disks = change->set->added.disk_count, nets = change->set->added.net_count;
-    int r = 0;
-    for (unsigned i = 0; i < disks + nets && !r; i++) {
-        bool is_disk = i < disks;
-        // The added ones are the last.
-        unsigned index =
-            is_disk ? config->disk_count - disks + i : config->net_count - nets + i - disks;
-        json_t *result = NULL;
-        if (change->client)
-            r = is_disk
-                    ? device_call_add_disk(change->client, config, index, true, false, &result, err)
-                    : device_call_add_net(change->client, config, index, true, &result, err);
-        json_decref(result);
-        if (!r)
-            set_options_report(change->set, change->report, change->name, change->client,
-                               "%s%u added", is_disk ? "disk" : "net",
-                               is_disk ? config->disks[index].number : config->nets[index].number);
+    const unsigned disks = change->set->added.disk_count;
+    return i < disks
+               ? set_device_at(config, true, config->disk_count - disks + i)
+               : set_device_at(config, false, config->net_count + i - set_count_added(change));
+}
+
+static int set_plug(struct control_client *client, struct set_device device, struct error *err)
+{
+    json_auto_t *result = NULL;
+    return device.is_disk
+               ? device_call_add_disk(client, device.config, device.index, true, false, &result,
+                                      err)
+               : device_call_add_net(client, device.config, device.index, true, &result, err);
+}
+
+static int set_change_devices(struct change *change, struct error *err)
+{
+    for (; change->removed < change->set->removal_count; change->removed++) {
+        int r = device_call_remove(change->client, change->set->removals[change->removed], false,
+                                   DEVICE_REMOVE_NS, err);
+        if (r)
+            return r;
     }
-    return r;
+    for (; change->plugged < set_count_added(change); change->plugged++) {
+        int r = set_plug(change->client, set_find_added(change, change->plugged), err);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+// Gives the running machine the devices that it had. Returns false if that fails.
+static bool set_undo_devices(const struct change *change)
+{
+    const struct machine_config *before = &change->before;
+    struct error ignored = {0};
+    int r = 0;
+    for (unsigned i = 0; i < change->plugged; i++) {
+        struct set_device device = set_find_added(change, i);
+        r |= device_call_remove(change->client, device.id, true, DEVICE_REMOVE_NS, &ignored);
+    }
+    for (unsigned i = 0; i < before->disk_count + before->net_count; i++) {
+        bool is_disk = i < before->disk_count;
+        struct set_device device =
+            set_device_at(before, is_disk, is_disk ? i : i - before->disk_count);
+        for (unsigned k = 0; k < change->removed; k++)
+            if (strcmp(device.id, change->set->removals[k]) == 0)
+                r |= set_plug(change->client, device, &ignored);
+    }
+    return r == 0;
+}
+
+static void set_report_devices(const struct change *change)
+{
+    for (unsigned i = 0; i < change->set->removal_count; i++)
+        set_options_report(change->set, change->report, change->name, change->client,
+                           "%.10s removed", change->set->removals[i]);
+    for (unsigned i = 0; i < set_count_added(change); i++) {
+        struct set_device device = set_find_added(change, i);
+        set_options_report(change->set, change->report, change->name, change->client, "%s added",
+                           device.id);
+    }
 }
 
 // Applies what a running machine can take over. The rest waits for the next start.
@@ -199,44 +253,76 @@ static int set_apply(struct change *change, struct error *err)
                            machine_restart_names[change->restart]);
     if (!r && o->cpu_time)
         r = set_cpu_time(change, err);
-    if (!r)
-        r = remove_devices(change, err);
-    return r ? r : plug_devices(change, err);
+    set_report_devices(change);
+    return r;
 }
 
 // ---- the command ----
 
-static int set_change_machine(struct change *change, struct error *err)
+// Tries the changes on a copy of the description, before a disk is created or enlarged.
+static int set_check(struct change *change, struct error *err)
 {
     const char *runtime_dir = change->set->common.runtime_dir;
-    int r = saved_machine_edit(runtime_dir, change->name, &change->config, set_edit, change, err);
-    if (r) {
-        machine_files_undo_disks(&change->set->added, change->new_disks);
-        return error_prefix(err, "'%s'", change->name);
-    }
-    if (runtime_dir_is_alive(change->dir, change->name) == 1)
+    struct machine_config trial;
+    if (machine_config_init(&trial) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = saved_machine_read(runtime_dir, change->name, &change->before, err);
+    if (!r)
+        r = saved_machine_read(runtime_dir, change->name, &trial, err);
+    if (!r)
+        r = set_edit(&trial, change, err);
+    if (!r)
+        r = machine_config_check(&trial, err);
+    machine_config_free(&trial);
+    if (!r)
+        r = machine_files_check_devices(&change->set->added, err);
+    if (!r && runtime_dir_is_alive(change->dir, change->name) == 1)
         r = machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
                                    err);
-    if (!r)
-        r = set_apply(change, err);
-    control_client_close(change->client);
-    return r ? error_prefix(err, "'%s' is changed for its next start, but not yet now",
-                            change->name)
-             : 0;
+    return r ? error_prefix(err, "'%s'", change->name) : 0;
+}
+
+// The description is saved only if the running machine has taken the new devices.
+static int set_edit_with_devices(struct machine_config *config, void *opaque, struct error *err)
+{
+    struct change *change = opaque;
+    int r = set_edit(config, change, err);
+    if (!r && change->client)
+        r = set_change_devices(change, err);
+    return r ? r : device_record_disks(change->set->common.runtime_dir, &change->set->added, err);
+}
+
+static int set_change_machine(struct change *change, struct error *err)
+{
+    if (saved_machine_edit(change->set->common.runtime_dir, change->name, &change->config,
+                           set_edit_with_devices, change, err) != 0) {
+        bool is_undone = set_undo_devices(change);
+        machine_files_undo_disks(&change->set->added, change->new_disks);
+        return error_prefix(
+            err, "'%s'%s", change->name,
+            is_undone ? "" : " has other devices until it ends (see `ferry device list`)");
+    }
+    return set_apply(change, err)
+               ? error_prefix(err, "'%s' is changed for its next start, but not yet now",
+                              change->name)
+               : 0;
 }
 
 static int set_one(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
     struct set_options *o = opaque;
     struct change change = {.set = o, .restart = UNCHANGED, .dir = dir, .name = name};
-    if (machine_config_init(&change.config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_options_make_absolute(&o->added, err);
+    int r = machine_config_init(&change.config) != 0 || machine_config_init(&change.before) != 0
+                ? error_set(err, ENOMEM, "out of memory")
+                : machine_options_make_absolute(&o->added, err);
     if (!r && o->restart)
         r = set_read_restart(o->restart, &change.restart, &change.restart_limit, err);
     if (!r)
         r = machine_config_add_macs(&o->added, err);
-    int created = r ? r : device_create_disks(&o->added, err);
+    if (!r)
+        r = set_check(&change, err);
+    snprintf(o->added.name, sizeof(o->added.name), "%s", name);
+    int created = r ? r : device_create_disks(o->common.runtime_dir, &o->added, err);
     r = created < 0 ? created : 0;
     if (!r) {
         change.new_disks = (unsigned)created;
@@ -248,6 +334,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         if (!r && change.restart != UNCHANGED)
             start_note_boot((enum restart_policy)change.restart, &command_set);
     }
+    control_client_close(change.client);
+    machine_config_free(&change.before);
     machine_config_free(&change.config);
     return r;
 }

@@ -74,7 +74,7 @@ static int act_at_boot(const struct boot *boot, const char *name,
     const char *runtime_dir = boot->options->vm.common.runtime_dir;
     int migration = saved_migration_read(runtime_dir, name);
     bool stopped = migration == SAVED_STOPPED;
-    if (migration == SAVED_MIGRATED)
+    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
         return 0;
     if (config->temporary && (stopped || migration == SAVED_AT_HOME))
         return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);

@@ -177,8 +177,9 @@ static int enter_sandbox(struct process *p, struct error *err)
 // Opens what a machine from another host may use of this one.
 static int open_granted(struct process *p, struct error *err)
 {
-    return p->request->own_images ? machine_files_open_unlocked(&p->files, p->config, false, err)
-                                  : machine_files_open_incoming(&p->files, p->config, err);
+    return p->request->own_images
+               ? machine_files_open_unlocked(&p->files, p->config, false, err)
+               : arrival_open_files(&p->request->arrival, p->config, &p->files, err);
 }
 
 static int start_keeper(struct process *p, unsigned new_disks, struct error *err)
@@ -190,7 +191,7 @@ static int start_keeper(struct process *p, unsigned new_disks, struct error *err
                                      .new_description = p->saving.is_new && !request->again,
                                      .new_files = request->incoming != NULL,
                                      .is_next = p->saving.is_next,
-                                     .replacements = request->arrival.replacements,
+                                     .arrival = request->incoming ? &request->arrival : NULL,
                                      .restarts = (request->save || request->incoming) &&
                                                  p->saving.migration_fd >= 0 &&
                                                  !request->foreground && !request->offline,
@@ -213,10 +214,10 @@ static int create_incoming(struct process *p, struct error *err)
     int r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
     if (r)
         return r;
-    if (arrival->new_disks || !p->config->temporary)
+    if (arrival->new_disks || p->saving.is_next || !p->config->temporary)
         r = start_keeper(p, arrival->new_disks, err);
     if (r)
-        machine_files_undo_disks(p->config, arrival->new_disks);
+        arrival_undo_disks(arrival, p->config, p->request->runtime_dir);
     if (!r)
         r = open_granted(p, err);
     if (!r)

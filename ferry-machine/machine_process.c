@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/control/local_socket.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/options.h"
 #include "base/sandbox/sandbox.h"
@@ -64,6 +65,12 @@ static void on_ended(uv_async_t *ended)
 static void on_machine_event(void *opaque, enum machine_event event)
 {
     struct process *p = opaque;
+    // Before any client learns of it: from then on, a user may change the old copies of the disks.
+    if (event == MACHINE_EVENT_STOPPED &&
+        machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED) {
+        json_auto_t *status = migrate_control_status(p->migrate);
+        machine_saving_record_departure(&p->saving, p->machine, json_field_text(status, "target"));
+    }
     if (p->control)
         control_machine_event(p->control, event);
     // Without the lease, an unfinished migration can't be completed.
@@ -92,12 +99,12 @@ static int on_migration_begins(void *opaque, struct error *err)
     return machine_saving_record(&((const struct process *)opaque)->saving, SAVED_MIGRATING, err);
 }
 
-// Records where the machine is now. If it isn't certain, the record stays as it is.
+// Records that the machine is still here. If that isn't certain, the record stays as it is.
 static void record_migration(const struct process *p)
 {
     bool migrated = machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED;
-    if (!machine_is_in_doubt(p->machine))
-        machine_saving_try_record(&p->saving, migrated ? SAVED_MIGRATED : SAVED_AT_HOME);
+    if (!migrated && !machine_is_in_doubt(p->machine))
+        machine_saving_try_record(&p->saving, SAVED_AT_HOME);
 }
 
 // Ends a machine that was only started to migrate. If it isn't certain where it is, a user decides.
@@ -124,7 +131,9 @@ static int on_incoming_starting(void *opaque, struct error *err)
 {
     const struct process *p = opaque;
     keeper_tell(p->keeper, p->request->lease ? KEEPER_UNDECIDED : KEEPER_STARTING);
-    return p->saving.is_next ? keeper_await_answer(p->keeper, err) : 0;
+    int r = p->saving.is_next ? keeper_await_answer(p->keeper, err) : 0;
+    // The guest must not write to a disk that counts as incomplete, and may be deleted.
+    return r || !p->saving.is_arriving ? r : machine_saving_record(&p->saving, SAVED_MIGRATED, err);
 }
 
 static void on_incoming_started(void *opaque)
@@ -132,8 +141,8 @@ static void on_incoming_started(void *opaque)
     struct process *p = opaque;
     p->started = time(NULL);
     log_info("the machine was migrated to this host");
-    keeper_tell(p->keeper, KEEPER_STARTED);
     machine_saving_try_record(&p->saving, SAVED_AT_HOME);
+    keeper_tell(p->keeper, KEEPER_STARTED);
     if (p->request->started)
         p->request->started(p->request->opaque, p->config->name);
     end_offline(p);

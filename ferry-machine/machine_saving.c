@@ -8,6 +8,7 @@
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/snapshots/snapshots.h"
+#include "vmm/machine_migration.h"
 
 // Another program may use the port for `ferry ssh` by now. The description is saved only if the
 // port changes: `ferry set` may have changed it since it was read.
@@ -40,7 +41,9 @@ static bool machine_saving_has_same_disks(const struct machine_config *old,
 {
     bool same = old->disk_count == config->disk_count;
     for (unsigned i = 0; same && i < config->disk_count; i++)
-        same = strcmp(old->disks[i].path, config->disks[i].path) == 0;
+        same =
+            strcmp(old->disks[i].path, config->disks[i].path) == 0 &&
+            disk_identity_compare(&old->disks[i].identity, &config->disks[i].identity) == DISK_SAME;
     return same;
 }
 
@@ -80,22 +83,70 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
 {
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
     const struct arrival *arrival = &saving->request->arrival;
-    if (saved_migration_read(runtime_dir, name) != SAVED_MIGRATED)
-        return error_set(
-            err, EEXIST,
-            "'%s' is here, too, and may be newer than the machine that arrives: remove "
-            "it first (ferry rm %s)",
-            name, name);
+    int migration = saved_migration_read(runtime_dir, name);
+    saving->is_arriving = migration == SAVED_ARRIVING;
+    if (migration != SAVED_MIGRATED && !saving->is_arriving)
+        return error_set(err, EEXIST,
+                         "'%s' is here, too, and may be newer than the machine that arrives, or "
+                         "have diverged: remove "
+                         "it first (ferry rm %s)",
+                         name, name);
     int r = take_images(saving, old, err);
     if (!r)
         r = take_login(saving, err);
-    saving->is_next = !r && arrival->new_disks;
+    bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
+    saving->is_next = !r && (arrival->new_disks || !has_same_disks);
     if (saving->is_next)
         return saved_machine_write_next(runtime_dir, saving->config, err);
-    // This host may reach a disk where the other one has copied it, and still have the old one.
-    bool is_same = !arrival->login && !saving->request->offline &&
-                   machine_saving_has_same_disks(old, saving->config);
+    bool is_same = !arrival->login && !saving->request->offline;
     return r || is_same ? r : saved_machine_write(runtime_dir, saving->config, err);
+}
+
+// Gives a UUID to each disk that has none. Returns one bit for each of these, or -errno.
+static int machine_saving_identify(struct machine_config *config, struct error *err)
+{
+    int identified = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (disk_identity_is_set(&config->disks[i].identity))
+            continue;
+        int r = disk_identity_create(&config->disks[i].identity, err);
+        if (r)
+            return r;
+        identified |= 1 << i;
+    }
+    return identified;
+}
+
+// The disks of ferry 0.2.0 get their UUIDs now. On a full file system, the machine starts without.
+static int machine_saving_take_disks(const struct machine_saving *saving, struct error *err)
+{
+    const char *runtime_dir = saving->request->runtime_dir;
+    struct machine_config *config = saving->config;
+    struct error why = {0};
+    char root[PATH_MAX];
+    int r = saved_machine_root(runtime_dir, root, err);
+    if (!r)
+        r = inventory_take(root, config, err);
+    int identified = r ? r : machine_saving_identify(config, err);
+    if (identified <= 0 || saved_machine_write(runtime_dir, config, &why) == 0)
+        return identified < 0 ? identified : 0;
+    log_warning("the disks have no UUIDs yet: %s", why.message);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (identified & 1 << i)
+            config->disks[i].identity = (struct disk_identity){0};
+    return 0;
+}
+
+static int machine_saving_check_disks(const struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    char root[PATH_MAX];
+    // Without a data directory, there are no machines that could have left.
+    if (request->lease || !saving->config->disk_count ||
+        saved_machine_root(request->runtime_dir, root, NULL) != 0)
+        return 0;
+    return inventory_check_usable(root, saving->config, request->force || saving->config->force,
+                                  err);
 }
 
 // Prepares the data directory for another start. That needs space only if the port has changed or
@@ -108,6 +159,8 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
         request->force ? 0 : saved_migration_check(request->runtime_dir, saving->config->name, err);
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, saving->config->name), err);
+    if (!r)
+        r = machine_saving_take_disks(saving, err);
     if (!r)
         r = machine_saving_record(saving, SAVED_AT_HOME, err);
     if (r)
@@ -127,7 +180,9 @@ static int save_arrival(struct machine_saving *saving, struct error *err)
         return fd;
     saving->is_new = true;
     saving->migration_fd = fd;
-    int r = saved_migration_write(fd, SAVED_MIGRATED, err);
+    saving->is_arriving = saving->request->arrival.new_disks != 0;
+    int r = migration_record_write(fd, saving->is_arriving ? SAVED_ARRIVING : SAVED_MIGRATED, NULL,
+                                   err);
     if (!r)
         r = take_images(saving, NULL, err);
     if (!r)
@@ -167,8 +222,9 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
     const char *name = saving->config->name;
     if (request->incoming && !request->lease)
         return machine_saving_receive(saving, err);
-    if (!request->save)
-        return 0;
+    int r = machine_saving_check_disks(saving, err);
+    if (r || !request->save)
+        return r;
     saving->migration_fd =
         request->record ? request->record
                         : saved_migration_open(request->runtime_dir, name, !request->again, err);
@@ -176,15 +232,14 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
         return saving->migration_fd;
     if (request->again)
         return prepare_again(saving, err);
-    int r = saved_machine_check_new(request->runtime_dir, saving->config, err);
-    for (unsigned i = 0; i < saving->config->disk_count && !r; i++)
-        if (!disk_identity_is_set(&saving->config->disks[i].identity))
-            r = disk_identity_create(&saving->config->disks[i].identity, err);
-    if (r)
+    r = saved_machine_check_new(request->runtime_dir, saving->config, err);
+    if (!r)
+        r = machine_saving_identify(saving->config, err);
+    if (r < 0)
         return r;
     saving->is_new = true;
     r = saved_machine_write(request->runtime_dir, saving->config, err);
-    return r ? r : saved_migration_write(saving->migration_fd, SAVED_AT_HOME, err);
+    return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
 }
 
 int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,
@@ -192,13 +247,34 @@ int machine_saving_record(const struct machine_saving *saving, enum saved_migrat
 {
     if (migration == SAVED_AT_HOME && saving->request->offline)
         migration = SAVED_STOPPED; // no restart policy may start it
-    return saving->migration_fd < 0 ? 0
-                                    : saved_migration_write(saving->migration_fd, migration, err);
+    return saving->migration_fd < 0
+               ? 0
+               : migration_record_write(saving->migration_fd, migration, NULL, err);
 }
 
 void machine_saving_try_record(const struct machine_saving *saving, enum saved_migration migration)
 {
     struct error err = {0};
     if (machine_saving_record(saving, migration, &err) != 0)
+        log_error("%s", err.message);
+}
+
+void machine_saving_record_departure(const struct machine_saving *saving, struct machine *machine,
+                                     const char *target)
+{
+    const struct machine_config *config = machine_config(machine);
+    struct error err = {0};
+    if (saving->migration_fd < 0)
+        return;
+    json_auto_t *departure = json_pack("{s:s, s:[]}", "target", target, "disks");
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct stat st;
+        json_t *disk = json_pack("{s:b}", "copied", machine_disk_is_disowned(machine, i, &st));
+        const struct disk_stamp stamp = disk_stamp_of(&st);
+        disk_stamp_to_json(&stamp, disk);
+        disk_identity_to_json(&config->disks[i].identity, disk);
+        json_array_append_new(json_object_get(departure, "disks"), disk);
+    }
+    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, departure, &err) != 0)
         log_error("%s", err.message);
 }

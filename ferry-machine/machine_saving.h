@@ -12,6 +12,7 @@ struct machine_saving {
     int migration_fd; // the record of its migrations; -1 for none. The caller closes it
     bool is_new;      // the description in the data directory is that of this process
     bool is_next;     // it replaces that of an old copy when the machine runs here
+    bool is_arriving; // the record says that the disks are incomplete
 };
 
 // Call this when the machine has its name, so that no other process can start it.
@@ -22,3 +23,6 @@ int machine_saving_record(const struct machine_saving *saving, enum saved_migrat
                           struct error *err);
 // The same where the machine goes on without it: a failure is logged.
 void machine_saving_try_record(const struct machine_saving *saving, enum saved_migration migration);
+// Records that the machine now runs at the address `target`, and with which disks it has left.
+void machine_saving_record_departure(const struct machine_saving *saving, struct machine *machine,
+                                     const char *target);

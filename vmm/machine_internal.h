@@ -118,6 +118,7 @@ struct machine {
     int map_fds[MACHINE_DISKS_LIMIT]; // the same for the maps of overlays; else -1
     // The epochs for which this process has claimed the disks last; 0 for never.
     uint64_t claimed_epochs[MACHINE_DISKS_LIMIT];
+    unsigned disowned_disks;     // one bit for each disk that has left as a copy
     struct block_rings *rings;   // for the disks' I/O
     unsigned holds;              // migrations and snapshots in progress: no reset
     bool incoming;               // RAM and state come from another host or a file

@@ -102,6 +102,8 @@ int machine_find_file(const struct machine *machine, const char *path, int *disk
 int machine_disks_complete(struct machine *machine, unsigned disks, struct error *err);
 // They say that the disks of this host are old copies, because the machine runs on the target.
 void machine_disks_disown(struct machine *machine, unsigned disks);
+// Whether the disk is one of those. `st` then returns the status of its file, or zeroes.
+bool machine_disk_is_disowned(const struct machine *machine, unsigned index, struct stat *st);
 
 // Returns the size of a disk and the time of its last change. Fails if its files lack something
 // that the guest has written. `flush` makes them durable first. The machine is halted.
@@ -142,3 +144,4 @@ unsigned machine_writers_share(struct machine *machine);
 // Keeps those vCPUs out of the guest for `thousandths` of the time, so that a migration can keep up
 // with their writes. 0 ends this. Any thread.
 void machine_throttle(struct machine *machine, unsigned thousandths);
+#include <sys/stat.h>

@@ -11,6 +11,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "host/images/catalogue.h"
+#include "host/machines/saved_machine.h"
 
 enum { DIGEST_SHOWN = 12 };
 
@@ -214,7 +215,10 @@ static const struct subcommand image_search = {
 static int image_remove_one(const struct image_options *o, struct image_store *store,
                             const char *name, struct error *err)
 {
-    int r = image_store_remove(store, name, err);
+    auto_inventory struct inventory inventory = {0};
+    int r = saved_machine_protect_images(o->common.runtime_dir, &inventory, store, err);
+    if (!r)
+        r = image_store_remove(store, name, err);
     if (!r)
         output_name(name, "removed", o->common.format);
     return r;
@@ -255,7 +259,12 @@ static int image_prune_all(const struct image_options *o, struct image_store *st
 {
     struct pruned pruned = {.format = o->common.format};
     char size[32];
-    int r = image_store_prune(store, on_removed, &pruned, err);
+    auto_inventory struct inventory inventory = {0};
+    int r = saved_machine_protect_images(o->common.runtime_dir, &inventory, store, err);
+    if (!r)
+        r = inventory_check_readable(&inventory, NULL, err);
+    if (!r)
+        r = image_store_prune(store, on_removed, &pruned, err);
     if (!r && o->common.format == OUTPUT_TEXT)
         fprintf(stderr, "freed %s\n", units_format_size(pruned.bytes, size, sizeof(size)));
     return r;

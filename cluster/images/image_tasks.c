@@ -12,6 +12,7 @@
 #include "cluster/images/image_wire.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/images/pieces.h"
+#include "host/machines/saved_machine.h"
 
 enum {
     WAIT_SECONDS = 3600, // for the download of another host, which may only pretend
@@ -31,14 +32,19 @@ static void image_task_begin(void)
 // This polls, because flock() can't wait with a timeout, and nothing else reports a free lock.
 static int image_task_remove(struct image_site *site, const char *digest, struct error *err)
 {
+    auto_inventory struct inventory inventory = {0};
+    struct image_store store = *site->store;
+    int r = saved_machine_protect_images(NULL, &inventory, &store, err);
+    if (r)
+        return r;
     for (unsigned tries = 1;; tries++) {
         struct image image;
-        int r = image_store_remove(site->store, digest, err);
+        r = image_store_remove(&store, digest, err);
         if (r != -EBUSY || tries == REMOVAL_TRIES ||
             image_store_find(site->store, digest, &image, NULL))
             return r;
         image_release(&image);
-        if (image.users)
+        if (image.users || inventory_check_image(&inventory, image.path, NULL) != 0)
             return r;
         sleep(1);
     }

@@ -13,6 +13,7 @@
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
+#include "host/images/store_internal.h"
 
 static int disk_files_unlink(const char *path)
 {
@@ -71,6 +72,17 @@ void disk_files_undo_creation(const char *path)
     disk_files_delete(path, &facts, NULL);
 }
 
+// The description goes first. If this is interrupted, the rest can't start: the record of a
+// migration may be gone already.
+int disk_files_delete_machine_directory(const char *path, struct error *err)
+{
+    auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    int r = dir < 0 ? -errno : image_remove_tree(dir, "description.json");
+    if (!r)
+        r = image_remove_tree(AT_FDCWD, path);
+    return r && r != -ENOENT ? error_set_errno(err, -r, "removing '%s'", path) : 0;
+}
+
 // Access control lists and security labels are extended attributes.
 static int disk_files_copy_attributes(int from, int to)
 {
@@ -113,6 +125,18 @@ int disk_files_delete_map(const char *path)
     if (!r)
         r = disk_files_unlink(map);
     return r ? r : sync_directory_of(map);
+}
+
+int disk_files_open_in_place(const char *path, uint64_t size, bool keeps_contents,
+                             struct error *err)
+{
+    int fd = path_open(path, O_RDWR | O_NOCTTY | O_CLOEXEC, 0);
+    int r = fd < 0 ? fd : disk_files_delete_map(path);
+    if (!r && ((!keeps_contents && ftruncate(fd, 0) != 0) || ftruncate(fd, (off_t)size) != 0))
+        r = -errno;
+    if (r && fd >= 0)
+        close(fd);
+    return r ? error_set_errno(err, -r, "overwriting the old copy '%s'", path) : fd;
 }
 
 static int disk_files_move_map(const char *staged, const char *path)

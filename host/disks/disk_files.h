@@ -15,6 +15,9 @@ int disk_files_delete(const char *path, const struct disk_facts *facts, struct e
 // Deletes an image that the caller has just created, and to which no guest has written, unless
 // another process uses it.
 void disk_files_undo_creation(const char *path);
+// Deletes a machine's data directory with its snapshots, after the inventory has dealt with the
+// disks. Returns 0 or -errno with a message.
+int disk_files_delete_machine_directory(const char *path, struct error *err);
 
 // Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that
 // exists. Returns 0 or -errno.
@@ -24,6 +27,11 @@ int disk_files_copy_access(const char *path, const char *staged);
 // image has a map. The caller has asked the rules, and has recorded its decision: after a crash it
 // calls this again if `staged` still exists. Returns 0 or -errno with a message.
 int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err);
+// Opens an image that is about to get new contents, deletes its map, and sets its size in bytes.
+// Without `keeps_contents`, it then reads as zeroes. The caller has asked the rules, and has
+// recorded the image as incomplete. Returns a descriptor, or -errno with a message.
+int disk_files_open_in_place(const char *path, uint64_t size, bool keeps_contents,
+                             struct error *err);
 // Deletes the map of an image whose contents are about to be overwritten. Returns 0 or -errno.
 int disk_files_delete_map(const char *path);
 

@@ -68,6 +68,7 @@ int image_store_open(struct image_store *store, const char *path, struct error *
         return r;
     }
     store->fd = fd;
+    store->check_unneeded = NULL;
     return 0;
 }
 
@@ -95,6 +96,8 @@ int image_store_lock(const struct image_store *store, struct error *err)
 
 // ---- machines that use an image ----
 
+#define FILE_USER "FILE" // in the place of a machine's name
+
 struct user_count {
     int users; // the directory "users"
     unsigned count;
@@ -116,6 +119,10 @@ static int count_user(const char *entry, void *opaque)
     }
     if (found->count++ || n <= 0)
         return 0;
+    if (strncmp(entry, FILE_USER, strlen(FILE_USER)) == 0) {
+        snprintf(found->first, NAME_MAX + 1, "%.*s", NAME_MAX, target);
+        return 0;
+    }
     char *end = strrchr(target, '/');
     if (end)
         *end = 0;
@@ -318,20 +325,16 @@ int image_store_list(const struct image_store *store,
 
 // The link in the machine's directory is what the record points to. So a new machine with the same
 // directory and another image does not count as a user of this one.
-int image_store_use(const struct image_store *store, const struct image *image,
-                    const char *data_directory, struct error *err)
+// Adds a link to `mark`, which counts as long as that file exists.
+static int image_store_add_user(const struct image_store *store, const struct image *image,
+                                const char *name, const char *user, const char *mark,
+                                struct error *err)
 {
-    char directory[PATH_MAX], mark[PATH_MAX + 32], record[PATH_MAX], there[PATH_MAX + 32];
-    if (!realpath(data_directory, directory))
-        return error_set_errno(err, errno, "data directory '%s'", data_directory);
-    snprintf(mark, sizeof(mark), "%s/image-%.12s", directory, image->digest);
-    if (symlink(image->path, mark) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "making '%s'", mark);
+    char record[PATH_MAX], there[PATH_MAX + 32];
     snprintf(record, sizeof(record), "images/%s/users", image->digest);
     if (mkdirat(store->fd, record, 0700) != 0 && errno != EEXIST)
         return error_set_errno(err, errno, "making '%s/%s'", store->path, record);
-    const char *name = strrchr(directory, '/') + 1;
-    uint32_t sum = crc32c(0, directory, strlen(directory));
+    uint32_t sum = crc32c(0, user, strlen(user));
     for (;; sum++) {
         snprintf(record, sizeof(record), "images/%s/users/%.100s-%08x", image->digest, name, sum);
         if (symlinkat(mark, store->fd, record) == 0)
@@ -343,4 +346,22 @@ int image_store_use(const struct image_store *store, const struct image *image,
         if (strcmp(there, mark) == 0)
             return 0;
     }
+}
+
+int image_store_use(const struct image_store *store, const struct image *image,
+                    const char *data_directory, struct error *err)
+{
+    char directory[PATH_MAX], mark[PATH_MAX + 32];
+    if (!realpath(data_directory, directory))
+        return error_set_errno(err, errno, "data directory '%s'", data_directory);
+    snprintf(mark, sizeof(mark), "%s/image-%.12s", directory, image->digest);
+    if (symlink(image->path, mark) != 0 && errno != EEXIST)
+        return error_set_errno(err, errno, "making '%s'", mark);
+    return image_store_add_user(store, image, strrchr(directory, '/') + 1, directory, mark, err);
+}
+
+int image_store_use_for_file(const struct image_store *store, const struct image *image,
+                             const char *path, struct error *err)
+{
+    return image_store_add_user(store, image, FILE_USER, path, path, err);
 }

@@ -47,6 +47,10 @@ enum {
 struct image_store {
     int fd;
     char path[PATH_MAX];
+    // Optional: fails with a message if something needs the image's disk at `path`, besides the
+    // machines of image_store_use() (host/disks/inventory.h).
+    int (*check_unneeded)(const void *opaque, const char *path, struct error *err);
+    const void *opaque;
 };
 
 // Opens `path`. If it is NULL, uses $FERRY_IMAGE_DIR, or "images" in the data directory
@@ -147,6 +151,9 @@ json_t *image_read_machine(const struct image *image);
 // one in the directory (image-DIGEST). The record ends when the directory is removed.
 int image_store_use(const struct image_store *store, const struct image *image,
                     const char *data_directory, struct error *err);
+// Records that the overlay at the absolute `path` needs the image, until that file is deleted.
+int image_store_use_for_file(const struct image_store *store, const struct image *image,
+                             const char *path, struct error *err);
 
 // Calls visit() for each image, those with names first, until it returns non-zero. Returns 0, the
 // result of visit(), or -errno with a message.

@@ -35,10 +35,15 @@ static int remove_image(const struct image_store *store, struct image *image, st
 static int refuse_used(const struct image_store *store, const struct image *image,
                        struct error *err)
 {
-    char user[NAME_MAX + 1];
+    char user[NAME_MAX + 1] = "", path[PATH_MAX + IMAGE_DIGEST_SIZE + 16];
     unsigned users = image_store_count_users(store, image->digest, user);
+    snprintf(path, sizeof(path), "%s/images/%s/disk", store->path, image->digest);
     if (!users)
-        return 0;
+        return store->check_unneeded ? store->check_unneeded(store->opaque, path, err) : 0;
+    if (user[0] == '/')
+        return error_set(err, EBUSY,
+                         "image '%s' is the base of the disk '%s': delete that file first",
+                         *image->name ? image->name : image->digest, user);
     return error_set(err, EBUSY,
                      "image '%s' is the base of the disk of %u machine%s: remove '%s' first "
                      "(ferry rm %s)",
@@ -85,7 +90,7 @@ static int prune_image(const char *entry, void *opaque)
     if (!image_digest_is_valid(entry) ||
         image_store_open_image(pruning->store, entry, &image, NULL, NULL) != 0)
         return 0;
-    if (image.users) {
+    if (refuse_used(pruning->store, &image, NULL) != 0) {
         image_release(&image);
         return 0;
     }

@@ -30,8 +30,6 @@
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
-#define OTHER ".2" // what one of a disk's two paths has at its end
-
 // Finds the file that the source has marked. It has that file open, so it already has what it gets
 // here. `path` returns the file's path without symbolic links: others may be able to change those.
 static bool find_marked(const struct disk_config *disk, uint64_t mark, char path[PATH_MAX])
@@ -108,13 +106,13 @@ static int choose_path(const struct arrival *arrival, const char *runtime_dir, c
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s'", arrival->directory);
 }
 
-void arrival_other_path(const char *path, char other[PATH_MAX])
+// Whether the disk can be made from its base here too. That needn't be the same file as the
+// source's, because the source compares the contents.
+static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
 {
-    size_t length = strlen(path), end = strlen(OTHER);
-    if (length > end && strcmp(path + length - end, OTHER) == 0)
-        snprintf(other, PATH_MAX, "%.*s", (int)(length - end), path);
-    else
-        snprintf(other, PATH_MAX, "%.*s" OTHER, (int)(PATH_MAX - end - 1), path);
+    struct stat base;
+    return disk->base && block_map_cluster_size(size) == BLOCK_CHANGES_CLUSTER &&
+           stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
 }
 
 // Returns the disk that the machine had on this host before, or NULL.
@@ -126,41 +124,80 @@ static struct disk_config *find_old_disk(struct machine_config *old, unsigned nu
     return NULL;
 }
 
-static int choose_disk(struct arrival *arrival, struct grants *grants,
-                       struct migration_target *target, unsigned index, const char *runtime_dir,
-                       struct machine_config *old, struct error *err)
+// The arguments of arrival_choose_files(), and what this host knows of the machine.
+struct choice {
+    struct arrival *arrival;
+    struct grants *grants;
+    struct migration_target *target;
+    const char *runtime_dir;
+    const struct inventory *inventory;
+    // Both are NULL unless the machine was here before.
+    const struct inventory_machine *machine;
+    struct machine_config *old;
+};
+
+// A read-only file of the user needs no copy when its machine comes back. The source compares all
+// of its contents.
+static bool arrival_can_reuse(const struct inventory_disk *copy, const struct disk_config *disk,
+                              const struct migrate_disk *offered)
 {
-    struct machine_config *config = migration_target_config(target);
+    return copy && copy->read_only && !copy->made_by_ferry && !copy->base && disk->read_only &&
+           !disk->base && offered->mark && copy->stamp.size / 512 == offered->size / 512 &&
+           disk_stamp_compare(&copy->stamp, copy->path) != DISK_WRITTEN;
+}
+
+// Gives the new disk a base of this host, or none. A map has to lie beside the image, so a symbolic
+// link gets no base.
+static int arrival_choose_base(const struct choice *c, unsigned index, const char *path,
+                               const struct inventory_disk *copy, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(c->target)->disks[index];
+    const uint64_t size = migration_target_disk(c->target, index)->size;
+    struct image image;
+    struct stat st;
+    bool is_allowed = c->arrival->may_use_images &&
+                      c->arrival->disks.ways[index] != INCOMING_IN_PLACE &&
+                      (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
+    if (is_allowed && find_image(disk, size, &image)) {
+        image_release(&image);
+        return machine_option_set_text(&disk->base, image.path, err);
+    }
+    if (is_allowed && copy && arrival_has_base(&(struct disk_config){.base = copy->base}, size))
+        return machine_option_set_text(&disk->base, copy->base, err);
+    free(disk->base);
+    disk->base = NULL;
+    return 0;
+}
+
+static int arrival_choose_disk(const struct choice *c, unsigned index, struct error *err)
+{
+    struct arrival *arrival = c->arrival;
+    struct machine_config *config = migration_target_config(c->target);
     struct disk_config *disk = &config->disks[index];
-    const struct migrate_disk *offered = migration_target_disk(target, index);
-    const struct disk_config *old_disk = find_old_disk(old, disk->number);
-    char path[PATH_MAX], other[PATH_MAX];
-    if (is_granted(grants, disk->number))
+    const struct migrate_disk *offered = migration_target_disk(c->target, index);
+    char path[PATH_MAX];
+    if (is_granted(c->grants, disk->number))
         return 0;
     if (!disk->base && find_marked(disk, offered->mark, path)) {
         arrival->marked_disks |= 1u << index;
-        return grant_marked(grants, disk, path, old_disk, err);
+        return grant_marked(c->grants, disk, path, find_old_disk(c->old, disk->number), err);
     }
     if (!arrival->may_bring_disks || !offered->size)
         return 0;
-    int r = choose_path(arrival, runtime_dir, config->name, disk->number, path, err);
-    if (r)
-        return r;
-    arrival_other_path(path, other);
-    bool is_here = old_disk && strcmp(old_disk->path, path) == 0;
-    if (is_here || (old_disk && strcmp(old_disk->path, other) == 0))
-        arrival->replacements |= 1u << index;
-    struct image image;
-    bool has_image = arrival->may_use_images && find_image(disk, offered->size, &image);
-    r = grant(grants, disk, is_here ? other : path, has_image ? image.path : NULL, err);
-    if (has_image) {
-        image_release(&image);
-    } else {
-        free(disk->base);
-        disk->base = NULL;
-    }
+    const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
+    if (arrival_can_reuse(copy, disk, offered))
+        return grant(c->grants, disk, copy->path, NULL, err);
+    // ferry 0.2.0 sends no UUID. Then nothing proves that a file here is an old copy of the disk.
+    int r = disk_identity_is_set(&disk->identity) ? 0 : disk_identity_create(&disk->identity, err);
+    if (!r)
+        r = choose_path(arrival, c->runtime_dir, config->name, disk->number, path, err);
+    if (!r)
+        r = incoming_disks_choose(&arrival->disks, c->inventory, c->machine, config, index,
+                                  arrival->directory != NULL, path, err);
+    if (!r)
+        r = arrival_choose_base(c, index, path, copy, err);
     arrival->new_disks |= 1u << index;
-    return r;
+    return r ? r : grant(c->grants, disk, path, disk->base, err);
 }
 
 // Only subtracts, because the source chooses the sizes.
@@ -203,9 +240,23 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
     struct machine_config old;
     char path[PATH_MAX];
     bool was_here = saved_machine_read_same(runtime_dir, config, &old);
-    int r = 0;
+    auto_inventory struct inventory inventory = {0};
+    int r = was_here && config->disk_count
+                ? saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err)
+                : 0;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    // A machine that hasn't left is refused later, as a whole.
+    bool has_left =
+        machine && (machine->migration == SAVED_MIGRATED || machine->migration == SAVED_ARRIVING);
+    const struct choice choice = {.arrival = arrival,
+                                  .grants = grants,
+                                  .target = target,
+                                  .runtime_dir = runtime_dir,
+                                  .inventory = &inventory,
+                                  .machine = has_left ? machine : NULL,
+                                  .old = was_here ? &old : NULL};
     for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = choose_disk(arrival, grants, target, i, runtime_dir, was_here ? &old : NULL, err);
+        r = arrival_choose_disk(&choice, i, err);
     if (was_here)
         machine_config_free(&old);
     if (!r)
@@ -220,7 +271,7 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
     return r ? r : grants_add_net_pattern(grants, "user", err);
 }
 
-// Keeps the image as long as the machine exists.
+// Keeps a base that is an image of the store as long as the machine exists.
 static int use_image(const char *runtime_dir, const char *name, const char *path, struct error *err)
 {
     struct image_store store;
@@ -231,8 +282,7 @@ static int use_image(const char *runtime_dir, const char *name, const char *path
         r = image_store_open(&store, NULL, err);
     if (r)
         return r;
-    r = image_store_find_path(&store, path, &image, err);
-    if (!r) {
+    if (image_store_find_path(&store, path, &image, NULL) == 0) {
         r = image_store_use(&store, &image, directory, err);
         image_release(&image);
     }
@@ -241,26 +291,26 @@ static int use_image(const char *runtime_dir, const char *name, const char *path
 }
 
 // Creates the disk, from the image if there is one, and gives it to the target.
-static int arrival_create_disk(struct migration_target *target, unsigned index, struct error *err)
+static int arrival_create_disk(struct migration_target *target, unsigned index, const char *path,
+                               struct error *err)
 {
     struct disk_config *disk = &migration_target_config(target)->disks[index];
     bool is_similar = disk->base;
     char map[PATH_MAX];
     int map_fd = -1;
-    int r =
-        block_create_new(disk->path, disk->base, migration_target_disk(target, index)->size, err);
-    if (r > 0 && disk->base && block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_COPY) {
+    int r = block_create_new(path, disk->base, migration_target_disk(target, index)->size, err);
+    if (r > 0 && disk->base && block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_COPY) {
         free(disk->base); // the disk is a reflink copy of it
         disk->base = NULL;
     }
-    int fd = r < 0 ? -1 : open(disk->path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
-    if (fd >= 0 && disk->base && block_overlay_map_path(disk->path, map) == 0)
+    int fd = r < 0 ? -1 : open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && disk->base && block_overlay_map_path(path, map) == 0)
         map_fd = open(map, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
     if (fd >= 0 && (!disk->base || map_fd >= 0))
         return migration_target_receive_disk(target, index, fd, map_fd, is_similar, err);
     if (r > 0) {
-        r = error_set_errno(err, errno, "the disk '%s'", disk->path);
-        disk_files_undo_creation(disk->path);
+        r = error_set_errno(err, errno, "the disk '%s'", path);
+        disk_files_undo_creation(path);
     }
     if (fd >= 0)
         close(fd);
@@ -357,15 +407,6 @@ static int arrival_create_whole(const struct arrival *arrival, struct migration_
     return r;
 }
 
-// Whether the disk can be made from its base here too. That needn't be the same file as the
-// source's, because the source compares the contents.
-static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
-{
-    struct stat base;
-    return disk->base && block_map_cluster_size(size) == BLOCK_CHANGES_CLUSTER &&
-           stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
-}
-
 // Opens an old copy, from which the target takes what hasn't changed. Without it, all is sent.
 static bool open_old_disk(const struct disk_config *old, struct block_files *files)
 {
@@ -399,7 +440,7 @@ static int arrival_create_pool_disk(const struct arrival *arrival, struct migrat
     bool has_old = open_old_disk(&before, &old); // it gets removed
     int r = arrival_clear_place(arrival->lease, disk, err);
     if (!r)
-        r = arrival_has_base(disk, size) ? arrival_create_disk(target, index, err)
+        r = arrival_has_base(disk, size) ? arrival_create_disk(target, index, disk->path, err)
                                          : arrival_create_whole(arrival, target, index, err);
     if (!r && has_old)
         migration_target_use_old_disk(target, index, &old);
@@ -424,6 +465,8 @@ static int arrival_check_space(const struct arrival *arrival, struct migration_t
         uint64_t data = migration_target_disk(target, i)->data;
         if (disk->base && stat(disk->base, &image) != 0)
             image.st_blocks = 0;
+        if (arrival->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
+            image.st_blocks = 0;
         uint64_t shared = (uint64_t)image.st_blocks * 512;
         snprintf(directory, sizeof(directory), "%s", disk->path);
         *strrchr(directory, '/') = 0;
@@ -438,44 +481,132 @@ static int arrival_check_space(const struct arrival *arrival, struct migration_t
                 "another directory (ferry receive --new-disks)",
                 units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
                 units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
-                arrival->replacements ? "remove its old copy on this host (ferry rm)"
-                                      : "free some");
+                arrival->disks.ways[i] == INCOMING_STAGED
+                    ? "delete its old copy on this host (see `ferry disk ls`)"
+                    : "free some");
     }
     return 0;
+}
+
+// Lets the source overwrite the old copy, which the inventory calls incomplete by now.
+static int arrival_overwrite_disk(const struct arrival *arrival, struct migration_target *target,
+                                  unsigned index, struct error *err)
+{
+    const char *path = migration_target_config(target)->disks[index].path;
+    int fd = disk_files_open_in_place(path, migration_target_disk(target, index)->size,
+                                      arrival->may_use_images, err);
+    return fd < 0
+               ? fd
+               : migration_target_receive_disk(target, index, fd, -1, arrival->may_use_images, err);
+}
+
+// Lets the target take what hasn't changed from the machine's earlier disk. The source compares the
+// contents, so for a disk of ferry 0.2.0, a guess by its number is good enough.
+static void arrival_use_old_disk(const struct inventory_machine *machine,
+                                 struct migration_target *target, unsigned index)
+{
+    const struct disk_config *disk = &migration_target_config(target)->disks[index];
+    const struct inventory_disk *copy = incoming_disks_find_copy(machine, disk);
+    struct block_files files;
+    for (size_t i = 0; i < machine->disk_count && !copy; i++)
+        if (machine->disks[i].number == (int)disk->number &&
+            machine->disks[i].state == DISK_STATE_UNKNOWN)
+            copy = &machine->disks[i];
+    if (!copy || copy->is_forgotten)
+        return;
+    bool is_overlay = block_overlay_find_kind(copy->path, NULL) == BLOCK_OVERLAY_NEEDED;
+    const struct disk_config old = {.path = copy->path,
+                                    .base = is_overlay ? copy->base : NULL,
+                                    .no_links = copy->state == DISK_STATE_SHARED};
+    if (open_old_disk(&old, &files))
+        migration_target_use_old_disk(target, index, &files);
+}
+
+static int arrival_create_host_disk(const struct arrival *arrival, struct migration_target *target,
+                                    const struct inventory_machine *machine, unsigned index,
+                                    const char *runtime_dir, struct error *err)
+{
+    char buffer[PATH_MAX];
+    const struct machine_config *config = migration_target_config(target);
+    const struct disk_config *disk = &config->disks[index];
+    const char *path = incoming_disks_path(&arrival->disks, config, index, buffer);
+    if (arrival->disks.ways[index] == INCOMING_IN_PLACE)
+        return arrival_overwrite_disk(arrival, target, index, err);
+    int r = disk->base ? use_image(runtime_dir, config->name, disk->base, err) : 0;
+    if (!r)
+        r = arrival_create_disk(target, index, path, err);
+    if (!r && path != disk->path && (r = disk_files_copy_access(disk->path, path)))
+        error_set_errno(err, -r, "giving '%s' the owner and the mode of the old copy", path);
+    if (!r && arrival->may_use_images)
+        arrival_use_old_disk(machine, target, index);
+    return r;
+}
+
+static int arrival_create_host_disks(const struct arrival *arrival, struct migration_target *target,
+                                     const char *runtime_dir, struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    auto_inventory struct inventory inventory = {0};
+    int r = saved_machine_inventory(runtime_dir, NULL, INVENTORY_LOCK | INVENTORY_EVERYTHING,
+                                    &inventory, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    if (r || !machine)
+        return r ? r : error_set(err, ENOENT, "'%s' has just been removed", config->name);
+    incoming_disks_clear(&inventory, machine);
+    r = arrival_check_space(arrival, target, err);
+    if (!r)
+        r = incoming_disks_begin(&arrival->disks, &inventory, machine, config, err);
+    if (r)
+        return r;
+    // The lock of the machine's record protects the new files. Reading a base can take long.
+    inventory_unlock(&inventory);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (arrival->new_disks & 1u << i)
+            r = arrival_create_host_disk(arrival, target, machine, i, runtime_dir, err);
+    if (r)
+        arrival_undo_disks(arrival, config, runtime_dir);
+    return r;
 }
 
 int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
                          const char *runtime_dir, struct error *err)
 {
     const struct machine_config *config = migration_target_config(target);
-    struct machine_config old;
-    bool uses_old = arrival->may_use_images && saved_machine_read_same(runtime_dir, config, &old);
     unsigned created = 0;
-    int r = arrival->lease ? arrival_check_size(arrival, target, err)
-                           : arrival_check_space(arrival, target, err);
+    if (!arrival->lease)
+        return arrival->new_disks ? arrival_create_host_disks(arrival, target, runtime_dir, err)
+                                  : 0;
+    int r = arrival_check_size(arrival, target, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        const struct disk_config *disk = &config->disks[i];
         if (!(arrival->new_disks & 1u << i))
             continue;
-        if (arrival->replacements & 1u << i)
-            disk_files_undo_creation(disk->path); // of an attempt that a power failure has ended
-        if (!arrival->lease && disk->base)
-            r = use_image(runtime_dir, config->name, disk->base, err);
-        if (!r)
-            r = arrival->lease ? arrival_create_pool_disk(arrival, target, i, err)
-                               : arrival_create_disk(target, i, err);
+        r = arrival_create_pool_disk(arrival, target, i, err);
         created |= r ? 0 : 1u << i;
-        const struct disk_config *old_disk = uses_old ? find_old_disk(&old, disk->number) : NULL;
-        struct block_files files;
-        // A machine that comes for the first time is saved by now, with the new disk. A comparison
-        // with that would read the whole disk for nothing.
-        if (!r && old_disk && strcmp(old_disk->path, disk->path) != 0 &&
-            open_old_disk(old_disk, &files))
-            migration_target_use_old_disk(target, i, &files);
     }
-    if (uses_old)
-        machine_config_free(&old);
     if (r)
         machine_files_undo_disks(config, created);
     return r;
+}
+
+int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
+                       struct machine_files *files, struct error *err)
+{
+    struct machine_config present = *config;
+    auto_free char *paths = malloc((size_t)MACHINE_DISKS_LIMIT * PATH_MAX);
+    if (!paths)
+        return error_set(err, ENOMEM, "out of memory");
+    for (size_t i = 0; i < config->disk_count; i++)
+        present.disks[i].path =
+            (char *)incoming_disks_path(&arrival->disks, config, (unsigned)i, paths + i * PATH_MAX);
+    return machine_files_open_incoming(files, &present, err);
+}
+
+void arrival_undo_disks(const struct arrival *arrival, const struct machine_config *config,
+                        const char *runtime_dir)
+{
+    char root[PATH_MAX];
+    if (arrival->lease)
+        machine_files_undo_disks(config, arrival->new_disks);
+    else if (arrival->new_disks && saved_machine_root(runtime_dir, root, NULL) == 0)
+        incoming_disks_abort(&arrival->disks, root, config);
 }

@@ -7,6 +7,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
+#include "host/disks/incoming_disks.h"
 #include "migrate/target.h"
 #include "vmm/grants.h"
 #include "vmm/machine_lease.h"
@@ -21,13 +22,9 @@ struct arrival {
     unsigned marked_disks; // out: those that the source has open and that are at the same path here
     // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
     const struct machine_lease_params *lease;
-    unsigned based_disks;  // in a cluster: those whose description has a base
-    unsigned replacements; // out: those of them that replace an old copy when the machine runs here
+    unsigned based_disks;        // in a cluster: those whose description has a base
+    struct incoming_disks disks; // out, without a cluster: how the new disks are copied
 };
-
-// A disk that comes back gets the other one of two paths. So its old copy can stay until the
-// machine runs here. Returns that other path.
-void arrival_other_path(const char *path, char other[PATH_MAX]);
 
 // Adds to `grants`: each disk that the source has open and that is at the same path here; and, if
 // the machine may bring its disks, a new file for each other one and for its UEFI variables, and
@@ -45,3 +42,9 @@ int arrival_check_disks(const struct arrival *arrival, struct migration_target *
 // before machine_disks_complete(). On failure no new disk is left.
 int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
                          const char *runtime_dir, struct error *err);
+// Like machine_files_open_incoming(), for new disks that may not have their final paths yet.
+int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
+                       struct machine_files *files, struct error *err);
+// Deletes the new disks of a machine that has not started here.
+void arrival_undo_disks(const struct arrival *arrival, const struct machine_config *config,
+                        const char *runtime_dir);

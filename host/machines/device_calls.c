@@ -7,12 +7,14 @@
 
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"
 #include "devices/net/net_tap.h"
 #include "host/disks/disk_guard.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/saved_machine.h"
 #include "host/networks/network.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
@@ -25,8 +27,25 @@ static void forget_place(json_t *object, bool keep_id)
     json_object_del(object, "slot");
 }
 
-int device_create_disks(struct machine_config *config, struct error *err)
+static int device_check_disks_open(const struct machine_config *config, struct error *err)
 {
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct block_files files;
+        if (block_nbd_is_address(config->disks[i].path))
+            continue;
+        int r = machine_files_open_disk(&config->disks[i], false, &files, err);
+        if (r)
+            return r;
+        block_files_close(&files);
+    }
+    return 0;
+}
+
+int device_create_disks(const char *runtime_dir, struct machine_config *config, struct error *err)
+{
+    char root[PATH_MAX];
+    if (!config->disk_count)
+        return 0;
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
             return error_set(err, EPERM,
@@ -34,7 +53,27 @@ int device_create_disks(struct machine_config *config, struct error *err)
                              "'.epoch' file says",
                              config->disks[i].path);
     int r = image_check_disks(config, err);
-    return r ? r : machine_files_create_disks(config, UINT32_MAX, err);
+    if (!r)
+        r = saved_machine_root(runtime_dir, root, err);
+    if (!r)
+        r = inventory_check_usable(root, config, false, err);
+    if (!r)
+        r = inventory_identify(root, config->name, config, err);
+    int created = r ? r : machine_files_create_disks(config, UINT32_MAX, err);
+    r = created < 0 ? 0 : device_check_disks_open(config, err);
+    if (r)
+        machine_files_undo_disks(config, (unsigned)created);
+    return r ? r : created;
+}
+
+int device_record_disks(const char *runtime_dir, const struct machine_config *config,
+                        struct error *err)
+{
+    char root[PATH_MAX];
+    if (!config->disk_count)
+        return 0;
+    int r = saved_machine_root(runtime_dir, root, err);
+    return r ? r : inventory_attach(root, config->name, config, err);
 }
 
 static json_t *describe_disk(const struct machine_config *config, unsigned index, bool keep_id)
@@ -75,6 +114,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         return r;
     }
     json_t *object = describe_disk(config, index, keep_id);
+    if (!control_client_has_feature(client, "disk-identity"))
+        disk_identity_strip_json(object);
     for (unsigned i = 0; i < BLOCK_PLACES; i++) {
         if (files.fds[i] < 0)
             continue;

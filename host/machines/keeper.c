@@ -19,8 +19,6 @@
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "base/units.h"
-#include "devices/block/block_create.h"
-#include "host/disks/disk_files.h"
 #include "host/machines/arrival.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
@@ -203,7 +201,10 @@ static void remove_data(const struct keeper_task *task)
 static void undo_start(const struct keeper_task *task)
 {
     const char *name = task->config->name;
-    machine_files_undo_disks(task->config, task->new_disks);
+    if (task->arrival)
+        arrival_undo_disks(task->arrival, task->config, task->runtime_dir);
+    else
+        machine_files_undo_disks(task->config, task->new_disks);
     if (task->new_description &&
         (task->new_files || !saved_machine_has_files(task->runtime_dir, name)))
         remove_data(task);
@@ -214,20 +215,32 @@ static void undo_start(const struct keeper_task *task)
 static bool accept_arrival(const struct keeper_task *task, int socket)
 {
     struct error err = {0};
-    saved_machine_use_next(task->runtime_dir, task->config->name, &err);
+    int old[MACHINE_DISKS_LIMIT];
+    int r = incoming_disks_claim_old(&task->arrival->disks, task->config, old, &err);
+    if (!r)
+        r = saved_machine_use_next(task->runtime_dir, task->config->name, &err);
+    if (!r && incoming_disks_commit(&task->arrival->disks, task->config, &err) == 0)
+        err.code = 0;
     helper_send(socket, &err, sizeof(err), -1);
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (old[i] >= 0)
+            close(old[i]);
     return err.code == 0;
 }
 
-static void remove_old_disks(const struct keeper_task *task)
+// `are_old`: the machine goes on at the source, so the disks that have arrived are old copies.
+static void keeper_end_arrival(const struct keeper_task *task, bool are_old)
 {
-    char path[PATH_MAX];
-    for (unsigned i = 0; i < task->config->disk_count; i++) {
-        if (!(task->replacements & 1u << i))
-            continue;
-        arrival_other_path(task->config->disks[i].path, path);
-        disk_files_undo_creation(path);
-    }
+    struct machine_config config = *task->config;
+    struct error err = {0};
+    char root[PATH_MAX];
+    for (unsigned i = 0; are_old && i < config.disk_count; i++)
+        if (task->arrival->disks.ways[i])
+            config.disks[i].identity.state_count--;
+    if (saved_machine_root(task->runtime_dir, root, &err) != 0 ||
+        (are_old && saved_machine_write(task->runtime_dir, &config, &err) != 0) ||
+        incoming_disks_end(&task->arrival->disks, root, &config, are_old, &err) != 0)
+        syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
 }
 
 // The process was killed, so it has left its directory, too.
@@ -253,10 +266,12 @@ static void keeper_keep(int socket, const void *opaque)
     bool has_replaced = may_have_run && task.is_next && accept_arrival(&task, socket);
     if (may_have_run)
         report = keeper_receive(socket);
-    if (has_replaced)
-        remove_old_disks(&task);
+    if (has_replaced && report == KEEPER_NOT_STARTED)
+        keeper_end_arrival(&task, true);
+    if (report == KEEPER_STARTED && task.arrival && !task.arrival->lease && task.new_disks)
+        keeper_end_arrival(&task, false);
     if (report != KEEPER_STARTED) {
-        if (!has_replaced && (report || !may_have_run))
+        if (!has_replaced && (report || !may_have_run || task.is_next))
             undo_start(&task);
         return;
     }
@@ -287,7 +302,7 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
 {
     const struct machine_config *config = task->config;
     *keeper = -1;
-    if (!task->new_disks && !config->temporary &&
+    if (!task->new_disks && !task->is_next && !config->temporary &&
         (!task->restarts || config->restart == RESTART_NO))
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);

@@ -11,6 +11,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
+#include "host/machines/arrival.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
@@ -21,8 +22,8 @@ struct keeper_task {
     bool new_description;    // and this start has saved it
     bool new_files;          // and all other files in the machine's data directory are new too
     bool is_next;            // the description is that of saved_machine_write_next()
-    unsigned replacements;   // those new disks that replace an old copy (host/machines/arrival.h)
-    bool restarts;           // the machine's restart policy applies
+    const struct arrival *arrival; // NULL unless the machine comes from another host
+    bool restarts;                 // the machine's restart policy applies
     bool sandbox_off;
 };
 

@@ -82,6 +82,12 @@ int machine_files_check_host(const struct machine_config *config, struct error *
         return fd;
     close(fd);
     int r = config->kernel ? 0 : firmware_check_installed(config->firmware, err);
+    return r ? r : machine_files_check_devices(config, err);
+}
+
+int machine_files_check_devices(const struct machine_config *config, struct error *err)
+{
+    int r = 0;
     for (unsigned i = 0; i < config->disk_count && r == 0; i++)
         r = machine_files_check_disk(&config->disks[i], err);
     for (unsigned i = 0; i < config->net_count && r == 0; i++)

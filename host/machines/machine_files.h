@@ -18,6 +18,8 @@ int machine_files_check_macs(const struct machine_config *config, struct error *
 // passt and virtiofsd. For callers that have a long download before it. Returns 0 or -errno with a
 // message.
 int machine_files_check_host(const struct machine_config *config, struct error *err);
+// The same for the disks, networks and shared folders alone.
+int machine_files_check_devices(const struct machine_config *config, struct error *err);
 // Opens /dev/kvm and all files of the configuration, starts the servers of shared folders, and
 // locks the disks. On failure, the message names the reason, and no file stays open.
 int machine_files_open(struct machine_files *files, const struct machine_config *config,

@@ -15,8 +15,7 @@
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
-#include "devices/block/block_image.h"
-#include "host/images/store_internal.h"
+#include "host/disks/relocation.h"
 #include "vmm/disks/disk_epoch.h"
 
 #define NEXT_DESCRIPTION "description.next"
@@ -48,12 +47,16 @@ static int make_path(const char *runtime_dir, const char *name, const char *file
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
 }
 
+int saved_machine_root(const char *runtime_dir, char *out, struct error *err)
+{
+    int r = find_dir(runtime_dir, out, err);
+    return r ? r : data_dir_check_owner(out, err);
+}
+
 int saved_machine_path(const char *runtime_dir, const char *name, const char *file, char *out,
                        struct error *err)
 {
-    int r = find_dir(runtime_dir, out, err);
-    if (!r)
-        r = data_dir_check_owner(out, err);
+    int r = saved_machine_root(runtime_dir, out, err);
     if (!r)
         r = make_path(runtime_dir, name, NULL, out, err);
     if (!r)
@@ -77,15 +80,23 @@ bool saved_machine_has_directory(const char *runtime_dir, const char *name)
 
 // ---- the description ----
 
-// Returns the description as the file's text, or NULL if memory is exhausted.
-static char *format_description(const struct machine_config *config)
+// The disks that the new description lacks stay in the inventory.
+static int saved_machine_print(const char *runtime_dir, const struct machine_config *config,
+                               FILE *stream, struct error *err)
 {
+    char root[PATH_MAX];
+    int r = find_dir(runtime_dir, root, err);
+    if (!r && saved_machine_exists(runtime_dir, config->name))
+        r = inventory_detach_others(root, config, err);
+    if (r)
+        return r;
     json_auto_t *object = machine_config_to_json(config);
-    char *dump = object ? json_dumps(object, JSON_INDENT(2)) : NULL, *text = NULL;
-    if (dump && asprintf(&text, "%s\n", dump) < 0)
-        text = NULL;
-    free(dump);
-    return text;
+    relocation_note_root(object, root);
+    auto_free char *text = object ? json_dumps(object, JSON_INDENT(2)) : NULL;
+    if (!text)
+        return error_set(err, ENOMEM, "out of memory");
+    fprintf(stream, "%s\n", text);
+    return 0;
 }
 
 static int write_description(const char *runtime_dir, const struct machine_config *config,
@@ -94,14 +105,11 @@ static int write_description(const char *runtime_dir, const struct machine_confi
     char path[PATH_MAX];
     struct whole_file file;
     int r = saved_machine_path(runtime_dir, config->name, name, path, err);
-    auto_free char *text = r ? NULL : format_description(config);
-    if (!text)
-        return r ? r : error_set(err, ENOMEM, "out of memory");
+    if (r)
+        return r;
     r = whole_file_open(&file, path, err);
-    if (!r) {
-        fputs(text, file.stream);
-        r = whole_file_end(&file, 0, err);
-    }
+    if (!r)
+        r = whole_file_end(&file, saved_machine_print(runtime_dir, config, file.stream, err), err);
     return r ? error_prefix(err, "saving the machine's description") : 0;
 }
 
@@ -146,7 +154,7 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
                        int (*edit)(struct machine_config *config, void *opaque, struct error *err),
                        void *opaque, struct error *err)
 {
-    char path[PATH_MAX], *text = NULL;
+    char path[PATH_MAX];
     struct whole_file file;
     if (!saved_machine_exists(runtime_dir, name))
         return saved_machine_read(runtime_dir, name, config, err); // says what is missing
@@ -160,33 +168,34 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
         r = edit(config, opaque, err);
     if (!r)
         r = machine_config_check(config, err);
-    if (!r && !(text = format_description(config)))
-        r = error_set(err, ENOMEM, "out of memory");
     if (!r)
-        fputs(text, file.stream);
-    free(text);
+        r = saved_machine_print(runtime_dir, config, file.stream, err);
     return whole_file_end(&file, r, err);
 }
 
 int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
                        struct error *err)
 {
-    char path[PATH_MAX];
+    char path[PATH_MAX], root[PATH_MAX];
+    json_auto_t *description = NULL;
     int r = saved_machine_path(runtime_dir, name, "description.json", path, err);
+    if (!r)
+        r = find_dir(runtime_dir, root, err);
     if (r)
         return r;
-    int fd = regular_file_open(AT_FDCWD, path);
-    if (fd == -ENOENT && saved_machine_has_directory(runtime_dir, name))
+    r = relocation_read(root, path, &description, err);
+    if (r == -ENOENT && saved_machine_has_directory(runtime_dir, name))
         return error_set(err, ENOENT,
                          "'%s' is incomplete, because the command that created it was interrupted: "
                          "remove it (ferry rm %s)",
                          name, name);
-    if (fd == -ENOENT)
+    if (r == -ENOENT)
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
-    if (fd < 0)
-        return error_set_errno(err, -fd, "reading '%s'", path);
-    r = machine_config_from_fd(config, fd, path, err);
-    close(fd);
+    if (r)
+        return r;
+    r = machine_config_from_json(config, description, err);
+    if (r)
+        error_prefix(err, "%s", path);
     // Somebody has renamed or copied the directory. The machine would replace the other one.
     if (!r && strcmp(config->name, name) != 0)
         r = error_set(err, EINVAL, "'%s' describes a machine named '%s': correct the name there",
@@ -196,35 +205,31 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 
 // ---- all files ----
 
-// Doesn't follow a symbolic link: `ferry rm` would remove files that aren't the machine's.
-static int visit_files(const char *path, int (*visit)(int dir, const char *file))
-{
-    auto_close int fd = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    if (fd < 0)
-        return errno == ENOENT ? 0 : -errno;
-    auto_free char **names = directory_names(fd, ".");
-    int r = names ? 0 : -errno;
-    for (char **name = names; name && *name && !r; name++)
-        r = visit(fd, *name);
-    return r;
-}
-
 // The images that came with a machine from another host hold no data of the guest.
-static int is_own_file(int dir, const char *file)
+static bool saved_machine_is_own_file(const char *file)
 {
-    static const char *const others[] = {"migration", "kernel", "initrd"};
-    (void)dir;
+    static const char *const others[] = {MIGRATION_RECORD, INVENTORY_FILE, "kernel", "initrd"};
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++)
         if (strcmp(file, others[i]) == 0)
-            return 0;
+            return false;
     return strncmp(file, "description.", 12) != 0;
 }
 
 bool saved_machine_has_files(const char *runtime_dir, const char *name)
 {
-    char path[PATH_MAX];
-    return make_path(runtime_dir, name, NULL, path, NULL) == 0 &&
-           visit_files(path, is_own_file) != 0;
+    auto_inventory struct inventory inventory = {0};
+    if (saved_machine_inventory(runtime_dir, name, 0, &inventory, NULL) != 0)
+        return true;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    if (!machine)
+        return false;
+    auto_free char **names = directory_names(AT_FDCWD, machine->directory);
+    bool has_files = !names;
+    for (char **file = names; file && *file; file++)
+        has_files |= saved_machine_is_own_file(*file);
+    for (size_t i = 0; i < machine->disk_count; i++)
+        has_files |= machine->disks[i].made_by_ferry && !machine->disks[i].is_missing;
+    return has_files;
 }
 
 static int lock_record(int fd, const char *name, struct error *err)
@@ -243,42 +248,9 @@ bool saved_machine_is_being_created(const char *runtime_dir, const char *name)
     char path[PATH_MAX];
     auto_close int fd = -1;
     if (!saved_machine_exists(runtime_dir, name) &&
-        make_path(runtime_dir, name, "migration", path, NULL) == 0)
+        make_path(runtime_dir, name, MIGRATION_RECORD, path, NULL) == 0)
         fd = regular_file_open(AT_FDCWD, path);
     return fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0;
-}
-
-// Also a directory: the machine's snapshots.
-static int remove_file(int dir, const char *file)
-{
-    return image_remove_tree(dir, file);
-}
-
-// The description goes first. If this is interrupted, the rest can't start: the record of a
-// migration may be gone already.
-static int saved_machine_remove_files(const char *path, int dir)
-{
-    int r = remove_file(dir, "description.json");
-    if (!r)
-        r = visit_files(path, remove_file);
-    return !r && rmdir(path) != 0 && errno != ENOENT ? -errno : r;
-}
-
-// After a migration, the machine may use its disk on another host, or with another runtime
-// directory.
-static int saved_machine_check_disk(const char *runtime_dir, const char *name, const char *disk,
-                                    struct error *err)
-{
-    char path[PATH_MAX];
-    int r = saved_machine_path(runtime_dir, name, disk, path, err);
-    auto_close int fd = r ? -1 : open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
-    if (fd < 0)
-        return r;
-    struct error why = {0};
-    r = block_image_claim(fd, path, false, &why);
-    if (r != -EAGAIN)
-        return 0; // some network file systems have no locks
-    return error_set(err, EBUSY, "%s", why.message);
 }
 
 int saved_machine_remove(const char *runtime_dir, const char *name, struct error *err)
@@ -293,19 +265,16 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     // A command that creates the machine holds this lock. The file can be missing if it has just
     // begun, and can't be made if the disk is full.
     auto_close int record =
-        openat(dir, "migration", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+        openat(dir, MIGRATION_RECORD, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     r = record >= 0 ? lock_record(record, name, err) : 0;
-    if (!r)
-        r = saved_machine_check_disk(runtime_dir, name, "disk", err);
-    if (!r)
-        r = saved_machine_check_disk(runtime_dir, name, "disk.2", err); // host/machines/arrival.h
-    if (!r) {
-        flock(dir, LOCK_EX); // a merge makes files (host/snapshots/snapshot_tree.h)
-        r = saved_machine_remove_files(path, dir);
-        if (r)
-            error_set_errno(err, -r, "removing '%s'", path);
-    }
-    return r;
+    if (r)
+        return r;
+    flock(dir, LOCK_EX); // a merge makes files (host/snapshots/snapshot_tree.h)
+    auto_inventory struct inventory inventory = {0};
+    r = saved_machine_inventory(runtime_dir, name, INVENTORY_LOCK | INVENTORY_EVERYTHING,
+                                &inventory, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    return r || !machine ? r : inventory_remove_machine(&inventory, machine, err);
 }
 
 // Holds the machine's name meanwhile, so that no other process can start it.
@@ -331,10 +300,7 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
 {
     char path[PATH_MAX];
     struct dirent **entries;
-    int r = find_dir(runtime_dir, path, err);
-    if (r)
-        return r;
-    r = data_dir_check_owner(path, err);
+    int r = saved_machine_root(runtime_dir, path, err);
     if (r)
         return r;
     int count = scandir(path, &entries, NULL, alphasort);
@@ -350,53 +316,44 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
     return r;
 }
 
-// ---- files that other machines use ----
+// ---- the inventory of disks ----
 
-struct file_search {
-    const char *runtime_dir, *machine, *path;
-    struct error *err;
-};
-
-static bool is_same_file(const char *path, const char *other)
+int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,
+                            struct inventory *inventory, struct error *err)
 {
-    struct stat one, two;
-    return other &&
-           (strcmp(path, other) == 0 || (stat(path, &one) == 0 && stat(other, &two) == 0 &&
-                                         one.st_dev == two.st_dev && one.st_ino == two.st_ino));
+    char root[PATH_MAX];
+    int r = saved_machine_root(runtime_dir, root, err);
+    return r ? r : inventory_open(inventory, root, name, flags, err);
 }
 
-static bool uses_file(const struct machine_config *config, const char *path)
+int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,
+                                 struct image_store *store, struct error *err)
 {
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (is_same_file(path, config->disks[i].path) || is_same_file(path, config->disks[i].base))
-            return true;
-    return is_same_file(path, config->firmware_vars);
+    store->check_unneeded = inventory_check_image;
+    store->opaque = inventory;
+    return saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, inventory, err);
 }
 
-// A description that can't be read may name the file, too.
-static int visit_user(const char *name, void *opaque)
+int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *inventory,
+                              struct inventory_machine *machine, struct inventory_disk *disk,
+                              bool is_requested, struct error *err)
 {
-    const struct file_search *search = opaque;
-    struct machine_config config;
-    if (strcmp(name, search->machine) == 0 || !saved_machine_exists(search->runtime_dir, name))
-        return 0;
-    if (machine_config_init(&config) != 0)
-        return error_set(search->err, ENOMEM, "out of memory");
-    int r = saved_machine_read(search->runtime_dir, name, &config, search->err);
-    if (!r && uses_file(&config, search->path))
-        r = error_set(search->err, EBUSY,
-                      "'%s' belongs to the machine '%s' now, which would lose its data: give that "
-                      "one another disk, or remove it (ferry rm %s)",
-                      search->path, name, name);
-    machine_config_free(&config);
-    return r;
+    if (migration_record_is_here(machine->migration))
+        return inventory_delete(inventory, machine, disk, is_requested, err);
+    auto_close int record = saved_migration_open(runtime_dir, machine->name, false, err);
+    // The machine may have arrived since the inventory was read.
+    if (record == -EBUSY ||
+        (record >= 0 && migration_record_read(record, NULL) != (int)machine->migration))
+        return error_set(err, EBUSY, "'%s' stays, because '%s' is migrating", disk->path,
+                         machine->name);
+    return record < 0 ? record : inventory_delete(inventory, machine, disk, is_requested, err);
 }
 
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
                              struct error *err)
 {
     struct machine_config config;
-    struct file_search search = {runtime_dir, name, path, err};
+    auto_inventory struct inventory inventory = {0};
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = saved_machine_read(runtime_dir, name, &config, err);
@@ -405,19 +362,19 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
                       "'%s' belongs to a machine of a cluster now, which would lose its data",
                       path);
     machine_config_free(&config);
-    return r ? r : saved_machine_list(runtime_dir, visit_user, &search, err);
+    if (!r)
+        r = saved_machine_inventory(runtime_dir, name, INVENTORY_EVERYTHING, &inventory, err);
+    return r ? r
+             : inventory_check_unneeded(&inventory, path, inventory_find_machine(&inventory, name),
+                                        err);
 }
 
 // ---- migrations ----
 
-static const char *const migration_names[] = {"here     \n", "migrating\n", "migrated \n",
-                                              "stopped  \n"};
-enum { RECORD_SIZE = 10, MIGRATIONS = sizeof(migration_names) / sizeof(migration_names[0]) };
-
 static int open_record(const char *runtime_dir, const char *name, struct error *err)
 {
     char path[PATH_MAX];
-    int r = saved_machine_path(runtime_dir, name, "migration", path, err);
+    int r = saved_machine_path(runtime_dir, name, MIGRATION_RECORD, path, err);
     if (r)
         return r;
     // Each write reaches the disk before it returns.
@@ -448,40 +405,21 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
     return r;
 }
 
-int saved_migration_write(int fd, enum saved_migration migration, struct error *err)
-{
-    ssize_t n = pwrite(fd, migration_names[migration], RECORD_SIZE, 0);
-    if (n == RECORD_SIZE)
-        return 0;
-    return error_set_errno(err, n < 0 ? errno : ENOSPC,
-                           "recording the migration in the machine's data directory");
-}
-
 // A damaged record counts as a migration that wasn't completed.
 static int read_migration(const char *runtime_dir, const char *name, struct error *err)
 {
-    char text[RECORD_SIZE + 1] = {0};
-    int fd = open_record(runtime_dir, name, err);
+    auto_close int fd = open_record(runtime_dir, name, err);
     if (fd < 0)
         return fd;
-    ssize_t n = pread(fd, text, RECORD_SIZE, 0);
-    close(fd);
-    if (n < 0)
-        return error_set_errno(err, errno, "reading whether '%s' was migrated", name);
-    for (int i = 0; i < MIGRATIONS; i++)
-        if (strcmp(text, migration_names[i]) == 0)
-            return i;
-    return n ? SAVED_MIGRATING : SAVED_AT_HOME;
+    int r = migration_record_read(fd, NULL);
+    if (r < 0)
+        return error_set_errno(err, -r, "reading whether '%s' was migrated", name);
+    return r == SAVED_DAMAGED ? SAVED_MIGRATING : r;
 }
 
 int saved_migration_read(const char *runtime_dir, const char *name)
 {
     return read_migration(runtime_dir, name, NULL);
-}
-
-static bool is_here(int migration)
-{
-    return migration == SAVED_AT_HOME || migration == SAVED_STOPPED;
 }
 
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
@@ -497,8 +435,8 @@ bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
     auto_close int fd = restarts ? saved_migration_open(runtime_dir, name, false, NULL) : -1;
     if (fd < 0)
         return false;
-    return is_here(read_migration(runtime_dir, name, NULL)) &&
-           saved_migration_write(fd, SAVED_STOPPED, NULL) == 0;
+    return migration_record_is_here(read_migration(runtime_dir, name, NULL)) &&
+           migration_record_write(fd, SAVED_STOPPED, NULL, NULL) == 0;
 }
 
 void saved_machine_forget_stop(const char *runtime_dir, const char *name)
@@ -507,14 +445,20 @@ void saved_machine_forget_stop(const char *runtime_dir, const char *name)
     if (fd < 0)
         return;
     if (read_migration(runtime_dir, name, NULL) == SAVED_STOPPED)
-        saved_migration_write(fd, SAVED_AT_HOME, NULL);
+        migration_record_write(fd, SAVED_AT_HOME, NULL, NULL);
 }
 
 int saved_migration_check(const char *runtime_dir, const char *name, struct error *err)
 {
     int migration = read_migration(runtime_dir, name, err);
-    if (migration < 0 || is_here(migration))
+    if (migration < 0 || migration_record_is_here(migration))
         return migration < 0 ? migration : 0;
+    if (migration == SAVED_ARRIVING)
+        return error_set(err, EBUSY,
+                         "the disks of '%s' are incomplete, because its migration to this host has "
+                         "not finished: use it at the source. Migrate it again, or remove it here "
+                         "(ferry rm %s)",
+                         name, name);
     if (migration == SAVED_MIGRATED)
         return error_set(err, EBUSY,
                          "'%s' was migrated to another host, where it may run: use it there. If it "
@@ -552,8 +496,10 @@ static int check_elsewhere(const char *runtime_dir, const struct machine_config 
     if (harmless)
         return 0;
     int migration = read_migration(runtime_dir, name, err);
-    if (migration < 0 || is_here(migration))
+    if (migration < 0 || migration_record_is_here(migration))
         return migration < 0 ? migration : 0;
+    if (migration == SAVED_ARRIVING)
+        return saved_migration_check(runtime_dir, name, err);
     return error_set(err, EBUSY,
                      "'%s' %s, and may use its disks there. If it is gone there, start the copy of "
                      "this host (ferry start --force %s). For a new machine, choose another "

@@ -4,6 +4,7 @@
 //   DIR/NAME/description.json   as `ferry inspect` prints it
 //   DIR/NAME/description.next   the same for a machine that is just coming back
 //   DIR/NAME/migration          whether the machine is now on another host
+//   DIR/NAME/disks.json         its part of the inventory of disks (host/disks/inventory.h)
 //   DIR/NAME/kernel, initrd     those that came with it from another host
 //   DIR/NAME/...                the machine's own files
 //
@@ -19,6 +20,8 @@
 #include <stdbool.h>
 
 #include "base/error.h"
+#include "host/disks/inventory.h"
+#include "host/images/image_store.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
@@ -27,6 +30,8 @@
 // -errno with a message: -EPERM if other users can write there.
 int saved_machine_path(const char *runtime_dir, const char *name, const char *file, char *out,
                        struct error *err);
+// The same for DIR itself, which is the root of the inventory.
+int saved_machine_root(const char *runtime_dir, char *out, struct error *err);
 // Whether the machine is saved. Needs no claim.
 bool saved_machine_exists(const char *runtime_dir, const char *name);
 // Whether it has a data directory. An interrupted `ferry run` or `ferry rm` can leave one without a
@@ -64,9 +69,9 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 // description. Returns 0 or -errno with a message.
 int saved_machine_check_new(const char *runtime_dir, const struct machine_config *config,
                             struct error *err);
-// Removes the machine's data, also a disk. Returns 0, also if there is none, or -errno with a
-// message: -EBUSY if the machine is being created, or runs with another runtime directory, or its
-// disk is in use.
+// Removes the machine's data, and the disks that ferry has made for it. Returns 0, also if there is
+// none, or -errno with a message: -EBUSY if the machine is being created, or runs with another
+// runtime directory, or its disk is in use, or another machine needs one of its files.
 int saved_machine_remove(const char *runtime_dir, const char *name, struct error *err);
 // The same for a machine that has ended, with its logs. It claims the name itself. Returns 0 or
 // -errno with a message: -EBUSY if the machine is running.
@@ -78,6 +83,16 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
 int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, void *opaque),
                        void *opaque, struct error *err);
 
+// Calls inventory_open() for this host's machines. Needs no claim.
+int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,
+                            struct inventory *inventory, struct error *err);
+// Opens the inventory, and lets the store ask it before an image is removed. Needs no claim.
+int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,
+                                 struct image_store *store, struct error *err);
+// Calls inventory_delete(), unless the machine is just arriving or leaving. Needs no claim.
+int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *inventory,
+                              struct inventory_machine *machine, struct inventory_disk *disk,
+                              bool is_requested, struct error *err);
 // Refuses to replace a file that another machine may use, also one that is stopped: -EBUSY with a
 // message. `name` is the machine that replaces it. Needs no claim.
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
@@ -88,17 +103,11 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
 // or the host dies in the middle, it isn't known whether the machine runs on the target. Then
 // `ferry start` refuses to start it.
 
-// SAVED_STOPPED: here, and stopped by a user. Then the restart policy "unless-stopped" doesn't
-// apply.
-enum saved_migration { SAVED_AT_HOME, SAVED_MIGRATING, SAVED_MIGRATED, SAVED_STOPPED };
-
 // Opens the record for the machine's process, which can't open files later, and locks it until the
 // descriptor is closed. Names are claimed in a runtime directory, and several of them can have the
 // same data directory. `create`: also if there is no such machine yet. Returns a descriptor or
 // -errno with a message: -EBUSY if the machine runs with another runtime directory.
 int saved_migration_open(const char *runtime_dir, const char *name, bool create, struct error *err);
-// Writes the record. It is on the disk when this returns 0; otherwise -errno with a message.
-int saved_migration_write(int fd, enum saved_migration migration, struct error *err);
 // Reads the record. Returns -errno if that fails. Needs no claim.
 int saved_migration_read(const char *runtime_dir, const char *name);
 // Records that a user has stopped the machine. For one that has ended, and is about to be started

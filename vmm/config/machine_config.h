@@ -157,9 +157,8 @@ int machine_config_from_json(struct machine_config *config, const json_t *object
                              struct error *err);
 // The same for a file. The message names the file and, if it is not JSON, the line.
 int machine_config_from_file(struct machine_config *config, const char *path, struct error *err);
-// The same for an open file, which stays open. `path` is only for messages.
-int machine_config_from_fd(struct machine_config *config, int fd, const char *path,
-                           struct error *err);
+// A key of saved descriptions that is no part of the machine (host/disks/relocation.h).
+#define MACHINE_CONFIG_SAVED_IN "saved_in"
 
 // Parses the names of disks, as "disk1,disk0", into config->boot.
 int machine_config_set_boot(struct machine_config *config, const char *text, struct error *err);

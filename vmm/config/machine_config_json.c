@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/files/json_file.h"
 #include "base/units.h"
 #include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_vsock.h"
@@ -763,27 +762,14 @@ int machine_config_from_json(struct machine_config *config, const json_t *object
     return 0;
 }
 
-static int take_json(struct machine_config *config, json_t *object, const json_error_t *why,
-                     const char *path, struct error *err)
-{
-    if (!object && why->line < 1)
-        return error_set(err, EINVAL, "%s", why->text);
-    if (!object)
-        return error_set(err, EINVAL, "%s, line %d: %s", path, why->line, why->text);
-    int r = machine_config_from_json(config, object, err);
-    json_decref(object);
-    return r ? error_prefix(err, "%s", path) : 0;
-}
-
 int machine_config_from_file(struct machine_config *config, const char *path, struct error *err)
 {
     json_error_t why;
-    return take_json(config, json_load_file(path, JSON_REJECT_DUPLICATES, &why), &why, path, err);
-}
-
-int machine_config_from_fd(struct machine_config *config, int fd, const char *path,
-                           struct error *err)
-{
-    json_error_t why;
-    return take_json(config, json_file_read(fd, JSON_REJECT_DUPLICATES, &why), &why, path, err);
+    json_auto_t *object = json_load_file(path, JSON_REJECT_DUPLICATES, &why);
+    if (!object && why.line < 1)
+        return error_set(err, EINVAL, "%s", why.text);
+    if (!object)
+        return error_set(err, EINVAL, "%s, line %d: %s", path, why.line, why.text);
+    json_object_del(object, MACHINE_CONFIG_SAVED_IN);
+    return machine_config_from_json(config, object, err) ? error_prefix(err, "%s", path) : 0;
 }

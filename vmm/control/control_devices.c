@@ -340,7 +340,7 @@ static const struct control_method methods[] = {
     {"device.set", device_set}, {"device.list", device_list},     {NULL, NULL},
 };
 
-static const char *const features[] = {"devices", NULL};
+static const char *const features[] = {"devices", "disk-identity", NULL};
 
 int control_devices_create(struct control_devices **out, uv_loop_t *loop, struct control *control,
                            struct machine *machine, struct error *err)

@@ -307,9 +307,17 @@ int machine_disks_complete(struct machine *m, unsigned disks, struct error *err)
 void machine_disks_disown(struct machine *m, unsigned disks)
 {
     struct error err = {0};
+    m->disowned_disks = disks;
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (disks & 1u << i && machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0)
             log_warning("an old copy isn't marked as such: %s", err.message);
+}
+
+bool machine_disk_is_disowned(const struct machine *m, unsigned index, struct stat *st)
+{
+    if (!machine_disks_is_file(&m->config.disks[index]) || fstat(m->lock_fds[index], st) != 0)
+        *st = (struct stat){0};
+    return m->disowned_disks & 1u << index;
 }
 
 int machine_file_fingerprint(int fd, uint64_t *size, uint64_t *changed_ns)

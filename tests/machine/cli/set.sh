@@ -19,6 +19,12 @@ says "a disk" 0 "web: disk1 added: now" ferry set web --disk "$work/second,size=
 check "is there" has web '.disks[1].id == "disk1"'
 says "a disk that doesn't exist" 1 "*nowhere*No such file*" ferry set web --disk "$work/nowhere"
 check "changes nothing" has web '.disks | length == 2'
+run holder idle --disk "$work/held,size=1M" >/dev/null
+says "a disk that another machine has" 1 "*held*in use*" ferry set web --cpus 3 --disk "$work/held"
+check "doesn't change the next start" jq -e '.cpus == 2 and (.disks | length) == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
+says "if a second disk fails" 1 "*first*in use*" ferry set holder --disk "$work/extra,size=1M" --disk "$work/first"
+check "the first one is taken back" has holder '.disks | length == 1'
+check "with its new file" [ ! -e "$work/extra" ]
 says "the guest releases it" 0 "web: disk1 removed: now" ferry set web --remove disk1
 says "another one" 0 '*"change": "disk1 added"*"when": "now"*' ferry set web --disk "$work/second" --format json
 ends web

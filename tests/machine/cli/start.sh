@@ -98,11 +98,11 @@ touch "$FERRY_RUNTIME_DIR/.machines/own/disk"
 says "a new machine replaces none with a disk" 1 "*there is already a machine named 'own'*" start own
 ferry run --name user --detach --kernel "$GUEST" --append test=idle --memory 32M \
     --disk "$FERRY_RUNTIME_DIR/.machines/own/disk,size=1M" >/dev/null
-says "it stays while its disk is in use" 1 "*own/disk' is in use by*" ferry rm own
+says "it stays while its disk is in use" 1 "*'user' needs '*own/disk'*" ferry rm own
 ferry kill user >/dev/null
 check "which ends" await is_state user ended
 check "and is removed" ferry rm user
-check "ferry rm does" ferry rm own
+check "ferry rm does" ferry rm own --yes
 
 # Two runtime directories with the same data directory, as with and without XDG_RUNTIME_DIR.
 FERRY_DATA_DIR=$work/data

@@ -117,7 +117,7 @@ ferry kill web >/dev/null
 ferry run --kernel "$GUEST" --name heir --append test=idle --memory 32M --detach --disk "$work/second.img,format=raw" >/dev/null
 ferry kill heir >/dev/null
 cp "$work/second.img" "$work/inherited"
-says "isn't replaced, even if that one is stopped" 1 "*second.img' belongs to the machine 'heir' now*" ferry restore web stopped --yes
+says "isn't replaced, even if that one is stopped" 1 "*machine 'heir' needs '*second.img'*" ferry restore web stopped --yes
 check "it is as it was" cmp "$work/second.img" "$work/inherited"
 
 # ---- a second machine ----

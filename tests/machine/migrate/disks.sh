@@ -58,12 +58,13 @@ PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=target-before-loaded:kill take b
 check "the target dies before the machine is back there" eval '! move a web --disks copy >/dev/null'
 check "the machine goes on" works_on a web
 check "and the old copy is as it was" cmp "$old" "$work/own/old"
-check "the unfinished one is removed" await [ ! -e "$old.2" ]
+none_arrives() { ! ls "$1".incoming-*; }
+check "the unfinished one is removed" await none_arrives "$old"
 take b --allow-images
 check "the old copy is replaced" move a web --disks copy
 check "and it works on" works_on b web
 check "again, what hasn't changed wasn't sent" [ "$(sent a web)" -lt 40 ]
-check "the replaced copy is removed" await [ ! -e "$old" ]
+check "the disk has its old path" [ "$(disk_of b web)" = "$old" ]
 at b ferry kill web >/dev/null
 check "it starts again from the new one" at b ferry start web
 check "a snapshot from before can be restored" at b ferry restore web before --yes
@@ -125,11 +126,11 @@ take a
 check "it migrates back to its old copy" move b private --disks copy
 check "which isn't used either" [ "$(sent b private)" -ge 64 ]
 at a ferry kill private >/dev/null
-rm -rf "$work/images"
+rm -rf "$work/images" "$work/own/images"
 take a --allow-images --new-disks "$work/a"
 check "it migrates to a host without the image" move b layers
 check "and finds all that it has written there" works_on a layers
-check "the rest is that of the image" cmp -i 8388608 -n 58720256 "$work/own/image" "$work/a/layers-disk.img"
+check "the rest is that of the image" cmp -i 8388608 -n 58720256 "$work/own/image" "$work/own/layer"
 check "the read-only disk is the same" cmp "$work/own/seed" "$(at a ferry inspect layers | jq -r '.disks[1].path')"
 at a ferry kill layers >/dev/null
 
@@ -208,9 +209,8 @@ FERRY_FAILURE_POINT=target-after-start:kill take b
 move a late --disks copy >"$work/failed" &
 check "the target dies when the machine has just started there" await gone "$receiver"
 check "its keeper ends, too" await no_keepers b
-check "and leaves the disk" [ -e "$work/b/.machines/late/disk.2" ]
-check "which replaces the old copy" [ ! -e "$work/b/.machines/late/disk" ]
-check "also in the machine's description" [ "$(disk_of b late)" = "$work/b/.machines/late/disk.2" ]
+check "the disk has replaced the old copy" none_arrives "$work/b/.machines/late/disk"
+check "and isn't taken for an old one" [ "$(at b ferry disk inspect late/disk0 | jq -c '[.missing, .state != "old", (.history | length)]')" = '[false,true,3]' ]
 at a ferry kill late >/dev/null
 wait $!
 head -c 8M /dev/urandom >"$work/own/small"

@@ -1,0 +1,278 @@
+// ferry disk: ls, inspect, rm, prune, outdate and check
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/units.h"
+#include "cli/command.h"
+#include "cli/commands.h"
+#include "cli/snapshots/disk_export.h"
+#include "cli/text/output.h"
+#include "host/machines/saved_machine.h"
+
+struct disk_options {
+    struct common_options common;
+    bool old;
+};
+
+static int disk_open_inventory(const struct common_options *common, unsigned flags,
+                               struct inventory *inventory, struct error *err)
+{
+    return saved_machine_inventory(common->runtime_dir, NULL, INVENTORY_EVERYTHING | flags,
+                                   inventory, err);
+}
+
+// ---- ls, inspect ----
+
+static const struct table_column disk_columns[] = {
+    {.title = "DISK"},
+    {.title = "STATE"},
+    {.title = "SIZE", .right = true},
+    {.title = "STORED", .right = true},
+    {.title = "MADE BY"},
+    {.title = "USED BY", .optional = true},
+    {.title = "UUID", .wide = true},
+    {.title = "PATH"},
+    {0},
+};
+
+static void disk_add_row(struct table *table, const json_t *disk)
+{
+    char size[32];
+    const json_t *users = json_object_get(disk, "used_by");
+    table_add(table, "%s", output_text_of(disk, "name"));
+    table_add(table, "%s%s", output_text_of(disk, "state"),
+              json_is_true(json_object_get(disk, "missing")) ? ", missing" : "");
+    table_add(table, "%s",
+              units_format_size(output_number_of(disk, "size_bytes"), size, sizeof(size)));
+    table_add(table, "%s",
+              units_format_size(output_number_of(disk, "stored_bytes"), size, sizeof(size)));
+    table_add(table, "%s", output_text_of(disk, "made_by"));
+    if (json_array_size(users) > 1)
+        table_add(table, "%s and %zu more", output_text(json_array_get(users, 0)),
+                  json_array_size(users) - 1);
+    else
+        table_add(table, "%s", output_text(json_array_get(users, 0)));
+    table_add(table, "%s", output_text_of(disk, "uuid"));
+    table_add(table, "%s", output_text_of(disk, "path"));
+}
+
+static int disk_ls_run(const struct subcommand *command, void *values, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = disk_open_inventory(values, 0, &inventory, err);
+    json_auto_t *list = r ? NULL : inventory_list(&inventory);
+    if (!r)
+        output_list(list, values, disk_columns, disk_add_row);
+    return r;
+}
+
+static const struct option_spec ls_options[] = {
+    OPTIONS_WIDE, OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+
+static const struct subcommand disk_ls = {
+    .name = "disk ls",
+    .arguments = "",
+    .summary = "lists the disks of this host, also old copies and detached disks",
+    .details = "STATE is one of:\n"
+               "  current     the disk of its machine\n"
+               "  shared      the machine uses this same file on another host\n"
+               "  detached    its machine no longer has the disk\n"
+               "  old         a migration has copied it, and it hasn't changed since\n"
+               "  diverged    a migration has copied it, and it has changed since\n"
+               "  incomplete  a migration hasn't finished making it\n"
+               "  unknown     ferry can't tell",
+    .options = ls_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_ls_run,
+};
+
+static int disk_inspect_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int r = disk_open_inventory(common, 0, &inventory, err);
+    if (!r)
+        r = inventory_find(&inventory, common->arguments[0], &machine, &disk, err);
+    if (!r)
+        output_answer(inventory_describe(&inventory, machine, disk), OUTPUT_JSON, NULL);
+    return r;
+}
+
+static const struct subcommand disk_inspect = {
+    .name = "disk inspect",
+    .arguments = "DISK",
+    .summary = "prints a disk's files, its base, its history and its users as JSON",
+    .details = "DISK is a name such as web/disk0, a UUID or a path.",
+    .options = options_here,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_inspect_run,
+};
+
+// ---- rm, prune ----
+
+static int disk_delete(const struct common_options *common, const struct inventory *inventory,
+                       struct inventory_machine *machine, struct inventory_disk *disk,
+                       bool is_requested, struct error *err)
+{
+    char name[INVENTORY_NAME_SIZE];
+    bool stays = !disk->made_by_ferry;
+    int r =
+        saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, is_requested, err);
+    if (r)
+        return r;
+    output_name(inventory_name_disk(machine, disk, name), stays ? "forgotten" : "removed",
+                common->format);
+    if (stays && !disk->is_missing && common->format == OUTPUT_TEXT)
+        fprintf(stderr, "ferry: disk rm: the file stays, because ferry has not made it\n");
+    return 0;
+}
+
+static int disk_rm_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int status = disk_open_inventory(common, INVENTORY_LOCK, &inventory, err);
+    for (char **reference = common->arguments; *reference && status >= 0; reference++)
+        if (inventory_find(&inventory, *reference, &machine, &disk, err) != 0 ||
+            disk_delete(common, &inventory, machine, disk, true, err) != 0)
+            status = command_fail(command, err);
+    return status;
+}
+
+static const struct subcommand disk_rm = {
+    .name = "disk rm",
+    .arguments = "DISK...",
+    .summary = "deletes disks that no machine and no snapshot needs",
+    .details =
+        "DISK is a name such as web/disk0, a UUID or a path. A file that you have named with "
+        "--disk is never deleted:\nferry only forgets whose disk it was.",
+    .options = options_here,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_rm_run,
+};
+
+static int disk_prune_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct disk_options *o = values;
+    auto_inventory struct inventory inventory = {0};
+    int status = disk_open_inventory(&o->common, INVENTORY_LOCK, &inventory, err);
+    if (!status)
+        status = inventory_check_readable(&inventory, NULL, err);
+    for (size_t m = 0; m < inventory.machine_count && status >= 0; m++) {
+        struct inventory_machine *machine = &inventory.machines[m];
+        for (size_t i = 0; i < machine->disk_count; i++) {
+            struct inventory_disk *disk = &machine->disks[i];
+            bool is_old = disk->state == DISK_STATE_OLD;
+            if (!disk->made_by_ferry || disk->is_missing ||
+                (!is_old && disk->state != DISK_STATE_INCOMPLETE))
+                continue;
+            int r = disk_delete(&o->common, &inventory, machine, disk, is_old && o->old, err);
+            if (r == -EPERM || r == -EBUSY)
+                fprintf(stderr, "ferry: disk prune: %s\n", err->message);
+            else if (r)
+                status = command_fail(command, err);
+        }
+    }
+    return status;
+}
+
+static const struct option_spec prune_options[] = {
+    FLAG_OPTION("old", struct disk_options, old,
+                "also the old copies of machines that are on other hosts now"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static const struct subcommand disk_prune = {
+    .name = "disk prune",
+    .arguments = "",
+    .summary = "deletes incomplete copies, and old copies whose newer copy is on this host",
+    .details = "Detached and diverged disks stay, and so do the files that you have named.",
+    .options = prune_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_prune_run,
+};
+
+// ---- outdate ----
+
+static int disk_outdate_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char name[INVENTORY_NAME_SIZE];
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int r = disk_open_inventory(common, INVENTORY_LOCK, &inventory, err);
+    if (!r)
+        r = inventory_find(&inventory, common->arguments[0], &machine, &disk, err);
+    if (!r)
+        r = inventory_outdate(&inventory, machine, disk, err);
+    if (!r)
+        output_name(inventory_name_disk(machine, disk, name), "old", common->format);
+    return r;
+}
+
+static const struct subcommand disk_outdate = {
+    .name = "disk outdate",
+    .arguments = "DISK",
+    .summary = "declares that a diverged copy is old, so that its machine may overwrite it",
+    .details = "What was changed in this copy is lost when the machine comes back to this host.",
+    .options = options_here,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_outdate_run,
+};
+
+// ---- check ----
+
+static void disk_print_problems(const json_t *problems)
+{
+    const json_t *problem;
+    size_t i;
+    json_array_foreach (problems, i, problem)
+        printf("%s: %s\n", output_text_of(problem, "name"), output_text_of(problem, "problem"));
+    if (!json_array_size(problems))
+        printf("no problems found\n");
+}
+
+static int disk_check_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    auto_inventory struct inventory inventory = {0};
+    int r = disk_open_inventory(common, 0, &inventory, err);
+    if (r)
+        return r;
+    json_t *problems = inventory_list_problems(&inventory);
+    int status = problems && !json_array_size(problems) ? STATUS_OK : STATUS_FAILED;
+    output_answer(problems, common->format, disk_print_problems);
+    return status;
+}
+
+static const struct subcommand disk_check = {
+    .name = "disk check",
+    .arguments = "",
+    .summary = "finds missing, diverged and incomplete disks, changed bases and damaged records",
+    .details = "Changes nothing. The exit status is 1 if there is a problem.",
+    .options = options_here,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_check_run,
+};
+
+// ---- the group ----
+
+static const struct subcommand *const subcommands[] = {
+    &disk_ls,    &disk_inspect, &disk_export_command, &disk_rm,
+    &disk_prune, &disk_outdate, &disk_check,          NULL,
+};
+
+const struct subcommand command_disk = {
+    .name = "disk",
+    .arguments = "COMMAND ...",
+    .summary = "the disks of machines, and their old copies",
+    .group = subcommands,
+};

@@ -1,0 +1,277 @@
+#include "host/disks/incoming_disks.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
+
+// ---- choosing ----
+
+// Of several copies, the one that the machine has used last counts.
+const struct inventory_disk *incoming_disks_find_copy(const struct inventory_machine *machine,
+                                                      const struct disk_config *disk)
+{
+    const struct inventory_disk *found = NULL;
+    for (size_t i = 0; machine && i < machine->disk_count; i++) {
+        const struct inventory_disk *copy = &machine->disks[i];
+        if (copy->is_forgotten || !disk_identity_same_disk(&copy->identity, &disk->identity) ||
+            (copy->state == DISK_STATE_INCOMPLETE && copy->made_by_ferry))
+            continue;
+        if (!found || copy->number >= 0 ||
+            (found->number < 0 &&
+             disk_identity_compare(&copy->identity, &found->identity) == DISK_NEWER))
+            found = copy;
+    }
+    return found;
+}
+
+static char *incoming_disks_directory_of(const char *path)
+{
+    return strndup(path, (size_t)(basename(path) - path));
+}
+
+// Returns how a file can get new contents, and keep its links and its owner.
+static enum incoming_way incoming_disks_find_way(const struct inventory_disk *old)
+{
+    char staged[PATH_MAX];
+    struct stat st;
+    auto_free char *directory =
+        incoming_disks_directory_of(inventory_staging_path(old->path, &old->identity, staged));
+    bool can_stage = directory && access(directory, W_OK) == 0;
+    if (old->is_missing)
+        return can_stage && lstat(old->path, &st) != 0 ? INCOMING_STAGED : INCOMING_NEW;
+    if (stat(old->path, &st) != 0 || !S_ISREG(st.st_mode))
+        return INCOMING_NEW;
+    bool keeps_owner = geteuid() == 0 || (st.st_uid == geteuid() &&
+                                          (st.st_gid == getegid() || group_member(st.st_gid)));
+    if (can_stage && keeps_owner && (st.st_nlink == 1 || old->made_by_ferry))
+        return INCOMING_STAGED;
+    return old->made_by_ferry ? INCOMING_NEW : INCOMING_IN_PLACE;
+}
+
+// Returns an enum incoming_way, or -errno with a message if the user has to decide.
+static int incoming_disks_judge(const struct inventory *inventory,
+                                const struct inventory_machine *machine,
+                                const struct inventory_disk *old, const struct disk_config *disk,
+                                struct error *err)
+{
+    char name[INVENTORY_NAME_SIZE];
+    struct error need = {0};
+    // The source may still be using a shared file.
+    if (old->state == DISK_STATE_SHARED || (old->read_only && !old->made_by_ferry))
+        return INCOMING_NEW;
+    // Nobody depends on the path of ferry's own file, so a copy in doubt simply stays.
+    if (old->state == DISK_STATE_UNKNOWN && old->made_by_ferry &&
+        disk_identity_compare(&old->identity, &disk->identity) == DISK_OLDER)
+        return INCOMING_NEW;
+    const struct disk_facts facts = {
+        .state = old->state,
+        .is_requested = old->is_outdated && old->state == DISK_STATE_OLD,
+        .relation = disk_identity_compare(&old->identity, &disk->identity)};
+    const char *refusal = old->is_missing ? NULL : disk_rules_refuse_replacement(&facts);
+    if (refusal)
+        return error_set(err, EEXIST,
+                         "disk%u can't replace '%s' on the target: %s. Move that file away, or "
+                         "let it be overwritten (ferry disk outdate %s)",
+                         disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
+    if (inventory_check_unneeded(inventory, old->path, machine, &need) == 0)
+        return (int)incoming_disks_find_way(old);
+    return old->made_by_ferry
+               ? INCOMING_NEW
+               : error_set(err, EBUSY, "disk%u can't replace its old copy on the target: %s",
+                           disk->number, need.message);
+}
+
+// Adds a number to `path` while another disk of the machine has it. Creating the disk fails if a
+// file is there of which the inventory doesn't know.
+static int incoming_disks_find_free_path(const struct inventory_machine *machine,
+                                         char path[PATH_MAX], struct error *err)
+{
+    size_t length = strlen(path);
+    for (unsigned number = 2; length < PATH_MAX - 16; number++) {
+        const struct inventory_disk *there = inventory_find_file(machine, path);
+        if (!there || (there->is_forgotten && there->is_missing) ||
+            (there->state == DISK_STATE_INCOMPLETE && there->made_by_ferry))
+            return 0;
+        snprintf(path + length, PATH_MAX - length, ".%u", number);
+    }
+    return error_set_errno(err, ENAMETOOLONG, "'%s'", path);
+}
+
+int incoming_disks_choose(struct incoming_disks *incoming, const struct inventory *inventory,
+                          const struct inventory_machine *machine, struct machine_config *config,
+                          unsigned index, bool insists, char path[PATH_MAX], struct error *err)
+{
+    struct disk_config *disk = &config->disks[index];
+    const struct inventory_disk *old = incoming_disks_find_copy(machine, disk);
+    int way = old ? incoming_disks_judge(inventory, machine, old, disk, err) : INCOMING_NEW;
+    if (way < 0)
+        return way;
+    if (old && old->made_by_ferry && insists &&
+        strncmp(old->path, path, (size_t)(basename(path) - path)) != 0)
+        way = INCOMING_NEW;
+    incoming->ways[index] = (enum incoming_way)way;
+    if (!old || way == INCOMING_NEW) {
+        int r = incoming_disks_find_free_path(machine, path, err);
+        return r ? r : disk_identity_advance(&disk->identity, 0, err);
+    }
+    incoming->stamps[index] = disk_stamp_read(old->path);
+    snprintf(path, PATH_MAX, "%s", old->path);
+    return disk_identity_advance(&disk->identity, disk_identity_state(&old->identity), err);
+}
+
+const char *incoming_disks_path(const struct incoming_disks *incoming,
+                                const struct machine_config *config, unsigned index,
+                                char buffer[PATH_MAX])
+{
+    const struct disk_config *disk = &config->disks[index];
+    return incoming->ways[index] == INCOMING_STAGED
+               ? inventory_staging_path(disk->path, &disk->identity, buffer)
+               : disk->path;
+}
+
+// ---- the copy ----
+
+void incoming_disks_clear(const struct inventory *inventory, struct inventory_machine *machine)
+{
+    for (size_t i = 0; i < machine->disk_count; i++)
+        if (machine->disks[i].state == DISK_STATE_INCOMPLETE && !machine->disks[i].is_missing)
+            inventory_delete(inventory, machine, &machine->disks[i], false, NULL);
+}
+
+static int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *fd,
+                                struct error *err)
+{
+    *fd = open(path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (*fd < 0 && errno == ENOENT)
+        return 0;
+    int r = *fd < 0 ? 0 : block_image_claim(*fd, path, false, err);
+    if (!r && disk_stamp_compare(stamp, path) != DISK_UNCHANGED)
+        r = error_set(err, ESTALE,
+                      "'%s' on the target was changed during the migration, so the copies of the "
+                      "disk have diverged",
+                      path);
+    return r;
+}
+
+// The copy counts as complete once the saved description has its state (inventory.c).
+static int incoming_disks_begin_one(const struct incoming_disks *incoming,
+                                    struct inventory_machine *machine,
+                                    const struct machine_config *config, unsigned index,
+                                    struct error *err)
+{
+    char buffer[PATH_MAX];
+    struct stat st;
+    const struct disk_config *disk = &config->disks[index];
+    const char *path = incoming_disks_path(incoming, config, index, buffer);
+    const enum incoming_way way = incoming->ways[index];
+    auto_close int old = -1;
+    int r = way == INCOMING_NEW
+                ? 0
+                : incoming_disks_claim(disk->path, &incoming->stamps[index], &old, err);
+    if (r)
+        return r;
+    if (way != INCOMING_IN_PLACE && lstat(path, &st) == 0)
+        return error_set(err, EEXIST, "there is a disk '%s' here already", path);
+    struct inventory_disk *copy = inventory_add_file(machine, path, disk->base);
+    if (!copy)
+        return error_set(err, ENOMEM, "out of memory");
+    copy->identity = disk->identity;
+    copy->next_state = disk_identity_state(&disk->identity);
+    copy->state = DISK_STATE_INCOMPLETE;
+    copy->made_by_ferry = way != INCOMING_IN_PLACE;
+    copy->is_forgotten = false;
+    return 0;
+}
+
+int incoming_disks_begin(const struct incoming_disks *incoming, const struct inventory *inventory,
+                         struct inventory_machine *machine, const struct machine_config *config,
+                         struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        struct inventory_disk *old = inventory_find_file(machine, config->disks[i].path);
+        if (old && incoming->ways[i] == INCOMING_STAGED)
+            old->next_state = disk_identity_state(&config->disks[i].identity);
+        if (incoming->ways[i])
+            r = incoming_disks_begin_one(incoming, machine, config, i, err);
+    }
+    return r ? r : inventory_save(inventory, machine, err);
+}
+
+// ---- the end ----
+
+int incoming_disks_claim_old(const struct incoming_disks *incoming,
+                             const struct machine_config *config, int fds[MACHINE_DISKS_LIMIT],
+                             struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        fds[i] = -1;
+        if (!r && incoming->ways[i] == INCOMING_STAGED)
+            r = incoming_disks_claim(config->disks[i].path, &incoming->stamps[i], &fds[i], err);
+    }
+    return r;
+}
+
+int incoming_disks_commit(const struct incoming_disks *incoming,
+                          const struct machine_config *config, struct error *err)
+{
+    char buffer[PATH_MAX], map[PATH_MAX];
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        if (incoming->ways[i] != INCOMING_STAGED)
+            continue;
+        const char *staged = incoming_disks_path(incoming, config, i, buffer);
+        bool has_map = block_overlay_map_path(staged, map) == 0 && access(map, F_OK) == 0;
+        r = disk_files_replace(staged, config->disks[i].path, has_map, err);
+    }
+    return r;
+}
+
+void incoming_disks_abort(const struct incoming_disks *incoming, const char *root,
+                          const struct machine_config *config)
+{
+    char buffer[PATH_MAX];
+    auto_inventory struct inventory inventory = {0};
+    if (inventory_open(&inventory, root, config->name, INVENTORY_LOCK, NULL) != 0)
+        return;
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    for (unsigned i = 0; machine && i < config->disk_count; i++) {
+        struct inventory_disk *copy =
+            inventory_find_file(machine, incoming_disks_path(incoming, config, i, buffer));
+        if (!incoming->ways[i] || !copy)
+            continue;
+        const struct disk_facts facts = {.state = copy->state,
+                                         .made_by_ferry = copy->made_by_ferry};
+        if (disk_files_delete(copy->path, &facts, NULL) == 0) {
+            copy->is_forgotten = true;
+            copy->made_by_ferry = false;
+        }
+    }
+    if (machine)
+        inventory_save(&inventory, machine, NULL);
+}
+
+int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
+                       const struct machine_config *config, bool are_old, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = inventory_open(&inventory, root, config->name, INVENTORY_LOCK, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    if (r || !machine)
+        return r;
+    for (unsigned i = 0; are_old && i < config->disk_count; i++) {
+        struct inventory_disk *copy = inventory_find_file(machine, config->disks[i].path);
+        if (!incoming->ways[i] || !copy)
+            continue;
+        copy->identity = config->disks[i].identity;
+        copy->state = DISK_STATE_OLD;
+        copy->stamp = disk_stamp_read(copy->path);
+    }
+    return inventory_save(&inventory, machine, err);
+}

@@ -1,0 +1,58 @@
+// Where the copies of a machine's disks go when it migrates to this host, and how they become the
+// current ones (docs/internals/inventory.md). Not for the machines of a cluster.
+//
+//   choose, for each disk -> begin -> the copy -> commit, or abort
+//
+// Functions return 0, or -errno with a message.
+#pragma once
+
+#include "host/disks/inventory.h"
+
+enum incoming_way {
+    INCOMING_NONE,     // the disk isn't copied
+    INCOMING_NEW,      // into a new file
+    INCOMING_STAGED,   // into a new file, which replaces the old copy at the commit
+    INCOMING_IN_PLACE, // into the old copy, which another file can't replace
+};
+
+// By the index of the disks in the description.
+struct incoming_disks {
+    enum incoming_way ways[MACHINE_DISKS_LIMIT];
+    struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // of the old copies that are replaced
+};
+
+// Finds this host's copy of a disk, or returns NULL. `machine` may be NULL.
+const struct inventory_disk *incoming_disks_find_copy(const struct inventory_machine *machine,
+                                                      const struct disk_config *disk);
+// Chooses the way and the path of a disk, and adds a state to its history. `machine` is NULL if the
+// machine wasn't here before. `path` has the path that a new file should get, and returns the
+// chosen one. `insists`: the user has asked for that directory. Changes no file.
+int incoming_disks_choose(struct incoming_disks *incoming, const struct inventory *inventory,
+                          const struct inventory_machine *machine, struct machine_config *config,
+                          unsigned index, bool insists, char path[PATH_MAX], struct error *err);
+// Returns the path of the file into which a disk is copied. It may be in `buffer`.
+const char *incoming_disks_path(const struct incoming_disks *incoming,
+                                const struct machine_config *config, unsigned index,
+                                char buffer[PATH_MAX]);
+// Deletes what earlier attempts have left. The inventory is locked and complete.
+void incoming_disks_clear(const struct inventory *inventory, struct inventory_machine *machine);
+// Records the copies as incomplete. The caller then creates them.
+int incoming_disks_begin(const struct incoming_disks *incoming, const struct inventory *inventory,
+                         struct inventory_machine *machine, const struct machine_config *config,
+                         struct error *err);
+// Locks the old copies, and checks that they haven't changed. `fds` returns descriptors or -1, also
+// on failure. Closing them frees the space of replaced files, which can take long.
+int incoming_disks_claim_old(const struct incoming_disks *incoming,
+                             const struct machine_config *config, int fds[MACHINE_DISKS_LIMIT],
+                             struct error *err);
+// Replaces the old copies. `config` has become the saved description.
+int incoming_disks_commit(const struct incoming_disks *incoming,
+                          const struct machine_config *config, struct error *err);
+// Deletes the new files of a migration that has failed before its commit.
+void incoming_disks_abort(const struct incoming_disks *incoming, const char *root,
+                          const struct machine_config *config);
+// Records the outcome after the commit, so that disks.json no longer calls the copies incomplete.
+// `are_old`: the machine has not started, and goes on at the source. `config` and the saved
+// description then have the source's states.
+int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
+                       const struct machine_config *config, bool are_old, struct error *err);

@@ -1,0 +1,164 @@
+// The inventory of a host's disks: their files, their states, who has made them and who needs them
+// (docs/internals/inventory.md). There is no index that could be out of date. The inventory is read
+// each time from the data directories of the machines:
+//
+//   ROOT/NAME/description.json           the disks that the machine uses
+//   ROOT/NAME/migration                  those that it had when it left (migration_record.h)
+//   ROOT/NAME/disks.json                 what these two don't say, such as detached disks
+//   ROOT/NAME/disk*                      files that nothing else mentions
+//   ROOT/NAME/snapshots/*/snapshot.json  the bases and read-only disks that snapshots need
+//
+// Unless they say otherwise, functions return 0, or -errno with a message.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+
+#include "host/disks/disk_rules.h"
+#include "host/disks/disk_stamp.h"
+#include "host/disks/migration_record.h"
+#include "vmm/config/machine_config.h"
+
+#define INVENTORY_FILE "disks.json"
+
+// One copy of a disk.
+struct inventory_disk {
+    struct disk_identity identity;
+    char *path;
+    char *base; // NULL: none
+    int number; // in the machine's description; -1 if it isn't there
+    enum disk_state state;
+    struct disk_stamp stamp; // from when the machine left, or gave the disk up
+    bool made_by_ferry, read_only;
+    uint32_t next_state; // that a migration to this host is bringing; 0: none
+    bool is_missing;
+    bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
+    bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
+    bool is_forgotten; // by `ferry disk rm`, although the description still names it
+};
+
+struct inventory_machine {
+    char name[NAME_LIMIT + 1];
+    char *directory;
+    enum saved_migration migration;
+    json_t *departure; // migration_record.h; NULL: none
+    struct inventory_disk *disks;
+    size_t disk_count, disk_capacity;
+    json_t *snapshots;      // their names
+    json_t *needs;          // files besides `disks` and their bases: [{"path", "user"}]
+    struct error damage;    // of a file that can't be read; its code is 0 if there is none
+    bool has_unknown_needs; // that file is the description, or the record of a snapshot
+};
+
+// It begins as {0}, and owns all that it points to.
+struct inventory {
+    char *root;
+    int lock; // 0: not locked
+    struct inventory_machine *machines;
+    size_t machine_count, machine_capacity;
+};
+#define auto_inventory __attribute__((cleanup(inventory_close)))
+
+// ---- reading (inventory.c) ----
+
+enum inventory_flags {
+    // Keeps other changes away until inventory_close(). Take this lock last, and don't fork.
+    INVENTORY_LOCK = 1,
+    INVENTORY_AWAY = 2,       // also read the machines that are not on this host
+    INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
+};
+// Reads the machine `name`, which may be NULL, and those that the flags add. Damaged files of
+// machines are no error. Close the inventory also after a failure.
+int inventory_open(struct inventory *inventory, const char *root, const char *name, unsigned flags,
+                   struct error *err);
+void inventory_unlock(struct inventory *inventory);
+void inventory_close(struct inventory *inventory);
+// These return NULL if there is none. `machine` may be NULL.
+struct inventory_machine *inventory_find_machine(const struct inventory *inventory,
+                                                 const char *name);
+struct inventory_disk *inventory_find_file(const struct inventory_machine *machine,
+                                           const char *path);
+// Finds a file's entry, or adds one for a current disk of the user, and sets its base, which may be
+// NULL. Other entries may move. Returns NULL without memory.
+struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
+                                          const char *base);
+// Writes the machine's disks.json durably. The inventory is locked.
+int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
+                   struct error *err);
+
+// Whether two paths lead to one file. `other` may be NULL.
+bool inventory_is_same_file(const char *path, const char *other);
+// Whether a path leads into the machine's directory, or names a link there.
+bool inventory_is_inside(const struct inventory_machine *machine, const char *path);
+// Writes the path at which the copy with this identity arrives before it replaces `path`. Returns
+// `out`, which is empty if the path is too long.
+const char *inventory_staging_path(const char *path, const struct disk_identity *identity,
+                                   char out[PATH_MAX]);
+
+// ---- questions; they need INVENTORY_EVERYTHING (inventory_report.c) ----
+
+enum { INVENTORY_NAME_SIZE = NAME_LIMIT + NAME_MAX + 2 };
+// Writes "web/disk0", or "web/FILE" for a disk that isn't in the description. Returns `out`.
+const char *inventory_name_disk(const struct inventory_machine *machine,
+                                const struct inventory_disk *disk, char out[INVENTORY_NAME_SIZE]);
+// Finds a disk by that name, its UUID or its path. Fails if several fit.
+int inventory_find(const struct inventory *inventory, const char *reference,
+                   struct inventory_machine **machine, struct inventory_disk **disk,
+                   struct error *err);
+// Fails with -EBUSY if a description or a snapshot can't be read, because it may need any file.
+// The machine `except`, which may be NULL, doesn't count.
+int inventory_check_readable(const struct inventory *inventory,
+                             const struct inventory_machine *except, struct error *err);
+// Fails with -EBUSY if a machine, an overlay or a snapshot needs the file, or may do so.
+int inventory_check_unneeded(const struct inventory *inventory, const char *path,
+                             const struct inventory_machine *except, struct error *err);
+// Fails with -EBUSY if another machine is known to need a file that would go with this machine.
+int inventory_check_independent(const struct inventory *inventory,
+                                const struct inventory_machine *machine, struct error *err);
+// For struct image_store, with the inventory as `opaque`.
+int inventory_check_image(const void *opaque, const char *path, struct error *err);
+// Return new JSON: a disk, all disks, and all problems as [{"name", "problem"}].
+json_t *inventory_describe(const struct inventory *inventory,
+                           const struct inventory_machine *machine,
+                           const struct inventory_disk *disk);
+json_t *inventory_list(const struct inventory *inventory);
+json_t *inventory_list_problems(const struct inventory *inventory);
+
+// ---- changes (inventory_changes.c) ----
+
+// Refuses incomplete copies among the disks of `config`. Without `force`, it also refuses to write
+// to a user's file whose machine is on another host.
+int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
+                           struct error *err);
+// Before a saved machine starts: makes its files the current copies, and gives `config` their
+// identities as far as they are known. If the machine was away, its disks begin a new state.
+int inventory_take(const char *root, struct machine_config *config, struct error *err);
+// Gives identities to the disks that a user adds to the machine `name`. A detached disk keeps its
+// identity.
+int inventory_identify(const char *root, const char *name, struct machine_config *added,
+                       struct error *err);
+// Records that the machine has got these disks.
+int inventory_attach(const char *root, const char *name, const struct machine_config *added,
+                     struct error *err);
+// Before `config` replaces the saved description: records the disks that it no longer has, and the
+// histories of the others.
+int inventory_detach_others(const char *root, const struct machine_config *config,
+                            struct error *err);
+
+// These need INVENTORY_LOCK and INVENTORY_EVERYTHING. For a machine that isn't here, the caller
+// also holds the lock of its migration record, so that no copy is arriving.
+//
+// Deletes a copy if the rules allow it. `is_requested`: a user has asked for that. Then a file of
+// the user is forgotten, and stays.
+int inventory_delete(const struct inventory *inventory, struct inventory_machine *machine,
+                     struct inventory_disk *disk, bool is_requested, struct error *err);
+// Declares that a copy is old, whatever has happened to it so far.
+int inventory_outdate(const struct inventory *inventory, const struct inventory_machine *machine,
+                      struct inventory_disk *disk, struct error *err);
+// Checks that all disks which ferry has made for a machine can be deleted with the machine.
+int inventory_check_removal(const struct inventory *inventory,
+                            const struct inventory_machine *machine, struct error *err);
+// Deletes them, and the machine's directory.
+int inventory_remove_machine(const struct inventory *inventory,
+                             const struct inventory_machine *machine, struct error *err);

@@ -1,0 +1,307 @@
+// Changes the inventory: machines take, get and lose disks, and disks are deleted.
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
+#include "host/disks/inventory.h"
+#include "host/images/image_store.h"
+
+// ---- starts ----
+
+static int inventory_refuse_incomplete(const struct inventory_machine *machine, const char *path,
+                                       struct error *err)
+{
+    return error_set(err, ESTALE,
+                     "'%s' is an incomplete copy, because a migration of '%s' to this host has not "
+                     "finished: migrate the machine again, or remove it here (ferry rm %s)",
+                     path, machine->name, machine->name);
+}
+
+static int inventory_check_file(const struct inventory_machine *machine,
+                                const struct disk_config *wanted, bool force, struct error *err)
+{
+    char name[INVENTORY_NAME_SIZE];
+    const struct inventory_disk *disk = inventory_find_file(machine, wanted->path);
+    if (!disk || disk->is_forgotten || disk->is_missing)
+        return 0;
+    if (disk->state == DISK_STATE_INCOMPLETE)
+        return inventory_refuse_incomplete(machine, wanted->path, err);
+    if (force || wanted->read_only || disk->read_only || disk->made_by_ferry ||
+        disk->state == DISK_STATE_SHARED || disk->state == DISK_STATE_DETACHED)
+        return 0;
+    return error_set(err, EBUSY,
+                     "'%s' %s an old copy: its machine '%s' was migrated to another host. Migrate "
+                     "the machine back, or let ferry forget whose file this is (ferry disk rm %s)",
+                     wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
+                     machine->name, inventory_name_disk(machine, disk, name));
+}
+
+int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
+                           struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    char own[PATH_MAX];
+    bool has_others = false;
+    // Most machines have only disks of their own. Their start doesn't depend on other machines.
+    snprintf(own, sizeof(own), "%s/%s/", root, config->name);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        has_others |= strncmp(config->disks[i].path, own, strlen(own)) != 0;
+    int r = has_others ? inventory_open(&inventory, root, NULL, INVENTORY_AWAY, err) : 0;
+    for (size_t m = 0; m < inventory.machine_count; m++) {
+        const struct inventory_machine *machine = &inventory.machines[m];
+        for (unsigned i = 0; i < config->disk_count && !r; i++)
+            r = inventory_check_file(machine, &config->disks[i],
+                                     force || strcmp(machine->name, config->name) == 0, err);
+    }
+    return r;
+}
+
+// Gives a complete copy its name, if a crash at the end of a migration has prevented that.
+static int inventory_finish_return(const struct inventory_disk *disk, struct error *err)
+{
+    char staged[PATH_MAX];
+    if (access(inventory_staging_path(disk->path, &disk->identity, staged), F_OK) != 0)
+        return disk->is_missing ? error_set_errno(err, ENOENT, "the disk '%s'", disk->path) : 0;
+    if (!disk->is_missing && disk_stamp_compare(&disk->stamp, disk->path) != DISK_UNCHANGED)
+        return error_set(err, ESTALE,
+                         "the copy '%s' has arrived to replace '%s', which may have been changed "
+                         "since: move that file away",
+                         staged, disk->path);
+    return disk_files_replace(staged, disk->path, disk->base, err);
+}
+
+// The copies on the other host stay as they are, so these diverge from them.
+static int inventory_take_back(const char *root, const char *name, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    for (size_t i = 0; machine && i < machine->disk_count && !r; i++) {
+        struct inventory_disk *disk = &machine->disks[i];
+        if (disk->number < 0)
+            continue;
+        r = disk->state == DISK_STATE_INCOMPLETE
+                ? inventory_refuse_incomplete(machine, disk->path, err)
+                : inventory_finish_return(disk, err);
+        if (!r && disk_identity_is_set(&disk->identity))
+            r = disk_identity_advance(&disk->identity, 0, err);
+        disk->state = DISK_STATE_CURRENT;
+        disk->is_forgotten = disk->is_outdated = false;
+    }
+    return r || !machine ? r : inventory_save(&inventory, machine, err);
+}
+
+int inventory_take(const char *root, struct machine_config *config, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = config->disk_count ? inventory_open(&inventory, root, config->name, 0, err) : 0;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    if (!r && machine && !migration_record_is_here(machine->migration)) {
+        inventory_close(&inventory);
+        r = inventory_take_back(root, config->name, err);
+        if (!r)
+            r = inventory_open(&inventory, root, config->name, 0, err);
+        machine = inventory_find_machine(&inventory, config->name);
+    }
+    for (unsigned i = 0; machine && i < config->disk_count && !r; i++) {
+        const struct inventory_disk *disk = inventory_find_file(machine, config->disks[i].path);
+        if (disk && disk->state == DISK_STATE_INCOMPLETE)
+            r = inventory_refuse_incomplete(machine, disk->path, err);
+        else if (disk)
+            config->disks[i].identity = disk->identity;
+    }
+    return r;
+}
+
+// ---- disks come and go ----
+
+// The user may have put another disk at the path of a detached one.
+static bool inventory_keeps_identity(const struct inventory_disk *disk)
+{
+    if (!disk || disk->is_forgotten || disk->is_missing || !disk_identity_is_set(&disk->identity))
+        return false;
+    return disk->number >= 0 || (disk->state == DISK_STATE_DETACHED &&
+                                 (disk->made_by_ferry ||
+                                  disk_stamp_compare(&disk->stamp, disk->path) == DISK_UNCHANGED));
+}
+
+int inventory_identify(const char *root, const char *name, struct machine_config *added,
+                       struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = inventory_open(&inventory, root, name, 0, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    for (unsigned i = 0; i < added->disk_count && !r; i++) {
+        const struct inventory_disk *disk = inventory_find_file(machine, added->disks[i].path);
+        if (inventory_keeps_identity(disk))
+            added->disks[i].identity = disk->identity;
+        else
+            r = disk_identity_create(&added->disks[i].identity, err);
+    }
+    return r;
+}
+
+int inventory_attach(const char *root, const char *name, const struct machine_config *added,
+                     struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = added->disk_count ? inventory_open(&inventory, root, name, INVENTORY_LOCK, err) : 0;
+    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    if (r || !machine)
+        return r;
+    for (unsigned i = 0; i < added->disk_count; i++) {
+        const struct disk_config *config = &added->disks[i];
+        struct inventory_disk *disk = inventory_add_file(machine, config->path, config->base);
+        if (!disk)
+            return error_set(err, ENOMEM, "out of memory");
+        disk->identity = config->identity;
+        disk->state = DISK_STATE_CURRENT;
+        disk->stamp = disk_stamp_read(disk->path);
+        disk->read_only = config->read_only;
+        disk->is_forgotten = disk->is_outdated = false;
+    }
+    return inventory_save(&inventory, machine, err);
+}
+
+// Stamps the disks that `config` lacks. Returns whether there are any, or disks with another
+// history there, as in the description of a snapshot.
+static bool inventory_stamp_others(struct inventory_machine *machine,
+                                   const struct machine_config *config)
+{
+    bool any = false;
+    for (size_t i = 0; machine && i < machine->disk_count; i++) {
+        struct inventory_disk *disk = &machine->disks[i];
+        bool is_lost = disk->number >= 0;
+        for (unsigned k = 0; k < config->disk_count && is_lost; k++) {
+            is_lost = !inventory_is_same_file(disk->path, config->disks[k].path);
+            any |= !is_lost && disk_identity_is_set(&disk->identity) &&
+                   disk_identity_compare(&disk->identity, &config->disks[k].identity) != DISK_SAME;
+        }
+        if (is_lost && disk->state == DISK_STATE_CURRENT)
+            disk->stamp = disk_stamp_read(disk->path);
+        any |= is_lost;
+    }
+    return any;
+}
+
+int inventory_detach_others(const char *root, const struct machine_config *config,
+                            struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    // Nearly always there is nothing to do, which needs no lock.
+    int r = inventory_open(&inventory, root, config->name, 0, err);
+    if (r || !inventory_stamp_others(inventory_find_machine(&inventory, config->name), config))
+        return r;
+    inventory_close(&inventory);
+    r = inventory_open(&inventory, root, config->name, INVENTORY_LOCK, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    return r || !inventory_stamp_others(machine, config) ? r
+                                                         : inventory_save(&inventory, machine, err);
+}
+
+// ---- deletions ----
+
+// A user's overlay leaves the inventory, and still needs its base. The image store remembers that.
+static int inventory_keep_base(const struct inventory_disk *disk, struct error *err)
+{
+    struct image_store store;
+    struct image image;
+    if (!disk->base || block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED ||
+        image_store_open(&store, NULL, NULL) != 0)
+        return 0;
+    int r = 0;
+    if (image_store_find_path(&store, disk->base, &image, NULL) == 0) {
+        r = image_store_use_for_file(&store, &image, disk->path, err);
+        image_release(&image);
+    }
+    image_store_close(&store);
+    return r;
+}
+
+// Compares a copy with the one that its machine uses on this host.
+static enum disk_relation inventory_compare_with_current(const struct inventory_machine *machine,
+                                                         const struct inventory_disk *disk)
+{
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *other = &machine->disks[i];
+        if (other != disk && other->state == DISK_STATE_CURRENT && !other->is_missing &&
+            disk_identity_same_disk(&disk->identity, &other->identity))
+            return disk_identity_compare(&disk->identity, &other->identity);
+    }
+    return DISK_UNRELATED;
+}
+
+int inventory_delete(const struct inventory *inventory, struct inventory_machine *machine,
+                     struct inventory_disk *disk, bool is_requested, struct error *err)
+{
+    const struct disk_facts facts = {.state = disk->state,
+                                     .made_by_ferry = disk->made_by_ferry,
+                                     .is_requested = is_requested,
+                                     .relation = inventory_compare_with_current(machine, disk)};
+    bool forgets = is_requested && !disk->made_by_ferry;
+    bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
+    int r = forgets && !is_used ? 0 : inventory_check_unneeded(inventory, disk->path, NULL, err);
+    if (!r)
+        r = forgets ? inventory_keep_base(disk, err) : disk_files_delete(disk->path, &facts, err);
+    if (r)
+        return r;
+    disk->is_forgotten = true;
+    disk->made_by_ferry = false; // a later file at this path isn't ferry's
+    return inventory_save(inventory, machine, err);
+}
+
+int inventory_outdate(const struct inventory *inventory, const struct inventory_machine *machine,
+                      struct inventory_disk *disk, struct error *err)
+{
+    if (machine->migration != SAVED_MIGRATED)
+        return error_set(err, EBUSY, "'%s' is not known to be on another host", machine->name);
+    if (disk->state != DISK_STATE_OLD && disk->state != DISK_STATE_DIVERGED &&
+        disk->state != DISK_STATE_UNKNOWN)
+        return error_set(err, EINVAL,
+                         "'%s' is no copy that a migration has left: its state is '%s'", disk->path,
+                         disk_state_names[disk->state]);
+    disk->state = DISK_STATE_OLD;
+    disk->stamp = disk_stamp_read(disk->path);
+    disk->is_outdated = true;
+    return inventory_save(inventory, machine, err);
+}
+
+static struct disk_facts inventory_facts_of_removal(const struct inventory_disk *disk)
+{
+    return (struct disk_facts){
+        .state = disk->state, .made_by_ferry = disk->made_by_ferry, .is_requested = true};
+}
+
+int inventory_check_removal(const struct inventory *inventory,
+                            const struct inventory_machine *machine, struct error *err)
+{
+    int r = inventory_check_independent(inventory, machine, err);
+    for (size_t i = 0; i < machine->disk_count && !r; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        const struct disk_facts facts = inventory_facts_of_removal(disk);
+        if (disk->made_by_ferry)
+            r = disk_files_check_deletion(disk->path, &facts, err);
+        else if (inventory_is_inside(machine, disk->path))
+            r = error_set(err, EPERM,
+                          "ferry has not made the disk '%s': move it out of the machine's "
+                          "directory, or delete it",
+                          disk->path);
+    }
+    return r;
+}
+
+int inventory_remove_machine(const struct inventory *inventory,
+                             const struct inventory_machine *machine, struct error *err)
+{
+    int r = inventory_check_removal(inventory, machine, err);
+    for (size_t i = 0; i < machine->disk_count && !r; i++)
+        if (!machine->disks[i].made_by_ferry)
+            r = inventory_keep_base(&machine->disks[i], err);
+    for (size_t i = 0; i < machine->disk_count && !r; i++) {
+        const struct disk_facts facts = inventory_facts_of_removal(&machine->disks[i]);
+        if (facts.made_by_ferry)
+            r = disk_files_delete(machine->disks[i].path, &facts, err);
+    }
+    return r ? r : disk_files_delete_machine_directory(machine->directory, err);
+}

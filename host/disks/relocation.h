@@ -1,0 +1,14 @@
+// Lets a data directory be moved, copied, or restored at another path. Documents with absolute
+// paths note in which directory of machines, their root, they were written.
+#pragma once
+
+#include <jansson.h>
+
+#include "base/error.h"
+
+// Notes the root in a document that is about to be saved.
+void relocation_note_root(json_t *document, const char *root);
+// Reads such a document, which has the keys of a machine's description. Paths into the data
+// directory of that time become paths into the present one. *document returns a new object. Returns
+// 0, or -errno with a message: -ENOENT if there is no such file.
+int relocation_read(const char *root, const char *path, json_t **document, struct error *err);

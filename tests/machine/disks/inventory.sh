@@ -1,0 +1,250 @@
+#!/bin/sh
+# test: check kvm
+# What happens to the files of disks when machines migrate, come back and are removed, also if the evidence is old or
+# damaged.
+. tests/lib/migration.sh
+export FERRY_IMAGE_DIR="$work/images"
+a=$work/a/.machines b=$work/b/.machines
+
+random() { { printf '\0\0\0\0' && head -c 1048572 /dev/urandom; } >"$1"; }
+new() { # NAME [OPTION]...: a machine on host a with the file NAME.img
+    local name="$1"
+    shift
+    [ -e "$work/$name.img" ] || random "$work/$name.img"
+    at a run "$name" idle --disk "$work/$name.img" "$@" >/dev/null
+}
+take() { # HOST [OPTION]...
+    local host="$1"
+    shift
+    heard=$(mktemp "$work/heard.XXXXXX")
+    FERRY_RUNTIME_DIR=$work/$host ferry receive --listen tcp://127.0.0.1:0 --token secret --allow-images "$@" \
+        >"$heard" 2>&1 </dev/null &
+    receiver=$!
+    echo $receiver >>"$work/receivers"
+    await grep -q '^token ' "$heard"
+    place=$(sed -n 's/^listening at //p' "$heard")
+}
+send() { # FROM NAME [OPTION]...
+    local from="$1" name="$2"
+    shift 2
+    at "$from" ferry migrate "$name" "$place" --token secret --downtime 5s --disks copy "$@"
+}
+move() { # FROM NAME [OPTION OF THE TARGET]...
+    local from="$1" name="$2"
+    shift 2
+    take "$(other "$from")" "$@"
+    send "$from" "$name" || { await gone "$receiver"; return 1; }
+    await is_at "$from" "$name" ended
+}
+ends() { at "$1" ferry kill "$2" >/dev/null && await is_at "$1" "$2" ended; }
+field() { at "$1" ferry disk inspect "$2" | jq -r ".$3"; }
+write() { echo "$2" | dd of="$1" bs=4k seek=9 conv=notrunc status=none; }
+
+# ---- a file of the user ----
+random "$work/real.img"
+ln -s real.img "$work/db.img"
+chmod 640 "$work/real.img"
+random "$work/linked.img"
+ln "$work/linked.img" "$work/link"
+new db --disk "$work/linked.img"
+uuid=$(field a db/disk0 uuid)
+says "a disk is listed" 0 "DISK*db/disk0 *current *1 MiB*user *db *$work/db.img*" at a ferry disk ls
+says "a machine's disk can't be removed" 1 "*'db' needs*" at a ferry disk rm "$uuid"
+require "the machine migrates" move a db
+says "the disk keeps its UUID" 0 "$uuid" field b db/disk0 uuid
+says "the source has an old copy, and knows where the disk went" 0 "old $place" field a db/disk0 'state + " " + .moved_to'
+says "which doesn't start by mistake, under any name" 1 "*is an old copy*'db'*" at a run second idle --disk "$work/link"
+check "pruning" at a ferry disk prune --old
+check "leaves the user's files" [ -e "$work/db.img" ]
+write "$b/db/disk" "first on b"
+write "$b/db/disk1" "second on b"
+require "the machine comes back" move b db
+check "the target of the symbolic link has the new contents" cmp "$work/real.img" "$b/db/disk"
+says "and its mode" 0 640 stat -c %a "$work/real.img"
+check "so has a hard link" cmp "$work/link" "$b/db/disk1"
+says "the user's file is the current disk again" 0 "current $work/db.img" field a db/disk0 'state + " " + .path'
+says "an old copy isn't pruned without proof" 0 "*nothing proves that a newer copy*" at b ferry disk prune
+says "unless the user says so" 0 "db/disk0?db/disk1" at b ferry disk prune --old
+says "then nothing is listed" 0 "[[]]" at b ferry disk ls --format json
+
+require "it leaves again" move a db
+cp "$a/db/migration" "$work/record"
+truncate -s 40 "$a/db/migration"
+says "a damaged record of the departure proves nothing" 1 "*db.img*nothing proves*" move b db
+cp "$work/record" "$a/db/migration"
+touch -r "$work/real.img" "$work/time"
+write "$work/real.img" edited
+says "an edited file has diverged" 1 "db/disk0: *diverged*" at a ferry disk check
+says "and isn't overwritten" 1 "*diverged*ferry disk outdate db/disk0*" move b db
+touch -r "$work/time" "$work/real.img"
+says "nor with its old time" 1 "*nothing proves*" move b db
+check "the user chooses the other copy" at a ferry disk outdate db/disk0
+check "the file is as it was" grep -q edited "$work/real.img"
+FERRY_FAILURE_POINT=target-before-loaded:stop PATH=$DEFECTS:$PATH take a
+send b db >"$work/sent" 2>&1 &
+await grep -q '^State:.T' "/proc/$receiver/status"
+says "a copy that is arriving isn't pruned" 0 "*'db' is migrating*" at a ferry disk prune
+write "$work/real.img" meanwhile
+kill -CONT "$receiver"
+wait $!
+check "a change during the migration ends it" grep "changed during the migration" "$work/sent"
+check "and stays" grep -q meanwhile "$work/real.img"
+kill -KILL "$receiver"
+await gone "$receiver"
+staged_is_gone() { ! ls "$work"/*.incoming-*; }
+check "the unused copy is deleted" await staged_is_gone
+says "a file that was partly overwritten doesn't start" 1 "*linked.img*incomplete*" at a ferry start --force db
+at a ferry disk outdate db/disk0 >/dev/null
+require "the machine comes back at last" move b db
+check "with its contents" cmp "$work/real.img" "$b/db/disk"
+ends a db
+says "its removal" 0 "" at a ferry rm db
+check "leaves the user's files" cmp "$work/link" "$b/db/disk1"
+
+# ---- both copies have run ----
+check "an old copy starts with force" at b ferry start --force db
+says "and begins a state of its own" 0 4 field b db/disk0 'history | length'
+ends b db
+
+# ---- detached disks, and disks that others need ----
+uuid=$(field b db/disk1 uuid)
+at b ferry set db --remove disk1 >/dev/null
+says "a removed disk is detached" 0 detached field b "$uuid" state
+says "isn't pruned" 0 "" at b ferry disk prune --old
+says "and doesn't go with its machine unasked" 1 "*disk1*only copy*--yes*" at b ferry rm db
+mv "$b/db/disks.json" "$work/disks.json"
+echo '{"version": 1, "disks": [' >"$b/db/disks.json"
+says "a damaged inventory is reported" 1 "db: *disks.json*" at b ferry disk check
+says "the disk is found without it" 0 unknown field b "$b/db/disk1" state
+says "and still protected" 1 "*disk1*only copy*" at b ferry rm db
+mv "$work/disks.json" "$b/db/disks.json"
+at b run reader idle --disk "$b/db/disk1,ro" --disk "$work/reader.img,size=1M" >/dev/null
+at b ferry snapshot reader first --disks-only >/dev/null
+ends b reader
+says "a stopped machine keeps the disk" 1 "*machine 'reader' needs*" at b ferry disk rm "$uuid"
+says "and the disk's machine" 1 "*machine 'reader' needs*" at b ferry rm db --yes
+at b ferry set reader --remove disk0 >/dev/null
+says "so does a snapshot" 1 "*snapshot 'reader@first' needs*" at b ferry rm db --yes
+echo damaged >"$b/reader/snapshots/first/snapshot.json"
+says "also one that can't be read" 1 "*isn't known which files*'reader'*" at b ferry rm db --yes
+answer() { echo "$1" | at b script -qc "ferry rm reader" /dev/null; }
+says "a terminal is asked about snapshots" 0 "*deleting the snapshot first*Continue?*nothing was deleted*" answer n
+says "and can agree" 0 "*Continue?*" answer y
+at b ferry set db --disk "$b/db/disk1" >/dev/null
+says "a disk that is added again is the same disk" 0 "$uuid" field b db/disk1 uuid
+
+# ---- a copy of the data directory ----
+mkdir -m 700 "$work/c"
+tar -C "$work/b" -c .machines | tar -C "$work/c" -x
+check "a machine starts from a copy of the data directory" at c ferry start db
+says "with the disks there" 0 "*\"$work/c/.machines/db/disk\"*" at c ferry inspect db
+ends c db
+says "ferry rm says what it deletes" 0 "db: deleting the disk $work/c/.machines/db/disk (1 MiB, current)*" at c ferry rm db
+check "and leaves the original" [ -e "$b/db/disk" ]
+
+# ---- a number that is used again ----
+at b ferry start db >/dev/null
+at b ferry device remove db disk1 --force >/dev/null
+mkdir "$work/new"
+require "a machine leaves without one of its disks" move b db --new-disks "$work/new"
+at a ferry device add db --disk "$work/scratch.img,size=1M" >/dev/null
+at b run reader idle --disk "$b/db/disk,ro" >/dev/null
+ends b reader
+write "$work/new/db-disk.img" "on a"
+require "and comes back with another one" move a db
+check "the detached disk stays" grep -q "second on b" "$b/db/disk1"
+check "and so does an old copy that another machine needs" grep -q "first on b" "$b/db/disk"
+at b ferry rm reader
+cp "$b/db/description.json" "$work/description.json"
+: >"$b/db/description.json"
+says "nothing is pruned while a description is damaged" 1 "*isn't known*" at b ferry disk prune --old
+cp "$work/description.json" "$b/db/description.json"
+says "the old copy is pruned when nobody needs it" 0 "db/disk" at b ferry disk prune
+says "ferry's disks are removed wherever they are" 0 "*deleting*new/db-disk.img*keeping your file*scratch.img*" at a ferry rm db
+check "so nothing is left" rmdir "$work/new"
+
+# ---- a file that both hosts reach ----
+take a
+check "a machine takes its files along" send b db --disks shared
+await is_at b db ended
+ends a db
+at b ferry disk rm "$uuid" >/dev/null
+says "they aren't old copies, also while it is stopped" 1 "*only copy*'shared'*" at b ferry rm db
+
+# ---- a restore doesn't turn the history back ----
+new back
+at a ferry snapshot back early >/dev/null
+check "a machine migrates there and back" eval 'move a back && move b back'
+check "a snapshot from before is restored" at a ferry restore back early --yes
+check "the machine still replaces its old copies" eval 'move a back && move b back'
+ends a back
+
+# ---- the target loses its power ----
+lose_power() { # FROM NAME
+    local pid pids=
+    FERRY_FAILURE_POINT=target-round:stop PATH=$DEFECTS:$PATH take "$(other "$1")"
+    send "$1" "$2" >/dev/null 2>&1 &
+    await grep -q '^State:.T' "/proc/$receiver/status"
+    for pid in $(pgrep -x ferry-keeper); do ! is_ours "$pid" || pids="$pids $pid"; done
+    # shellcheck disable=SC2086 # a list
+    kill -KILL $pids "$receiver"
+    wait $! "$receiver" 2>/dev/null || true
+}
+new half
+lose_power a half
+says "half a copy doesn't start" 1 "*incomplete*" at b ferry start half
+says "nor with force" 1 "*incomplete*" at b ferry start --force half
+says "nor as another machine" 1 "*incomplete*" at b run second idle --disk "$b/half/disk" --force
+cp "$b/half/migration" "$work/record"
+echo damaged >"$b/half/migration"
+says "nor with a damaged record" 1 "*incomplete*" at b ferry start --force half
+cp "$work/record" "$b/half/migration"
+rm "$b/half/disks.json"
+says "nor without the inventory" 1 "*incomplete*" at b ferry start --force half
+require "the next attempt replaces it" move a half
+says "at the same path" 0 "current $b/half/disk" field b half/disk0 'state + " " + .path'
+lose_power b half
+says "after a return that was cut off, the old copy is as it was" 0 old field a half/disk0 state
+says "and the rest is pruned" 0 "half/half.img.incoming-*" at a ferry disk prune
+lose_power b half
+write "$(echo "$work"/half.img.incoming-*)" "has arrived"
+mv "$a/half/description.next" "$a/half/description.json"
+says "a copy that only lacks its name isn't pruned" 0 "" at a ferry disk prune --old
+check "the next start" at a ferry start --force half
+check "gives it that name" grep -q "has arrived" "$work/half.img"
+
+# ---- bases ----
+random "$work/image"
+printf '\125\252' | dd of="$work/image" bs=1 seek=510 conv=notrunc status=none
+ferry image import -q "$work/image" --name plain >/dev/null
+base=$(ferry image inspect plain | jq -r .path)
+at a run layer idle --disk "$work/layer.img,base=$base" >/dev/null
+ends a layer
+if [ "$(field a layer/disk0 base)" != null ]; then # a reflink copy needs none
+    says "the base of a user's overlay can't be removed" 1 "*'layer' needs*" at a ferry image rm plain
+    says "nor pruned" 0 "freed 0*" at a ferry image prune
+    at a ferry rm layer
+    says "also when only the file is left" 1 "*base of the disk '$work/layer.img'*" at a ferry image rm plain
+fi
+rm "$work/layer.img"
+check "without the overlay, the image can go" at a ferry image rm plain
+
+# ---- machines of the previous release ----
+old=$("$root/scripts/previous-release" 2>"$work/output") || { skip "the previous release" "$(tail -n 1 "$work/output")"; finish; }
+PATH=$old:$PATH new stopped
+says "its running machine is listed" 0 "current null" field a stopped/disk0 'state + " " + (.uuid | tostring)'
+check "and gets a disk" at a ferry set stopped --disk "$work/added.img,size=1M"
+ends a stopped
+at a ferry start stopped >/dev/null
+says "the next start gives its disk a UUID" 0 "*-*-*-*-*" field a stopped/disk0 uuid
+check "it migrates to the previous release" eval 'PATH=$old:$PATH take b && send a stopped'
+await is_at a stopped ended
+says "which refuses the new description" 1 "*not a key*" at a "$old/ferry" start --force stopped
+PATH=$old:$PATH new running
+require "a running machine migrates" move a running
+write "$b/running/disk" "on b"
+require "and comes back" move b running
+says "nothing proves that the user's file is its old copy" 0 unknown field a "$work/running.img" state
+ends a running
+says "so the newer data aren't deleted unasked" 1 "*running.img*--yes*" at a ferry rm running
+finish
