@@ -267,6 +267,8 @@ const struct api_method_entry api_methods[] = {
              OPTIONAL, .min = 1, .max = NAME_LIMIT},
             {"offline", API_BOOLEAN,
              "the machine is stopped: copy the disks that only one host has", OPTIONAL},
+            {"no_snapshots", API_BOOLEAN, "leave snapshots that only its present host has there",
+             OPTIONAL},
             {"downtime_ns", API_INTEGER,
              "the longest pause of the guest (10 ms, and up to 1 s if that is necessary)", OPTIONAL,
              .min = 1000000, .max = INT64_C(60000000000)},

@@ -21,7 +21,7 @@
 #include "host/machines/login.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/snapshots.h"
+#include "host/snapshots/snapshot_transfer.h"
 #include "migrate/channel.h"
 #include "migrate/source.h"
 #include "vmm/control/migration_sockets.h"
@@ -37,7 +37,7 @@ struct migrate_options {
     const char *to; // as the user has written it; NULL: not given
     int disks;      // enum migrate_disks
     const char *token, *tls_certificate, *tls_key, *tls_ca, *tls_name;
-    bool detach, status;
+    bool detach, status, no_snapshots;
 };
 
 enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
@@ -77,6 +77,8 @@ static const struct option_spec options[] = {
                 .scope = OPTION_HERE),
     FLAG_OPTION("offline", struct vm_options, offline,
                 "migrate a stopped machine, which is stopped on the other host, too"),
+    FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
+                "leave the machine's snapshots on its present host"),
     FLAG_OPTION("detach", struct migrate_options, detach,
                 "return at once; --status shows the progress", .scope = OPTION_HERE),
     FLAG_OPTION("cancel", struct vm_options, cancel,
@@ -115,7 +117,9 @@ static void print_completed(const char *name, const json_t *status)
     printf("%s migrated to %s: %s in %" PRIu64 ".%03" PRIu64 " s, downtime %" PRIu64 ".%03" PRIu64
            " ms\n",
            name, output_text_of(status, "target"),
-           units_format_size(output_number_of(status, "bytes"), sent, sizeof(sent)),
+           units_format_size(output_number_of(status, "bytes") +
+                                 output_number_of(status, "snapshot_bytes"),
+                             sent, sizeof(sent)),
            output_number_of(status, "elapsed_ms") / 1000,
            output_number_of(status, "elapsed_ms") % 1000,
            output_number_of(status, "downtime_us") / 1000,
@@ -180,15 +184,23 @@ static void warn_of_networks(const char *name, const json_t *status)
             name, output_text(id));
 }
 
-static void warn_of_snapshots(const char *runtime_dir, const char *name)
+static void warn_of_snapshots(const struct migrate_options *o, const char *name)
 {
     struct error ignored = {0};
-    json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(runtime_dir, name), &ignored);
+    json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(o->vm.common.runtime_dir, name), &ignored);
     if (json_array_size(snapshots))
         fprintf(stderr,
                 "ferry: migrate: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
-                "them. `ferry snapshot export` takes one along\n",
-                name, name);
+                "them%s\n",
+                name, name,
+                o->no_snapshots
+                    ? ""
+                    : ": the target takes no new disks, or one side runs an older ferry");
+}
+
+static void migrate_serve_snapshots(int socket, const void *home)
+{
+    snapshot_send_serve(socket, home);
 }
 
 // In a process, because the migration may go on after this one has ended.
@@ -241,6 +253,12 @@ static int migrate_send_start(struct control_client *client, const char *name,
     if (r == 0)
         r = migration_sockets_add(client, params, way->through, start_connector, fds, &fd_count,
                                   err);
+    int helper = -1;
+    if (r == 0 && !o->no_snapshots && saved_machine_exists(o->vm.common.runtime_dir, name))
+        r = helper_start("ferry-snapshots", migrate_serve_snapshots,
+                         SNAPSHOTS_OF(o->vm.common.runtime_dir, name), -1, &helper, err);
+    if (helper >= 0)
+        migration_snapshots_add(client, params, helper, fds, &fd_count);
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, &status, err);
@@ -322,6 +340,8 @@ static int migrate_finish(struct control_client *client, const char *name, int p
         return error_prefix(err, "the machine ended during its migration");
     if (has_phase(end, "completed") || (o->vm.offline && !has_phase(end, "in-doubt")))
         await_process(pid_fd);
+    if (has_phase(end, "completed") && !json_is_true(json_object_get(end, "snapshots_sent")))
+        warn_of_snapshots(o, name);
     int status = print_end(name, end, o->vm.common.format);
     json_decref(end);
     *err = (struct error){0}; // the error has been printed already
@@ -341,7 +361,8 @@ static int migrate_await_connection(struct control_client *client, struct error 
                                 err);
         if (r < 0)
             return r;
-        connects = has_phase(status, "connecting") || has_phase(status, "preparing");
+        connects = has_phase(status, "connecting") ||
+                   (has_phase(status, "preparing") && !output_number_of(status, "snapshot_bytes"));
         json_decref(status);
     }
     return 0;
@@ -378,8 +399,6 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                                 err);
     if (r == 0)
         r = migrate_send_start(*client, name, &way, o, err);
-    if (r == 0)
-        warn_of_snapshots(o->vm.common.runtime_dir, name);
     if (r && o->vm.offline && *client) {
         struct error ignored = {0};
         control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);
@@ -489,8 +508,12 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     json_t *status = NULL;
     if (o->to)
         o->vm.host = o->to;
-    if (!o->status && !o->vm.cancel)
-        return vm_migrate(&o->vm, name, migrate_limits(o), err);
+    if (!o->status && !o->vm.cancel) {
+        json_t *choices = migrate_limits(o);
+        if (o->no_snapshots)
+            json_object_set_new(choices, "no_snapshots", json_true());
+        return vm_migrate(&o->vm, name, choices, err);
+    }
     json_t *params =
         json_pack("{s:s, s:o*}", "name", name, "force", o->vm.force ? json_true() : NULL);
     int r = daemon_call(&o->vm.common, method, params, &status, err);

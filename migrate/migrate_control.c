@@ -160,6 +160,17 @@ static int read_connector(struct control_request *request, const json_t *object,
     return params->connector < 0 ? error_prefix(err, "\"connector\"") : 0;
 }
 
+static int read_snapshot_helper(struct control_request *request, const json_t *object,
+                                struct migration_params *params, struct error *err)
+{
+    const json_t *helper = json_object_get(object, "snapshots");
+    int fd = helper ? control_request_take_fd(request, helper, err) : 0;
+    if (fd < 0)
+        return error_prefix(err, "\"snapshots\"");
+    params->snapshots = fd;
+    return 0;
+}
+
 // ---- methods ----
 
 static void on_done(void *opaque, int result, const struct error *err)
@@ -274,6 +285,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
         rc = read_id(object, params.id, &err);
     if (rc == 0)
         rc = read_connector(request, object, &params, &err);
+    if (rc == 0)
+        rc = read_snapshot_helper(request, object, &params, &err);
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0 && mc->listener.begins)
@@ -461,9 +474,9 @@ static const struct control_method methods[] = {
     {"migration.decide", migrate_control_decide},
     {NULL, NULL},
 };
-static const char *const features[] = {
-    "migrate",  "migrate-connector", "migrate-signer",  "migrate-stall",
-    "snapshot", "snapshot-files",    "snapshot-layers", NULL};
+static const char *const features[] = {"migrate",           "migrate-connector", "migrate-signer",
+                                       "migrate-snapshots", "migrate-stall",     "snapshot",
+                                       "snapshot-files",    "snapshot-layers",   NULL};
 
 // ---- life ----
 

@@ -55,6 +55,7 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_DISK_ZERO] = "DISK_ZERO",
         [MIGRATE_DISK_COMPARE] = "DISK_COMPARE",
         [MIGRATE_DISK_MISSING] = "DISK_MISSING",
+        [MIGRATE_SNAPSHOTS] = "SNAPSHOTS",
     };
     return type < sizeof(names) / sizeof(names[0]) && names[type] ? names[type]
                                                                   : "an unknown frame";

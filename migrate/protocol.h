@@ -13,6 +13,7 @@
 //                                                               which are new and want a copy
 //   DISK_CHECK...               ->                              of read-only disks that aren't
 //                               <-      DISK_SUMS
+//   SNAPSHOTS...                <->                             if READY has offered that
 //   HELLO (data) each           ->                              no answer
 //   DISK_COMPARE...             ->                              of new disks that don't begin empty
 //                               <-      DISK_MISSING
@@ -75,9 +76,9 @@ enum {
 enum migrate_frame {
     MIGRATE_HELLO = 1,
     MIGRATE_WELCOME = 2,
-    MIGRATE_REFUSE = 3,   // string reason
-    MIGRATE_DESCRIBE = 4, // JSON
-    MIGRATE_READY = 5,
+    MIGRATE_REFUSE = 3,      // string reason
+    MIGRATE_DESCRIBE = 4,    // JSON
+    MIGRATE_READY = 5,       // u16 port for data; optional: u8 the target takes snapshots
     MIGRATE_IMAGE = 6,       // u8 which, u64 offset, bytes
     MIGRATE_PAGES = 7,       // u64 gpa, then the pages' bytes
     MIGRATE_ZERO = 8,        // u64 gpa, u64 pages
@@ -101,6 +102,7 @@ enum migrate_frame {
     // fingerprint of each cluster of 4 KiB
     MIGRATE_DISK_COMPARE = 25,
     MIGRATE_DISK_MISSING = 26, // one bit for each of these clusters: it must be sent
+    MIGRATE_SNAPSHOTS = 27,    // snapshot_relay.h
 };
 
 enum migrate_disk_state {

@@ -55,6 +55,7 @@ int source_interruption(struct migration_source *s, struct error *err)
 
 static void cut_connections(struct migration_source *s)
 {
+    send_rate_cancel(&s->snapshot_rate);
     channel_shutdown(&s->control);
     for (unsigned i = 0; i < s->params.streams; i++)
         channel_shutdown(&s->data[i]);
@@ -396,6 +397,7 @@ static void *source_main(void *opaque)
     machine_throttle(s->machine, 0);
     if (rc < 0 && s->phase != PHASE_IN_DOUBT && s->control.fd >= 0)
         notify_target(s);
+    snapshot_relay_finish(&s->params.snapshots, rc == 0);
     if (s->log_started)
         dirty_log_stop(&s->log);
     pthread_mutex_lock(&s->lock);
@@ -467,6 +469,7 @@ void migration_params_free(struct migration_params *params)
     if (params->connector >= 0)
         close(params->connector);
     params->connector = -1;
+    snapshot_relay_close(&params->snapshots);
     tls_credentials_free(params->tls);
     params->tls = NULL;
 }
@@ -500,6 +503,8 @@ int migration_source_start(struct migration_source **source, struct machine *mac
         .fixed_cost_ns = FIXED_COST,
     };
     pthread_mutex_init(&s->lock, NULL);
+    send_rate_init(&s->snapshot_rate, params->bandwidth);
+    s->snapshot_rate.capped = true;
     byte_writer_init(&s->state);
     arbiter_init(&s->arbiter);
     s->arbiter.present = machine_is_managed(machine);
@@ -603,6 +608,7 @@ void migration_source_free(struct migration_source *s)
     for (unsigned i = 0; i < MIGRATE_STREAMS_LIMIT; i++)
         channel_close(&s->data[i]);
     migration_params_free(&s->params);
+    send_rate_destroy(&s->snapshot_rate);
     arbiter_destroy(&s->arbiter);
     pthread_mutex_destroy(&s->lock);
     free(s);

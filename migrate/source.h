@@ -47,6 +47,7 @@ struct migration_params {
     unsigned throttle_limit;     // thousandths of a vCPU's time that throttling may take; 0 = none
     struct tls_credentials *tls; // for a tls:// target
     int connector; // opens the connections (base/net/connector.h); -1: the source does it itself
+    int snapshots; // the helper that sends the snapshots (snapshot_relay.h); 0: none
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated
@@ -62,11 +63,11 @@ struct migration_listener {
     void *opaque;
 };
 
-// Closes the connector and frees params->tls.
+// Closes the descriptors and frees params->tls.
 void migration_params_free(struct migration_params *params);
 
 // Starts a migration of a machine that is running or paused. Takes over params->tls and
-// params->connector, also on failure.
+// its descriptors, also on failure.
 int migration_source_start(struct migration_source **source, struct machine *machine,
                            uv_loop_t *loop, const struct migration_params *params,
                            const struct migration_listener *listener, struct error *err);

@@ -214,6 +214,21 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
     return 0;
 }
 
+static int source_send_snapshots(struct migration_source *s, const struct byte_writer *ready,
+                                 struct error *err)
+{
+    struct snapshot_relay relay = {.channel = &s->control,
+                                   .helper = s->params.snapshots,
+                                   .peer = "the target",
+                                   .rate = &s->snapshot_rate};
+    if (!relay.helper || ready->length < 3 || !ready->data[2])
+        return 0;
+    snapshot_relay_tell(relay.helper, SNAPSHOT_HELPER_BEGIN);
+    int rc = snapshot_relay_run(&relay, err), interrupted = source_interruption(s, err);
+    atomic_store(&s->has_sent_snapshots, rc == 0);
+    return interrupted ? interrupted : rc;
+}
+
 int source_prepare(struct migration_source *s, struct error *err)
 {
     struct byte_writer frame;
@@ -253,6 +268,8 @@ int source_prepare(struct migration_source *s, struct error *err)
     }
     if (rc == 0)
         rc = source_check_disks(s, err);
+    if (rc == 0)
+        rc = source_send_snapshots(s, &frame, err);
     if (rc == 0)
         rc = connect_data(s, &frame, err);
     byte_writer_free(&frame);

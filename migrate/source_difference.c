@@ -25,6 +25,7 @@ struct comparison {
     struct block_changes *changes;
     uint64_t size, at;
     uint64_t asked[AHEAD + 1]; // a ring of the places of the pieces on their way, and of the next
+    bool is_hole[AHEAD + 1];
     unsigned questions, answers;
     uint8_t key[MIGRATE_COMPARE_KEY_SIZE];
     uint8_t *buffer; // DISK_SENDER_BUFFER
@@ -77,6 +78,7 @@ static int ask_for_piece(struct comparison *c, struct error *err)
     int rc = is_hole ? 0 : describe_clusters(c, end, err);
     if (rc == 0)
         rc = source_send(c->source, MIGRATE_DISK_COMPARE, &c->frame, err);
+    c->is_hole[c->questions % (AHEAD + 1)] = is_hole;
     c->asked[c->questions++ % (AHEAD + 1)] = c->at;
     c->asked[c->questions % (AHEAD + 1)] = c->at = end;
     return rc;
@@ -86,10 +88,11 @@ static int ask_for_piece(struct comparison *c, struct error *err)
 static int take_answer(struct comparison *c, struct error *err)
 {
     int rc = source_expect(c->source, MIGRATE_DISK_MISSING, &c->frame, err);
+    bool is_hole = c->is_hole[c->answers % (AHEAD + 1)];
     uint64_t at = c->asked[c->answers++ % (AHEAD + 1)], end = c->asked[c->answers % (AHEAD + 1)];
     uint64_t clusters = (end - at + CLUSTER - 1) / CLUSTER;
     atomic_fetch_sub(&c->source->uncompared, end - at);
-    if (rc == 0 && c->frame.length && c->frame.length != (clusters + 7) / 8)
+    if (rc == 0 && c->frame.length != (is_hole ? 0 : (clusters + 7) / 8))
         rc = error_set(err, EPROTO, "the target compared something else than it was asked to");
     for (uint64_t i = 0; rc == 0 && i < c->frame.length * 8 && i < clusters; i++)
         if (c->frame.data[i / 8] >> i % 8 & 1)

@@ -14,6 +14,7 @@
 #include "migrate/description.h"
 #include "migrate/progress.h"
 #include "migrate/ram/ram_sender.h"
+#include "migrate/snapshot_relay.h"
 #include "migrate/source.h"
 #include "vmm/machine.h"
 
@@ -58,6 +59,8 @@ struct migration_source {
     struct channel control;
     uint16_t target_minor; // version, from WELCOME
     struct channel data[MIGRATE_STREAMS_LIMIT];
+    struct send_rate snapshot_rate;
+    atomic_bool has_sent_snapshots;
     struct ram_sender *sender;
     struct dirty_log log;
     bool log_started;

@@ -81,6 +81,9 @@ json_t *migration_source_status(struct migration_source *s)
                                s->params.target.text);
     source_status_set(status, "elapsed_ms", (end - s->started_ns) / NSEC_PER_MSEC);
     source_add_progress(s, end, status);
+    source_status_set(status, "snapshot_bytes", atomic_load(&s->snapshot_rate.bytes));
+    json_object_set_new(status, "snapshots_sent",
+                        json_boolean(atomic_load(&s->has_sent_snapshots)));
     source_status_set(status, "dirty_bytes_per_second", s->dirty_rate);
     source_status_set(status, "expected_downtime_us",
                       s->convergence.expected_downtime_ns / NSEC_PER_USEC);

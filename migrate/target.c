@@ -223,6 +223,8 @@ static int answer_early(struct migration_target *t, struct error *err)
     int rc = channel_receive_frame(&t->control, MIGRATE_DISK_FRAME_LIMIT, &type, &frame);
     if (rc == 0 && is_of_disks(type))
         rc = target_answer_of_disks(t, type, &frame, err);
+    else if (rc == 0 && type == MIGRATE_SNAPSHOTS)
+        rc = target_relay_snapshots(t, err);
     else
         rc = error_set(err, EPROTO, "the source gave up before its data connections were made");
     byte_writer_free(&frame);
@@ -566,6 +568,7 @@ static int target_run(struct migration_target *t, struct error *err)
     bool running = false;
     byte_writer_init(&frame);
     byte_writer_u16(&frame, channel_address_port(&t->params.listen));
+    byte_writer_u8(&frame, t->snapshots != 0);
     int rc = target_send(t, MIGRATE_READY, &frame);
     if (rc < 0)
         rc = target_source_error(rc, err);
@@ -583,6 +586,7 @@ static int target_run(struct migration_target *t, struct error *err)
     byte_writer_free(&frame);
     if (rc < 0)
         return rc;
+    snapshot_relay_close(&t->snapshots);
     // From its first instruction on the guest may attack this process. Signatures are still needed
     // to answer questions, and end with them.
     if (t->params.tls)
@@ -665,6 +669,9 @@ static void *target_main(void *opaque)
         }
         log_error("receive: %s", t->err.message);
     }
+    // After LOADED, an arbiter may give the machine to this host all the same.
+    if (!t->loaded || !t->arbiter.present || t->source_notified)
+        snapshot_relay_finish(&t->snapshots, false);
     ram_receiver_stop(t->receiver);
     t->receiver = NULL;
     // The machine, whose guest may attack this process later, uses its own descriptors.
@@ -732,6 +739,7 @@ void migration_target_free(struct migration_target *t)
         close(t->accepted_fd);
     if (t->acceptor_stop_fd >= 0)
         close(t->acceptor_stop_fd);
+    snapshot_relay_close(&t->snapshots);
     disk_receiver_destroy(&t->disks);
     for (unsigned i = 0; i < 2; i++)
         if (t->image_fds[i] >= 0)

@@ -31,7 +31,8 @@ static void check_marks(void *opaque)
     struct disk_call *call = opaque;
     struct machine *m = call->target->machine;
     unsigned count = machine_config(m)->disk_count;
-    if (byte_reader_u32(&call->question) != count) {
+    if (byte_reader_u32(&call->question) != count ||
+        byte_reader_left(&call->question) < count * sizeof(uint64_t)) {
         call->result =
             error_set(call->err, EPROTO, "the source asks for other disks than it described");
         return;
@@ -145,4 +146,19 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
     }
     byte_writer_free(&call.answer);
     return rc;
+}
+
+void migration_target_receive_snapshots(struct migration_target *t, int helper)
+{
+    t->snapshots = helper;
+}
+
+int target_relay_snapshots(struct migration_target *t, struct error *err)
+{
+    struct snapshot_relay relay = {
+        .channel = &t->control, .helper = t->snapshots, .peer = "the source"};
+    if (!t->snapshots || t->has_relayed_snapshots)
+        return error_set(err, EPROTO, "the source sent snapshots that this host didn't ask for");
+    t->has_relayed_snapshots = true;
+    return snapshot_relay_run(&relay, err);
 }

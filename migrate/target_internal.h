@@ -9,6 +9,7 @@
 #include "base/loop_call.h"
 #include "migrate/arbiter.h"
 #include "migrate/ram/ram_receiver.h"
+#include "migrate/snapshot_relay.h"
 #include "migrate/target.h"
 #include "vmm/machine_clock.h"
 
@@ -43,6 +44,8 @@ struct migration_target {
     int image_fds[2];
     struct disk_receiver disks;
     bool receives_disks;
+    int snapshots; // the helper that receives them; 0: none
+    bool has_relayed_snapshots;
 
     struct machine *machine;
     struct migration_target_listener listener;
@@ -79,6 +82,8 @@ int target_source_error(int code, struct error *err);
 // target_disks.c: answers a frame about disks that arrived before the expected frame.
 int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err);
+// Receives the snapshots, after their first frame.
+int target_relay_snapshots(struct migration_target *t, struct error *err);
 // Refuses a machine with disks from a source that cannot compare them.
 int target_check_disk_version(struct migration_target *t, struct error *err);
 // The disks that are copied here, one bit for each.

@@ -581,6 +581,7 @@ static struct machine_record *api_vm_edit_migration(const struct api_call *call,
         .downtime_ns = api_number(call, "downtime_ns", 0),
         .bandwidth = api_number(call, "bandwidth", 0),
         .cpu_kept = 1000 - (uint32_t)api_number(call, "throttle_limit", 1000),
+        .no_snapshots = json_is_true(json_object_get(call->params, "no_snapshots")),
     };
     return machine;
 }

@@ -202,8 +202,17 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     // step aborts the migration.
     snprintf(slot->migrating_id, sizeof(slot->migrating_id), "%s", owner->migration.id);
     slot->migration_failure[0] = 0;
-    if (local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration, &options,
-                      certificate_of(driver, owner->migration.target), &err))
+    const struct local_start start = {.uuid = slot->uuid,
+                                      .description = entry->machine.description,
+                                      .origins = entry->machine.origins};
+    bool sends_snapshots = !options.no_snapshots && start.description &&
+                           (host_is_cluster(owner->migration.target) ||
+                            facts_list_local(driver->local.facts, start.description));
+    int snapshots =
+        sends_snapshots ? local_start_snapshot_sender(&driver->local, &start, &err) : -1;
+    if ((sends_snapshots && snapshots < 0) ||
+        local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration, &options,
+                      certificate_of(driver, owner->migration.target), snapshots, &err))
         agent_slot_note_failure(slot, owner, err.message);
 }
 

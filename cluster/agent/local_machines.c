@@ -12,6 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -624,9 +625,34 @@ static json_t *local_migration_limits(const struct migration_options *options)
                      "stall_timeout_ns", (json_int_t)(STALL_SECONDS * NSEC_PER_SEC));
 }
 
+// The worker continues in a detached process before it touches storage, so the wait is short.
+int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
+                                struct error *err)
+{
+    char *const argv[] = {(char *)PROGRAM_SELF, (char *)WORKER_PROGRAM, (char *)"send-snapshots",
+                          NULL};
+    auto_close int output = -1, errors = -1;
+    int ends[2], status;
+    pid_t worker;
+    json_t *description = own_description(machines, start, err);
+    int input = description ? write_document(description, err) : -err->code;
+    if (input < 0)
+        return input;
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0) {
+        close(input);
+        return error_set_errno(err, errno, "making a socket");
+    }
+    int r = local_start_program(argv, input, ends[1], 0, &worker, &output, &errors, err);
+    if (r)
+        close(ends[0]);
+    else
+        program_wait_within(worker, KILL_TIMEOUT_MS, &status);
+    return r ? r : ends[0];
+}
+
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                   const struct migration_record *migration, const struct migration_options *options,
-                  const char *peer, struct error *err)
+                  const char *peer, int snapshots, struct error *err)
 {
     int fds[MIGRATION_FDS_LIMIT];
     unsigned fd_count = 0;
@@ -641,6 +667,10 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                "migration_id", migration->id);
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
+    if (snapshots >= 0 && client)
+        migration_snapshots_add(client, params, snapshots, fds, &fd_count);
+    else if (snapshots >= 0)
+        close(snapshots);
     if (!r)
         json_object_update_new(params, local_migration_limits(options));
     if (!r && machines->ca && !departs) {

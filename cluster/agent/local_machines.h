@@ -101,7 +101,11 @@ void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE]);
 // Tells a machine to migrate. `peer` is as above.
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                   const struct migration_record *migration, const struct migration_options *options,
-                  const char *peer, struct error *err);
+                  const char *peer, int snapshots, struct error *err);
+// Starts the process that sends a machine's snapshots. Returns its socket, which local_migrate()
+// takes over as `snapshots` (-1: none), or -errno with a message.
+int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
+                                struct error *err);
 // Tells a machine to cancel its migration. It refuses if it can't any more.
 int local_cancel(struct local_machines *machines, const char *uuid, struct error *err);
 // Reads the phase of a machine's last migration, and why it failed or how long it still takes. The

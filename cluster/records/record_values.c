@@ -166,6 +166,7 @@ static const struct field machine_fields[] = {
     FIELD("move_downtime_ns", machine_record, migrate_with.downtime_ns, FIELD_NUMBER, true),
     FIELD("move_bandwidth", machine_record, migrate_with.bandwidth, FIELD_NUMBER, true),
     FIELD("move_cpu_kept", machine_record, migrate_with.cpu_kept, FIELD_SMALL, true),
+    FIELD("move_no_snapshots", machine_record, migrate_with.no_snapshots, FIELD_BOOL, true),
     FIELD("cancel", machine_record, cancel_migration, FIELD_TEXT, true),
     FIELD("restore", machine_record, restore, FIELD_TEXT, true),
     FIELD("restore_force", machine_record, restore_force, FIELD_BOOL, true),

@@ -181,6 +181,7 @@ struct migration_options {
     uint64_t downtime_ns;
     uint64_t bandwidth; // bytes a second
     uint32_t cpu_kept;  // thousandths of their time that slowed vCPUs keep at least
+    bool no_snapshots;
 };
 
 struct machine_record {

@@ -18,6 +18,7 @@
 #include "devices/block/block_image.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
+#include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/control/agent_client.h"
 #include "vmm/disks/disk_epoch.h"
@@ -325,6 +326,41 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
                 : order_run(&order, "removing", order_remove, result, err);
     machine_config_free(&order.config);
     return r;
+}
+
+// ---- migrating ----
+
+int cluster_snapshots_send(json_t *description, struct error *err)
+{
+    enum { SOCKET = 3 };
+    struct machine_config config;
+    struct place place;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    json_object_del(description, "image"); // only for cluster_disk_make()
+    int r = machine_config_from_json(&config, description, err);
+    if (!r && program_fork_detached() == 0) {
+        snapshot_send_serve(SOCKET,
+                            place_find(&place, &config, config.name, NULL) ? NULL : &place.home);
+        _exit(0);
+    }
+    machine_config_free(&config);
+    return r;
+}
+
+bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && config->disks[i].path[0] == '/')
+            return new_disks & 1u << i;
+    return false;
+}
+
+void cluster_snapshots_receive(int socket, const struct machine_config *config)
+{
+    struct place place;
+    if (place_find(&place, config, config->name, NULL) == 0)
+        snapshot_receive_serve(socket, &place.home, config, UINT64_MAX);
 }
 
 // ---- restoring ----

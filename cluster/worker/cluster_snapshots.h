@@ -28,6 +28,17 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
 int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine,
                                  struct error *err);
 
+// ---- migrating (host/snapshots/snapshot_transfer.h) ----
+
+// The worker's task "send-snapshots", for a description with this host's paths. Descriptor 3 is the
+// socket to the machine. Returns at once, and a detached process does the work.
+int cluster_snapshots_send(json_t *description, struct error *err);
+// Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
+// each disk that is copied. Otherwise this host reaches them already.
+bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);
+// Receives these snapshots.
+void cluster_snapshots_receive(int socket, const struct machine_config *config);
+
 // ---- restoring ----
 // The machine's record asks for it with NAME@EPOCH, where EPOCH is that of the machine's last
 // start. Disks with a later epoch stay as they are, because the machine has run since the request.

@@ -174,6 +174,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"remove", .run = cluster_disk_remove},
                  {"space", .run = worker_print_space},
                  {"snapshots", .ask = cluster_snapshots_ask},
+                 {"send-snapshots", .run = cluster_snapshots_send},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};
     struct error err = {0};

@@ -7,6 +7,7 @@
 //   make      cluster_disk_make(). Each line of the output says what is happening
 //   remove    cluster_disk_remove()
 //   snapshots cluster_snapshots_ask(). Prints {"result": ...}
+//   send-snapshots  cluster_snapshots_send()
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
 //             cluster. Prints {"result": DESCRIPTION}

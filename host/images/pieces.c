@@ -168,11 +168,17 @@ static int arriving_image_resume(struct arriving_image *arriving, uint8_t *have)
 {
     const struct piece_list *list = &arriving->list;
     auto_free uint8_t *piece = malloc(PIECE_SIZE);
-    for (uint32_t i = 0; i < list->count && piece; i++) {
+    if (!piece)
+        return -ENOMEM;
+    for (uint32_t i = 0; i < list->count; i++) {
         uint64_t offset = piece_list_offset(list, i);
         size_t length = piece_length(list, offset);
         have[i] = file_range_read_all(arriving->disk, piece, length, offset) == 0 &&
                   !bytes_are_zero(piece, length) && piece_list_verify(list, i, piece, length);
+        // The piece's zeros won't be written, so wrong bytes would stay there.
+        int r = have[i] ? 0 : file_range_zero(arriving->disk, length, offset);
+        if (r)
+            return r;
     }
     return file_range_write(arriving->have, have, list->count, 0);
 }

@@ -14,7 +14,6 @@
 #include "host/images/store_internal.h"
 #include "host/snapshots/snapshots.h"
 
-#define PRESENT ".present"
 #define MERGED  ".merged"
 #define RECORD  "snapshot.json"
 #define REMOVED "removed"
@@ -132,7 +131,7 @@ static void tree_skip_removed(int snapshots, char name[NAME_LIMIT + 1])
 
 static void tree_read_present(int snapshots, char name[NAME_LIMIT + 1])
 {
-    auto_close int fd = regular_file_open(snapshots, PRESENT);
+    auto_close int fd = regular_file_open(snapshots, SNAPSHOT_PRESENT);
     ssize_t n = fd < 0 ? 0 : read(fd, name, NAME_LIMIT);
     name[n > 0 ? n : 0] = 0;
     if (!snapshot_name_is_valid(name))
@@ -147,7 +146,7 @@ void snapshot_tree_present(int snapshots, char name[NAME_LIMIT + 1])
 
 int snapshot_tree_set_present(int snapshots, const char *name)
 {
-    return replace_file(snapshots, PRESENT, name, 0600);
+    return replace_file(snapshots, SNAPSHOT_PRESENT, name, 0600);
 }
 
 static uint64_t tree_bytes_of(int snapshots, const char *name)

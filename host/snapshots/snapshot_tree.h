@@ -16,6 +16,9 @@
 #include "base/ids.h"
 #include "host/snapshots/snapshot_layers.h"
 
+#define SNAPSHOT_PARTIAL ".partial"
+#define SNAPSHOT_PRESENT ".present"
+
 // Waits for the lock; `how` is LOCK_SH or LOCK_EX. Returns a descriptor or -errno with a message.
 int snapshot_tree_lock(int snapshots, int how, struct error *err);
 // Unlocks and closes a descriptor, unless it is negative.

@@ -28,8 +28,6 @@
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
 
-#define PARTIAL ".partial"
-
 // ---- places ----
 
 bool snapshot_name_is_valid(const char *text)
@@ -181,11 +179,12 @@ const char *snapshot_path_of(const json_t *file)
 // Makes the directory for the incomplete snapshot. An interrupted command may have left one.
 static int open_partial(struct snapshot_copy *copy, struct error *err)
 {
-    int r = image_remove_tree(copy->snapshots, PARTIAL);
-    if (!r && mkdirat(copy->snapshots, PARTIAL, 0700) != 0)
+    int r = image_remove_tree(copy->snapshots, SNAPSHOT_PARTIAL);
+    if (!r && mkdirat(copy->snapshots, SNAPSHOT_PARTIAL, 0700) != 0)
         r = -errno;
-    copy->fd =
-        r ? -1 : openat(copy->snapshots, PARTIAL, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    copy->fd = r ? -1
+                 : openat(copy->snapshots, SNAPSHOT_PARTIAL,
+                          O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
 }
 
@@ -228,7 +227,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                          home->machine, name, home->machine, name);
     int r = snapshot_file_path(home, name, "", copy->directory, err);
     if (!r)
-        r = snapshot_file_path(home, PARTIAL, "", copy->partial, err);
+        r = snapshot_file_path(home, SNAPSHOT_PARTIAL, "", copy->partial, err);
     if (!r)
         r = open_partial(copy, err);
     if (!r)
@@ -395,10 +394,10 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
                   copy->files, "description", copy->description, "own_paths", true);
     if (copy->has_state)
         snapshot_seal_read_only_disks(record, copy->parent_record);
-    int r = snapshot_seal(copy->snapshots, PARTIAL, record, err);
+    int r = snapshot_seal(copy->snapshots, SNAPSHOT_PARTIAL, record, err);
     if (r)
         return r;
-    if (renameat(copy->snapshots, PARTIAL, copy->snapshots, copy->name) != 0)
+    if (renameat(copy->snapshots, SNAPSHOT_PARTIAL, copy->snapshots, copy->name) != 0)
         r = -errno;
     if (!r)
         r = fsync(copy->snapshots) != 0 ? -errno : 0;
@@ -415,7 +414,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
         snapshot_explain_lack_of_space(err);
     }
     if (r && copy->fd >= 0)
-        image_remove_tree(copy->snapshots, PARTIAL);
+        image_remove_tree(copy->snapshots, SNAPSHOT_PARTIAL);
     if (copy->fd >= 0)
         close(copy->fd);
     snapshot_tree_unlock(copy->layers);
@@ -539,7 +538,7 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
     int snapshots = snapshots_lock(home, err);
     if (snapshots < 0)
         return snapshots;
-    int r = image_remove_tree(snapshots, PARTIAL); // of an interrupted command
+    int r = image_remove_tree(snapshots, SNAPSHOT_PARTIAL); // of an interrupted command
     if (!r)
         r = snapshot_tree_remove(snapshots, name);
     snapshot_tree_unlock(snapshots);

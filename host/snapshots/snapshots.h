@@ -10,6 +10,7 @@
 //   DIR/NAME/snapshots/.partial                 one that is being made
 //   DIR/NAME/snapshots/.merged                  one that is being deleted
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
+//   DIR/NAME/snapshots/.transfer                which ones have migrated (transfer_internal.h)
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
 //
 // DIR/NAME is the machine's data directory (saved_machine.h). The machine's disks never depend on a

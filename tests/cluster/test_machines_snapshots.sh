@@ -98,8 +98,18 @@ check "with its snapshots" await sh -c "[ -z \"\$(ls -A '$work/pool')\" ]"
 check "a machine has a disk that only its host has" create roams near:2M
 check "and a snapshot there" quiet on 1 snapshot roams home
 check "it migrates" quiet on 1 vm migrate roams --to h1 --wait
-check "without the snapshot" lists roams ""
-check "and comes back" quiet on 1 vm migrate roams --to h2 --wait
+check "with the snapshot" lists roams home
+check "which is restored there" quiet on 1 restore roams home --yes
+check "with its memory and its disk" works roams
+check "it gets another one" quiet on 1 snapshot roams away
+check "and comes back without that" quiet on 1 vm migrate roams --to h2 --no-snapshots --wait
+check "so it has only the first one" lists roams home
+check "a drain takes it away" quiet on 1 cluster drain h2 --wait
+check "to both snapshots" lists roams "home away"
+quiet on 1 cluster undrain h2
+quiet on 1 snapshot rm roams away
+quiet on 1 kill roams
+check "it comes back offline" quiet on 1 vm migrate roams --to h2 --offline --wait
 check "where the snapshot is restored" quiet on 1 restore roams home --yes
 check "with the right disk" works roams
 

@@ -178,3 +178,21 @@ round_trips() {
     done
     at $here ferry kill "$name" >/dev/null
 }
+
+# ---- disks and snapshots ----
+
+# From now on `ferry migrate NAME HOST` reaches the "hosts" without an SSH server. Each has its own images.
+use_fake_ssh() {
+    mkdir -p "$work/fake-ssh"
+    cat >"$work/fake-ssh/ssh" <<END
+#!/bin/sh
+while [ "\$1" != -- ]; do shift; done
+SSH_CONNECTION='127.0.0.1 1 127.0.0.1 22' FERRY_RUNTIME_DIR=$work/\$2 FERRY_IMAGE_DIR=$work/\$2/.images exec sh -c "\$3"
+END
+    chmod +x "$work/fake-ssh/ssh"
+    PATH=$work/fake-ssh:$PATH
+}
+first_disk() { at "$1" ferry inspect "$2" | jq -r '.disks[0].path'; } # HOST NAME
+end_machine() { at "$1" ferry kill "$2" >/dev/null && await is_at "$1" "$2" ended; } # HOST NAME
+scribble() { dd if=/dev/urandom of="$1" bs=4K seek="$2" count="$3" conv=notrunc status=none; } # FILE FIRST COUNT
+snapshot_names() { at "$1" ferry snapshot ls "$2" --format json | jq -r '[.[].name] | join(" ")'; } # HOST NAME

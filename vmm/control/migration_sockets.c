@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/un.h>
+#include <unistd.h>
 
 #include "base/net/host_port.h"
 
@@ -79,4 +80,15 @@ int migration_sockets_add(const struct control_client *client, json_t *params, c
     return json_object_set_new(params, "connector", connector) < 0
                ? error_set_errno(err, ENOMEM, "naming the connector to '%s'", to)
                : 0;
+}
+
+void migration_snapshots_add(const struct control_client *client, json_t *params, int helper,
+                             int *fds, unsigned *count)
+{
+    if (!control_client_has_feature(client, "migrate-snapshots")) {
+        close(helper);
+        return;
+    }
+    json_object_set_new(params, "snapshots", json_pack("{s:i}", "fd", (int)*count));
+    fds[(*count)++] = helper;
 }

@@ -9,7 +9,7 @@
 #include "base/net/connector.h"
 #include "base/tls/tls_signer.h"
 
-enum { MIGRATION_FDS_LIMIT = 4 }; // three for TLS, and the connector
+enum { MIGRATION_FDS_LIMIT = 5 }; // three for TLS, the connector, and the snapshots
 
 typedef int tls_signer_start(const struct tls_files *files, enum tls_signer_role role, int *socket,
                              struct error *err);
@@ -28,3 +28,7 @@ typedef int connector_start(const struct sockaddr_storage *target, int *socket, 
 // a failure. Returns 0 or -errno with a message.
 int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
                           connector_start *start, int *fds, unsigned *count, struct error *err);
+// Adds the socket of the helper that sends the machine's snapshots (migrate/snapshot_relay.h) to
+// `fds`. A machine of version 0.2.0 doesn't get it, and then the socket is closed.
+void migration_snapshots_add(const struct control_client *client, json_t *params, int helper,
+                             int *fds, unsigned *count);

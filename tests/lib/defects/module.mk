@@ -35,7 +35,7 @@ $(B)/defects/tests/unit/%: $(B)/obj/tests/unit/%.o $(DEFECT_OBJS) $(MUTANT_OBJ) 
 # Unit tests that make migrations fail, over fake machines, which have no snapshots.
 $(B)/tests/unit/test_failure_point: $(FAILURE_POINT_OBJS)
 $(B)/tests/unit/test_migrate $(B)/tests/unit/test_migrate_arbiter: $(filter-out %/snapshot_write.o,$(filter $(B)/defects/migrate/%,$(DEFECT_COPIES))) \
-    $(FAILURE_POINT_OBJS)
+    $(FAILURE_POINT_OBJS) $(MUTANT_OBJ)
 
 # The programs with the defects, for tests that make processes fail, and tests/cluster/mutants.py.
 DEFECT_PROGRAMS := $(B)/defects/ferry $(B)/defects/ferry-machine $(B)/defects/ferryd $(B)/defects/ferry-heartbeat
@@ -51,7 +51,7 @@ $(DEFECT_PROGRAMS): $(DEFECT_OBJS) $(MUTANT_OBJ) $(B)/libferry.a
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^) $(LDLIBS)
 
 defects: $(DEFECT_PROGRAMS)
-mutants: $(addprefix $(B)/defects/tests/unit/,test_wal test_store)
+mutants: $(addprefix $(B)/defects/tests/unit/,test_wal test_store test_image_fetch)
 .PHONY: defects
 
 -include $(DEFECT_OBJS:.o=.d) $(MUTANT_OBJ:.o=.d)

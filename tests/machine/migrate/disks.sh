@@ -46,7 +46,7 @@ check "holes stay holes" [ "$(du -k "$(disk_of b web)" | cut -f1)" -lt 105000 ]
 check "a snapshot there has the disk" at b ferry snapshot web before --disks-only
 says "the old copy doesn't start" 1 "*migrated to another host*" at a ferry start web
 take a --allow-images
-check "it migrates back" move b web --streams 3 --disks copy
+check "it migrates back" move b web --streams 3 --disks copy --no-snapshots
 check "the user learns that its snapshot stays" grep -q "snapshots stay on this host" "$work/output"
 check "and finds all that it has written there" works_on a web
 check "what hasn't changed wasn't sent" [ "$(sent b web)" -lt 40 ]

@@ -1,0 +1,308 @@
+// Writes the files and the record of one snapshot that arrives. All input is hostile.
+#include <fcntl.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/statvfs.h>
+
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "host/machines/machine_options.h"
+#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_seal.h"
+#include "host/snapshots/snapshot_tree.h"
+#include "host/snapshots/snapshots_internal.h"
+#include "host/snapshots/transfer_internal.h"
+
+// The label of a file that the machine no longer has. No file can have such a path.
+#define DETACHED "/dev/null/detached-"
+
+// Machines pause on a full file system. So this part of it stays free, up to RESERVE_BYTES.
+enum { RESERVE_DIVISOR = 50, RESERVE_BYTES = 1 << 30 };
+
+// ---- the record ----
+
+// Returns the disk of the arriving machine that an offered one is, or NULL.
+static const struct disk_config *receive_find_disk(const struct machine_config *config,
+                                                   const json_t *offered,
+                                                   const struct disk_identity *identity)
+{
+    const json_t *number = json_object_get(offered, "number_now");
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (disk_identity_same_disk(identity, &config->disks[i].identity))
+            return &config->disks[i];
+    for (unsigned i = 0; number && i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (json_integer_value(number) == disk->number &&
+            !(disk_identity_is_set(identity) && disk_identity_is_set(&disk->identity)))
+            return disk;
+    }
+    return NULL;
+}
+
+static int receive_describe_disk(const struct receive_files *f, const json_t *offered,
+                                 struct machine_config *then, json_t *record)
+{
+    char id[24], label[64];
+    struct disk_identity identity = {0};
+    unsigned number = (unsigned)json_field_number(offered, "number");
+    snprintf(id, sizeof(id), "disk%u", number);
+    snprintf(label, sizeof(label), DETACHED "%s", id);
+    int r = disk_identity_from_json(&identity, offered, &f->link->err);
+    if (r)
+        return r;
+    const struct disk_config *now = receive_find_disk(f->config, offered, &identity);
+    struct disk_config disk = now ? *now : (struct disk_config){.path = label};
+    disk.base = NULL;
+    disk.size = 0;
+    disk.read_only = json_is_true(json_object_get(offered, "read_only"));
+    disk.sector_size = (uint32_t)json_field_number(offered, "sector_size");
+    if (json_is_integer(json_object_get(offered, "sums")))
+        json_object_set_new(json_object_get(record, "read_only_sums"), id,
+                            json_pack("{s:O}", "sums", json_object_get(offered, "sums")));
+    return snapshot_describe_disk(then, &disk, number, &f->link->err);
+}
+
+// The description is the arriving machine's, with those settings of the snapshot that name nothing
+// on a host.
+static int receive_describe(const struct receive_files *f, struct machine_config *then,
+                            json_t *record)
+{
+    static const char *const keys[] = {"cpus", "memory", "append", "boot", "screen"};
+    const json_t *disks = json_object_get(f->offer, "disks"),
+                 *settings = json_object_get(f->offer, "settings");
+    struct error *err = &f->link->err;
+    json_auto_t *description = machine_config_to_json(f->config);
+    json_object_del(description, "disks");
+    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
+        json_object_del(description, keys[i]);
+        json_object_set(description, keys[i], json_object_get(settings, keys[i]));
+    }
+    int r = machine_config_from_json(then, description, err);
+    // A cluster compares the cards with the present ones, before it uses the snapshot's memory.
+    while (!r && then->net_count > json_array_size(json_object_get(settings, "nets")))
+        machine_config_remove_net(then, then->net_count - 1);
+    for (size_t i = 0; i < json_array_size(disks) && !r; i++)
+        r = receive_describe_disk(f, json_array_get(disks, i), then, record);
+    if (!r && json_is_true(json_object_get(f->offer, "variables")) && !then->firmware_vars)
+        r = machine_option_set_text(&then->firmware_vars, DETACHED "uefi-variables", err);
+    json_object_set_new(record, "description", machine_config_to_json(then));
+    return r;
+}
+
+// A record that can't be read again would make all disks of the machine look needed.
+static int receive_check_description(const struct receive_files *f, const json_t *record)
+{
+    auto_config struct machine_config again;
+    if (machine_config_init(&again) != 0)
+        return error_set(&f->link->err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(&again, json_object_get(record, "description"), &f->link->err);
+    for (unsigned i = 0; i < again.disk_count && !r; i++)
+        for (unsigned k = 0; k < i; k++)
+            if (again.disks[i].number == again.disks[k].number ||
+                (!again.disks[i].read_only &&
+                 strcmp(again.disks[i].path, again.disks[k].path) == 0))
+                r = transfer_refuse(f->link, "one disk twice");
+    return r;
+}
+
+static json_t *receive_begin_record(const struct receive_files *f)
+{
+    return json_from_fields((const struct json_field[]){
+        {"created", json_integer((json_int_t)json_field_number(f->offer, "created"))},
+        {"created_ns", json_incref(transfer_id_of(f->offer))},
+        {"memory", json_boolean(json_is_true(json_object_get(f->offer, "memory")))},
+        {"running", json_boolean(json_is_true(json_object_get(f->offer, "running")))},
+        {"parent", json_string(f->parent ? f->parent->name : "")},
+        {"parent_created_ns",
+         f->parent ? json_incref(transfer_id_of(f->parent->record)) : json_null()},
+        {"files", json_array()},
+        {"read_only_sums", json_object()},
+        {0}});
+}
+
+// ---- one file ----
+
+struct arriving_file {
+    const struct receive_files *files;
+    int dir, fd;
+    int map_fd; // -1: the file is whole
+    struct block_map map;
+    uint64_t size;
+};
+
+static int receive_write(void *opaque, const uint8_t *data, size_t length, uint64_t offset)
+{
+    const struct arriving_file *file = opaque;
+    struct statvfs space;
+    uint64_t stored = roundup(length, BLOCK_READER_BLOCK);
+    if (stored > *file->files->allowance)
+        return -EDQUOT;
+    *file->files->allowance -= stored;
+    if (fstatvfs(file->fd, &space) == 0 &&
+        space.f_bavail * space.f_frsize <
+            MIN(space.f_blocks * space.f_frsize / RESERVE_DIVISOR, RESERVE_BYTES))
+        return -ENOSPC;
+    return file_range_write(file->fd, data, length, offset);
+}
+
+static int receive_create_whole(struct arriving_file *file, const char *name,
+                                struct block_reader *from)
+{
+    file->fd = openat(file->dir, name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (file->fd < 0 || ftruncate(file->fd, (off_t)file->size) != 0)
+        return -errno;
+    return from ? block_reader_visit(from, 0, from->size, receive_write, file) : 0;
+}
+
+static int receive_create_layer(struct arriving_file *file, unsigned number)
+{
+    char name[SNAPSHOT_FILE_NAME_SIZE];
+    const int flags = O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC;
+    int r = snapshot_layers_create(file->dir, number, file->size);
+    if (r)
+        return r;
+    file->fd = openat(file->dir, snapshot_layers_name(number, ".layer", name), flags);
+    file->map_fd = openat(file->dir, snapshot_layers_name(number, ".map", name), flags);
+    return file->fd < 0 || file->map_fd < 0 ? -errno
+                                            : block_map_load(&file->map, file->map_fd, name,
+                                                             file->size, &file->files->link->err);
+}
+
+static int receive_explain(const struct arriving_file *file, int result)
+{
+    struct error *err = &file->files->link->err;
+    if (result == -EDQUOT)
+        return error_set(
+            err, EDQUOT,
+            "it exceeds a quota, or the size that this host takes (ferry receive --new-disks)");
+    return result ? error_set_errno(err, -result, "writing its files") : 0;
+}
+
+// A layer can't lie on the parent's file if that is an overlay, or has another label.
+static int receive_create_from_parent(struct arriving_file *file, const struct disk_config *disk,
+                                      unsigned number, const char *name)
+{
+    struct transfer_link *link = file->files->link;
+    struct block_reader below = {0};
+    if (!disk)
+        return transfer_refuse(link, "the difference of a file that is no disk");
+    const struct disk_config *before =
+        transfer_open_parent_disk(file->files->parent, disk->number, &below, &link->err);
+    if (!before)
+        return -link->err.code;
+    bool is_layer = !below.layers[0].is_base && below.count < SNAPSHOT_LAYERS_LIMIT &&
+                    strcmp(before->path, disk->path) == 0;
+    int r = below.size != file->size
+                ? transfer_refuse(link, "the difference to a disk of another size")
+                : receive_explain(file, is_layer ? receive_create_layer(file, number)
+                                                 : receive_create_whole(file, name, &below));
+    block_reader_close(&below);
+    return r;
+}
+
+// Ranges ascend, so that a file's messages come to an end.
+static int receive_ranges(struct arriving_file *file)
+{
+    struct transfer_link *link = file->files->link;
+    struct byte_reader *in = &link->contents;
+    uint64_t end = 0;
+    for (int kind; (kind = transfer_receive(link)) != SNAPSHOT_FILE_END;) {
+        uint64_t offset = byte_reader_u64(in);
+        uint64_t length = kind == SNAPSHOT_ZEROS ? byte_reader_u64(in) : byte_reader_left(in);
+        if ((kind != SNAPSHOT_DATA && kind != SNAPSHOT_ZEROS) || in->failed || !length ||
+            length > SNAPSHOT_DATA_LIMIT || offset % BLOCK_READER_BLOCK || offset < end ||
+            offset > file->size || length > file->size - offset)
+            return transfer_refuse(link, "data that doesn't fit its file");
+        int r = kind == SNAPSHOT_ZEROS
+                    ? file_range_zero(file->fd, length, offset)
+                    : receive_write(file, byte_reader_view(in, length), length, offset);
+        if (r)
+            return receive_explain(file, r);
+        if (file->map_fd >= 0)
+            block_map_mark(&file->map, offset, length);
+        end = offset + length;
+    }
+    return file->map_fd < 0 ? 0 : receive_explain(file, block_map_save(&file->map, file->map_fd));
+}
+
+// Receives the next file, and appends the source's checksum to `sums`. `path` is the file's label,
+// or NULL for the memory. `disk` may be NULL.
+static int receive_file(const struct receive_files *f, int dir, const char *path,
+                        const struct disk_config *disk, json_t *record, json_t *sums)
+{
+    char name[SNAPSHOT_FILE_NAME_SIZE] = "state";
+    struct byte_reader *in = &f->link->contents;
+    json_t *entries = json_object_get(record, "files");
+    unsigned number = (unsigned)json_array_size(entries);
+    int r = transfer_expect(f->link, SNAPSHOT_FILE);
+    if (r)
+        return r;
+    struct arriving_file file = {
+        .files = f, .dir = dir, .fd = -1, .map_fd = -1, .size = byte_reader_u64(in)};
+    uint64_t changed_ns = byte_reader_u64(in);
+    bool has_parent = byte_reader_u8(in);
+    if (in->failed || file.size > INT64_MAX / 2 || changed_ns > INT64_MAX)
+        return transfer_refuse(f->link, "an impossible file");
+    if (path) {
+        snapshot_layers_name(number, "", name);
+        json_array_append_new(entries,
+                              json_pack("{s:s, s:b, s:I}", "path", path, "disk", disk != NULL,
+                                        "changed_ns", (json_int_t)changed_ns));
+    }
+    r = has_parent ? receive_create_from_parent(&file, disk, number, name)
+                   : receive_explain(&file, receive_create_whole(&file, name, NULL));
+    if (!r)
+        r = transfer_send(f->link, SNAPSHOT_WANTED, NULL, 0);
+    if (!r)
+        r = receive_ranges(&file);
+    json_array_append_new(sums, json_integer(byte_reader_u32(in)));
+    cleanup_close(&file.fd);
+    cleanup_close(&file.map_fd);
+    block_map_free(&file.map);
+    return r;
+}
+
+// ---- all files ----
+
+// Compares the source's checksums with those of what this host has written. The memory is last.
+static int receive_check_sums(const struct receive_files *f, const json_t *record,
+                              const json_t *sums)
+{
+    for (size_t i = 0; i < json_array_size(sums); i++) {
+        const json_t *entry = json_array_get(json_object_get(record, "files"), i);
+        if (!json_equal(json_array_get(sums, i),
+                        json_object_get(entry ? entry : json_object_get(record, "state"), "sums")))
+            return error_set(&f->link->err, EBADMSG,
+                             "the copy has another checksum than the original");
+    }
+    return 0;
+}
+
+int receive_files_run(const struct receive_files *f, const char *directory)
+{
+    struct error *err = &f->link->err;
+    json_auto_t *record = receive_begin_record(f), *sums = json_array();
+    auto_config struct machine_config then;
+    if (machine_config_init(&then) != 0 || !record || !sums)
+        return error_set(err, ENOMEM, "out of memory");
+    auto_close int dir = snapshot_tree_open_directory(f->snapshots, directory);
+    int r =
+        dir < 0 ? error_set_errno(err, -dir, "its directory") : receive_describe(f, &then, record);
+    if (!r)
+        r = receive_check_description(f, record);
+    if (!r)
+        r = transfer_send(f->link, SNAPSHOT_WANTED, NULL, 0);
+    for (unsigned i = 0; i < then.disk_count && !r; i++)
+        if (!then.disks[i].read_only)
+            r = receive_file(f, dir, then.disks[i].path, &then.disks[i], record, sums);
+    if (!r && json_is_true(json_object_get(f->offer, "variables")))
+        r = receive_file(f, dir, then.firmware_vars, NULL, record, sums);
+    if (!r && json_is_true(json_object_get(record, "memory")))
+        r = receive_file(f, dir, NULL, NULL, record, sums);
+    if (!r)
+        r = transfer_expect(f->link, SNAPSHOT_OFFER_END);
+    if (!r)
+        r = snapshot_seal(f->snapshots, directory, record, err);
+    return r ? r : receive_check_sums(f, record, sums);
+}

@@ -1,0 +1,261 @@
+// The source's side of snapshot_transfer.h.
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "host/snapshots/snapshot_tree.h"
+#include "host/snapshots/snapshots_internal.h"
+#include "host/snapshots/transfer_internal.h"
+
+enum { PIECE = BLOCK_READER_PIECE, BLOCK = BLOCK_READER_BLOCK };
+
+struct sender {
+    struct transfer_link link;
+    const struct snapshot_home *home;
+    int snapshots; // locked
+    json_t *notes; // "sent" grows with each snapshot that the target has stored
+    uint8_t now[PIECE], before[PIECE];
+};
+
+// ---- files ----
+
+// Sends a range of the piece at `offset`, as runs of data and of zeros.
+static int send_range(struct sender *s, uint64_t offset, size_t at, size_t end)
+{
+    uint8_t message[8 + SNAPSHOT_DATA_LIMIT];
+    int r = 0;
+    while (at < end && !r) {
+        bool is_zero = bytes_are_zero(s->now + at, BLOCK);
+        size_t length = BLOCK;
+        while (at + length < end && length < SNAPSHOT_DATA_LIMIT &&
+               bytes_are_zero(s->now + at + length, BLOCK) == is_zero)
+            length += BLOCK;
+        length = MIN(length, end - at);
+        bytes_put_u64(message, offset + at);
+        if (is_zero)
+            bytes_put_u64(message + 8, length);
+        else
+            memcpy(message + 8, s->now + at, length);
+        r = transfer_send(&s->link, is_zero ? SNAPSHOT_ZEROS : SNAPSHOT_DATA, message,
+                          is_zero ? 16 : 8 + length);
+        at += length;
+    }
+    return r;
+}
+
+// Sends what differs in a piece, in the units in which the target's layer marks changes.
+static int send_piece(struct sender *s, uint64_t offset, size_t length, size_t unit)
+{
+    int r = 0;
+    for (size_t at = 0, end; at < length && !r; at = end + unit) {
+        for (end = at; end < length && memcmp(s->now + end, s->before + end, unit) != 0;)
+            end += unit;
+        r = send_range(s, offset, at, MIN(end, length));
+    }
+    return r;
+}
+
+// Moves *offset to the next piece in which one of the files has data. Returns false at the end.
+static bool send_find_piece(struct block_reader *file, struct block_reader *parent,
+                            uint64_t *offset)
+{
+    uint64_t own = *offset, other = *offset;
+    if (own >= file->size)
+        return false;
+    block_reader_find_data(file, &own, file->size);
+    if (parent && block_reader_find_data(parent, &other, own))
+        own = other;
+    *offset = own - own % PIECE;
+    return own < file->size;
+}
+
+// `parent` has the same size, or is NULL.
+static int send_file(struct sender *s, struct block_reader *file, struct block_reader *parent,
+                     uint64_t changed_ns)
+{
+    auto_sums struct snapshot_sums sums = {0};
+    uint8_t message[17];
+    bytes_put_u64(message, file->size);
+    bytes_put_u64(message + 8, changed_ns);
+    message[16] = parent != NULL;
+    int r = transfer_send(&s->link, SNAPSHOT_FILE, message, sizeof(message));
+    if (!r)
+        r = transfer_expect(&s->link, SNAPSHOT_WANTED);
+    memset(s->before, 0, PIECE);
+    for (uint64_t offset = 0; !r && send_find_piece(file, parent, &offset); offset += PIECE) {
+        size_t length = MIN(PIECE, file->size - offset);
+        r = block_reader_read(file, s->now, PIECE, offset);
+        if (!r && parent)
+            r = block_reader_read(parent, s->before, PIECE, offset);
+        if (!r)
+            r = snapshot_sums_add(&sums, s->now, length, offset);
+        r = r ? error_set_errno(&s->link.err, -r, "reading its data")
+              : send_piece(s, offset, length, block_map_cluster_size(file->size));
+    }
+    bytes_put_u32(message, snapshot_sums_crc(&sums));
+    return r ? r : transfer_send(&s->link, SNAPSHOT_FILE_END, message, 4);
+}
+
+static int send_disk(struct sender *s, const struct snapshot_source *source,
+                     const struct snapshot_source *parent, const struct disk_config *disk)
+{
+    const json_t *entry =
+        json_list_find(json_object_get(source->record, "files"), "path", disk->path);
+    struct block_reader file = {0}, before = {0};
+    struct error ignored = {0};
+    int r = snapshot_source_open_disk(source, disk, true, &file, &s->link.err);
+    if (r)
+        return r;
+    bool has_parent = transfer_open_parent_disk(parent, disk->number, &before, &ignored) &&
+                      before.size == file.size;
+    r = send_file(s, &file, has_parent ? &before : NULL, json_field_number(entry, "changed_ns"));
+    block_reader_close(&before);
+    block_reader_close(&file);
+    return r;
+}
+
+// Sends the UEFI variables at `path`, or with NULL the memory. Damaged data must not get new
+// checksums on the target, so it is checked first.
+static int send_whole(struct sender *s, const struct snapshot_source *source, const char *path)
+{
+    auto_layers struct snapshot_layers file = {0};
+    struct error *err = &s->link.err;
+    int r = path ? snapshot_tree_open(source->snapshots, source->name, path, &file, err)
+                 : snapshot_source_open_state(source, &file, err);
+    if (!r)
+        r = snapshot_layers_extract(&file, -1, err);
+    return r ? r : send_file(s, &file.reader, NULL, 0);
+}
+
+static int send_files(struct sender *s, const struct snapshot_source *source,
+                      const char *parent_name)
+{
+    auto_source struct snapshot_source parent = {.snapshots = -1, .lock = -1};
+    int r = *parent_name ? snapshot_source_open(&parent, s->home, parent_name, &s->link.err) : 0;
+    for (unsigned i = 0; i < source->then.disk_count && !r; i++)
+        if (!source->then.disks[i].read_only)
+            r = send_disk(s, source, *parent_name ? &parent : NULL, &source->then.disks[i]);
+    if (!r && snapshot_source_has_variables(source))
+        r = send_whole(s, source, source->then.firmware_vars);
+    if (!r && source->has_memory)
+        r = send_whole(s, source, NULL);
+    if (!r)
+        r = transfer_send(&s->link, SNAPSHOT_OFFER_END, NULL, 0);
+    return r ? r : transfer_expect(&s->link, SNAPSHOT_STORED);
+}
+
+// ---- snapshots ----
+
+static json_t *send_describe_disk(const struct snapshot_source *source,
+                                  const struct disk_config *then)
+{
+    char id[24];
+    snprintf(id, sizeof(id), "disk%u", then->number);
+    const struct disk_config *now = snapshot_source_find_disk(source, then);
+    const json_t *read_only =
+        json_object_get(json_object_get(source->record, "read_only_sums"), id);
+    json_t *disk = json_pack("{s:i, s:b, s:i, s:O*}", "number", (int)then->number, "read_only",
+                             then->read_only, "sector_size", (int)then->sector_size, "sums",
+                             json_object_get(read_only, "sums"));
+    if (now)
+        json_object_set_new(disk, "number_now", json_integer(now->number));
+    disk_identity_to_json(now ? &now->identity : &then->identity, disk);
+    return disk;
+}
+
+static int send_offer(struct sender *s, const struct snapshot_source *source, const json_t *entry,
+                      const char *parent)
+{
+    json_auto_t *then = machine_config_to_json(&source->then);
+    json_t *disks = json_array();
+    for (unsigned i = 0; i < source->then.disk_count; i++)
+        json_array_append_new(disks, send_describe_disk(source, &source->then.disks[i]));
+    json_auto_t *offer = json_pack("{s:s, s:o, s:b, s:O*, s:O}", "parent", parent, "disks", disks,
+                                   "variables", snapshot_source_has_variables(source), "running",
+                                   json_object_get(source->record, "running"), "settings", then);
+    json_object_del(then, "disks");
+    json_object_del(then, "oem_strings"); // long, and of no use there
+    json_object_update_missing(offer, (json_t *)(uintptr_t)entry);
+    auto_free char *text = json_dumps(offer, JSON_COMPACT);
+    return text ? transfer_send(&s->link, SNAPSHOT_OFFER, text, strlen(text))
+                : error_set(&s->link.err, ENOMEM, "out of memory");
+}
+
+// `entry` is of snapshot_list().
+static int send_snapshot(struct sender *s, const json_t *entry, const char *parent)
+{
+    const char *name = json_field_text(entry, "name");
+    auto_source struct snapshot_source source;
+    int r = snapshot_source_open(&source, s->home, name, &s->link.err);
+    if (!r)
+        r = send_offer(s, &source, entry, parent);
+    int answer = r ? 0 : transfer_receive(&s->link);
+    if (!r && answer != SNAPSHOT_STORED)
+        r = answer == SNAPSHOT_WANTED ? send_files(s, &source, parent)
+                                      : transfer_refuse(&s->link, "an unexpected answer");
+    if (!r && json_array_append(json_object_get(s->notes, "sent"), transfer_id_of(entry)) != 0)
+        r = error_set(&s->link.err, EBADMSG, "its record has no time of creation");
+    return r ? error_prefix(&s->link.err, "sending the snapshot '%s'", name) : 0;
+}
+
+// Sends a snapshot after its ancestors: a clock may have been set back between them. `depth` ends
+// a circle of damaged records.
+static int send_with_ancestors(struct sender *s, const json_t *list, const json_t *entry,
+                               size_t depth)
+{
+    const char *name = json_field_text(entry, "parent");
+    const json_t *parent = json_list_find(list, "name", name);
+    if (!entry || transfer_is_noted(s->notes, "sent", entry) ||
+        transfer_is_noted(s->notes, "stale", entry))
+        return 0;
+    if (depth > json_array_size(list))
+        return error_set(&s->link.err, ELOOP, "the snapshot '%s' is its own ancestor", name);
+    int r = send_with_ancestors(s, list, parent, depth + 1);
+    return r ? r : send_snapshot(s, entry, transfer_is_noted(s->notes, "sent", parent) ? name : "");
+}
+
+static int send_all(struct sender *s)
+{
+    struct error ignored = {0};
+    auto_close int found = s->home ? snapshots_open(s->home, false, &ignored) : -ENOENT;
+    if (found == -ENOENT)
+        return 0;
+    s->snapshots = transfer_lock(&s->link, s->home);
+    if (s->snapshots < 0)
+        return s->snapshots;
+    s->notes = transfer_read_notes(s->snapshots);
+    json_array_clear(json_object_get(s->notes, "sent"));
+    json_auto_t *list = snapshot_tree_list(s->snapshots);
+    json_auto_t *names = snapshot_list_names(s->home, &s->link.err);
+    int r = names ? 0 : -s->link.err.code;
+    for (size_t i = 0; i < json_array_size(names) && !r; i++) {
+        const char *name = json_string_value(json_array_get(names, i));
+        const json_t *entry = json_list_find(list, "name", name);
+        r = entry ? send_with_ancestors(s, list, entry, 0)
+                  : error_set(&s->link.err, EBADMSG,
+                              "the record of the snapshot '%s' can't be read", name);
+    }
+    if (!r)
+        r = transfer_send(&s->link, SNAPSHOT_LIST_END, NULL, 0);
+    return r ? r : transfer_expect(&s->link, SNAPSHOT_STORED);
+}
+
+void snapshot_send_serve(int socket, const struct snapshot_home *home)
+{
+    auto_free struct sender *s = calloc(1, sizeof(*s));
+    if (!s)
+        return;
+    s->link.socket = socket;
+    s->home = home;
+    s->snapshots = -1;
+    if (transfer_receive(&s->link) != SNAPSHOT_HELPER_BEGIN)
+        return;
+    if (send_all(s) || transfer_send(&s->link, SNAPSHOT_END, NULL, 0) ||
+        transfer_expect(&s->link, SNAPSHOT_END))
+        transfer_report(&s->link);
+    else if (s->notes && transfer_receive(&s->link) == SNAPSHOT_HELPER_MIGRATED)
+        snapshot_tree_write(s->snapshots, TRANSFER_NOTES, s->notes); // else they count as not sent
+    json_decref(s->notes);
+    snapshot_tree_unlock(s->snapshots);
+}

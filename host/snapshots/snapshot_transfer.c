@@ -1,0 +1,108 @@
+#include <poll.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "host/snapshots/snapshot_tree.h"
+#include "host/snapshots/snapshots_internal.h"
+#include "host/snapshots/transfer_internal.h"
+
+enum { LOCK_TRIES = 200, LOCK_PAUSE_MS = 50 };
+
+int transfer_send(struct transfer_link *link, enum snapshot_message kind, const void *contents,
+                  size_t length)
+{
+    struct iovec parts[] = {{&(uint8_t){(uint8_t)kind}, 1}, {(void *)(uintptr_t)contents, length}};
+    if (length >= SNAPSHOT_MESSAGE_LIMIT)
+        return error_set(&link->err, EMSGSIZE, "the record is too long");
+    return sendmsg(link->socket, &(struct msghdr){.msg_iov = parts, .msg_iovlen = 2},
+                   MSG_NOSIGNAL) < 0
+               ? error_set_errno(&link->err, errno, "sending to the machine's process")
+               : 0;
+}
+
+int transfer_receive(struct transfer_link *link)
+{
+    ssize_t n = recv(link->socket, link->message, sizeof(link->message), 0);
+    byte_reader_init(&link->contents, link->message, n > 0 ? (size_t)n : 0);
+    return byte_reader_u8(&link->contents);
+}
+
+int transfer_refuse(struct transfer_link *link, const char *what)
+{
+    return error_set(&link->err, EPROTO, "the other host sent %s", what);
+}
+
+int transfer_expect(struct transfer_link *link, enum snapshot_message kind)
+{
+    return transfer_receive(link) == (int)kind ? 0 : transfer_refuse(link, "an unexpected message");
+}
+
+void transfer_report(struct transfer_link *link)
+{
+    char text[sizeof(link->err.message) + 64];
+    snprintf(text, sizeof(text), "%s (--no-snapshots migrates without snapshots)",
+             link->err.message);
+    transfer_send(link, SNAPSHOT_HELPER_ERROR, text, strlen(text));
+}
+
+int transfer_lock(struct transfer_link *link, const struct snapshot_home *home)
+{
+    for (unsigned tries = 1;; tries++) {
+        link->err = (struct error){0};
+        int fd = snapshots_lock(home, &link->err);
+        if (fd != -EBUSY || tries == LOCK_TRIES)
+            return fd;
+        poll(NULL, 0, LOCK_PAUSE_MS);
+    }
+}
+
+json_t *transfer_id_of(const json_t *snapshot)
+{
+    return json_object_get(snapshot, "created_ns");
+}
+
+const struct disk_config *transfer_open_parent_disk(const struct snapshot_source *parent,
+                                                    unsigned number, struct block_reader *reader,
+                                                    struct error *err)
+{
+    for (unsigned i = 0; parent && i < parent->then.disk_count; i++) {
+        const struct disk_config *disk = &parent->then.disks[i];
+        if (disk->number == number && !disk->read_only)
+            return snapshot_source_open_disk(parent, disk, false, reader, err) ? NULL : disk;
+    }
+    error_set(err, ENOENT, "the snapshot before it has no such disk");
+    return NULL;
+}
+
+json_t *transfer_read_notes(int snapshots)
+{
+    json_t *notes = snapshot_tree_read_file(snapshots, TRANSFER_NOTES, NULL);
+    if (json_is_array(json_object_get(notes, "sent")) &&
+        json_is_array(json_object_get(notes, "stale")))
+        return notes;
+    json_decref(notes);
+    return json_pack("{s:[], s:[]}", "sent", "stale");
+}
+
+bool transfer_is_noted(const json_t *notes, const char *list, const json_t *snapshot)
+{
+    return json_list_has_value(json_object_get(notes, list), transfer_id_of(snapshot));
+}
+
+bool snapshot_transfer_all_sent(const struct snapshot_home *home)
+{
+    struct error ignored = {0};
+    auto_close int snapshots = snapshots_open(home, false, &ignored);
+    if (snapshots < 0)
+        return snapshots == -ENOENT;
+    json_auto_t *names = snapshot_list_names(home, &ignored);
+    json_auto_t *notes = transfer_read_notes(snapshots);
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        json_auto_t *record =
+            snapshot_tree_read(snapshots, json_string_value(json_array_get(names, i)), NULL);
+        if (!transfer_is_noted(notes, "sent", record) && !transfer_is_noted(notes, "stale", record))
+            return false;
+    }
+    return names != NULL;
+}

@@ -1,0 +1,21 @@
+// Copies the snapshots of a migrating machine (docs/internals/migration.md). Each side is a process
+// of its own, with a socket to the machine's process (migrate/snapshot_relay.h), to which it also
+// reports errors.
+//
+// The source sends what the guest saw, and never a path or a file's format. The target writes the
+// layers, the checksums and the record itself. It deletes and overwrites nothing that it had
+// before.
+#pragma once
+
+#include "host/snapshots/snapshots.h"
+
+// The source's side. Returns when the migration has ended. `home` is NULL for a machine that can't
+// have snapshots.
+void snapshot_send_serve(int socket, const struct snapshot_home *home);
+// The target's side. `config` is the arriving machine with this host's paths. At most `limit` bytes
+// are stored. If the migration fails, the snapshots are as before when this returns.
+void snapshot_receive_serve(int socket, const struct snapshot_home *home,
+                            const struct machine_config *config, uint64_t limit);
+// Whether completed migrations have taken each of these snapshots to another host. Also true if
+// there are none, but not if that can't be found out.
+bool snapshot_transfer_all_sent(const struct snapshot_home *home);
