@@ -148,6 +148,8 @@ int api_image_describe(struct api_call *call, json_t **description);
 int api_image_find_version(struct api_call *call, const char *name, json_t **version);
 // Reads the list of image.copies. The caller releases it.
 int api_image_read_copies(struct api_call *call, json_t **images);
+// Replaces a description's CPU model by that of the cluster's hosts, if it is "common" or missing.
+int api_cpu_model_resolve(struct api_call *call, json_t *description);
 // Notes in a description with an image which hosts have that, for placement.
 void api_image_add_holders(struct api_call *call, json_t *description);
 

@@ -53,6 +53,7 @@ static const struct subcommand *const commands[] = {
     &command_disk,
     &command_ssh_config,
     &command_doctor,
+    &command_cpu_model,
     &command_version,
 
     &command_cluster,

@@ -14,6 +14,7 @@
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/machine.h"
 
 enum { UNCHANGED = -1 };
@@ -38,6 +39,13 @@ struct change {
 static int set_add_cpus(void *values, const char *text, struct error *err)
 {
     return machine_config_parse_cpus(text, &((struct set_options *)values)->cpus, err);
+}
+
+static int set_add_cpu_model(void *values, const char *text, struct error *err)
+{
+    struct set_options *o = values;
+    o->cpu_model = text;
+    return machine_option_set_cpu(&o->added, text, err); // checks the model
 }
 
 static int add_removal(void *values, const char *text, struct error *err)
@@ -75,6 +83,8 @@ static const struct option_spec options[] = {
                   .letter = 'm'),
     CALL_OPTION("cpus", "N", set_add_cpus, "virtual CPUs, 1 to 64; at the next start",
                 .letter = 'c'),
+    CALL_OPTION("cpu", "MODEL", set_add_cpu_model,
+                "the CPU model, as for `ferry run`; at the next start"),
     KEY_OPTION("cpu-weight", "[N=]WEIGHT", cpu_option_add, "weight", struct set_options, cpu_time,
                "share of CPU time, 1 to 10000, of each vCPU or of vCPU N; at once"),
     KEY_OPTION("cpu-cap", "[N=]PERCENT", cpu_option_add, "cap", struct set_options, cpu_time,
@@ -312,6 +322,9 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
 {
     struct set_options *o = opaque;
     struct change change = {.set = o, .restart = UNCHANGED, .dir = dir, .name = name};
+    struct cpu_model model;
+    if (cpu_model_parse(o->added.cpu_model, &model, err) || cpu_model_check_resolved(&model, err))
+        return -err->code;
     int r = machine_config_init(&change.config) != 0 || machine_config_init(&change.before) != 0
                 ? error_set(err, ENOMEM, "out of memory")
                 : machine_options_make_absolute(&o->added, err);

@@ -22,6 +22,7 @@
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/doctor/doctor.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/machine_lock.h"
 #include "vmm/machine_migration.h"
@@ -161,7 +162,9 @@ static void choose_user(struct process *p, struct sandbox_places *places)
 static int enter_sandbox(struct process *p, struct error *err)
 {
     struct sandbox_places places = {.machine_dir = p->place.fd};
-    int r = prepare_cpu_time(p, err);
+    int r = doctor_ring0_is_native(p->files.kvm_fd, &p->dir, &p->files.ring0_native, err);
+    if (!r)
+        r = prepare_cpu_time(p, err);
     if (r)
         return r;
     places.cgroups = cpu_cgroup_places(p->cpu.cgroup, places.cgroup_parents, places.cgroup_dirs);

@@ -17,6 +17,7 @@
 
 static const struct test tests[] = {
     {"hello", "describes the machine", test_hello},
+    {"processor", "prints CPUID, XCR0 and the MSRs", test_processor},
     {"idle", "sleeps, with a heartbeat line each second", test_idle},
     {"pattern", "walks memory, adding 1 to each page, and checks it", test_pattern},
     {"dirty", "writes memory at a rate", test_dirty},

@@ -57,6 +57,32 @@ static int cpuid_from_json(struct cpuid_table *table, const json_t *list, struct
     return 0;
 }
 
+// What the table has besides CPUID. The MSR is split, because not every reader of JSON keeps 64
+// bits.
+static json_t *processor_to_json(const struct cpuid_table *table)
+{
+    json_t *halves = table->knows_arch_capabilities
+                         ? json_pack("[I, I]", (json_int_t)(table->arch_capabilities & UINT32_MAX),
+                                     (json_int_t)(table->arch_capabilities >> 32))
+                         : NULL;
+    return json_pack("{s:I, s:o*}", "tsc_khz", (json_int_t)table->tsc_khz, "arch_capabilities",
+                     halves);
+}
+
+// `object` is NULL in a description of ferry 0.2.0.
+static int processor_from_json(struct cpuid_table *table, json_t *object, struct error *err)
+{
+    json_int_t khz = 0, low = 0, high = 0;
+    if ((object && json_unpack(object, "{s:I, s?[I, I]}", "tsc_khz", &khz, "arch_capabilities",
+                               &low, &high)) ||
+        (uint64_t)(khz | low | high) > UINT32_MAX)
+        return error_set(err, EPROTO, "the description of the processor is malformed");
+    table->tsc_khz = (uint32_t)khz;
+    table->knows_arch_capabilities = json_object_get(object, "arch_capabilities") != NULL;
+    table->arch_capabilities = (uint64_t)high << 32 | (uint64_t)low;
+    return 0;
+}
+
 static json_t *disks_to_json(const struct migrate_description *d)
 {
     json_t *list = json_array();
@@ -105,7 +131,8 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
                   (int)d->streams, "images", (json_int_t)d->image_size[0],
                   (json_int_t)d->image_size[1], "disks", disks_to_json(d), "cpuid",
                   cpuid_to_json(&d->cpuid), "machine", description_machine_to_json(&d->config));
-    char *text = object ? json_dumps(object, JSON_COMPACT) : NULL;
+    bool complete = json_object_set_new(object, "processor", processor_to_json(&d->cpuid)) == 0;
+    char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)
         byte_writer_bytes(w, text, strlen(text));
@@ -190,6 +217,8 @@ static int description_decode(struct migrate_description *d, const json_t *objec
         rc = machine_config_check_no_shares(&d->config, "the machine can't run here", err);
     if (rc == 0)
         rc = cpuid_from_json(&d->cpuid, json_object_get(object, "cpuid"), err);
+    if (rc == 0)
+        rc = processor_from_json(&d->cpuid, json_object_get(object, "processor"), err);
     if (rc == 0)
         rc = decode_sizes(d, object, err);
     if (rc == 0)

@@ -12,12 +12,12 @@
 #include "base/log.h"
 #include "devices/generation_id.h"
 #include "devices/pvpanic.h"
-#include "vmm/cpu/cpu_model.h"
 #include "vmm/cpu/cpuid.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_processor.h"
 
 void machine_emit(struct machine *m, enum machine_event event)
 {
@@ -322,37 +322,13 @@ static void free_wake_up(uv_handle_t *handle)
     free(handle);
 }
 
-// Uses the CPUID table of the source host if there is one. Otherwise builds it from the CPU model.
-static int choose_cpuid(struct machine *m, const struct cpuid_table *given, struct error *err)
-{
-    bool deadline = m->kvm.abilities.tsc_deadline;
-    struct cpuid_table *supported = calloc(1, sizeof(*supported));
-    m->cpuid = calloc(1, sizeof(*m->cpuid));
-    if (!supported || !m->cpuid) {
-        free(supported);
-        return error_set_errno(err, ENOMEM, "building the CPUID table");
-    }
-    struct cpu_model model;
-    int rc = cpuid_get_supported(m->kvm.fd, supported, err);
-    if (rc == 0 && given) {
-        *m->cpuid = *given;
-        rc = cpuid_check(given, supported, deadline, err);
-    } else if (rc == 0) {
-        rc = cpu_model_parse(m->config.cpu_model, &model, err);
-        if (rc == 0)
-            rc = cpuid_build(supported, &model, m->config.cpus, deadline, m->cpuid, err);
-    }
-    free(supported);
-    return rc;
-}
-
 static int create_vcpus(struct machine *m, const struct cpuid_table *given, struct error *err)
 {
     struct vcpus_listener listener = {.failed = on_vcpu_failed,
                                       .system_event = on_system_event,
                                       .lease_lost = on_lease_lost,
                                       .opaque = m};
-    int rc = choose_cpuid(m, given, err);
+    int rc = machine_processor_choose(m, given, err);
     if (rc < 0)
         return rc;
     rc = vcpus_create(&m->vcpus, &m->kvm, m->config.cpus, m->cpuid, &m->ports, &m->mmio, &listener,
@@ -401,7 +377,9 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     rc = create_vcpus(m, cpuid, err);
     if (rc < 0)
         goto destroy_devices;
-    rc = irqchip_state_get(&m->reset_irqchip, &m->kvm, err);
+    rc = machine_processor_set_frequency(m, err);
+    if (rc == 0)
+        rc = irqchip_state_get(&m->reset_irqchip, &m->kvm, err);
     if (rc == 0 && !m->incoming)
         rc = machine_boot(m, err);
     if (rc < 0)

@@ -71,6 +71,7 @@ struct machine_listener {
 // Once machine_create() succeeded, the descriptors belong to the machine.
 struct machine_files {
     int kvm_fd;
+    bool ring0_native;        // of that KVM: doctor_ring0_is_native()
     int kernel_fd, initrd_fd; // or the firmware's code and a VGA BIOS; the second may be -1
     int vars_fd;              // UEFI variables; -1 for none
     int boot_files_fd;        // what a machine from an image starts directly, once; -1 for none

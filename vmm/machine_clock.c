@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/state.h"
+#include "base/tsc.h"
 
 #define FIELD(kind, member) STATE_FIELD(kind, struct machine_clock, member)
 #define ARRAY(kind, member) STATE_ARRAY(kind, struct machine_clock, member)
@@ -46,28 +47,38 @@ static int tsc_offset_attribute(int vcpu_fd, unsigned long request, uint64_t *of
     return ioctl(vcpu_fd, request, &attribute);
 }
 
-static int get_msr(int vcpu_fd, uint32_t index, uint64_t *value)
+static uint64_t cycles_in(uint64_t ns, uint32_t khz)
 {
-    union {
-        struct kvm_msrs msrs;
-        uint8_t buffer[sizeof(struct kvm_msrs) + sizeof(struct kvm_msr_entry)];
-    } one = {.msrs = {.nmsrs = 1}};
-    one.msrs.entries[0].index = index;
-    if (ioctl(vcpu_fd, KVM_GET_MSRS, &one) != 1)
-        return -EIO;
-    *value = one.msrs.entries[0].data;
-    return 0;
+    return (uint64_t)((unsigned __int128)ns * khz / 1000000);
 }
 
-static int set_msr(int vcpu_fd, uint32_t index, uint64_t value)
+// The processor adds a vCPU's offset to the host's TSC after scaling it, but KVM_GET_CLOCK reports
+// the TSC unscaled, and no call reports the ratio. So this reads a vCPU's TSC between two readings
+// of kvmclock, and replaces data->host_tsc by the scaled value. The quickest of several attempts is
+// right within a microsecond or so. Without scaling, the value stays exact.
+static void machine_clock_scale(struct kvm_clock_data *data, const struct vcpus *vcpus)
 {
-    union {
-        struct kvm_msrs msrs;
-        uint8_t buffer[sizeof(struct kvm_msrs) + sizeof(struct kvm_msr_entry)];
-    } one = {.msrs = {.nmsrs = 1}};
-    one.msrs.entries[0].index = index;
-    one.msrs.entries[0].data = value;
-    return ioctl(vcpu_fd, KVM_SET_MSRS, &one) == 1 ? 0 : -EIO;
+    enum { ATTEMPTS = 5 };
+    int fd = vcpus->list[0].fd;
+    uint64_t offset, tsc, quickest = UINT64_MAX;
+    if (!vcpus->kvm->abilities.tsc_control || !(data->flags & KVM_CLOCK_HOST_TSC) ||
+        tsc_offset_attribute(fd, KVM_GET_DEVICE_ATTR, &offset) < 0)
+        return;
+    uint32_t khz = kvm_get_tsc_khz(fd);
+    struct kvm_clock_data before = *data, after = {0};
+    for (int i = 0; i < ATTEMPTS; i++, before = after) {
+        if (msr_read(fd, MSR_IA32_TSC, &tsc) || kvm_vm_ioctl(vcpus->kvm, KVM_GET_CLOCK, &after)) {
+            data->flags &= ~(uint32_t)KVM_CLOCK_HOST_TSC;
+            return;
+        }
+        uint64_t scaled = tsc - offset, duration = after.clock - before.clock;
+        if (scaled >= before.host_tsc && scaled <= after.host_tsc)
+            return;
+        if (duration < quickest) {
+            quickest = duration;
+            data->host_tsc = scaled - cycles_in(before.clock + duration / 2 - data->clock, khz);
+        }
+    }
 }
 
 int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, struct error *err)
@@ -77,15 +88,15 @@ int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, st
     int r = kvm_vm_ioctl(vcpus->kvm, KVM_GET_CLOCK, &data);
     if (r < 0)
         return error_set_errno(err, -r, "reading kvmclock");
+    machine_clock_scale(&data, vcpus);
     clock->kvmclock_ns = data.clock;
     clock->has_realtime = data.flags & KVM_CLOCK_REALTIME;
     clock->realtime_ns = clock->has_realtime ? data.realtime : clock_realtime_ns();
     clock->has_host_tsc = data.flags & KVM_CLOCK_HOST_TSC;
     clock->host_tsc = data.host_tsc;
-    int khz = ioctl(vcpus->list[0].fd, KVM_GET_TSC_KHZ, 0);
-    clock->tsc_khz = khz > 0 ? (uint32_t)khz : 0;
+    clock->tsc_khz = kvm_get_tsc_khz(vcpus->list[0].fd);
     for (unsigned i = 0; i < vcpus->count; i++) {
-        r = get_msr(vcpus->list[i].fd, MSR_IA32_TSC, &clock->tsc[i]);
+        r = msr_read(vcpus->list[i].fd, MSR_IA32_TSC, &clock->tsc[i]);
         if (r < 0)
             return error_set_errno(err, -r, "reading the TSC of vCPU %u", i);
         if (tsc_offset_attribute(vcpus->list[i].fd, KVM_GET_DEVICE_ATTR, &clock->tsc_offset[i]) < 0)
@@ -94,33 +105,35 @@ int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, st
     return 0;
 }
 
-static uint64_t cycles_in(uint64_t ns, uint32_t khz)
-{
-    return (uint64_t)((unsigned __int128)ns * khz / 1000000);
-}
-
-static int keep_frequency(const struct machine_clock *clock, const struct vcpus *vcpus,
-                          struct error *err)
+int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct error *err)
 {
     for (unsigned i = 0; i < vcpus->count; i++) {
-        int khz = ioctl(vcpus->list[i].fd, KVM_GET_TSC_KHZ, 0);
-        if (clock->tsc_khz == 0 || khz <= 0 || (uint32_t)khz == clock->tsc_khz)
+        uint32_t present = kvm_get_tsc_khz(vcpus->list[i].fd);
+        if (khz == 0 || present == 0 || present == khz)
             continue;
         // Without TSC scaling, KVM accepts a higher frequency too, but then the TSC jumps at each
         // exit.
         if (vcpus->kvm->abilities.tsc_control &&
-            ioctl(vcpus->list[i].fd, KVM_SET_TSC_KHZ, clock->tsc_khz) == 0)
+            ioctl(vcpus->list[i].fd, KVM_SET_TSC_KHZ, khz) == 0)
             continue;
-        // Without scaling, frequencies within 250 ppm count as equal, as in KVM itself.
-        uint64_t difference = clock->tsc_khz > (uint32_t)khz ? clock->tsc_khz - (uint32_t)khz
-                                                             : (uint32_t)khz - clock->tsc_khz;
-        if (difference * 4000 > clock->tsc_khz)
-            return error_set(err, ENOTSUP,
-                             "the guest's TSC runs at %u kHz, this host's at %d kHz, and this "
-                             "processor can't scale it",
-                             clock->tsc_khz, khz);
+        if (!tsc_frequencies_match(khz, present))
+            return error_set(
+                err, ENOTSUP,
+                "the guest's TSC runs at %u kHz, this host's at %u kHz, and this "
+                "processor can't scale it: start the machine here, or with ,tsc-khz=%u "
+                "in its CPU model on a host that can",
+                khz, present, present);
     }
     return 0;
+}
+
+// ferry 0.2.0 saved the host's TSC unscaled. The first vCPU's TSC, which was read a moment later,
+// shows that, and replaces the value.
+static uint64_t machine_clock_saved_host_tsc(const struct machine_clock *clock)
+{
+    uint64_t later = clock->tsc[0] - clock->tsc_offset[0];
+    return later - clock->host_tsc < cycles_in(NSEC_PER_SEC, clock->tsc_khz) ? clock->host_tsc
+                                                                             : later;
 }
 
 // Restores the TSCs by their offsets; true if that was possible.
@@ -135,7 +148,8 @@ static bool put_offsets(const struct machine_clock *clock, const struct kvm_cloc
     uint64_t passed = passed_ns >= 0 ? cycles_in((uint64_t)passed_ns, clock->tsc_khz)
                                      : -cycles_in((uint64_t)-passed_ns, clock->tsc_khz);
     for (unsigned i = 0; i < vcpus->count; i++) {
-        uint64_t offset = clock->tsc_offset[i] + passed + (clock->host_tsc - now->host_tsc);
+        uint64_t offset =
+            clock->tsc_offset[i] + passed + (machine_clock_saved_host_tsc(clock) - now->host_tsc);
         if (tsc_offset_attribute(vcpus->list[i].fd, KVM_SET_DEVICE_ATTR, &offset) < 0)
             return false;
     }
@@ -148,7 +162,7 @@ static void put_values(const struct machine_clock *clock, uint64_t passed_ns,
 {
     for (unsigned i = 0; i < vcpus->count; i++) {
         uint64_t value = clock->tsc[i] + cycles_in(passed_ns, clock->tsc_khz);
-        if (set_msr(vcpus->list[i].fd, MSR_IA32_TSC, value) < 0)
+        if (msr_write(vcpus->list[i].fd, MSR_IA32_TSC, value) < 0)
             log_warning("vCPU %u: KVM refused to set the TSC", i);
     }
 }
@@ -171,7 +185,7 @@ int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcp
     if (clock->vcpu_count != vcpus->count)
         return error_set(err, EPROTO, "the clock state is of %u vCPUs, the machine has %u",
                          clock->vcpu_count, vcpus->count);
-    int r = keep_frequency(clock, vcpus, err);
+    int r = machine_clock_set_frequency(vcpus, clock->tsc_khz, err);
     if (r < 0)
         return r;
     // KVM_CLOCK_REALTIME is not used: it would compare the dates of two hosts, which may differ.
@@ -186,11 +200,12 @@ int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcp
     if (now.clock < clock->kvmclock_ns)
         return error_set(err, EIO, "kvmclock would go backwards by %llu ns",
                          (unsigned long long)(clock->kvmclock_ns - now.clock));
+    machine_clock_scale(&now, vcpus);
     if (!put_offsets(clock, &now, vcpus))
         put_values(clock, passed, vcpus);
     for (unsigned i = 0; i < vcpus->count; i++) {
         uint64_t tsc;
-        if (get_msr(vcpus->list[i].fd, MSR_IA32_TSC, &tsc) == 0 && tsc < clock->tsc[i])
+        if (msr_read(vcpus->list[i].fd, MSR_IA32_TSC, &tsc) == 0 && tsc < clock->tsc[i])
             log_warning("vCPU %u: this KVM doesn't keep the TSC: it goes back by %llu cycles", i,
                         (unsigned long long)(clock->tsc[i] - tsc));
     }

@@ -31,7 +31,7 @@ struct machine_clock {
     uint64_t kvmclock_ns;
     bool has_realtime, has_host_tsc;
     uint64_t realtime_ns; // of the host, at the time when kvmclock was read
-    uint64_t host_tsc;    // the host's TSC at the same time
+    uint64_t host_tsc;    // the host's TSC at the same time, scaled to the guest's frequency
     uint32_t tsc_khz;     // of the guest's TSC; 0 if KVM does not report it
     uint32_t vcpu_count;
     uint64_t tsc[MACHINE_CPUS_LIMIT];        // each vCPU's TSC when it was read
@@ -41,6 +41,8 @@ struct machine_clock {
 
 // Reads the clocks. The vCPUs are parked.
 int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, struct error *err);
+// Gives the vCPUs' TSCs this frequency; 0 changes nothing. Returns -ENOTSUP if this host cannot.
+int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct error *err);
 // Sets the clocks. Returns -ENOTSUP if this host cannot keep the TSC's frequency.
 int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcpus,
                       const struct machine_gap *gap, struct error *err);

@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "vmm/machine_clock.h"
 #include "vmm/machine_internal.h"
+#include "vmm/machine_processor.h"
 
 enum { NAME_SIZE = 32, PART_LIMIT = 64 << 20, FLAG_OPTIONAL = 1 };
 
@@ -213,16 +213,17 @@ static int machine_state_put(struct progress *p, const struct machine_gap *gap, 
 {
     struct machine *m = p->machine;
     int r = machine_clock_put(&p->clock, &m->vcpus, gap, err);
+    m->cpuid->tsc_khz = kvm_get_tsc_khz(m->vcpus.list[0].fd);
     for (unsigned i = 0; i < m->vcpus.count && r == 0; i++) {
         // machine_clock_put() has set the TSCs by one rule for all vCPUs.
         vcpu_state_forget_msr(&p->vcpus[i], MSR_IA32_TSC);
         cpu_time_restore(&m->cpu_time, i, p->vcpus[i].steal_ns);
-        unsigned refused;
-        r = vcpu_state_put(&p->vcpus[i], &m->kvm, m->vcpus.list[i].fd, &refused, err);
+        r = machine_processor_check_state(m, &p->vcpus[i], err);
+        if (r < 0)
+            return r;
+        r = vcpu_state_put(&p->vcpus[i], &m->kvm, m->vcpus.list[i].fd, false, err);
         if (r < 0)
             error_prefix(err, "vCPU %u", i);
-        else if (refused)
-            log_warning("vCPU %u: this host's KVM refused %u MSRs of the state", i, refused);
     }
     if (r == 0)
         r = irqchip_state_put(&p->irqchip, &m->kvm, err);

@@ -90,6 +90,8 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
             r = error_set(&call->err, EINVAL, "\"%s\" is for machines from an \"image\"",
                           for_images[i]);
+    if (!r)
+        r = api_cpu_model_resolve(call, description);
     if (!r) {
         api_image_add_holders(call, description);
         r = api_create_read_request(call, description, machine);

@@ -285,8 +285,11 @@ int api_vm_set(struct api_call *call)
     call->read = api_read_tenant;
     call->changed = &changed;
     int r = api_check_description(call, json_object_get(call->params, "now"));
+    json_t *next = json_object_get(call->params, "next");
     if (!r)
-        r = api_check_description(call, json_object_get(call->params, "next"));
+        r = api_check_description(call, next);
+    if (!r && json_object_get(next, "cpu"))
+        r = api_cpu_model_resolve(call, next);
     if (!r)
         r = api_change(call, api_set_fill_set);
     api_set_free_texts(&changed);

@@ -107,7 +107,8 @@ static int request_image(struct cluster_machine *machine, json_t *params, struct
 // differs from other new machines.
 static int request_description(struct create_options *o, json_t *params, struct error *err)
 {
-    struct machine_config *config = &o->machine.config, usual;
+    struct machine_config *config = &o->machine.config;
+    struct cluster_machine usual;
     const char *key;
     json_t *value;
     void *next;
@@ -116,13 +117,13 @@ static int request_description(struct create_options *o, json_t *params, struct 
     int r = new_machine_publish(&o->machine.options, config, err);
     if (!r)
         r = request_image(&o->machine, params, err);
-    if (!r && machine_config_init(&usual))
+    if (!r && cluster_machine_init(&usual))
         r = error_set(err, ENOMEM, "out of memory");
     if (r)
         return r;
     new_machine_set_agent(&o->machine.options, config);
-    usual.memory = 0;
-    json_t *description = machine_config_to_json(config), *same = machine_config_to_json(&usual);
+    json_t *description = machine_config_to_json(config),
+           *same = machine_config_to_json(&usual.config);
     json_object_foreach_safe (description, next, key, value) {
         if (json_equal(value, json_object_get(same, key)))
             json_object_del(description, key);
@@ -130,7 +131,7 @@ static int request_description(struct create_options *o, json_t *params, struct 
     json_object_set_new(description, "guest_agent", json_boolean(config->guest_agent));
     json_object_set_new(params, "description", description);
     json_decref(same);
-    machine_config_free(&usual);
+    cluster_machine_free(&usual);
     return 0;
 }
 

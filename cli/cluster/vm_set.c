@@ -40,11 +40,8 @@ static json_t *make_changes(const struct set_options *o, const char *name, const
     const struct {
         const char *key;
         bool changes;
-    } members[] = {{"memory", o->memory},
-                   {"cpus", o->cpus},
-                   {"disks", devices},
-                   {"nets", devices},
-                   {"screen", o->screen || o->no_screen}};
+    } members[] = {{"memory", o->memory}, {"cpus", o->cpus}, {"cpu", o->cpu_model},
+                   {"disks", devices},    {"nets", devices}, {"screen", o->screen || o->no_screen}};
     struct machine_config config;
     if (machine_config_init(&config)) {
         error_set(err, ENOMEM, "out of memory");

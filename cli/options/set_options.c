@@ -13,7 +13,7 @@ bool set_options_change_devices(const struct set_options *o)
 
 bool set_options_are_empty(const struct set_options *o)
 {
-    return !o->memory && !o->cpus && !o->screen && !o->no_screen && !o->cpu_time &&
+    return !o->memory && !o->cpus && !o->cpu_model && !o->screen && !o->no_screen && !o->cpu_time &&
            !set_options_change_devices(o);
 }
 
@@ -29,6 +29,8 @@ int set_options_edit(const struct set_options *o, struct machine_config *config,
         config->memory = o->memory;
     if (o->cpus)
         config->cpus = o->cpus;
+    if (o->cpu_model)
+        r = machine_option_set_cpu(config, o->cpu_model, err);
     if (o->screen || o->no_screen)
         config->screen = o->screen;
     for (unsigned i = 0; i < o->removal_count && !r; i++)
@@ -63,6 +65,8 @@ void set_options_report_hardware(const struct set_options *o, json_t *list, cons
 {
     if (o->cpus)
         set_options_report(o, list, name, false, "%u CPU%s", o->cpus, o->cpus == 1 ? "" : "s");
+    if (o->cpu_model)
+        set_options_report(o, list, name, false, "the CPU model");
     if (o->screen || o->no_screen)
         set_options_report(o, list, name, false, o->screen ? "a screen" : "no screen");
 }

@@ -15,6 +15,7 @@ struct set_options {
     struct machine_config added; // disks and networks
     uint64_t memory;             // 0: unchanged
     unsigned cpus;               // 0: unchanged
+    const char *cpu_model;       // NULL: unchanged
     bool screen, no_screen;
     json_t *cpu_time; // NULL: unchanged
     const char *removals[SET_REMOVALS_LIMIT];

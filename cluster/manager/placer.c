@@ -84,6 +84,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
         .cpu_level = placer_number_of(facts, "cpu_level"),
         .cpu_id = json_string_value(json_object_get(facts, "cpu_id")),
         .cpu_features = features.list,
+        .processor = constraints_host_processor(facts),
         .labels = labels.list,
         .pools = pools.list,
         .nets = nets.list,
@@ -217,6 +218,20 @@ static void placer_find_disks(struct placement_machine *machine,
         placer_list_copies(machine, copies, facts, constraints->description, owner->usage.disks);
 }
 
+// A machine that boots only needs what its model names, and takes any TSC frequency. One that
+// migrates also keeps the vendor and the frequency that it has on the host with these facts.
+static struct placement_processor placer_processor_of(const struct constraints *constraints,
+                                                      bool would_migrate, const json_t *facts)
+{
+    struct placement_processor needs = constraints->processor;
+    struct placement_processor source = constraints_host_processor(would_migrate ? facts : NULL);
+    if (*source.vendor)
+        memcpy(needs.vendor, source.vendor, sizeof(needs.vendor));
+    if (source.tsc_khz || !would_migrate)
+        needs.tsc_khz = source.tsc_khz;
+    return needs;
+}
+
 // Returns -EINVAL for a machine that placement can't have.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
                               const struct machine_entry *entry, uint64_t version)
@@ -238,12 +253,12 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         return -ENOMEM;
     if (name_by_uuid(view, wanted.tenant, &constraints))
         version = 0; // it depends on other machines, so each update makes it anew
+    bool would_migrate = leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline));
     // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
-    bool same_cpu = constraints.host_cpu &&
-                    (leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline)));
+    bool same_cpu = constraints.host_cpu && would_migrate;
     const struct host_entry *last =
-        record_view_host(view, same_cpu && placed ? owner->host : own_disks_holder(owner));
-    json_t *facts = (same_cpu || constraints.pools.list) && last && last->host.facts
+        record_view_host(view, would_migrate && placed ? owner->host : own_disks_holder(owner));
+    json_t *facts = (would_migrate || constraints.pools.list) && last && last->host.facts
                         ? json_loads(last->host.facts, 0, NULL)
                         : NULL;
     struct placement_space copies[COPIES_LIMIT];
@@ -256,6 +271,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .only_on = wanted.host[0] ? wanted.host : NULL,
         .cpus = wanted.cpus,
         .memory = wanted.memory,
+        .processor = placer_processor_of(&constraints, would_migrate, facts),
         .cpu_level = constraints.cpu_level,
         .cpu_id = same_cpu ? json_string_value(json_object_get(facts, "cpu_id")) : NULL,
         .cpu_features = constraints.features.list,

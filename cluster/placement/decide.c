@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/text/text_list.h"
+#include "base/tsc.h"
 #include "base/units.h"
 #include "cluster/placement/placement_internal.h"
 
@@ -242,10 +243,31 @@ static enum placement_reason decide_check_disks(const struct known_host *h,
     return m->copies.count ? PLACEMENT_FITS : PLACEMENT_DISKS;
 }
 
+// If the processor doesn't fit, writes the reason to `out`, whose size may be 0.
+static bool decide_processor_fits(const struct placement_processor *has,
+                                  const struct placement_processor *needs, char *out, size_t size)
+{
+    if (needs->described && !has->described)
+        snprintf(out, size, "it lacks KVM, or its ferry is too old for the machine's CPU model");
+    else if (*needs->vendor && *has->vendor && strcmp(needs->vendor, has->vendor) != 0)
+        snprintf(out, size, "its CPU is of %s, and the machine's of %s", has->vendor,
+                 needs->vendor);
+    else if (has->address_bits && needs->address_bits > has->address_bits)
+        snprintf(out, size, "its CPU has physical addresses of %u bits, and the machine needs %u",
+                 has->address_bits, needs->address_bits);
+    else if (needs->tsc_khz && has->tsc_khz && !tsc_frequencies_match(needs->tsc_khz, has->tsc_khz))
+        snprintf(out, size, "its CPU can't scale its TSC from %u kHz to the machine's %u kHz",
+                 has->tsc_khz, needs->tsc_khz);
+    else
+        return true;
+    return false;
+}
+
 static enum placement_reason decide_check_cpu(const struct known_host *h,
                                               const struct known_machine *m, word *lacking)
 {
-    bool fits = h->cpu_level >= m->cpu_level && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
+    bool fits = decide_processor_fits(&h->processor, &m->processor, NULL, 0) &&
+                h->cpu_level >= m->cpu_level && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
                 have_all(&m->features, &h->features, lacking);
     return fits ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL;
 }
@@ -509,7 +531,7 @@ static void explain_rejection(const struct placement *p, const struct known_host
         else if (h->cpu_level < q->machine->cpu_level)
             snprintf(out, size, "its CPU is x86-64-v%u, and the machine needs v%u", h->cpu_level,
                      q->machine->cpu_level);
-        else
+        else if (decide_processor_fits(&h->processor, &q->machine->processor, out, size))
             snprintf(out, size, "its CPU differs from the one on which the machine was started");
         break;
     case PLACEMENT_CPUS:

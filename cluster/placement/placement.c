@@ -260,6 +260,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     h->healthy = host->healthy;
     h->draining = host->draining;
     h->cpus = host->cpus;
+    h->processor = host->processor;
     h->cpu_level = host->cpu_level;
     h->cpu_capacity = scale((uint64_t)host->cpus * 1000, host->cpu_ratio, p->policy.cpu_ratio);
     h->memory_capacity = scale(host->memory, host->memory_ratio, p->policy.memory_ratio);
@@ -375,6 +376,7 @@ static struct known_machine *make_machine(struct placement *p,
     m->version = machine->version;
     m->cpus = machine->cpus;
     m->memory = machine->memory;
+    m->processor = machine->processor;
     m->cpu_level = machine->cpu_level;
     m->cpu_id = intern(p, machine->cpu_id, rc);
     intern_all(p, machine->cpu_features, &m->features, rc);

@@ -29,6 +29,15 @@ struct placement_space {
     uint64_t bytes;
 };
 
+// What a host's processor has besides features, or what a machine needs. Each member is empty or 0
+// if it is unknown, or if any value will do.
+struct placement_processor {
+    bool described; // the host reports these properties; the machine needs a host that does
+    char vendor[13];
+    uint32_t address_bits;
+    uint32_t tsc_khz; // 0 for a host that can scale its TSC
+};
+
 struct placement_host {
     const char *name;
     bool healthy;  // it renews its lease, and isn't fenced
@@ -39,6 +48,7 @@ struct placement_host {
     uint32_t cpu_level;               // of x86-64: 1 to 4
     const char *cpu_id; // machines with the CPU "host" only migrate between equal ones; may be NULL
     placement_names cpu_features; // beyond the level's
+    struct placement_processor processor;
     placement_names labels, pools, nets;
     const struct placement_space *space; // what is free for copies of disks
     unsigned space_count;
@@ -67,6 +77,7 @@ struct placement_machine {
     const char *only_on;      // the only host that may run it; NULL: any
     uint32_t cpus;            // virtual ones
     uint64_t memory;
+    struct placement_processor processor;
     uint32_t cpu_level;                               // the lowest that will do; 0: any
     const char *cpu_id;                               // must be the same; NULL: any
     placement_names cpu_features;                     // that it requires

@@ -40,6 +40,7 @@ struct known_host {
     uint64_t cpu_capacity, memory_capacity; // with overcommit; CPUs in thousandths
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;
+    struct placement_processor processor;
     struct words features, labels, pools, nets;
     struct spaces space;
     // For the present decision.
@@ -57,6 +58,7 @@ struct known_machine {
     uint32_t cpus, cpu_level;
     uint64_t memory;
     word cpu_id;
+    struct placement_processor processor;
     struct words features, labels, host_labels, pools, nets, near;
     struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "host/pools/pools.h"
+#include "vmm/cpu/cpu_model.h"
 
 static const struct {
     const char *prefix;
@@ -83,20 +84,11 @@ static int check_path(const json_t *holder, const char *key, struct error *err)
 // Checks the CPU model as `ferry run` does. A machine with an invalid one would never find a host.
 static int constraints_check_cpu(const json_t *description, struct error *err)
 {
-    static const char *const models[] = {"host", "x86-64-v2", "x86-64-v3", "x86-64-v4"};
     const json_t *value = json_object_get(description, "cpu");
-    const char *model = json_string_value(value);
-    size_t length = model ? strcspn(model, ",") : 0;
-    bool known = !value;
-    for (size_t i = 0; model && i < sizeof(models) / sizeof(models[0]); i++)
-        known = known || (strlen(models[i]) == length && memcmp(models[i], model, length) == 0);
-    for (const char *at = model ? strchr(model, ',') : NULL; at; at = strchr(at + 1, ','))
-        if ((at[1] != '+' && at[1] != '-') || strcspn(at + 1, ",") < 2)
-            return error_set(err, EINVAL, "CPU model '%.60s': a feature is +NAME or -NAME", model);
-    return known ? 0
-                 : error_set(err, EINVAL,
-                             "CPU model '%.60s': unknown (host, x86-64-v2, x86-64-v3, x86-64-v4)",
-                             model ? model : "");
+    struct cpu_model model;
+    return value
+               ? cpu_model_parse(json_is_string(value) ? json_string_value(value) : "", &model, err)
+               : 0;
 }
 
 int constraints_check(const json_t *placement, const json_t *description, struct error *err)
@@ -163,18 +155,42 @@ static void take_nets(struct constraints *constraints)
     }
 }
 
-// A CPU model is a level with features, as "x86-64-v3,+gfni,-avx".
+// A model that is missing or invalid counts as "host".
+static struct cpu_model constraints_read_model(const json_t *text)
+{
+    struct cpu_model model;
+    if (!json_is_string(text) || cpu_model_parse(json_string_value(text), &model, NULL))
+        model = (struct cpu_model){.level = CPU_MODEL_HOST_LEVEL};
+    return model;
+}
+
+static struct placement_processor constraints_processor_of(const struct cpu_model *model)
+{
+    struct placement_processor processor = {
+        .described = *model->vendor || model->signature || model->address_bits || model->tsc_khz,
+        .address_bits = cpu_model_address_bits(model),
+        .tsc_khz = model->tsc_khz,
+    };
+    memcpy(processor.vendor, model->vendor, sizeof(processor.vendor));
+    return processor;
+}
+
+struct placement_processor constraints_host_processor(const json_t *facts)
+{
+    struct cpu_model model = constraints_read_model(json_object_get(facts, "cpu_model"));
+    return constraints_processor_of(&model);
+}
+
 static void take_cpu(struct constraints *constraints)
 {
-    const char *model = json_string_value(json_object_get(constraints->description, "cpu"));
-    constraints->host_cpu = !model || strncmp(model, "host", 4) == 0;
-    if (!constraints->host_cpu && strncmp(model, "x86-64-v", 8) == 0)
-        constraints->cpu_level = (uint32_t)(model[8] - '0');
-    for (const char *at = model ? strchr(model, ',') : NULL; at; at = strchr(at + 1, ',')) {
-        size_t length = strcspn(at + 1, ",");
-        if (at[1] == '+' && length > 1)
-            json_array_append_new(constraints->feature_names, json_stringn(at + 2, length - 1));
-    }
+    struct cpu_model model =
+        constraints_read_model(json_object_get(constraints->description, "cpu"));
+    constraints->host_cpu = model.level > CPU_V4;
+    constraints->cpu_level = constraints->host_cpu ? 0 : model.level;
+    constraints->processor = constraints_processor_of(&model);
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++)
+        if (cpu_feature_is_in(f, &model.added) && cpu_model_requires(&model, f))
+            json_array_append_new(constraints->feature_names, json_string(f->name));
 }
 
 // Returns the word as it is among all tenants, or NULL without memory.

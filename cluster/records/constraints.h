@@ -21,8 +21,9 @@ struct constraints {
     struct word_list near; // hosts that had its image when it was created
     struct placement_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
-    uint32_t cpu_level; // the lowest x86-64 level that will do; 0: any
-    bool host_cpu;      // the guest sees the CPU of its host, so it can only go to equal ones
+    uint32_t cpu_level;                   // the lowest x86-64 level that will do; 0: any
+    struct placement_processor processor; // the properties of the CPU model
+    bool host_cpu; // the guest sees the CPU of its host, so it can only go to equal ones
 };
 
 // Reads the texts of a machine's record, which may be NULL, and ignores what it doesn't know. Each
@@ -31,3 +32,5 @@ struct constraints {
 int constraints_read(struct constraints *constraints, const char *tenant, const char *placement,
                      const char *description);
 void constraints_free(struct constraints *constraints);
+// The properties of the processor of a host with these facts, which may be NULL.
+struct placement_processor constraints_host_processor(const json_t *facts);

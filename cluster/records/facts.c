@@ -9,6 +9,7 @@
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "host/pools/pools.h"
+#include "vmm/cpu/cpu_host.h"
 
 // ---- words ----
 
@@ -134,16 +135,10 @@ int facts_set_ratio(json_t *facts, const char *key, const char *text, struct err
 // The levels of the x86-64 psABI, with Linux's names. Each x86-64 CPU has level 1.
 static unsigned level_of(const json_t *features)
 {
-    static const char *const levels[3][12] = {
-        {"cx16", "lahf_lm", "popcnt", "pni", "sse4_1", "sse4_2", "ssse3", NULL},
-        {"avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave", NULL},
-        {"avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl", NULL},
-    };
-    unsigned level = 1;
-    for (; level < 4; level++)
-        for (const char *const *name = levels[level - 1]; *name; name++)
-            if (!json_list_has(features, *name))
-                return level;
+    unsigned level = CPU_V4;
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++)
+        if (f->kind >= CPU_V2 && f->kind <= level && !json_list_has(features, f->name))
+            level = f->kind - 1u;
     return level;
 }
 
@@ -153,11 +148,6 @@ static json_t *split_flags(char *text)
     char *rest = text, *word;
     while (list && (word = strtok_r(rest, " \t\n", &rest)) != NULL)
         json_array_append_new(list, json_string(word));
-    // Some features have two names, and `--cpu` takes both.
-    if (list && json_list_has(list, "pni"))
-        json_array_append_new(list, json_string("sse3"));
-    if (list && json_list_has(list, "abm"))
-        json_array_append_new(list, json_string("lzcnt"));
     return list;
 }
 
@@ -168,6 +158,21 @@ static uint64_t hash_text(const char *text)
     for (; *text; text++)
         hash = (hash ^ (unsigned char)*text) * UINT64_C(0x100000001b3);
     return hash;
+}
+
+// Adds the host's model, and replaces `features` by those that guests can get.
+static int facts_add_cpu_model(json_t *facts, json_t *features)
+{
+    struct cpu_host host;
+    char text[CPU_MODEL_TEXT_SIZE];
+    if (cpu_host_examine(&host, NULL))
+        return json_object_set_new(facts, "cpu_model", json_string(""));
+    int r = json_array_clear(features);
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++)
+        if (cpu_feature_is_in(f, &host.features))
+            r |= json_array_append_new(features, json_string(f->name));
+    return r | json_object_set_new(facts, "cpu_model",
+                                   json_string(cpu_model_format(&host.model, text)));
 }
 
 int facts_add_cpu(json_t *facts, struct error *err)
@@ -200,7 +205,8 @@ int facts_add_cpu(json_t *facts, struct error *err)
         return error_set(err, ENODATA, "'/proc/cpuinfo' doesn't name the processor's features");
     snprintf(id, sizeof(id), "%s-%d-%d-%d-%016llx", vendor, family, model, stepping,
              (unsigned long long)hash);
-    int r = json_object_set_new(facts, "cpu_level", json_integer(level_of(features)));
+    int r = facts_add_cpu_model(facts, features);
+    r |= json_object_set_new(facts, "cpu_level", json_integer(level_of(features)));
     r |= json_object_set_new(facts, "cpu_id", json_string(id));
     r |= json_object_set_new(facts, "cpu_features", features);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;

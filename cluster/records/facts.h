@@ -6,6 +6,7 @@
 //                    `POOL:FILE` in a description is FILE below path
 //   directories      list of {role, path, read_only}: what clients may name (origins.h)
 //   cpu_level, cpu_features, cpu_id   with the names of Linux and the x86-64 psABI
+//   cpu_model        the host's best model for migration (vmm/cpu/cpu_host.h); "" without KVM
 //   cpu_ratio, memory_ratio           overcommit in thousandths; default: the cluster's
 #pragma once
 
@@ -37,7 +38,8 @@ int facts_add_net(json_t *facts, const char *text, struct error *err);
 int facts_add_pool(json_t *facts, const char *text, struct error *err);
 // Stores "1.5" as 1500.
 int facts_set_ratio(json_t *facts, const char *key, const char *text, struct error *err);
-// Adds the CPU's level, features and ID from /proc/cpuinfo.
+// Adds the CPU's level, features and model as KVM offers them, and its ID. A host without KVM
+// reports the features of /proc/cpuinfo.
 int facts_add_cpu(json_t *facts, struct error *err);
 
 // Returns the names of the pools. With `local` only of those that aren't shared.

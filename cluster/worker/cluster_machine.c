@@ -10,6 +10,7 @@
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
 #include "host/pools/volumes.h"
+#include "vmm/cpu/cpu_model.h"
 
 // Bytes. All hosts of the cluster keep each description in memory.
 enum { USER_DATA_LIMIT = 64 << 10 };
@@ -310,7 +311,7 @@ int cluster_machine_init(struct cluster_machine *machine)
     *machine = (struct cluster_machine){.image = NULL};
     int r = machine_config_init(&machine->config);
     machine->config.memory = 0;
-    return r;
+    return r ? r : machine_option_set_cpu(&machine->config, CPU_MODEL_COMMON, NULL);
 }
 
 void cluster_machine_free(struct cluster_machine *machine)
@@ -377,6 +378,9 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
         error_set(err, ENOMEM, "out of memory");
     json_object_del(description, "name");
     json_object_del(description, "uuid");
+    if (strcmp(config->cpu_model, CPU_MODEL_COMMON) ==
+        0) // the default; ferryd 0.2.0 lacks the name
+        json_object_del(description, "cpu");
     if (description && image)
         json_object_set(description, "image", image);
     json_decref(image);

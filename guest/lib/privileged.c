@@ -33,6 +33,56 @@ static void ring0_tlb_flush(void)
     __asm__ volatile("mov %%cr3, %0; mov %0, %%cr3" : "=r"(cr3) : : "memory");
 }
 
+// A handler of #GP that skips RDMSR, and clears ESI to report the fault.
+extern const char ring0_skip_rdmsr[];
+__asm__(".pushsection .text\n"
+        "ring0_skip_rdmsr: add $8, %rsp; addq $2, (%rsp); xor %esi, %esi; iretq\n"
+        ".popsection");
+
+static uint64_t ring0_msr_try_read(uint64_t index, uint64_t *value)
+{
+    enum { GENERAL_PROTECTION = 13, INTERRUPT_GATE = 0x8e00 };
+    static uint16_t gates[GENERAL_PROTECTION + 1][8];
+    struct {
+        uint16_t limit;
+        uint64_t base;
+    } __attribute__((packed)) usual, own = {sizeof(gates) - 1, (uint64_t)gates};
+    uint16_t *gate = gates[GENERAL_PROTECTION];
+    gate[0] = (uint16_t)(uint64_t)ring0_skip_rdmsr;
+    __asm__("mov %%cs, %0" : "=r"(gate[1]));
+    gate[2] = INTERRUPT_GATE;
+    gate[3] = (uint16_t)((uint64_t)ring0_skip_rdmsr >> 16);
+    uint32_t low, high, exists = 1;
+    __asm__ volatile("sidt %3; lidt %5; rdmsr; lidt %3"
+                     : "=&a"(low), "=&d"(high), "+S"(exists), "=m"(usual)
+                     : "c"((uint32_t)index), "m"(own)
+                     : "memory");
+    *value = (uint64_t)high << 32 | low;
+    return exists;
+}
+
+static uint64_t ring0_xcr0_read(void)
+{
+    enum { CR4_OSXSAVE = 1 << 18 };
+    uint64_t cr4;
+    uint32_t low, high;
+    __asm__ volatile("mov %%cr4, %0" : "=r"(cr4));
+    __asm__ volatile("mov %2, %%cr4; xgetbv; mov %3, %%cr4"
+                     : "=&a"(low), "=&d"(high)
+                     : "r"(cr4 | CR4_OSXSAVE), "r"(cr4), "c"(0));
+    return (uint64_t)high << 32 | low;
+}
+
+bool msr_try_read(uint32_t index, uint64_t *value)
+{
+    return gate_call(ring0_msr_try_read, index, (uint64_t)value, 0);
+}
+
+uint64_t xcr0_read(void)
+{
+    return gate_call(ring0_xcr0_read, 0, 0, 0);
+}
+
 uint64_t msr_read(uint32_t index)
 {
     return gate_call(ring0_msr_read, index, 0, 0);

@@ -1,6 +1,7 @@
 // Privileged operations, called from CPL 3 through the gate.
 #pragma once
 
+#include <stdbool.h>
 #include <stdint.h>
 
 struct cpuid_registers {
@@ -9,6 +10,10 @@ struct cpuid_registers {
 
 uint64_t msr_read(uint32_t index);
 void msr_write(uint32_t index, uint64_t value);
+// Returns false if the processor lacks the MSR.
+bool msr_try_read(uint32_t index, uint64_t *value);
+// The processor must have XSAVE.
+uint64_t xcr0_read(void);
 
 // Returns CPUID as the hypervisor defines it. Where ring 0 is emulated, CPUID at CPL 3 returns the
 // host's values.

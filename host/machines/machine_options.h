@@ -44,9 +44,10 @@ int machine_option_set_text(char **member, const char *text, struct error *err);
                            "virtual CPUs, 1 to 64 (1)", .letter = 'c'),                            \
         MEMORY_OPTION("memory", "SIZE", type, config.memory, "RAM; 1024 means 1024M (512M)",       \
                       .letter = 'm'),                                                              \
-        MEMBER_CALL_OPTION("cpu", "MODEL", machine_option_set_cpu, type, config,                   \
-                           "CPU model: host, x86-64-v2, x86-64-v3 or x86-64-v4; add ,+FEATURE or " \
-                           ",-FEATURE to change it (host)"),                                       \
+        MEMBER_CALL_OPTION(                                                                        \
+            "cpu", "MODEL", machine_option_set_cpu, type, config,                                  \
+            "CPU model: host, common (a cluster's default), what `ferry cpu-model` prints, or "    \
+            "x86-64-v2 to -v4; add ,+FEATURE or ,-FEATURE to change it (host)"),                   \
         MEMBER_CALL_OPTION(                                                                        \
             "disk", "FILE[,OPTION]...", machine_option_add_disk, type, config,                     \
             "a raw disk image, a block device, nbd://HOST[:PORT][/EXPORT] or rbd:POOL/IMAGE. "     \

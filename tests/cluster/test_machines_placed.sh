@@ -36,8 +36,14 @@ check "one that no host suits waits, and says why" await pending_for nowhere lab
 on 1 vm explain nowhere >"$work/output"
 check "explain says it of each host" test "$(grep -c "^h[123] .*label.*moon" "$work/output")" = 3
 # Only processors of AMD from before 2017 have it.
-on 1 vm create model --kernel "$guest" --memory 64M --cpu x86-64-v2,+tbm >/dev/null
+on 1 vm create model --kernel "$guest" --memory 64M --append test=idle --cpu x86-64-v2,+tbm >/dev/null
 check "one whose CPU feature no host has waits too" await pending_for model CPU
+common=$(LD_PRELOAD=$stand_in "$ferry" cpu-model)
+check "the default is the hosts' common model" test "$(machine_field fast description.cpu)" = "$common"
+check "a machine gets that model later" on 1 vm set model --cpu common,-aes
+check "with its changes" test "$(machine_field model description.cpu)" = "$common,-aes"
+check "and starts" await machine_is model running
+on 1 vm delete model --wait >/dev/null
 check "a host that isn't there is an error" refuses "there is no host 'h9'" on 1 vm create lost --kernel "$guest" --host h9
 on 1 vm create wide --kernel "$guest" --memory 64M --cpus 4 --host h2 >/dev/null
 check "a host's own overcommit ratio counts" await pending_for wide CPU

@@ -55,6 +55,7 @@ STARTS_PROGRAMS = {
     "api/ask_worker.c": "WORKER_PROGRAM",
     "api/streams/stream_process.c": "STREAM_PROGRAM",
     "cli/access/ssh_target.c": "ssh",
+    "cli/host/cpu_model.c": "ssh",
     "cli/host/disk_server.c": "nbdkit",
     "cli/screen.c": "xtigervncviewer",
     "cli/ssh.c": "ssh scp",

@@ -23,7 +23,7 @@ static struct cpuid_table *eager_host(void)
 {
     struct cpuid_table *t = calloc(1, sizeof(*t));
     const uint32_t indexed = KVM_CPUID_FLAG_SIGNIFCANT_INDEX, all = UINT32_MAX;
-    add(t, 0, 0, 0, 0x1f, 0, 0, 0);
+    add(t, 0, 0, 0, 0x1f, 0x68747541, 0x444d4163, 0x69746e65); // AuthenticAMD
     add(t, 1, 0, 0, 0x00a20f10, 0x05040800, all, all);
     add(t, 4, 0, indexed, 0x7c03c121, 0, 0, 0); // level 1 data cache, sharing of another host
     add(t, 4, 1, indexed, 0x7c03c163, 0, 0, 0); // level 3
@@ -85,6 +85,11 @@ START_TEST(model_text)
         {"host,avx", -EINVAL, "avx"},
         {"host,+", -EINVAL, "''"},
         {"host,+svm", -EINVAL, "svm"},
+        {"x86-64-v2,+sse3,vendor=GenuineIntel,signature=0x306c3,phys-bits=39,tsc-khz=2400000", 0,
+         NULL},
+        {"host,phys-bits=53", -EINVAL, "36 to 52"},
+        {"host,tsc-khz=", -EINVAL, "tsc-khz"},
+        {"host,vendor=intel", -EINVAL, "GenuineIntel"},
         {"host,+avx,,", -EINVAL, "write"},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
@@ -111,10 +116,19 @@ START_TEST(never_features_are_off)
     ck_assert_ptr_null(leaf(t, 0x8000000a, 0));
     ck_assert_ptr_null(leaf(t, 0xd, 18));
     ck_assert_uint_eq(leaf(t, 0xd, 0)->eax, 0x2e7);
-    ck_assert_uint_eq(leaf(t, 0xd, 0)->ecx, 2440); // up to PKRU
-    // KVM leaf: what needs a hypercall or async page faults is off.
+    ck_assert_uint_eq(leaf(t, 0xd, 0)->ecx, 2440);       // up to PKRU
+    ck_assert_uint_eq(leaf(t, 7, 0)->ecx & 1u << 7, 0);  // shadow stacks
+    ck_assert_uint_eq(leaf(t, 7, 0)->edx & 1u << 20, 0); // IBT
+    ck_assert_uint_eq(leaf(t, 7, 1)->eax & (1u << 17 | 1u << 31),
+                      0); // FRED, and a feature without a name
+    ck_assert_uint_eq(leaf(t, 0xd, 1)->ecx, 0);
+    // Spinlocks, TLB flush, IPIs and yield, but no asynchronous page faults.
+    ck_assert_uint_eq(leaf(t, 0x40000001, 0)->eax, 0x01002aeb);
+    cpuid_remove_hypercalls(host);
+    ck_assert_int_eq(cpuid_check(t, host, true, &err), -ENOTSUP);
+    ck_assert_int_eq(build(host, "host", 2, t, &err), 0);
     ck_assert_uint_eq(leaf(t, 0x40000001, 0)->eax,
-                      1u << 0 | 1u << 3 | 1u << 5 | 1u << 6 | 1u << 24);
+                      1u << 0 | 1u << 1 | 1u << 3 | 1u << 5 | 1u << 6 | 1u << 24);
     ck_assert_uint_eq(leaf(t, 0x40000000, 0)->ebx, 0x4b4d564b);
     free(host);
     free(t);
@@ -207,6 +221,140 @@ START_TEST(changes)
 }
 END_TEST
 
+// ---- generations of Intel's processors ----
+
+enum { HASWELL, SKYLAKE, ICE_LAKE, GENERATIONS };
+
+// They differ in what the lab can't emulate, too: MPX, TSX, address widths and immunities.
+static struct cpuid_table *intel_host(int generation)
+{
+    static const struct {
+        uint32_t signature, ebx7, ecx7, edx7, components, xsave, bits, immunities;
+    } kinds[] = {
+        [HASWELL] = {0x306c3, 0x000007ab, 0x4, 0xac000400, 0x7, 0x1, 39, 0x48},
+        [SKYLAKE] = {0x50654, 0xd19f4ffb, 0xc, 0xac000400, 0x2ff, 0xf, 46, 0x4c},
+        [ICE_LAKE] = {0x606a6, 0xf1bf07ab, 0x415f5e, 0xac000410, 0x2e7, 0xf, 46, 0x16b},
+    };
+    static const uint32_t layout[][2] = {[2] = {256, 576}, {64, 960},    {64, 1024},     {64, 1088},
+                                         {512, 1152},      {1024, 1664}, [9] = {8, 2688}};
+    static struct cpuid_table tables[GENERATIONS];
+    const uint32_t indexed = KVM_CPUID_FLAG_SIGNIFCANT_INDEX;
+    const typeof(kinds[0]) *k = &kinds[generation];
+    struct cpuid_table *t = &tables[generation];
+    *t = (struct cpuid_table){.knows_arch_capabilities = true, .arch_capabilities = k->immunities};
+    add(t, 0, 0, 0, 0xd + 7 * (uint32_t)generation, 0x756e6547, 0x6c65746e, 0x49656e69);
+    add(t, 1, 0, 0, k->signature, 0x800, 0x77fa3203, 0x0f8bfbff);
+    add(t, 4, 0, indexed, 0x163, 0x03c0003f, (0x2000u << generation) - 1, 6);
+    add(t, 7, 0, indexed, 0, k->ebx7, k->ecx7, k->edx7);
+    add(t, 0xd, 0, indexed, k->components, 0, 0, 0);
+    add(t, 0xd, 1, indexed, k->xsave, 0, 0, 0);
+    for (uint32_t i = 2; i <= 9; i++)
+        if (k->components >> i & 1)
+            add(t, 0xd, i, indexed, layout[i][0], layout[i][1], 0, 0);
+    add(t, 0x40000001, 0, 0, 0x01007efb, 0, 0, 0);
+    add(t, 0x80000001, 0, 0, 0, 0, 0x21, 0x2c100800);
+    add(t, 0x80000008, 0, 0, 0x3000 | k->bits, 0, 0, 0);
+    return t;
+}
+
+#define assert_contains(text, part) ck_assert_msg(strstr(text, part) != NULL, "%s", text)
+
+static void assert_same_everywhere(const char *model)
+{
+    static struct cpuid_table first, other;
+    struct error err = {0};
+    ck_assert_msg(build(intel_host(ICE_LAKE), model, 2, &first, &err) == 0, "%s", err.message);
+    for (int i = 0; i < GENERATIONS; i++) {
+        ck_assert_int_eq(build(intel_host(i), model, 2, &other, &err), 0);
+        ck_assert_uint_eq(first.count, other.count);
+        ck_assert_mem_eq(first.entries, other.entries, first.count * sizeof(first.entries[0]));
+        ck_assert_uint_eq(first.arch_capabilities, other.arch_capabilities);
+        ck_assert_msg(cpuid_check(&first, intel_host(i), true, &err) == 0, "%s", err.message);
+    }
+}
+
+START_TEST(levels_migrate_between_generations)
+{
+    assert_same_everywhere("x86-64-v2");
+    assert_same_everywhere("x86-64-v3");
+}
+END_TEST
+
+START_TEST(the_common_model_is_safe)
+{
+    struct cpu_model hosts[GENERATIONS], common;
+    char text[CPU_MODEL_TEXT_SIZE];
+    for (int i = 0; i < GENERATIONS; i++)
+        cpuid_best_model(intel_host((i + _i) % GENERATIONS), &hosts[i]);
+    hosts[1].tsc_khz = 2400000;
+    ck_assert_int_eq(cpu_model_common(hosts, GENERATIONS, &common, NULL), 0);
+    ck_assert_str_eq(cpu_model_format(&common, text),
+                     "x86-64-v3,vendor=GenuineIntel,signature=0x306c3,phys-bits=39,tsc-khz=2400000,"
+                     "+ss,+pclmulqdq,+pcid,+aes,+rdrand,+fsgsbase,+tsc_adjust,+smep,+erms,+invpcid,"
+                     "+umip,+md_clear,+spec_ctrl,+stibp,+arch_capabilities,+ssbd,+xsaveopt,+"
+                     "pdpe1gb,+rdtscp,+rsba,+pschange_mc_no");
+    assert_same_everywhere(text);
+    hosts[2].tsc_khz = 2600000;
+    ck_assert_int_eq(cpu_model_common(hosts, GENERATIONS, &common, NULL), 0);
+    ck_assert_uint_eq(common.tsc_khz, 0);
+    strcpy(hosts[2].vendor, "AuthenticAMD");
+    ck_assert_int_eq(cpu_model_common(hosts, GENERATIONS, &common, NULL), -ENOTSUP);
+}
+END_TEST
+
+static const struct {
+    int from, to;
+    const char *model, *message;
+} refusals[] = {
+    {ICE_LAKE, HASWELL, "host", "feature 'avx512f'"},
+    {SKYLAKE, ICE_LAKE, "host", "feature 'hle'"},
+    {HASWELL, SKYLAKE, "host", "weakness 'rsba'"},
+    {ICE_LAKE, HASWELL, "x86-64-v3,+arch_capabilities,+mds_no", "protection 'mds_no'"},
+    {SKYLAKE, HASWELL, "x86-64-v3,phys-bits=46", "46 bits, and this host's only of 39"},
+};
+
+START_TEST(a_refusal_has_a_model_that_works)
+{
+    static struct cpuid_table t;
+    const struct cpuid_table *from = intel_host(refusals[_i].from),
+                             *to = intel_host(refusals[_i].to);
+    struct cpu_model model;
+    struct error err = {0};
+    char text[CPU_MODEL_TEXT_SIZE];
+    ck_assert_int_eq(cpu_model_parse(refusals[_i].model, &model, &err), 0);
+    ck_assert_int_eq(cpuid_build(from, &model, 1, true, &t, &err), 0);
+    ck_assert_int_eq(cpuid_check(&t, to, true, &err), -ENOTSUP);
+    assert_contains(err.message, refusals[_i].message);
+    ck_assert(cpuid_reduce_model(&t, to, true, &model));
+    ck_assert_int_eq(build(from, cpu_model_format(&model, text), 1, &t, &err), 0);
+    ck_assert_msg(cpuid_check(&t, to, true, &err) == 0, "%s", err.message);
+}
+END_TEST
+
+// ferry 0.2.0 passed on features without a name, such as MPX.
+START_TEST(older_machines_keep_their_features)
+{
+    static struct cpuid_table t;
+    t = *intel_host(SKYLAKE);
+    t.knows_arch_capabilities = false;
+    t.arch_capabilities = 0;
+    ck_assert_int_eq(cpuid_check(&t, intel_host(SKYLAKE), true, NULL), 0);
+}
+END_TEST
+
+START_TEST(ram_must_fit_the_addresses)
+{
+    static struct cpuid_table t;
+    const uint64_t ram_end = UINT64_C(600) << 30;
+    for (int i = HASWELL; i <= SKYLAKE; i++) {
+        struct cpu_model model = {.level = 3};
+        cpuid_widen_model(intel_host(i), ram_end, &model);
+        ck_assert_int_eq(cpuid_build(intel_host(i), &model, 1, true, &t, NULL), 0);
+        ck_assert_int_eq(cpuid_check_ram(&t, ram_end, NULL), i == HASWELL ? -ERANGE : 0);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("cpuid");
@@ -216,6 +364,12 @@ int main(void)
     tcase_add_test(tests, topology_leaves_agree);
     tcase_add_test(tests, levels_are_the_same_on_unequal_hosts);
     tcase_add_test(tests, changes);
+    tcase_add_test(tests, levels_migrate_between_generations);
+    tcase_add_loop_test(tests, the_common_model_is_safe, 0, GENERATIONS);
+    tcase_add_loop_test(tests, a_refusal_has_a_model_that_works, 0,
+                        sizeof(refusals) / sizeof(refusals[0]));
+    tcase_add_test(tests, older_machines_keep_their_features);
+    tcase_add_test(tests, ram_must_fit_the_addresses);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

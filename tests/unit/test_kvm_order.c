@@ -13,6 +13,7 @@ enum { HOST_KHZ = 2000000, CALLS = 64 };
 
 static unsigned long calls[CALLS];
 static int call_count;
+static bool refuses_msrs;
 
 int ioctl(int fd, unsigned long request, ...)
 {
@@ -27,7 +28,7 @@ int ioctl(int fd, unsigned long request, ...)
     if (request == KVM_GET_MSR_INDEX_LIST)
         ((struct kvm_msr_list *)argument)->nmsrs = 0;
     if (request == KVM_GET_MSRS || request == KVM_SET_MSRS)
-        return (int)((struct kvm_msrs *)argument)->nmsrs;
+        return refuses_msrs ? 0 : (int)((struct kvm_msrs *)argument)->nmsrs;
     return 0;
 }
 
@@ -54,7 +55,7 @@ START_TEST(test_vcpu_state)
     assert_before(KVM_GET_MP_STATE, KVM_GET_REGS);
 
     call_count = 0;
-    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, NULL, &err), 0);
+    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, false, &err), 0);
     assert_before(KVM_SET_REGS, KVM_SET_VCPU_EVENTS);
     assert_before(KVM_SET_SREGS, KVM_SET_LAPIC);
     assert_before(KVM_SET_LAPIC, KVM_SET_VCPU_EVENTS);
@@ -75,12 +76,30 @@ START_TEST(test_frequency)
 }
 END_TEST
 
+START_TEST(test_refused_msrs)
+{
+    struct vcpu_state state = {0};
+    struct error err = {0};
+    ck_assert_int_eq(vcpu_state_get(&state, &kvm, 0, &err), 0);
+    refuses_msrs = true;
+    state.msrs->nmsrs = 2;
+    state.msrs->entries[0] = (struct kvm_msr_entry){.index = 0x480, .data = 1}; // of VMX
+    state.msrs->entries[1] = (struct kvm_msr_entry){.index = 0x48, .data = 0};
+    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, false, &err), 0);
+    state.msrs->entries[1].data = 1;
+    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, false, &err), -ENOTSUP);
+    ck_assert_ptr_nonnull(strstr(err.message, "0x48 (SPEC_CTRL)"));
+    vcpu_state_free(&state);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("kvm_order");
     TCase *tc = tcase_create("kvm_order");
     tcase_add_test(tc, test_vcpu_state);
     tcase_add_test(tc, test_frequency);
+    tcase_add_test(tc, test_refused_msrs);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

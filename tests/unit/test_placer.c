@@ -273,6 +273,35 @@ START_TEST(test_a_running_machine_takes_its_disks_along)
 }
 END_TEST
 
+#define HOST_WITH(properties) "{\"cpu_level\":3,\"cpu_model\":\"x86-64-v3," properties "\"}"
+static const struct {
+    const char *facts;
+    bool starts, migrates;
+} processors[] = {
+    {HOST_WITH("vendor=GenuineIntel,phys-bits=46"), true, true},
+    {HOST_WITH("vendor=GenuineIntel,phys-bits=46,tsc-khz=2400100"), true, true},
+    {HOST_WITH("vendor=GenuineIntel,phys-bits=46,tsc-khz=2600000"), true, false},
+    {HOST_WITH("vendor=AuthenticAMD,phys-bits=48"), true, false},
+    {HOST_WITH("vendor=GenuineIntel,phys-bits=39"), false, false},
+    {"{\"cpu_level\":3}", false, false}, // ferry 0.2.0 can't read the model
+};
+
+START_TEST(test_vendor_addresses_and_tsc)
+{
+    const struct machine_record machine = {
+        .description = (char *)(uintptr_t) "{\"cpu\":\"x86-64-v3,phys-bits=46\"}"};
+    const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2};
+    set_host("a", HOST_WITH("vendor=GenuineIntel,phys-bits=46,tsc-khz=2400000"), false, false);
+    set_host("b", processors[_i].facts, false, false);
+    set_machine("new", &machine, &runs);
+    ck_assert_int_eq(reason_at("new", "b"),
+                     processors[_i].migrates ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL);
+    set_machine("new", &machine, &nowhere);
+    ck_assert_int_eq(reason_at("new", "b"),
+                     processors[_i].starts ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL);
+}
+END_TEST
+
 // A guest that sees the CPU of its host stays with this model while it runs.
 START_TEST(test_a_migration_needs_the_same_cpu)
 {
@@ -464,6 +493,8 @@ int main(void)
     tcase_add_test(tc, test_a_machine_is_bound_to_a_host);
     tcase_add_test(tc, test_a_running_machine_takes_its_disks_along);
     tcase_add_test(tc, test_a_migration_needs_the_same_cpu);
+    tcase_add_loop_test(tc, test_vendor_addresses_and_tsc, 0,
+                        sizeof(processors) / sizeof(processors[0]));
     tcase_add_test(tc, test_rules_name_machines_of_the_same_tenant);
     tcase_add_test(tc, test_an_updated_placement_decides_as_a_new_one);
     tcase_add_test(tc, test_an_update_reads_only_what_has_changed);

@@ -1,243 +1,222 @@
 #include "vmm/cpu/cpu_model.h"
 
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-#define LEAF1_ECX(name, bit, level)                                                                \
-    {                                                                                              \
-        name, 1, 0, CPUID_ECX, bit, level                                                          \
-    }
-#define LEAF1_EDX(name, bit, level)                                                                \
-    {                                                                                              \
-        name, 1, 0, CPUID_EDX, bit, level                                                          \
-    }
-#define LEAF7_EBX(name, bit, level)                                                                \
-    {                                                                                              \
-        name, 7, 0, CPUID_EBX, bit, level                                                          \
-    }
-#define LEAF7_ECX(name, bit, level)                                                                \
-    {                                                                                              \
-        name, 7, 0, CPUID_ECX, bit, level                                                          \
-    }
-#define LEAF7_EDX(name, bit, level)                                                                \
-    {                                                                                              \
-        name, 7, 0, CPUID_EDX, bit, level                                                          \
-    }
-#define LEAF71_EAX(name, bit, level)                                                               \
-    {                                                                                              \
-        name, 7, 1, CPUID_EAX, bit, level                                                          \
-    }
-#define LEAFD1_EAX(name, bit, level)                                                               \
-    {                                                                                              \
-        name, 0xd, 1, CPUID_EAX, bit, level                                                        \
-    }
-#define EXT1_ECX(name, bit, level)                                                                 \
-    {                                                                                              \
-        name, 0x80000001, 0, CPUID_ECX, bit, level                                                 \
-    }
-#define EXT1_EDX(name, bit, level)                                                                 \
-    {                                                                                              \
-        name, 0x80000001, 0, CPUID_EDX, bit, level                                                 \
-    }
-#define EXT8_EBX(name, bit, level)                                                                 \
-    {                                                                                              \
-        name, 0x80000008, 0, CPUID_EBX, bit, level                                                 \
-    }
+#include "base/tsc.h"
 
-// Feature names as in Linux's /proc/cpuinfo. Where that name is unusual (pni for sse3, abm for
-// lzcnt), the common name is accepted too.
-const struct cpu_feature cpu_features[] = {
-    LEAF1_EDX("fpu", 0, 1),
-    LEAF1_EDX("vme", 1, 1),
-    LEAF1_EDX("de", 2, 1),
-    LEAF1_EDX("pse", 3, 1),
-    LEAF1_EDX("tsc", 4, 1),
-    LEAF1_EDX("msr", 5, 1),
-    LEAF1_EDX("pae", 6, 1),
-    LEAF1_EDX("mce", 7, 1),
-    LEAF1_EDX("cx8", 8, 1),
-    LEAF1_EDX("apic", 9, 1),
-    LEAF1_EDX("sep", 11, 1),
-    LEAF1_EDX("mtrr", 12, 1),
-    LEAF1_EDX("pge", 13, 1),
-    LEAF1_EDX("mca", 14, 1),
-    LEAF1_EDX("cmov", 15, 1),
-    LEAF1_EDX("pat", 16, 1),
-    LEAF1_EDX("pse36", 17, 1),
-    LEAF1_EDX("clflush", 19, 1),
-    LEAF1_EDX("mmx", 23, 1),
-    LEAF1_EDX("fxsr", 24, 1),
-    LEAF1_EDX("sse", 25, 1),
-    LEAF1_EDX("sse2", 26, 1),
-    LEAF1_EDX("ss", 27, 0),
-    LEAF1_EDX("ht", 28, 1),
-
-    LEAF1_ECX("pni", 0, 2),
-    LEAF1_ECX("sse3", 0, 2),
-    LEAF1_ECX("pclmulqdq", 1, 0),
-    LEAF1_ECX("ssse3", 9, 2),
-    LEAF1_ECX("fma", 12, 3),
-    LEAF1_ECX("cx16", 13, 2),
-    LEAF1_ECX("pcid", 17, 0),
-    LEAF1_ECX("sse4_1", 19, 2),
-    LEAF1_ECX("sse4_2", 20, 2),
-    LEAF1_ECX("x2apic", 21, 1),
-    LEAF1_ECX("movbe", 22, 3),
-    LEAF1_ECX("popcnt", 23, 2),
-    LEAF1_ECX("tsc_deadline_timer", 24, 1),
-    LEAF1_ECX("aes", 25, 0),
-    LEAF1_ECX("xsave", 26, 3),
-    LEAF1_ECX("avx", 28, 3),
-    LEAF1_ECX("f16c", 29, 3),
-    LEAF1_ECX("rdrand", 30, 0),
-    LEAF1_ECX("hypervisor", 31, 1),
-
-    LEAF7_EBX("fsgsbase", 0, 0),
-    LEAF7_EBX("tsc_adjust", 1, 0),
-    LEAF7_EBX("bmi1", 3, 3),
-    LEAF7_EBX("avx2", 5, 3),
-    LEAF7_EBX("smep", 7, 0),
-    LEAF7_EBX("bmi2", 8, 3),
-    LEAF7_EBX("erms", 9, 0),
-    LEAF7_EBX("invpcid", 10, 0),
-    LEAF7_EBX("avx512f", 16, 4),
-    LEAF7_EBX("avx512dq", 17, 4),
-    LEAF7_EBX("rdseed", 18, 0),
-    LEAF7_EBX("adx", 19, 0),
-    LEAF7_EBX("smap", 20, 0),
-    LEAF7_EBX("avx512ifma", 21, 0),
-    LEAF7_EBX("clflushopt", 23, 0),
-    LEAF7_EBX("clwb", 24, 0),
-    LEAF7_EBX("avx512cd", 28, 4),
-    LEAF7_EBX("sha_ni", 29, 0),
-    LEAF7_EBX("avx512bw", 30, 4),
-    LEAF7_EBX("avx512vl", 31, 4),
-
-    LEAF7_ECX("avx512vbmi", 1, 0),
-    LEAF7_ECX("umip", 2, 0),
-    LEAF7_ECX("pku", 3, 0),
-    LEAF7_ECX("avx512_vbmi2", 6, 0),
-    LEAF7_ECX("gfni", 8, 0),
-    LEAF7_ECX("vaes", 9, 0),
-    LEAF7_ECX("vpclmulqdq", 10, 0),
-    LEAF7_ECX("avx512_vnni", 11, 0),
-    LEAF7_ECX("avx512_bitalg", 12, 0),
-    LEAF7_ECX("avx512_vpopcntdq", 14, 0),
-    LEAF7_ECX("la57", 16, 0),
-    LEAF7_ECX("rdpid", 22, 0),
-    LEAF7_ECX("cldemote", 25, 0),
-    LEAF7_ECX("movdiri", 27, 0),
-    LEAF7_ECX("movdir64b", 28, 0),
-
-    LEAF7_EDX("fsrm", 4, 0),
-    LEAF7_EDX("avx512_vp2intersect", 8, 0),
-    LEAF7_EDX("md_clear", 10, 0),
-    LEAF7_EDX("serialize", 14, 0),
-    LEAF7_EDX("avx512_fp16", 23, 0),
-    LEAF7_EDX("spec_ctrl", 26, 0),
-    LEAF7_EDX("stibp", 27, 0),
-    LEAF7_EDX("flush_l1d", 28, 0),
-    LEAF7_EDX("arch_capabilities", 29, 0),
-    LEAF7_EDX("ssbd", 31, 0),
-
-    LEAF71_EAX("avx_vnni", 4, 0),
-    LEAF71_EAX("avx512_bf16", 5, 0),
-    LEAF71_EAX("fzrm", 10, 0),
-    LEAF71_EAX("fsrs", 11, 0),
-    LEAF71_EAX("fsrc", 12, 0),
-
-    LEAFD1_EAX("xsaveopt", 0, 3),
-    LEAFD1_EAX("xsavec", 1, 3),
-    LEAFD1_EAX("xgetbv1", 2, 3),
-    LEAFD1_EAX("xsaves", 3, 0),
-
-    EXT1_EDX("syscall", 11, 1),
-    EXT1_EDX("nx", 20, 1),
-    EXT1_EDX("mmxext", 22, 0),
-    EXT1_EDX("fxsr_opt", 25, 0),
-    EXT1_EDX("pdpe1gb", 26, 0),
-    EXT1_EDX("rdtscp", 27, 0),
-    EXT1_EDX("lm", 29, 1),
-    EXT1_EDX("3dnowext", 30, 0),
-    EXT1_EDX("3dnow", 31, 0),
-
-    EXT1_ECX("lahf_lm", 0, 2),
-    EXT1_ECX("cr8_legacy", 4, 0),
-    EXT1_ECX("abm", 5, 3),
-    EXT1_ECX("lzcnt", 5, 3),
-    EXT1_ECX("sse4a", 6, 0),
-    EXT1_ECX("misalignsse", 7, 0),
-    EXT1_ECX("3dnowprefetch", 8, 0),
-    EXT1_ECX("osvw", 9, 0),
-    EXT1_ECX("xop", 11, 0),
-    EXT1_ECX("fma4", 16, 0),
-    EXT1_ECX("tbm", 21, 0),
-    EXT1_ECX("topoext", 22, 0),
-
-    EXT8_EBX("clzero", 0, 0),
-    EXT8_EBX("xsaveerptr", 2, 0),
-    EXT8_EBX("wbnoinvd", 9, 0),
-    EXT8_EBX("amd_ibpb", 12, 0),
-    EXT8_EBX("amd_ibrs", 14, 0),
-    EXT8_EBX("amd_stibp", 15, 0),
-    EXT8_EBX("amd_ssbd", 24, 0),
-    EXT8_EBX("virt_ssbd", 25, 0),
-    {0},
+static const struct {
+    const char *name;
+    uint8_t level;
+} bases[] = {
+    {"host", CPU_MODEL_HOST_LEVEL},
+    {CPU_MODEL_COMMON, CPU_MODEL_COMMON_LEVEL},
+    {"x86-64-v2", 2},
+    {"x86-64-v3", 3},
+    {"x86-64-v4", 4},
 };
+enum { BASES = sizeof(bases) / sizeof(bases[0]) };
 
-static const struct cpu_feature *find_feature(const char *name, size_t length)
+// ---- text ----
+
+// `text` is NAME=NUMBER, and ends after `length` characters.
+static int cpu_model_parse_number(const char *text, size_t length, uint32_t least, uint32_t most,
+                                  uint32_t *value, struct error *err)
 {
-    for (const struct cpu_feature *f = cpu_features; f->name; f++)
-        if (strlen(f->name) == length && memcmp(f->name, name, length) == 0)
-            return f;
-    return NULL;
+    const char *digits = text + strcspn(text, "=") + 1;
+    char *end;
+    unsigned long number = strtoul(digits, &end, 0);
+    if (!isdigit((unsigned char)*digits) || end != text + length || number < least || number > most)
+        return error_set(err, EINVAL, "CPU model: '%.*s': the value is a number from %u to %u",
+                         (int)length, text, least, most);
+    *value = (uint32_t)number;
+    return 0;
 }
 
-static int parse_level(const char *name, size_t length, uint8_t *level)
+static int cpu_model_parse_property(const char *text, size_t length, struct cpu_model *model,
+                                    struct error *err)
 {
-    static const struct {
-        const char *name;
-        uint8_t level;
-    } models[] = {
-        {"host", CPU_MODEL_HOST_LEVEL},
-        {"x86-64-v2", 2},
-        {"x86-64-v3", 3},
-        {"x86-64-v4", 4},
-    };
-    for (size_t i = 0; i < sizeof(models) / sizeof(models[0]); i++) {
-        if (strlen(models[i].name) == length && memcmp(models[i].name, name, length) == 0) {
-            *level = models[i].level;
-            return 0;
-        }
-    }
-    return -EINVAL;
+    if (strncmp(text, "phys-bits=", 10) == 0)
+        return cpu_model_parse_number(text, length, 36, 52, &model->address_bits, err);
+    if (strncmp(text, "signature=", 10) == 0)
+        return cpu_model_parse_number(text, length, 1, 0x0fffffff, &model->signature, err);
+    if (strncmp(text, "tsc-khz=", 8) == 0)
+        return cpu_model_parse_number(text, length, 10000, 10000000, &model->tsc_khz, err);
+    if (strncmp(text, "vendor=", 7) != 0)
+        return error_set(err, EINVAL,
+                         "CPU model: '%.*s': write +FEATURE or -FEATURE, or one of vendor=, "
+                         "signature=, phys-bits= and tsc-khz=",
+                         (int)length, text);
+    bool valid = length == 7 + CPU_VENDOR_SIZE - 1;
+    for (size_t i = 7; i < length; i++)
+        valid = valid && (isalnum((unsigned char)text[i]) || text[i] == ' ');
+    if (!valid)
+        return error_set(err, EINVAL,
+                         "CPU model: '%.*s': a vendor has 12 letters, such as "
+                         "GenuineIntel or AuthenticAMD",
+                         (int)length, text);
+    memcpy(model->vendor, text + 7, CPU_VENDOR_SIZE - 1);
+    return 0;
+}
+
+static int cpu_model_parse_change(const char *text, size_t length, struct cpu_model *model,
+                                  struct error *err)
+{
+    if (*text != '+' && *text != '-')
+        return cpu_model_parse_property(text, length, model, err);
+    const struct cpu_feature *feature = cpu_feature_find(text + 1, length - 1);
+    if (!feature)
+        return error_set(err, EINVAL,
+                         "CPU model: feature '%.*s': unknown, or not for guests (names are those "
+                         "of /proc/cpuinfo and of `ferry cpu-model`)",
+                         (int)length - 1, text + 1);
+    cpu_feature_put(feature, &model->added, *text == '+');
+    cpu_feature_put(feature, &model->removed, *text == '-');
+    return 0;
 }
 
 int cpu_model_parse(const char *text, struct cpu_model *model, struct error *err)
 {
     *model = (struct cpu_model){0};
     size_t length = strcspn(text, ",");
-    if (parse_level(text, length, &model->level) < 0)
-        return error_set(err, EINVAL,
-                         "CPU model '%.*s': unknown (host, x86-64-v2, x86-64-v3, x86-64-v4)",
-                         (int)length, text);
-    text += length;
-    while (*text == ',') {
-        char sign = *++text;
-        if (sign != '+' && sign != '-')
-            return error_set(err, EINVAL, "CPU model: '%s': write +FEATURE or -FEATURE", text);
+    for (size_t i = 0; i < BASES; i++)
+        if (strlen(bases[i].name) == length && memcmp(bases[i].name, text, length) == 0)
+            model->level = bases[i].level;
+    if (!model->level)
+        return error_set(
+            err, EINVAL,
+            "CPU model '%.*s': unknown (host, common, x86-64-v2, x86-64-v3, x86-64-v4)",
+            (int)length, text);
+    int r = 0;
+    for (text += length; *text == ',' && !r; text += length) {
         length = strcspn(++text, ",");
-        const struct cpu_feature *feature = find_feature(text, length);
-        if (!feature)
-            return error_set(
-                err, EINVAL,
-                "CPU model: feature '%.*s': unknown (names are those of /proc/cpuinfo)",
-                (int)length, text);
-        if (model->change_count == CPU_MODEL_CHANGES_LIMIT)
-            return error_set(err, EINVAL, "CPU model: more than %d features named",
-                             CPU_MODEL_CHANGES_LIMIT);
-        model->changes[model->change_count].feature = feature;
-        model->changes[model->change_count++].on = sign == '+';
-        text += length;
+        r = cpu_model_parse_change(text, length, model, err);
     }
+    return r;
+}
+
+int cpu_model_check_resolved(const struct cpu_model *model, struct error *err)
+{
+    if (model->level == CPU_MODEL_COMMON_LEVEL)
+        return error_set(err, EINVAL,
+                         "the CPU model 'common' is for machines of a cluster: here, use "
+                         "--cpu \"$(ferry cpu-model OTHER-HOST...)\"");
+    return 0;
+}
+
+char *cpu_model_format(const struct cpu_model *model, char text[CPU_MODEL_TEXT_SIZE])
+{
+    char *at = text, *end = text + CPU_MODEL_TEXT_SIZE;
+    for (size_t i = 0; i < BASES; i++)
+        if (bases[i].level == model->level)
+            at += snprintf(at, (size_t)(end - at), "%s", bases[i].name);
+    if (*model->vendor)
+        at += snprintf(at, (size_t)(end - at), ",vendor=%s", model->vendor);
+    if (model->signature)
+        at += snprintf(at, (size_t)(end - at), ",signature=0x%x", model->signature);
+    if (model->address_bits)
+        at += snprintf(at, (size_t)(end - at), ",phys-bits=%u", model->address_bits);
+    if (model->tsc_khz)
+        at += snprintf(at, (size_t)(end - at), ",tsc-khz=%u", model->tsc_khz);
+    for (const struct cpu_feature *f = cpu_features; *f->name && at < end; f++) {
+        bool added = cpu_feature_is_in(f, &model->added);
+        if (added || cpu_feature_is_in(f, &model->removed))
+            at += snprintf(at, (size_t)(end - at), ",%c%s", added ? '+' : '-', f->name);
+    }
+    return text;
+}
+
+// ---- features ----
+
+static bool cpu_level_has(unsigned level, const struct cpu_feature *feature)
+{
+    return level <= CPU_V4 && feature->kind >= CPU_V2 && feature->kind <= level;
+}
+
+bool cpu_model_requires(const struct cpu_model *model, const struct cpu_feature *feature)
+{
+    if (feature->kind == CPU_HINT || feature->kind == CPU_WEAKNESS ||
+        cpu_feature_is_in(feature, &model->removed))
+        return false;
+    return cpu_level_has(model->level, feature) || cpu_feature_is_in(feature, &model->added);
+}
+
+uint32_t cpu_model_address_bits(const struct cpu_model *model)
+{
+    if (model->address_bits || model->level > CPU_V4)
+        return model->address_bits;
+    return model->level == CPU_V2 ? 36 : 39; // as the smallest processors of the level
+}
+
+void cpu_model_set_features(struct cpu_model *model, const struct cpu_feature_set *features)
+{
+    model->level = CPU_V4;
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++)
+        if (cpu_level_has(model->level, f) && !cpu_feature_is_in(f, features))
+            model->level = f->kind == CPU_V4 ? CPU_V3 : CPU_V2;
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        bool named = f->kind != CPU_BASIC && f->kind != CPU_UNSTABLE && f->kind != CPU_HINT;
+        bool has = named && cpu_feature_is_in(f, features);
+        cpu_feature_put(f, &model->added, has && !cpu_level_has(model->level, f));
+        cpu_feature_put(f, &model->removed, !has && cpu_level_has(model->level, f));
+    }
+}
+
+// ---- the common model ----
+
+// A guest chooses some of its mitigations by family and model, so it must see those of the oldest
+// processor. Model numbers have no order: the one with the fewest features counts as the oldest.
+static uint32_t cpu_model_oldest_signature(const struct cpu_model *hosts, size_t count)
+{
+    uint64_t oldest = UINT64_MAX;
+    for (size_t i = 0; i < count; i++) {
+        uint64_t features = 0;
+        for (const struct cpu_feature *f = cpu_features; *f->name; f++)
+            features += cpu_model_requires(&hosts[i], f);
+        oldest = MIN(oldest, features << 32 | hosts[i].signature);
+    }
+    return (uint32_t)oldest;
+}
+
+// Only hosts that cannot scale their TSC name a frequency. If they agree, the others adopt it.
+static uint32_t cpu_model_common_tsc_khz(const struct cpu_model *hosts, size_t count)
+{
+    uint32_t lowest = UINT32_MAX, highest = 0;
+    for (size_t i = 0; i < count; i++) {
+        if (hosts[i].tsc_khz)
+            lowest = MIN(lowest, hosts[i].tsc_khz);
+        highest = MAX(highest, hosts[i].tsc_khz);
+    }
+    return tsc_frequencies_match(lowest, highest) ? lowest : 0;
+}
+
+int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_model *common,
+                     struct error *err)
+{
+    *common = hosts[0];
+    // Newer kernels lower a width of 52 to 48 on some processors, and a model outlives such
+    // updates.
+    common->address_bits = MIN(common->address_bits, 48);
+    for (size_t i = 1; i < count; i++) {
+        if (strcmp(hosts[i].vendor, common->vendor) != 0)
+            return error_set(err, ENOTSUP,
+                             "processors of %s and %s have no common model: machines migrate only "
+                             "between hosts of one vendor",
+                             common->vendor, hosts[i].vendor);
+        common->address_bits = MIN(common->address_bits, hosts[i].address_bits);
+    }
+    struct cpu_feature_set features = {0};
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        size_t having = 0;
+        for (size_t i = 0; i < count; i++)
+            having += cpu_model_requires(&hosts[i], f) || cpu_feature_is_in(f, &hosts[i].added);
+        cpu_feature_put(f, &features, f->kind == CPU_WEAKNESS ? having > 0 : having == count);
+    }
+    cpu_model_set_features(common, &features);
+    common->signature = cpu_model_oldest_signature(hosts, count);
+    common->tsc_khz = cpu_model_common_tsc_khz(hosts, count);
     return 0;
 }

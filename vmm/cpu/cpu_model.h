@@ -1,46 +1,49 @@
-// CPU models choose the CPUID features of a machine.
+// CPU models choose the processor that a guest sees (docs/reference/processors.md).
 //
-//   MODEL[,+FEATURE|,-FEATURE]...   MODEL = host | x86-64-v2 | x86-64-v3 | x86-64-v4
+//   BASE[,+FEATURE|,-FEATURE|,PROPERTY=VALUE]...
 //
-// `host` has everything that KVM supports on this host. The levels are those of the x86-64 psABI.
-// They are the same on every host that supports them, so a machine can migrate between such hosts.
-//
-// Some features are always off, because a guest cannot use them here or they cannot be migrated:
-// SVM, VMX, PMU, SGX, processor trace, AMX, and protection keys for supervisor pages.
+// The base `host` has all features of vmm/cpu/cpu_features.h that this host supports. A model whose
+// base is a level of the x86-64 psABI is the same on all hosts of a vendor that support it. A
+// cluster replaces the base `common` by the best such model of its hosts.
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/error.h"
+#include "vmm/cpu/cpu_features.h"
 
-enum cpuid_register { CPUID_EAX, CPUID_EBX, CPUID_ECX, CPUID_EDX };
+#define CPU_MODEL_COMMON "common"
 
-enum { CPU_MODEL_HOST_LEVEL = 255, CPU_MODEL_CHANGES_LIMIT = 64 };
-
-struct cpu_feature {
-    const char *name;
-    uint32_t leaf;
-    uint32_t subleaf;
-    enum cpuid_register reg;
-    uint8_t bit;
-    // The lowest x86-64 level that has the feature; 0 = none. Features that every machine needs
-    // have level 1.
-    uint8_t level;
+enum {
+    CPU_MODEL_COMMON_LEVEL = 254,
+    CPU_MODEL_HOST_LEVEL = 255,
+    CPU_MODEL_TEXT_SIZE = 4096, // enough for a model that names every feature
+    CPU_VENDOR_SIZE = 13,
 };
-
-// All features that have a name. The last entry has none.
-extern const struct cpu_feature cpu_features[];
 
 struct cpu_model {
-    uint8_t level; // 2, 3, 4, or CPU_MODEL_HOST_LEVEL
-    struct {
-        const struct cpu_feature *feature;
-        bool on;
-    } changes[CPU_MODEL_CHANGES_LIMIT];
-    unsigned change_count;
+    uint8_t level; // 2, 3, 4, CPU_MODEL_COMMON_LEVEL or CPU_MODEL_HOST_LEVEL
+    struct cpu_feature_set added, removed;
+    // Properties. Each is empty or 0 if the model leaves it open.
+    char vendor[CPU_VENDOR_SIZE]; // that a host must have, as in CPUID: "GenuineIntel"
+    uint32_t signature;           // family, model and stepping, as in EAX of CPUID's leaf 1
+    uint32_t address_bits;        // width of physical addresses
+    uint32_t tsc_khz;             // applies on hosts that can scale their TSC
 };
 
-// Parses a model. Returns 0, or -EINVAL with a message that names the unknown part.
+// Parses a model. Later changes override earlier ones. Returns 0, or -EINVAL with a message that
+// names the unknown part.
 int cpu_model_parse(const char *text, struct cpu_model *model, struct error *err);
+// Returns -EINVAL with a message if the base is `common`, which only a cluster can resolve.
+int cpu_model_check_resolved(const struct cpu_model *model, struct error *err);
+// Writes the text that cpu_model_parse() reads. Returns `text`.
+char *cpu_model_format(const struct cpu_model *model, char text[CPU_MODEL_TEXT_SIZE]);
+// Whether a host must have the feature to run this model.
+bool cpu_model_requires(const struct cpu_model *model, const struct cpu_feature *feature);
+// The width of physical addresses that a model has at least; 0 if it has its host's.
+uint32_t cpu_model_address_bits(const struct cpu_model *model);
+// Makes the model a level with changes that has these features, as far as they suit migrations.
+// Keeps the model's properties.
+void cpu_model_set_features(struct cpu_model *model, const struct cpu_feature_set *features);
+// Finds the best model that `count` > 0 hosts have in common, given the best one of each
+// (cpu_host_examine()). Their order doesn't matter. Returns -ENOTSUP if their vendors differ.
+int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_model *common,
+                     struct error *err);

@@ -1,41 +1,203 @@
 #include "vmm/cpu/cpuid.h"
 
+#include <assert.h>
+#include <cpuid.h>
+#include <ctype.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/param.h>
+
+#include "vmm/cpu/msr.h"
 
 enum {
+    LEAF_VENDOR = 0,
     LEAF_FEATURES = 1,
+    LEAF_CACHE_DESCRIPTORS = 2,
     LEAF_CACHES = 4,
+    LEAF_POWER = 6,
     LEAF_EXTENDED_FEATURES = 7,
-    LEAF_PMU = 0xa,
     LEAF_TOPOLOGY = 0xb,
     LEAF_XSAVE = 0xd,
-    LEAF_SGX = 0x12,
-    LEAF_PROCESSOR_TRACE = 0x14,
-    LEAF_AMX_TILES = 0x1d,
-    LEAF_AMX_MULTIPLY = 0x1e,
-    LEAF_TOPOLOGY_V2 = 0x1f,
 };
 #define LEAF_KVM            UINT32_C(0x40000000)
 #define LEAF_KVM_FEATURES   UINT32_C(0x40000001)
+#define LEAF_AMD_VENDOR     UINT32_C(0x80000000)
 #define LEAF_AMD_FEATURES   UINT32_C(0x80000001)
+#define LEAF_BRAND          UINT32_C(0x80000002) // and the next two
+#define LEAF_AMD_L1         UINT32_C(0x80000005)
+#define LEAF_AMD_L2_L3      UINT32_C(0x80000006)
 #define LEAF_AMD_POWER      UINT32_C(0x80000007)
 #define LEAF_AMD_SIZES      UINT32_C(0x80000008)
-#define LEAF_AMD_SVM        UINT32_C(0x8000000a)
-#define LEAF_AMD_IBS        UINT32_C(0x8000001b)
+#define LEAF_AMD_HUGE_TLB   UINT32_C(0x80000019)
+#define LEAF_AMD_TUNING     UINT32_C(0x8000001a)
 #define LEAF_AMD_CACHES     UINT32_C(0x8000001d)
 #define LEAF_AMD_TOPOLOGY   UINT32_C(0x8000001e)
-#define LEAF_AMD_ENCRYPTION UINT32_C(0x8000001f)
-#define LEAF_AMD_PMU        UINT32_C(0x80000022)
+#define LEAF_AMD_FEATURES_2 UINT32_C(0x80000021)
 
 #define BIT(n) (UINT32_C(1) << (n))
 
-// State components of XSAVE (SDM vol. 1, 13.1).
-#define XSTATE_LEGACY UINT64_C(0x3)
-#define XSTATE_AVX    UINT64_C(0x4)
-#define XSTATE_AVX512 UINT64_C(0xe0)
-#define XSTATE_AMX    UINT64_C(0x60000)
+enum {
+    // State components of XSAVE (SDM vol. 1, 13.1).
+    XSTATE_LEGACY = 0x3,
+    XSTATE_AVX = 0x4,
+    XSTATE_AVX512 = 0xe0,
+    XSTATE_PKRU = 0x200,
+    XSAVE_LEGACY_SIZE = 576, // with the header (SDM vol. 1, 13.4)
+    CACHES_LIMIT = 8,
+    GENERIC_SIGNATURE = 0x00060fb1,     // family, model and stepping of an early 64-bit CPU
+    AMD_REPEATED_FEATURES = 0x0183f3ff, // bits of leaf 1's EDX that LEAF_AMD_FEATURES has, too
+};
+
+enum cpuid_register { CPUID_EAX, CPUID_EBX, CPUID_ECX, CPUID_EDX };
+
+static const struct {
+    uint32_t leaf, subleaf;
+    enum cpuid_register reg;
+} feature_words[] = {
+    [CPU_1_EDX] = {LEAF_FEATURES, 0, CPUID_EDX},
+    [CPU_1_ECX] = {LEAF_FEATURES, 0, CPUID_ECX},
+    [CPU_6_EAX] = {LEAF_POWER, 0, CPUID_EAX},
+    [CPU_7_EBX] = {LEAF_EXTENDED_FEATURES, 0, CPUID_EBX},
+    [CPU_7_ECX] = {LEAF_EXTENDED_FEATURES, 0, CPUID_ECX},
+    [CPU_7_EDX] = {LEAF_EXTENDED_FEATURES, 0, CPUID_EDX},
+    [CPU_7_1_EAX] = {LEAF_EXTENDED_FEATURES, 1, CPUID_EAX},
+    [CPU_7_1_EDX] = {LEAF_EXTENDED_FEATURES, 1, CPUID_EDX},
+    [CPU_7_2_EDX] = {LEAF_EXTENDED_FEATURES, 2, CPUID_EDX},
+    [CPU_D_1_EAX] = {LEAF_XSAVE, 1, CPUID_EAX},
+    [CPU_KVM_EAX] = {LEAF_KVM_FEATURES, 0, CPUID_EAX},
+    [CPU_EXT_1_EDX] = {LEAF_AMD_FEATURES, 0, CPUID_EDX},
+    [CPU_EXT_1_ECX] = {LEAF_AMD_FEATURES, 0, CPUID_ECX},
+    [CPU_EXT_7_EDX] = {LEAF_AMD_POWER, 0, CPUID_EDX},
+    [CPU_EXT_8_EBX] = {LEAF_AMD_SIZES, 0, CPUID_EBX},
+    [CPU_EXT_21_EAX] = {LEAF_AMD_FEATURES_2, 0, CPUID_EAX},
+    [CPU_EXT_21_ECX] = {LEAF_AMD_FEATURES_2, 0, CPUID_ECX},
+};
+enum { FEATURE_WORDS = sizeof(feature_words) / sizeof(feature_words[0]) };
+
+// ---- tables ----
+
+// Returns the position of an entry, or table->count if there is none.
+static uint32_t cpuid_find(const struct cpuid_table *table, uint32_t leaf, uint32_t subleaf)
+{
+    for (uint32_t i = 0; i < table->count; i++) {
+        const struct kvm_cpuid_entry2 *e = &table->entries[i];
+        if (e->function == leaf &&
+            (e->index == subleaf || !(e->flags & KVM_CPUID_FLAG_SIGNIFCANT_INDEX)))
+            return i;
+    }
+    return table->count;
+}
+
+// A missing entry reads as zeroes, as it does for a guest.
+static struct kvm_cpuid_entry2 cpuid_get(const struct cpuid_table *table, uint32_t leaf,
+                                         uint32_t subleaf)
+{
+    uint32_t i = cpuid_find(table, leaf, subleaf);
+    return i < table->count ? table->entries[i] : (struct kvm_cpuid_entry2){0};
+}
+
+// Returns an entry of a table that is being built, and adds it if it is missing. Such a table has
+// only the few dozen entries that this file names.
+static struct kvm_cpuid_entry2 *cpuid_entry(struct cpuid_table *table, uint32_t leaf,
+                                            uint32_t subleaf)
+{
+    uint32_t i = cpuid_find(table, leaf, subleaf);
+    bool indexed = leaf == LEAF_CACHES || leaf == LEAF_EXTENDED_FEATURES || leaf == LEAF_TOPOLOGY ||
+                   leaf == LEAF_XSAVE || leaf == LEAF_AMD_CACHES;
+    assert(i < CPUID_ENTRIES_LIMIT);
+    if (i == table->count)
+        table->entries[table->count++] =
+            (struct kvm_cpuid_entry2){.function = leaf,
+                                      .index = subleaf,
+                                      .flags = indexed ? KVM_CPUID_FLAG_SIGNIFCANT_INDEX : 0};
+    return &table->entries[i];
+}
+
+static void cpuid_put(struct cpuid_table *table, uint32_t leaf, uint32_t subleaf, uint32_t eax,
+                      uint32_t ebx, uint32_t ecx, uint32_t edx)
+{
+    struct kvm_cpuid_entry2 *e = cpuid_entry(table, leaf, subleaf);
+    e->eax = eax;
+    e->ebx = ebx;
+    e->ecx = ecx;
+    e->edx = edx;
+}
+
+static void cpuid_copy(struct cpuid_table *table, const struct cpuid_table *from, uint32_t leaf,
+                       uint32_t subleaf)
+{
+    struct kvm_cpuid_entry2 e = cpuid_get(from, leaf, subleaf);
+    if (e.eax || e.ebx || e.ecx || e.edx)
+        cpuid_put(table, leaf, subleaf, e.eax, e.ebx, e.ecx, e.edx);
+}
+
+static uint32_t *cpuid_register_of(struct kvm_cpuid_entry2 *e, enum cpuid_register reg)
+{
+    return reg == CPUID_EAX   ? &e->eax
+           : reg == CPUID_EBX ? &e->ebx
+           : reg == CPUID_ECX ? &e->ecx
+                              : &e->edx;
+}
+
+static bool cpuid_has(const struct cpu_feature_set *features, const char *name)
+{
+    return cpu_feature_is_in(cpu_feature_find(name, strlen(name)), features);
+}
+
+static struct cpu_feature_set cpuid_features(const struct cpuid_table *table)
+{
+    struct cpu_feature_set features = {0};
+    for (size_t i = 0; i < FEATURE_WORDS; i++) {
+        struct kvm_cpuid_entry2 e =
+            cpuid_get(table, feature_words[i].leaf, feature_words[i].subleaf);
+        features.words[i] = *cpuid_register_of(&e, feature_words[i].reg);
+    }
+    if (cpuid_has(&features, "arch_capabilities"))
+        features.words[CPU_ARCH_CAPABILITIES] = table->arch_capabilities;
+    return features;
+}
+
+static char *cpuid_vendor(const struct cpuid_table *table, char vendor[CPU_VENDOR_SIZE])
+{
+    struct kvm_cpuid_entry2 e = cpuid_get(table, LEAF_VENDOR, 0);
+    const uint32_t text[] = {e.ebx, e.edx, e.ecx, 0};
+    return memcpy(vendor, text, CPU_VENDOR_SIZE);
+}
+
+static bool cpuid_is_amd(const struct cpuid_table *table)
+{
+    char vendor[CPU_VENDOR_SIZE];
+    cpuid_vendor(table, vendor);
+    return strcmp(vendor, "AuthenticAMD") == 0 || strcmp(vendor, "HygonGenuine") == 0;
+}
+
+// The width of physical addresses. Without the leaf, it is 36 (SDM vol. 3, 4.1.4).
+static uint32_t cpuid_address_bits(const struct cpuid_table *table)
+{
+    uint32_t bits = cpuid_get(table, LEAF_AMD_SIZES, 0).eax & 0xff;
+    return bits ? bits : 36;
+}
+
+// The part of that width at which a guest can have memory. Nested paging may limit it.
+static uint32_t cpuid_mappable_bits(const struct cpuid_table *table)
+{
+    uint32_t bits = cpuid_get(table, LEAF_AMD_SIZES, 0).eax >> 16 & 0xff;
+    return bits ? bits : cpuid_address_bits(table);
+}
+
+// ---- the host ----
+
+// KVM leaves the processor's name empty, and older kernels also the sizes of its caches.
+static void cpuid_complete(struct cpuid_table *table)
+{
+    for (uint32_t i = 0; i < table->count; i++) {
+        struct kvm_cpuid_entry2 *e = &table->entries[i];
+        if (e->function >= LEAF_BRAND && e->function <= LEAF_AMD_L2_L3 && !e->eax && !e->ecx)
+            __cpuid(e->function, e->eax, e->ebx, e->ecx, e->edx);
+    }
+}
 
 int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err)
 {
@@ -49,6 +211,10 @@ int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err
     } else {
         table->count = raw->nent;
         memcpy(table->entries, raw->entries, raw->nent * sizeof(raw->entries[0]));
+        cpuid_complete(table);
+        table->tsc_khz = 0;
+        table->knows_arch_capabilities =
+            msr_read(kvm_fd, MSR_IA32_ARCH_CAPABILITIES, &table->arch_capabilities) == 0;
     }
     free(raw);
     return r;
@@ -67,255 +233,223 @@ int cpuid_set(int vcpu_fd, const struct cpuid_table *table)
     return r;
 }
 
-static struct kvm_cpuid_entry2 *cpuid_find(struct cpuid_table *table, uint32_t leaf,
-                                           uint32_t subleaf)
+void cpuid_remove_hypercalls(struct cpuid_table *supported)
 {
-    for (uint32_t i = 0; i < table->count; i++) {
-        struct kvm_cpuid_entry2 *e = &table->entries[i];
-        if (e->function == leaf &&
-            (e->index == subleaf || !(e->flags & KVM_CPUID_FLAG_SIGNIFCANT_INDEX)))
-            return e;
-    }
-    return NULL;
+    uint32_t i = cpuid_find(supported, LEAF_KVM_FEATURES, 0);
+    if (i < supported->count) // spinlocks, TLB flush, IPIs, yield
+        supported->entries[i].eax &= ~(BIT(7) | BIT(9) | BIT(11) | BIT(13));
 }
 
-// Returns the entry, and adds it if it does not exist. Returns NULL if the table is full.
-static struct kvm_cpuid_entry2 *find_or_add(struct cpuid_table *table, uint32_t leaf,
-                                            uint32_t subleaf, uint32_t flags)
+struct cpu_feature_set cpuid_offered_features(const struct cpuid_table *supported,
+                                              bool tsc_deadline)
 {
-    struct kvm_cpuid_entry2 *e = cpuid_find(table, leaf, subleaf);
-    if (e)
-        return e;
-    if (table->count == CPUID_ENTRIES_LIMIT)
-        return NULL;
-    e = &table->entries[table->count++];
-    *e = (struct kvm_cpuid_entry2){.function = leaf, .index = subleaf, .flags = flags};
-    return e;
+    struct cpu_feature_set features = cpuid_features(supported);
+    // KVM emulates x2APIC and the deadline timer. OSXSAVE follows CR4. Bit 31 is "hypervisor".
+    features.words[CPU_1_ECX] |= BIT(21) | (tsc_deadline ? BIT(24) : 0) | BIT(27) | BIT(31);
+    features.words[CPU_1_EDX] |= BIT(28); // more than one CPU in the package
+    return features;
 }
 
-static void remove_leaf(struct cpuid_table *table, uint32_t leaf)
+void cpuid_best_model(const struct cpuid_table *supported, struct cpu_model *model)
 {
-    uint32_t kept = 0;
-    for (uint32_t i = 0; i < table->count; i++)
-        if (table->entries[i].function != leaf)
-            table->entries[kept++] = table->entries[i];
-    table->count = kept;
+    struct cpu_feature_set features = cpuid_features(supported);
+    *model = (struct cpu_model){.signature = cpuid_get(supported, LEAF_FEATURES, 0).eax,
+                                .address_bits = cpuid_mappable_bits(supported)};
+    cpuid_vendor(supported, model->vendor);
+    cpu_model_set_features(model, &features);
 }
 
-static uint32_t *register_of(struct kvm_cpuid_entry2 *e, enum cpuid_register reg)
+// ---- a machine's table ----
+
+static unsigned cpuid_bits_for(uint64_t count)
 {
-    switch (reg) {
-    case CPUID_EAX:
-        return &e->eax;
-    case CPUID_EBX:
-        return &e->ebx;
-    case CPUID_ECX:
-        return &e->ecx;
-    case CPUID_EDX:
-        return &e->edx;
-    }
-    return NULL;
+    return count > 1 ? 64 - (unsigned)__builtin_clzll(count - 1) : 0;
 }
 
-static bool has_feature(struct cpuid_table *table, const struct cpu_feature *f)
+void cpuid_widen_model(const struct cpuid_table *supported, uint64_t ram_end,
+                       struct cpu_model *model)
 {
-    struct kvm_cpuid_entry2 *e = cpuid_find(table, f->leaf, f->subleaf);
-    return e && (*register_of(e, f->reg) & BIT(f->bit));
+    // Firmware puts 64-bit BARs above RAM, and Linux's mitigation of L1TF needs the upper half,
+    // too.
+    uint32_t bits = MIN(cpuid_bits_for(ram_end) + 1, cpuid_mappable_bits(supported));
+    if (model->level <= CPU_V4 && !model->address_bits && bits > cpu_model_address_bits(model))
+        model->address_bits = bits;
 }
 
-static void set_feature(struct cpuid_table *table, const struct cpu_feature *f, bool on)
+int cpuid_check_ram(const struct cpuid_table *table, uint64_t ram_end, struct error *err)
 {
-    struct kvm_cpuid_entry2 *e = cpuid_find(table, f->leaf, f->subleaf);
-    if (!e)
-        return;
-    if (on)
-        *register_of(e, f->reg) |= BIT(f->bit);
-    else
-        *register_of(e, f->reg) &= ~BIT(f->bit);
+    if (cpuid_bits_for(ram_end) <= cpuid_mappable_bits(table))
+        return 0;
+    return error_set(
+        err, ERANGE,
+        "the machine's memory needs physical addresses of %u bits, and its CPU has %u: "
+        "give the machine less memory, or a CPU model with a larger phys-bits",
+        cpuid_bits_for(ram_end), cpuid_mappable_bits(table));
 }
 
-// Removes features and leaves that no machine may have.
-static void drop_never(struct cpuid_table *t)
+static int cpuid_check_model(const struct cpuid_table *supported, const struct cpu_model *model,
+                             struct error *err)
 {
-    static const struct {
-        uint32_t leaf, subleaf;
-        enum cpuid_register reg;
-        uint32_t bits;
-    } never[] = {
-        {LEAF_FEATURES, 0, CPUID_ECX, BIT(2) | BIT(5) | BIT(6) | BIT(15)},   // DTES64 VMX SMX PDCM
-        {LEAF_EXTENDED_FEATURES, 0, CPUID_EBX, BIT(2) | BIT(25)},            // SGX, processor trace
-        {LEAF_EXTENDED_FEATURES, 0, CPUID_ECX, BIT(5) | BIT(30) | BIT(31)},  // WAITPKG SGX_LC PKS
-        {LEAF_EXTENDED_FEATURES, 0, CPUID_EDX, BIT(22) | BIT(24) | BIT(25)}, // AMX
-        {LEAF_EXTENDED_FEATURES, 1, CPUID_EAX, BIT(21)},                     // AMX_FP16
-        {LEAF_XSAVE, 0, CPUID_EAX, (uint32_t)XSTATE_AMX},
-        {LEAF_AMD_FEATURES, 0, CPUID_ECX, // SVM, SKINIT, IBS, performance counters
-         BIT(2) | BIT(10) | BIT(12) | BIT(23) | BIT(24) | BIT(28)},
-    };
-    static const uint32_t leaves[] = {LEAF_PMU,       LEAF_SGX,          LEAF_PROCESSOR_TRACE,
-                                      LEAF_AMX_TILES, LEAF_AMX_MULTIPLY, LEAF_TOPOLOGY_V2,
-                                      LEAF_AMD_SVM,   LEAF_AMD_IBS,      LEAF_AMD_ENCRYPTION,
-                                      LEAF_AMD_PMU};
-    for (size_t i = 0; i < sizeof(never) / sizeof(never[0]); i++) {
-        struct kvm_cpuid_entry2 *e = cpuid_find(t, never[i].leaf, never[i].subleaf);
-        if (e)
-            *register_of(e, never[i].reg) &= ~never[i].bits;
-    }
-    for (size_t i = 0; i < sizeof(leaves) / sizeof(leaves[0]); i++)
-        remove_leaf(t, leaves[i]);
-}
-
-// The CPUID registers that are lists of features.
-static const struct {
-    uint32_t leaf, subleaf;
-    enum cpuid_register reg;
-} feature_words[] = {
-    {LEAF_FEATURES, 0, CPUID_ECX},
-    {LEAF_FEATURES, 0, CPUID_EDX},
-    {LEAF_EXTENDED_FEATURES, 0, CPUID_EBX},
-    {LEAF_EXTENDED_FEATURES, 0, CPUID_ECX},
-    {LEAF_EXTENDED_FEATURES, 0, CPUID_EDX},
-    {LEAF_EXTENDED_FEATURES, 1, CPUID_EAX},
-    {LEAF_EXTENDED_FEATURES, 1, CPUID_EBX},
-    {LEAF_EXTENDED_FEATURES, 1, CPUID_EDX},
-    {LEAF_EXTENDED_FEATURES, 2, CPUID_EDX},
-    {LEAF_XSAVE, 1, CPUID_EAX},
-    {LEAF_AMD_FEATURES, 0, CPUID_ECX},
-    {LEAF_AMD_FEATURES, 0, CPUID_EDX},
-    {LEAF_AMD_POWER, 0, CPUID_EDX},
-    {LEAF_AMD_SIZES, 0, CPUID_EBX},
-    {0x80000021, 0, CPUID_EAX},
-};
-
-enum { FEATURE_WORDS = sizeof(feature_words) / sizeof(feature_words[0]) };
-
-// Removes all features that the level does not have. Fails if the host lacks a feature of the
-// level.
-static int apply_level(struct cpuid_table *t, uint8_t level, struct error *err)
-{
-    for (const struct cpu_feature *f = cpu_features; f->name; f++) {
-        // Level 1 also lists features that a machine gets only if the host has them. Only higher
-        // levels require their features.
-        if (f->level > 1 && f->level <= level && f->leaf != LEAF_XSAVE && !has_feature(t, f))
-            return error_set(
-                err, ENOTSUP,
-                "CPU model x86-64-v%u needs the feature '%s', which this host's KVM lacks", level,
-                f->name);
-    }
-    for (size_t i = 0; i < FEATURE_WORDS; i++) {
-        struct kvm_cpuid_entry2 *e = cpuid_find(t, feature_words[i].leaf, feature_words[i].subleaf);
-        if (!e)
-            continue;
-        uint32_t kept = 0;
-        for (const struct cpu_feature *f = cpu_features; f->name; f++)
-            if (f->level && f->level <= level && f->leaf == feature_words[i].leaf &&
-                f->subleaf == feature_words[i].subleaf && f->reg == feature_words[i].reg)
-                kept |= BIT(f->bit);
-        *register_of(e, feature_words[i].reg) &= kept;
-    }
-    // All hosts of a vendor report the same family, model and stepping: those of a generic 64-bit
-    // CPU.
-    struct kvm_cpuid_entry2 *features = cpuid_find(t, LEAF_FEATURES, 0);
-    if (features)
-        features->eax = 0x00060fb1;
-    struct kvm_cpuid_entry2 *amd = cpuid_find(t, LEAF_AMD_FEATURES, 0);
-    if (amd && amd->eax)
-        amd->eax = 0x00060fb1;
+    char vendor[CPU_VENDOR_SIZE];
+    if (cpu_model_check_resolved(model, err))
+        return -EINVAL;
+    if (*model->vendor && strcmp(model->vendor, cpuid_vendor(supported, vendor)) != 0)
+        return error_set(err, ENOTSUP, "the CPU model is for the vendor %s, and this host's is %s",
+                         model->vendor, vendor);
+    if (cpu_model_address_bits(model) > cpuid_mappable_bits(supported))
+        return error_set(err, ENOTSUP,
+                         "the CPU model has physical addresses of %u bits, which this "
+                         "host lacks: add ,phys-bits=%u to the model",
+                         cpu_model_address_bits(model), cpuid_mappable_bits(supported));
     return 0;
 }
 
-static int apply_changes(struct cpuid_table *t, struct cpuid_table *allowed,
-                         const struct cpu_model *model, struct error *err)
+static int cpuid_choose_features(const struct cpu_feature_set *offered,
+                                 const struct cpu_model *model, struct cpu_feature_set *chosen,
+                                 struct error *err)
 {
-    for (unsigned i = 0; i < model->change_count; i++) {
-        const struct cpu_feature *f = model->changes[i].feature;
-        if (model->changes[i].on && !has_feature(allowed, f))
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        bool required = cpu_model_requires(model, f), present = cpu_feature_is_in(f, offered);
+        if (required && !present)
             return error_set(err, ENOTSUP,
-                             "CPU model: feature '+%s' isn't supported by this host's KVM",
+                             "the CPU model needs the feature '%s', which this host's "
+                             "KVM lacks: `ferry cpu-model` prints this host's best model",
                              f->name);
-        set_feature(t, f, model->changes[i].on);
+        bool inherited = f->kind == CPU_WEAKNESS ||
+                         ((model->level == CPU_MODEL_HOST_LEVEL || f->kind == CPU_BASIC) &&
+                          !cpu_feature_is_in(f, &model->removed));
+        cpu_feature_put(f, chosen,
+                        required || cpu_feature_is_in(f, &model->added) || (inherited && present));
     }
+    if (!cpuid_has(chosen, "xsave"))
+        chosen->words[CPU_D_1_EAX] = 0;
+    if (!cpuid_has(chosen, "arch_capabilities"))
+        chosen->words[CPU_ARCH_CAPABILITIES] = 0;
+    chosen->words[CPU_EXT_1_EDX] |=
+        chosen->words[CPU_1_EDX] & offered->words[CPU_EXT_1_EDX] & AMD_REPEATED_FEATURES;
     return 0;
 }
 
-static bool leaf_bit(struct cpuid_table *t, uint32_t leaf, enum cpuid_register reg, unsigned bit)
+// Copies the leaves that describe the host's processor, and promise no feature.
+static void cpuid_describe_host(struct cpuid_table *t, const struct cpuid_table *supported)
 {
-    struct kvm_cpuid_entry2 *e = cpuid_find(t, leaf, 0);
-    return e && (*register_of(e, reg) & BIT(bit));
-}
-
-// Adapts the XSAVE leaf to the features. Removes components that the guest cannot use, and sets the
-// maximum size to fit the rest. KVM itself fills in the sizes for the current XCR0.
-static void fix_xsave(struct cpuid_table *t)
-{
-    struct kvm_cpuid_entry2 *main = cpuid_find(t, LEAF_XSAVE, 0);
-    if (!main)
-        return;
-    if (!leaf_bit(t, LEAF_FEATURES, CPUID_ECX, 26)) {
-        remove_leaf(t, LEAF_XSAVE);
-        return;
+    static const uint32_t leaves[] = {LEAF_VENDOR,    LEAF_CACHE_DESCRIPTORS, LEAF_AMD_VENDOR,
+                                      LEAF_BRAND,     LEAF_BRAND + 1,         LEAF_BRAND + 2,
+                                      LEAF_AMD_L1,    LEAF_AMD_L2_L3,         LEAF_AMD_HUGE_TLB,
+                                      LEAF_AMD_TUNING};
+    for (size_t i = 0; i < sizeof(leaves) / sizeof(leaves[0]); i++)
+        cpuid_copy(t, supported, leaves[i], 0);
+    for (uint32_t i = 0; i < CACHES_LIMIT; i++) {
+        cpuid_copy(t, supported, LEAF_CACHES, i);
+        cpuid_copy(t, supported, LEAF_AMD_CACHES, i);
     }
-    uint64_t components = main->eax | (uint64_t)main->edx << 32;
-    if (!leaf_bit(t, LEAF_FEATURES, CPUID_ECX, 28))
-        components &= ~(XSTATE_AVX | XSTATE_AVX512);
-    if (!leaf_bit(t, LEAF_EXTENDED_FEATURES, CPUID_EBX, 16))
-        components &= ~XSTATE_AVX512;
-    if (!leaf_bit(t, LEAF_EXTENDED_FEATURES, CPUID_ECX, 3))
-        components &= ~(UINT64_C(1) << 9); // PKRU
-    main->eax = (uint32_t)components;
-    main->edx = (uint32_t)(components >> 32);
-    uint32_t size = 576; // legacy area and header (SDM vol. 1, 13.4)
-    uint32_t kept = 0;
-    for (uint32_t i = 0; i < t->count; i++) {
-        struct kvm_cpuid_entry2 e = t->entries[i];
-        if (e.function == LEAF_XSAVE && e.index > 1) {
-            if (e.index > 62 || !(components >> e.index & 1))
-                continue;
-            if (e.ebx + e.eax > size)
-                size = e.ebx + e.eax;
-        }
-        if (e.function == LEAF_XSAVE && e.index == 1)
-            e.ecx = e.edx = 0; // no supervisor components
-        t->entries[kept++] = e;
-    }
-    t->count = kept;
-    main = cpuid_find(t, LEAF_XSAVE, 0); // its entry may have moved
-    main->ebx = main->ecx = size;
+    cpuid_entry(t, LEAF_FEATURES, 0)->eax = cpuid_get(supported, LEAF_FEATURES, 0).eax;
+    cpuid_entry(t, LEAF_AMD_SIZES, 0)->eax = cpuid_get(supported, LEAF_AMD_SIZES, 0).eax;
 }
 
-static unsigned bits_for(unsigned count)
+// Describes typical caches, in each of the formats that the vendor has.
+static void cpuid_describe_caches(struct cpuid_table *t)
 {
-    unsigned bits = 0;
-    while ((1u << bits) < count)
-        bits++;
-    return bits;
-}
-
-static int set_topology(struct cpuid_table *t, unsigned cpus, struct error *err)
-{
-    unsigned bits = bits_for(cpus);
-    struct kvm_cpuid_entry2 *e = cpuid_find(t, LEAF_FEATURES, 0);
-    if (!e)
-        return error_set(err, ENOTSUP, "this host's KVM reports no CPUID leaf 1");
-    e->ebx = (e->ebx & 0x0000ffff) | (cpus < 255 ? cpus : 255) << 16;
-    if (cpus == 1)
-        e->edx &= ~BIT(28);
+    enum { DATA = 1, CODE = 2, UNIFIED = 3, LINE = 64, L1_KIB = 32, L2_KIB = 512, L3_KIB = 16384 };
+    enum { WAYS = 8, WAYS_CODE = 6, SELF_INITIALISING = 1 << 8 };
+    static const struct {
+        uint32_t kind, level, kib;
+    } caches[] = {{DATA, 1, L1_KIB}, {CODE, 1, L1_KIB}, {UNIFIED, 2, L2_KIB}, {UNIFIED, 3, L3_KIB}};
+    bool amd = cpuid_is_amd(t);
+    for (uint32_t i = 0; i < sizeof(caches) / sizeof(caches[0]); i++)
+        cpuid_put(t, amd ? LEAF_AMD_CACHES : LEAF_CACHES, i,
+                  caches[i].kind | caches[i].level << 5 | SELF_INITIALISING,
+                  (WAYS - 1) << 22 | (LINE - 1), caches[i].kib * 1024 / WAYS / LINE - 1, 0);
+    uint32_t l1 = L1_KIB << 24 | WAYS << 16 | 1 << 8 | LINE;
+    uint32_t shape = WAYS_CODE << 12 | (amd ? 1 << 8 : 0) | LINE;
+    cpuid_put(t, LEAF_AMD_L2_L3, 0, 0, 0, L2_KIB << 16 | shape,
+              amd ? L3_KIB / 512 << 18 | shape : 0);
+    if (amd)
+        cpuid_put(t, LEAF_AMD_L1, 0, 0, 0, l1, l1);
     else
-        e->edx |= BIT(28);
+        cpuid_put(t, LEAF_CACHE_DESCRIPTORS, 0, 0xff01, 0, 0, 0); // refers to LEAF_CACHES
+}
 
-    remove_leaf(t, LEAF_TOPOLOGY);
-    struct kvm_cpuid_entry2 *thread =
-        find_or_add(t, LEAF_TOPOLOGY, 0, KVM_CPUID_FLAG_SIGNIFCANT_INDEX);
-    struct kvm_cpuid_entry2 *core =
-        find_or_add(t, LEAF_TOPOLOGY, 1, KVM_CPUID_FLAG_SIGNIFCANT_INDEX);
-    if (!thread || !core)
-        return error_set(err, ENOSPC, "the CPUID table is full");
-    thread->eax = 0;
-    thread->ebx = 1;
-    thread->ecx = 1 << 8; // level type: thread
-    core->eax = bits;
-    core->ebx = cpus;
-    core->ecx = 2 << 8 | 1; // level type: core
+// Describes a processor that has nothing of the host's but the vendor.
+static void cpuid_describe_level(struct cpuid_table *t, const struct cpuid_table *supported,
+                                 unsigned level)
+{
+    struct kvm_cpuid_entry2 vendor = cpuid_get(supported, LEAF_VENDOR, 0);
+    cpuid_put(t, LEAF_VENDOR, 0, LEAF_XSAVE, vendor.ebx, vendor.ecx, vendor.edx);
+    if (cpuid_is_amd(t))
+        cpuid_put(t, LEAF_AMD_VENDOR, 0, LEAF_AMD_FEATURES_2, vendor.ebx, vendor.ecx, vendor.edx);
+    else
+        cpuid_put(t, LEAF_AMD_VENDOR, 0, LEAF_AMD_SIZES, 0, 0, 0);
+    uint32_t brand[3][4] = {0};
+    snprintf((char *)brand, sizeof(brand), "ferry virtual CPU (x86-64-v%u)", level);
+    for (uint32_t i = 0; i < 3; i++)
+        cpuid_put(t, LEAF_BRAND + i, 0, brand[i][0], brand[i][1], brand[i][2], brand[i][3]);
+    cpuid_entry(t, LEAF_FEATURES, 0)->eax = GENERIC_SIGNATURE;
+    cpuid_describe_caches(t);
+}
 
+static void cpuid_put_features(struct cpuid_table *t, const struct cpu_feature_set *features)
+{
+    for (size_t i = 0; i < FEATURE_WORDS; i++) {
+        uint32_t leaf = feature_words[i].leaf, subleaf = feature_words[i].subleaf;
+        if (!features->words[i])
+            continue;
+        *cpuid_register_of(cpuid_entry(t, leaf, subleaf), feature_words[i].reg) =
+            (uint32_t)features->words[i];
+        if (leaf == LEAF_EXTENDED_FEATURES)
+            cpuid_entry(t, leaf, 0)->eax = subleaf; // the highest one
+    }
+    t->arch_capabilities = features->words[CPU_ARCH_CAPABILITIES];
+    // "KVMKVMKVM" (Linux, Documentation/virt/kvm/x86/cpuid.rst).
+    cpuid_put(t, LEAF_KVM, 0, LEAF_KVM_FEATURES, 0x4b4d564b, 0x564b4d56, 0x4d);
+}
+
+static void cpuid_put_properties(struct cpuid_table *t, const struct cpu_model *model,
+                                 const struct cpu_feature_set *features)
+{
+    if (model->signature)
+        cpuid_entry(t, LEAF_FEATURES, 0)->eax = model->signature;
+    if (cpuid_is_amd(t))
+        cpuid_entry(t, LEAF_AMD_FEATURES, 0)->eax = cpuid_get(t, LEAF_FEATURES, 0).eax;
+    struct kvm_cpuid_entry2 *sizes = cpuid_entry(t, LEAF_AMD_SIZES, 0);
+    if (cpu_model_address_bits(model))
+        sizes->eax = cpu_model_address_bits(model);
+    sizes->eax = (sizes->eax & 0xff00ff) | (cpuid_has(features, "la57") ? 57 : 48) << 8;
+    t->tsc_khz = model->tsc_khz;
+}
+
+// Lists the XSAVE components of the features. The processor decides where each one is. KVM itself
+// fills in the sizes for the current XCR0.
+static void cpuid_put_xsave(struct cpuid_table *t, const struct cpuid_table *supported,
+                            const struct cpu_feature_set *features)
+{
+    if (!cpuid_has(features, "xsave"))
+        return;
+    uint32_t components = XSTATE_LEGACY, size = XSAVE_LEGACY_SIZE;
+    if (cpuid_has(features, "avx"))
+        components |= XSTATE_AVX | (cpuid_has(features, "avx512f") ? XSTATE_AVX512 : 0);
+    if (cpuid_has(features, "pku"))
+        components |= XSTATE_PKRU;
+    components &= cpuid_get(supported, LEAF_XSAVE, 0).eax;
+    for (uint32_t i = 2; i < 32; i++) {
+        if (!(components & BIT(i)))
+            continue;
+        struct kvm_cpuid_entry2 e = cpuid_get(supported, LEAF_XSAVE, i);
+        cpuid_put(t, LEAF_XSAVE, i, e.eax, e.ebx, 0, 0);
+        size = MAX(size, e.ebx + e.eax);
+    }
+    cpuid_put(t, LEAF_XSAVE, 0, components, size, size, 0);
+}
+
+static void cpuid_put_topology(struct cpuid_table *t, unsigned cpus)
+{
+    enum { THREAD = 1 << 8, CORE = 2 << 8, CLFLUSH_64_BYTES = 8 << 8 };
+    unsigned bits = cpuid_bits_for(cpus);
+    struct kvm_cpuid_entry2 *e = cpuid_entry(t, LEAF_FEATURES, 0);
+    e->ebx = MIN(cpus, 255) << 16 | CLFLUSH_64_BYTES;
+    e->edx = cpus == 1 ? e->edx & ~BIT(28) : e->edx | BIT(28);
+    cpuid_put(t, LEAF_TOPOLOGY, 0, 0, 1, THREAD, 0);
+    cpuid_put(t, LEAF_TOPOLOGY, 1, bits, cpus, CORE | 1, 0);
     for (uint32_t i = 0; i < t->count; i++) {
         e = &t->entries[i];
         unsigned kind = e->eax & 0x1f, level = e->eax >> 5 & 7;
@@ -328,132 +462,33 @@ static int set_topology(struct cpuid_table *t, unsigned cpus, struct error *err)
         if (e->function == LEAF_CACHES)
             e->eax |= ((1u << bits) - 1) << 26; // number of addressable cores, minus one
     }
-    e = cpuid_find(t, LEAF_AMD_SIZES, 0);
-    if (e)
-        e->ecx = (e->ecx & ~UINT32_C(0xf0ff)) | bits << 12 | (cpus - 1);
-    e = cpuid_find(t, LEAF_AMD_TOPOLOGY, 0);
-    if (e)
-        e->ecx = 0; // node 0; one node for each package
-    return 0;
+    if (cpuid_is_amd(t)) {
+        cpuid_entry(t, LEAF_AMD_SIZES, 0)->ecx = bits << 12 | (cpus - 1);
+        cpuid_put(t, LEAF_AMD_TOPOLOGY, 0, 0, 0, 0, 0); // node 0; one node for each package
+    }
 }
 
-// The KVM leaves (Linux, Documentation/virt/kvm/x86/cpuid.rst).
-static int set_kvm_leaves(struct cpuid_table *t, struct error *err)
-{
-    struct kvm_cpuid_entry2 *offered = cpuid_find(t, LEAF_KVM_FEATURES, 0);
-    uint32_t features = offered ? offered->eax : 0;
-    // Features that work without hypercalls. A hypercall may cause a trap that some hosts cannot
-    // handle in ring 0.
-    static const unsigned wanted[] = {
-        0,  // KVM_FEATURE_CLOCKSOURCE
-        3,  // KVM_FEATURE_CLOCKSOURCE2
-        5,  // KVM_FEATURE_STEAL_TIME
-        6,  // KVM_FEATURE_PV_EOI
-        24, // KVM_FEATURE_CLOCKSOURCE_STABLE_BIT
-    };
-    uint32_t mask = 0;
-    for (size_t i = 0; i < sizeof(wanted) / sizeof(wanted[0]); i++)
-        mask |= BIT(wanted[i]);
-    struct kvm_cpuid_entry2 *base = find_or_add(t, LEAF_KVM, 0, 0);
-    struct kvm_cpuid_entry2 *leaf = find_or_add(t, LEAF_KVM_FEATURES, 0, 0);
-    if (!base || !leaf)
-        return error_set(err, ENOSPC, "the CPUID table is full");
-    base->eax = LEAF_KVM_FEATURES;
-    memcpy(&base->ebx, "KVMK", 4);
-    memcpy(&base->ecx, "VMKV", 4);
-    memcpy(&base->edx, "M\0\0\0", 4);
-    *leaf = (struct kvm_cpuid_entry2){.function = LEAF_KVM_FEATURES, .eax = features & mask};
-    return 0;
-}
-
+// The table starts empty, so that nothing of the host reaches a guest unless this file names it.
 int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *model, unsigned cpus,
                 bool tsc_deadline, struct cpuid_table *table, struct error *err)
 {
-    *table = *supported;
-    drop_never(table);
-    struct kvm_cpuid_entry2 *features = cpuid_find(table, LEAF_FEATURES, 0);
-    if (features) {
-        features->ecx |= BIT(21) | BIT(31); // x2APIC (KVM emulates it), hypervisor
-        if (tsc_deadline)
-            features->ecx |= BIT(24);
-    }
-    struct cpuid_table allowed = *table;
-    int r = model->level == CPU_MODEL_HOST_LEVEL ? 0 : apply_level(table, model->level, err);
+    struct cpu_feature_set offered = cpuid_offered_features(supported, tsc_deadline),
+                           features = {0};
+    int r = cpuid_check_model(supported, model, err);
+    if (!r)
+        r = cpuid_choose_features(&offered, model, &features, err);
     if (r)
         return r;
-    r = apply_changes(table, &allowed, model, err);
-    if (r)
-        return r;
-    r = set_topology(table, cpus, err);
-    if (r)
-        return r;
-    r = set_kvm_leaves(table, err);
-    if (r)
-        return r;
-    fix_xsave(table);
-    return 0;
-}
-
-// ---- check of the host ----
-
-static const char *feature_name(size_t word, unsigned bit)
-{
-    for (const struct cpu_feature *f = cpu_features; f->name; f++)
-        if (f->leaf == feature_words[word].leaf && f->subleaf == feature_words[word].subleaf &&
-            f->reg == feature_words[word].reg && f->bit == bit)
-            return f->name;
-    return NULL;
-}
-
-static int check_word(size_t word, uint32_t missing, struct error *err)
-{
-    static const char *const registers[] = {"eax", "ebx", "ecx", "edx"};
-    unsigned bit = (unsigned)__builtin_ctz(missing);
-    const char *name = feature_name(word, bit);
-    if (name)
-        return error_set(err, ENOTSUP,
-                         "the machine's CPU has the feature '%s', which this host lacks", name);
-    return error_set(err, ENOTSUP,
-                     "the machine's CPU has bit %u of CPUID 0x%x.%u %s, which this host lacks", bit,
-                     feature_words[word].leaf, feature_words[word].subleaf,
-                     registers[feature_words[word].reg]);
-}
-
-int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supported,
-                bool tsc_deadline, struct error *err)
-{
-    struct cpuid_table have = *supported, want = *wanted;
-    struct kvm_cpuid_entry2 *a = cpuid_find(&want, 0, 0), *b = cpuid_find(&have, 0, 0);
-    if (!a || !b || a->ebx != b->ebx || a->ecx != b->ecx || a->edx != b->edx)
-        return error_set(err, ENOTSUP, "the machine's CPU is of another vendor than this host's");
-    struct kvm_cpuid_entry2 *features = cpuid_find(&have, LEAF_FEATURES, 0);
-    if (features) {
-        features->ecx |=
-            BIT(21) | BIT(27) | BIT(31); // features that ferry adds, and OSXSAVE, which follows CR4
-        features->ecx |= tsc_deadline ? BIT(24) : 0;
-        features->edx |= BIT(28); // more than one thread in the package
-    }
-    for (size_t i = 0; i < FEATURE_WORDS; i++) {
-        a = cpuid_find(&want, feature_words[i].leaf, feature_words[i].subleaf);
-        b = cpuid_find(&have, feature_words[i].leaf, feature_words[i].subleaf);
-        uint32_t missing = a ? *register_of(a, feature_words[i].reg) : 0;
-        if (b)
-            missing &= ~*register_of(b, feature_words[i].reg);
-        if (missing)
-            return check_word(i, missing, err);
-    }
-    a = cpuid_find(&want, LEAF_XSAVE, 0);
-    b = cpuid_find(&have, LEAF_XSAVE, 0);
-    if (a && (a->eax & ~(b ? b->eax : 0)))
-        return error_set(err, ENOTSUP,
-                         "the machine's CPU saves state (XSAVE components 0x%x) that "
-                         "this host's doesn't have",
-                         a->eax & ~(b ? b->eax : 0));
-    a = cpuid_find(&want, LEAF_KVM_FEATURES, 0);
-    b = cpuid_find(&have, LEAF_KVM_FEATURES, 0);
-    if (a && (a->eax & ~(b ? b->eax : 0)))
-        return error_set(err, ENOTSUP, "the machine uses KVM features (0x%x) that this host lacks",
-                         a->eax & ~(b ? b->eax : 0));
+    table->count = 0;
+    table->knows_arch_capabilities = supported->knows_arch_capabilities;
+    if (model->level == CPU_MODEL_HOST_LEVEL)
+        cpuid_describe_host(table, supported);
+    else
+        cpuid_describe_level(table, supported, model->level);
+    cpuid_put_features(table, &features);
+    cpuid_put_properties(table, model, &features);
+    cpuid_put_xsave(table, supported, &features);
+    cpuid_put_topology(table, cpus);
     return 0;
 }
 
@@ -476,4 +511,122 @@ void cpuid_set_apic_id(struct cpuid_table *table, uint32_t apic_id)
             break;
         }
     }
+}
+
+// ---- a machine from another host ----
+
+// The features that the machine has and the host lacks, and the host's weaknesses of which the
+// guest doesn't know. A machine that ferry 0.2.0 has started can have features without a name.
+static struct cpu_feature_set cpuid_conflicts(const struct cpuid_table *wanted,
+                                              const struct cpuid_table *supported,
+                                              bool tsc_deadline)
+{
+    struct cpu_feature_set want = cpuid_features(wanted), conflicts;
+    struct cpu_feature_set have = cpuid_offered_features(supported, tsc_deadline);
+    for (size_t i = 0; i < CPU_WORDS; i++)
+        conflicts.words[i] = want.words[i] & ~have.words[i];
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        if (f->kind == CPU_HINT)
+            cpu_feature_put(f, &conflicts, false);
+        if (f->kind == CPU_WEAKNESS)
+            cpu_feature_put(f, &conflicts,
+                            cpu_feature_is_in(f, &have) && !cpu_feature_is_in(f, &want));
+    }
+    if (!wanted->knows_arch_capabilities || !cpuid_has(&want, "arch_capabilities"))
+        conflicts.words[CPU_ARCH_CAPABILITIES] = 0;
+    return conflicts;
+}
+
+static int cpuid_report_conflict(const struct cpu_feature_set *conflicts, struct error *err)
+{
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        if (!cpu_feature_is_in(f, conflicts))
+            continue;
+        if (f->kind == CPU_WEAKNESS)
+            return error_set(err, ENOTSUP,
+                             "this host's CPU has the weakness '%s', against which the "
+                             "guest doesn't protect itself",
+                             f->name);
+        if (f->word == CPU_ARCH_CAPABILITIES)
+            return error_set(err, ENOTSUP,
+                             "the guest relies on the protection '%s', which this host lacks",
+                             f->name);
+        return error_set(err, ENOTSUP,
+                         "the machine's CPU has the feature '%s', which this host lacks", f->name);
+    }
+    for (size_t i = 0; i < FEATURE_WORDS; i++)
+        if (conflicts->words[i])
+            return error_set(
+                err, ENOTSUP,
+                "the machine's CPU has bit %d of CPUID 0x%x.%u e%cx, which this host lacks",
+                __builtin_ctzll(conflicts->words[i]), feature_words[i].leaf,
+                feature_words[i].subleaf, 'a' + feature_words[i].reg);
+    if (conflicts->words[CPU_ARCH_CAPABILITIES])
+        return error_set(err, ENOTSUP,
+                         "the machine's CPU has bit %d of ARCH_CAPABILITIES, which this host lacks",
+                         __builtin_ctzll(conflicts->words[CPU_ARCH_CAPABILITIES]));
+    return 0;
+}
+
+static int cpuid_check_xsave(const struct cpuid_table *wanted, const struct cpuid_table *supported,
+                             struct error *err)
+{
+    uint32_t components = cpuid_get(wanted, LEAF_XSAVE, 0).eax;
+    uint32_t present = cpuid_get(supported, LEAF_XSAVE, 0).eax;
+    for (uint32_t i = 2; i < 32; i++) {
+        if (!(components & BIT(i)))
+            continue;
+        struct kvm_cpuid_entry2 a = cpuid_get(wanted, LEAF_XSAVE, i),
+                                b = cpuid_get(supported, LEAF_XSAVE, i);
+        if (!(present & BIT(i)) || a.eax != b.eax || a.ebx != b.ebx)
+            return error_set(err, ENOTSUP,
+                             "the machine's CPU has the XSAVE component %u, which this host %s", i,
+                             present & BIT(i) ? "saves at another offset" : "lacks");
+    }
+    return 0;
+}
+
+static int cpuid_check_vendor(const struct cpuid_table *wanted, const struct cpuid_table *supported,
+                              struct error *err)
+{
+    char theirs[CPU_VENDOR_SIZE], ours[CPU_VENDOR_SIZE];
+    if (strcmp(cpuid_vendor(wanted, theirs), cpuid_vendor(supported, ours)) == 0)
+        return 0;
+    for (char *c = theirs; *c; c++) // the table may be hostile
+        *c = (char)(isalnum((unsigned char)*c) ? *c : ' ');
+    return error_set(err, ENOTSUP,
+                     "the machine's CPU is of another vendor (%s) than this host's (%s)", theirs,
+                     ours);
+}
+
+int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supported,
+                bool tsc_deadline, struct error *err)
+{
+    struct cpu_feature_set conflicts = cpuid_conflicts(wanted, supported, tsc_deadline);
+    int r = cpuid_check_vendor(wanted, supported, err);
+    if (!r)
+        r = cpuid_report_conflict(&conflicts, err);
+    if (!r)
+        r = cpuid_check_xsave(wanted, supported, err);
+    if (!r && cpuid_address_bits(wanted) > cpuid_address_bits(supported))
+        r = error_set(
+            err, ENOTSUP,
+            "the machine's CPU has physical addresses of %u bits, and this host's only of %u",
+            cpuid_address_bits(wanted), cpuid_address_bits(supported));
+    return r;
+}
+
+bool cpuid_reduce_model(const struct cpuid_table *wanted, const struct cpuid_table *supported,
+                        bool tsc_deadline, struct cpu_model *model)
+{
+    struct cpu_feature_set conflicts = cpuid_conflicts(wanted, supported, tsc_deadline);
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        if (!cpu_feature_is_in(f, &conflicts))
+            continue;
+        cpu_feature_put(f, &model->added, f->kind == CPU_WEAKNESS);
+        cpu_feature_put(f, &model->removed, f->kind != CPU_WEAKNESS);
+    }
+    if (cpuid_address_bits(wanted) > cpuid_address_bits(supported))
+        model->address_bits = cpuid_mappable_bits(supported);
+    return cpuid_check_vendor(wanted, supported, NULL) == 0;
 }

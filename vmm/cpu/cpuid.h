@@ -16,12 +16,30 @@
 enum { CPUID_ENTRIES_LIMIT = 256 };
 
 struct cpuid_table {
+    // Two properties of a processor that are not in CPUID. ferry 0.2.0 describes neither.
+    bool knows_arch_capabilities;
+    uint64_t arch_capabilities; // the MSR
+    uint32_t tsc_khz;           // 0: unknown, or any
     uint32_t count;
     struct kvm_cpuid_entry2 entries[CPUID_ENTRIES_LIMIT];
 };
 
 // Reads what this host's KVM supports (KVM_GET_SUPPORTED_CPUID).
 int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err);
+// Removes the paravirtual features that need hypercalls, in which a guest would hang for ever on a
+// KVM that emulates ring 0.
+void cpuid_remove_hypercalls(struct cpuid_table *supported);
+// What KVM supports or emulates on a host, including features that have no name.
+struct cpu_feature_set cpuid_offered_features(const struct cpuid_table *supported,
+                                              bool tsc_deadline);
+// Finds a host's best model that has a level as its base.
+void cpuid_best_model(const struct cpuid_table *supported, struct cpu_model *model);
+// Gives a level without phys-bits= addresses that are wide enough for RAM up to `ram_end`.
+void cpuid_widen_model(const struct cpuid_table *supported, uint64_t ram_end,
+                       struct cpu_model *model);
+// Returns -ERANGE with a message if the guest couldn't address RAM up to `ram_end`.
+int cpuid_check_ram(const struct cpuid_table *table, uint64_t ram_end, struct error *err);
+
 // Sets the CPUID of a vCPU. Call it before setting registers, because KVM checks them against the
 // CPUID.
 int cpuid_set(int vcpu_fd, const struct cpuid_table *table);
@@ -33,7 +51,11 @@ int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *mod
 void cpuid_set_apic_id(struct cpuid_table *table, uint32_t apic_id);
 
 // Checks whether this host can run a machine whose CPUID table `wanted` comes from another host.
-// The vendor must be the same, and this host must support each feature. Returns 0, or -ENOTSUP with
-// a message that names what is missing.
+// Compares vendor, features, immunities, XSAVE layout and address width. Returns 0, or -ENOTSUP
+// with a message that names what is missing.
 int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supported,
                 bool tsc_deadline, struct error *err);
+// Changes the model from which `wanted` was built, so that cpuid_check() would accept a machine
+// with it. Returns false if no model would do, because the vendors differ.
+bool cpuid_reduce_model(const struct cpuid_table *wanted, const struct cpuid_table *supported,
+                        bool tsc_deadline, struct cpu_model *model);

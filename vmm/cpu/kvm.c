@@ -142,3 +142,9 @@ int kvm_set_slot(const struct kvm *kvm, uint32_t slot, uint32_t flags, uint64_t 
     };
     return kvm_vm_ioctl(kvm, KVM_SET_USER_MEMORY_REGION, &region);
 }
+
+uint32_t kvm_get_tsc_khz(int vcpu_fd)
+{
+    int khz = ioctl(vcpu_fd, KVM_GET_TSC_KHZ, 0);
+    return khz > 0 ? (uint32_t)khz : 0;
+}

@@ -40,3 +40,5 @@ int kvm_vm_ioctl(const struct kvm *kvm, unsigned long request, void *argument);
 // Maps [gpa, gpa + size) to host memory. A size of 0 removes the slot. `flags` are KVM_MEM_*.
 int kvm_set_slot(const struct kvm *kvm, uint32_t slot, uint32_t flags, uint64_t gpa, void *hva,
                  uint64_t size);
+// The frequency of a vCPU's TSC; 0 if KVM doesn't know it.
+uint32_t kvm_get_tsc_khz(int vcpu_fd);

@@ -480,20 +480,23 @@ void vcpus_set_slicer(struct vcpus *vcpus, struct slicer *slicer)
 
 // ---- life ----
 
-// Sets the memory types as a BIOS leaves them: enabled, and write-back where no range says
-// otherwise. If they are disabled, Linux does not use them at all and lacks write-combining. A KVM
-// without them refuses the registers.
-static void set_memory_types(const struct vcpu *v)
+// Sets the MSRs that a real computer's processor or firmware has set before a kernel starts.
+static void vcpu_set_initial_msrs(const struct vcpu *v, const struct cpuid_table *cpuid)
 {
-    enum { WRITE_BACK = 6, ENABLED = 1 << 11 };
-    union {
-        struct kvm_msrs msrs;
-        uint8_t buffer[sizeof(struct kvm_msrs) + sizeof(struct kvm_msr_entry)];
-    } one = {.msrs = {.nmsrs = 1}};
-    one.msrs.entries[0] =
-        (struct kvm_msr_entry){.index = MSR_MTRR_DEFAULT_TYPE, .data = ENABLED | WRITE_BACK};
-    if (ioctl(v->fd, KVM_SET_MSRS, &one) != 1 && v->index == 0)
+    enum { WRITE_BACK = 6, TYPES_ENABLED = 1 << 11, FAST_STRINGS = 1 };
+    // If memory types are disabled, Linux does not use them at all and lacks write-combining.
+    if (msr_write(v->fd, MSR_MTRR_DEFAULT_TYPE, TYPES_ENABLED | WRITE_BACK) && v->index == 0)
         log_info("this host's KVM has no memory type registers");
+    // Without this bit, Linux turns ERMS off. Linux 6.1 keeps FSRM, and its memmove() then runs
+    // past the end of short copies.
+    uint64_t misc;
+    msr_read(v->fd, MSR_IA32_MISC_ENABLE, &misc);
+    if (msr_write(v->fd, MSR_IA32_MISC_ENABLE, misc | FAST_STRINGS) && v->index == 0)
+        log_warning("this host's KVM refuses to enable fast string operations");
+    // KVM may refuse this MSR if the guest's CPUID lacks it. Otherwise a refusal leaves the host's
+    // value, which is true here, and which the next host checks.
+    if (cpuid->knows_arch_capabilities)
+        msr_write(v->fd, MSR_IA32_ARCH_CAPABILITIES, cpuid->arch_capabilities);
 }
 
 static int create_vcpu(struct vcpu *v, struct vcpus *all, unsigned index, struct cpuid_table *cpuid,
@@ -513,12 +516,14 @@ static int create_vcpu(struct vcpu *v, struct vcpus *all, unsigned index, struct
     int r = cpuid_set(v->fd, cpuid);
     if (r)
         return error_set_errno(err, -r, "setting the CPUID of vCPU %u", index);
-    set_memory_types(v);
+    vcpu_set_initial_msrs(v, cpuid);
     r = vcpu_state_get(&v->reset_state, all->kvm, v->fd, err);
     if (r == 0) {
         // The TSC continues during a reset.
         vcpu_state_forget_msr(&v->reset_state, MSR_IA32_TSC);
         vcpu_state_forget_msr(&v->reset_state, MSR_IA32_TSC_ADJUST);
+        // A restore may set another value, which belongs to the CPU model and so outlasts a reset.
+        vcpu_state_forget_msr(&v->reset_state, MSR_IA32_ARCH_CAPABILITIES);
     }
     return r;
 }
@@ -645,12 +650,9 @@ int vcpus_reset(struct vcpus *vcpus, struct error *err)
         struct kvm_mp_state taken;
         if (ioctl(v->fd, KVM_GET_MP_STATE, &taken) < 0)
             return error_set_errno(err, errno, "resetting vCPU %u: reading its MP state", i);
-        unsigned refused;
-        int r = vcpu_state_put(&v->reset_state, vcpus->kvm, v->fd, &refused, err);
+        int r = vcpu_state_put(&v->reset_state, vcpus->kvm, v->fd, true, err);
         if (r < 0)
             return error_prefix(err, "resetting vCPU %u", i);
-        if (refused)
-            log_debug("reset of vCPU %u: KVM refused %u of its own MSRs", i, refused);
         v->failure = VCPU_OK;
     }
     return 0;

@@ -128,19 +128,19 @@ static int get_msrs(const struct kvm *kvm, int vcpu_fd, struct kvm_msrs **out)
     return 0;
 }
 
-// Writes the MSRs. *refused is increased by the number of those that KVM refuses.
-static int put_msrs(struct kvm_msrs *msrs, int vcpu_fd, unsigned *refused)
+static int put_msrs(struct kvm_msrs *msrs, int vcpu_fd, bool is_reset, struct error *err)
 {
     for (uint32_t done = 0; done < msrs->nmsrs;) {
         int r = call_msrs(vcpu_fd, KVM_SET_MSRS, msrs, done);
         if (r < 0)
-            return r;
+            return error_set_errno(err, -r, "setting a vCPU's MSRs");
         done += (uint32_t)r;
         if (done == msrs->nmsrs || r == MSRS_A_CALL)
             continue;
-        done++;
-        if (refused)
-            (*refused)++;
+        const struct kvm_msr_entry *refused = &msrs->entries[done++];
+        r = is_reset ? 0 : msr_check_refused(vcpu_fd, refused->index, refused->data, err);
+        if (r < 0)
+            return r;
     }
     return 0;
 }
@@ -190,24 +190,15 @@ int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
 static int put_deadline(const struct kvm_msrs *msrs, int vcpu_fd)
 {
     for (uint32_t i = 0; i < msrs->nmsrs; i++) {
-        if (msrs->entries[i].index != MSR_IA32_TSC_DEADLINE)
-            continue;
-        union {
-            struct kvm_msrs msrs;
-            uint8_t buffer[sizeof(struct kvm_msrs) + sizeof(struct kvm_msr_entry)];
-        } one = {.msrs = {.nmsrs = 1}};
-        one.msrs.entries[0] = msrs->entries[i];
-        int r = vcpu_ioctl(vcpu_fd, KVM_SET_MSRS, &one);
-        return r < 0 ? r : 0;
+        if (msrs->entries[i].index == MSR_IA32_TSC_DEADLINE && msrs->entries[i].data)
+            return msr_write(vcpu_fd, MSR_IA32_TSC_DEADLINE, msrs->entries[i].data);
     }
     return 0;
 }
 
 int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
-                   unsigned *refused, struct error *err)
+                   bool is_reset, struct error *err)
 {
-    if (refused)
-        *refused = 0;
     const struct {
         unsigned long request;
         const void *argument;
@@ -237,9 +228,9 @@ int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vc
         if (r < 0)
             return error_set_errno(err, -r, "setting a vCPU's %s", before[i].name);
     }
-    int r = put_msrs(state->msrs, vcpu_fd, refused);
+    int r = put_msrs(state->msrs, vcpu_fd, is_reset, err);
     if (r < 0)
-        return error_set_errno(err, -r, "setting a vCPU's MSRs");
+        return r;
     for (size_t i = 0; i < sizeof(after) / sizeof(after[0]); i++) {
         r = vcpu_ioctl(vcpu_fd, after[i].request, after[i].argument);
         if (r < 0)

@@ -7,14 +7,7 @@
 #include "base/bytes.h"
 #include "base/error.h"
 #include "vmm/cpu/kvm.h"
-
-// MSRs (Intel SDM vol. 4) that need special treatment.
-enum {
-    MSR_IA32_TSC = 0x10,
-    MSR_IA32_TSC_ADJUST = 0x3b,
-    MSR_MTRR_DEFAULT_TYPE = 0x2ff,
-    MSR_IA32_TSC_DEADLINE = 0x6e0,
-};
+#include "vmm/cpu/msr.h"
 
 struct vcpu_state {
     struct kvm_regs regs;
@@ -33,9 +26,10 @@ struct vcpu_state {
 // start zeroed. Leaves out MSRs that KVM lists but refuses to read.
 int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd, struct error *err);
 // Writes the state to a vCPU. The TSC must be correct before, because this call arms the deadline
-// timer. Skips MSRs that KVM refuses; *refused returns their number (may be NULL).
+// timer. If KVM refuses an MSR that the guest needs, this fails with -ENOTSUP, unless the state is
+// the vCPU's own from its power-on (`is_reset`).
 int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
-                   unsigned *refused, struct error *err);
+                   bool is_reset, struct error *err);
 void vcpu_state_free(struct vcpu_state *state);
 // Removes MSR `index` from the state, so that restoring the state does not change this MSR.
 void vcpu_state_forget_msr(struct vcpu_state *state, uint32_t index);

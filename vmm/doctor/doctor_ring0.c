@@ -76,6 +76,9 @@ static int probe_open(struct probe *probe, int kvm_fd, struct error *err)
     ioctl(probe->vm_fd, KVM_SET_TSS_ADDR, 0xfffbd000UL);
     if (ioctl(probe->vm_fd, KVM_SET_USER_MEMORY_REGION, &region) != 0)
         return error_set_errno(err, errno, "KVM takes no memory (KVM_SET_USER_MEMORY_REGION)");
+    // With a local APIC, KVM enters a guest in another way (APICv, AVIC), which can fail by itself.
+    if (ioctl(probe->vm_fd, KVM_CREATE_IRQCHIP, 0) != 0)
+        return error_set_errno(err, errno, "KVM makes no local APIC (KVM_CREATE_IRQCHIP)");
     probe->vcpu_fd = ioctl(probe->vm_fd, KVM_CREATE_VCPU, 0);
     int size = ioctl(kvm_fd, KVM_GET_VCPU_MMAP_SIZE, 0);
     if (probe->vcpu_fd < 0 || size < 0)

@@ -232,11 +232,9 @@ int main(void)
 
     struct vcpu_state state = {0};
     struct byte_writer before, after;
-    unsigned refused;
     need(vcpu_state_get(&state, &first, old, &err), "its state is taken", &err);
-    need(vcpu_state_put(&state, &second, new, &refused, &err), "and put into another", &err);
+    need(vcpu_state_put(&state, &second, new, false, &err), "and put into another", &err);
     vcpu_state_free(&state);
-    printf("# %u registers were refused\n", refused);
     report(compare_all(old, new) == 0, "the state has every model-specific register");
     as_bytes(&first, old, &before);
     as_bytes(&second, new, &after);

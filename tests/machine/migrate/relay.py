@@ -34,8 +34,14 @@ def describe(contents, change):
     leaves = what["cpuid"]  # [leaf, subleaf, flags, eax, ebx, ecx, edx]
     if change == "cpu":
         for entry in leaves:
-            if entry[0] == 7 and entry[1] == 0:
-                entry[4] |= 1 << 4 | 1 << 14  # HLE, MPX
+            if entry[0] == 0x80000001:
+                entry[5] |= 1 << 21  # TBM, which only AMD's processors from before 2017 have
+    if change == "width":
+        for entry in leaves:
+            if entry[0] == 0x80000008:
+                entry[3] = entry[3] & ~0xFF | 60
+    if change == "tsc":
+        what["processor"]["tsc_khz"] = 0xFFFFFFFF  # beyond what any host can scale to
     if change == "kvm":
         for entry in leaves:
             if entry[0] == 0x40000001:

@@ -1,0 +1,112 @@
+#include "vmm/machine_processor.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/log.h"
+#include "vmm/machine_clock.h"
+
+// Returns a table that the caller frees, or NULL with a message.
+static struct cpuid_table *machine_processor_of_host(const struct machine *m, struct error *err)
+{
+    struct cpuid_table *supported = calloc(1, sizeof(*supported));
+    int r = supported ? cpuid_get_supported(m->kvm.fd, supported, err)
+                      : error_set_errno(err, ENOMEM, "asking KVM for its CPUID");
+    if (r) {
+        free(supported);
+        return NULL;
+    }
+    if (!m->files.ring0_native)
+        cpuid_remove_hypercalls(supported);
+    return supported;
+}
+
+static int machine_processor_check(const struct machine *m, struct error *err)
+{
+    enum { SHOWN_LIMIT = 280 }; // the message must have room for the model
+    auto_free struct cpuid_table *supported = machine_processor_of_host(m, err);
+    if (!supported)
+        return -err->code;
+    bool deadline = m->kvm.abilities.tsc_deadline;
+    struct error why = {0};
+    if (cpuid_check(m->cpuid, supported, deadline, &why) == 0)
+        return 0;
+    struct cpu_model model;
+    char text[CPU_MODEL_TEXT_SIZE];
+    if (cpu_model_parse(m->config.cpu_model, &model, NULL) ||
+        !cpuid_reduce_model(m->cpuid, supported, deadline, &model))
+        return error_set(err, why.code, "%s: the machine can only boot anew here", why.message);
+    if (strlen(cpu_model_format(&model, text)) > SHOWN_LIMIT)
+        return error_set(err, why.code,
+                         "%s: start the machine with the model that "
+                         "`ferry cpu-model OTHER-HOST` prints",
+                         why.message);
+    return error_set(err, why.code,
+                     "%s: start the machine with `--cpu %s`, or with the model that "
+                     "`ferry cpu-model OTHER-HOST` prints",
+                     why.message, text);
+}
+
+static uint64_t machine_processor_ram_end(const struct machine *m)
+{
+    uint64_t low = m->layout->low_ram_end;
+    return LAYOUT_HIGH_RAM + (m->config.memory > low ? m->config.memory - low : 0);
+}
+
+static int machine_processor_build(struct machine *m, struct error *err)
+{
+    auto_free struct cpuid_table *supported = machine_processor_of_host(m, err);
+    struct cpu_model model;
+    if (!supported || cpu_model_parse(m->config.cpu_model, &model, err))
+        return -err->code;
+    if (model.level <= CPU_V4 && !model.signature)
+        log_info("a plain x86-64 level has neither AES nor the protections of the guest's kernel: "
+                 "`ferry cpu-model` prints a model with both");
+    cpuid_widen_model(supported, machine_processor_ram_end(m), &model);
+    return cpuid_build(supported, &model, m->config.cpus, m->kvm.abilities.tsc_deadline, m->cpuid,
+                       err);
+}
+
+int machine_processor_choose(struct machine *m, const struct cpuid_table *given, struct error *err)
+{
+    m->cpuid = calloc(1, sizeof(*m->cpuid));
+    if (!m->cpuid)
+        return error_set_errno(err, ENOMEM, "building the CPUID table");
+    if (given)
+        *m->cpuid = *given;
+    int r = given ? machine_processor_check(m, err) : machine_processor_build(m, err);
+    return r ? r : cpuid_check_ram(m->cpuid, machine_processor_ram_end(m), err);
+}
+
+int machine_processor_set_frequency(struct machine *m, struct error *err)
+{
+    int r = 0;
+    // A guest that boots can do with any frequency.
+    if (m->cpuid->tsc_khz && (m->incoming || m->kvm.abilities.tsc_control)) {
+        r = machine_clock_set_frequency(&m->vcpus, m->cpuid->tsc_khz, err);
+        // KVM has computed the offsets of the TSCs for the host's frequency.
+        for (unsigned i = 0; i < m->vcpus.count && !r && !m->incoming; i++)
+            if (msr_write(m->vcpus.list[i].fd, MSR_IA32_TSC, 0))
+                r = error_set(err, EIO, "KVM refuses to set the TSC of vCPU %u", i);
+    }
+    m->cpuid->tsc_khz = kvm_get_tsc_khz(m->vcpus.list[0].fd);
+    return r;
+}
+
+int machine_processor_check_state(struct machine *m, const struct vcpu_state *state,
+                                  struct error *err)
+{
+    // Usually the description had the same value, which is checked. That of ferry 0.2.0 has none.
+    int r = 0;
+    for (uint32_t i = 0; i < state->msrs->nmsrs && !r; i++) {
+        const struct kvm_msr_entry *msr = &state->msrs->entries[i];
+        if (msr->index != MSR_IA32_ARCH_CAPABILITIES ||
+            (m->cpuid->knows_arch_capabilities && msr->data == m->cpuid->arch_capabilities))
+            continue;
+        m->cpuid->knows_arch_capabilities = true;
+        m->cpuid->arch_capabilities = msr->data;
+        r = machine_processor_check(m, err);
+    }
+    return r;
+}
