@@ -31,8 +31,6 @@ enum {
     RECORD_ROUNDS = 30, // between two entries of the history, while clients ask
 };
 
-#define HOST_FILE "host"
-
 struct machine {
     LIST_ENTRY(machine) link;
     char uuid[UUID_TEXT_SIZE], name[NAME_LIMIT + 1], state[24];
@@ -188,7 +186,8 @@ static void sample(struct sampler *sampler)
     sampler->records = new_step || sampler->rounds % RECORD_ROUNDS == 1;
     if (measurement.time_ms / DAY_MS != sampler->recorded.time_ms / DAY_MS)
         history_remove_old(sampler->history, measurement.time_ms);
-    sampler_record(sampler, HOST_FILE, measure_host_columns, &sampler->recorded, &measurement);
+    sampler_record(sampler, HOST_HISTORY_FILE, measure_host_columns, &sampler->recorded,
+                   &measurement);
     runtime_dir_list(sampler->dir, sampler_visit, sampler, &err);
     LIST_FOREACH_SAFE (machine, &sampler->machines, link, next) {
         if (!machine->seen) {
@@ -364,7 +363,7 @@ json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t sinc
 
 json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period)
 {
-    return history_read(sampler->history, uuid ? uuid : HOST_FILE,
+    return history_read(sampler->history, uuid ? uuid : HOST_HISTORY_FILE,
                         uuid ? measure_machine_columns : measure_host_columns, period,
                         clock_realtime_ns() / NSEC_PER_MSEC);
 }

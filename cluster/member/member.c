@@ -21,6 +21,7 @@
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/membership.h"
+#include "store/wal/wal_names.h"
 
 void member_end(struct member *member, int error, const char *format, ...)
 {
@@ -236,7 +237,7 @@ bool member_exists(const char *directory)
     const struct dirent *entry = NULL;
     bool found = etcd_file_exists(directory);
     while (dir && !found && (entry = readdir(dir)))
-        found = strncmp(entry->d_name, "wal-", 4) == 0;
+        found = wal_file_kind_of(entry->d_name) == WAL_FILE_SEGMENT;
     return found;
 }
 

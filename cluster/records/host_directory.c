@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
+#include "store/wal/wal_names.h"
 
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err)
 {
@@ -51,44 +52,76 @@ int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct erro
 
 #define HOST_HISTORY_COPIES_DIRECTORY "history-copies" // of version 0.2.0
 
-// Other directories stay: they may be the operator's, or the file system's.
-static bool host_directory_is_own(const char *name)
+// Also accepts the name under which replace_file() writes such a file.
+static bool host_file_is_one_of(const char *name, const char *const *names)
 {
-    return !strcmp(name, "tls") || !strcmp(name, HOST_HISTORY_DIRECTORY) ||
-           !strcmp(name, HOST_HISTORY_COPIES_DIRECTORY);
+    for (; *names; names++) {
+        size_t length = strlen(*names);
+        if (strncmp(name, *names, length) == 0 &&
+            (!name[length] || strcmp(name + length, ".new") == 0))
+            return true;
+    }
+    return false;
 }
 
-// The mark stays, so that an interrupted attempt continues.
-static int host_directory_remove_files(int at, const char *path, struct error *err)
+// HOST_LEFT_FILE isn't listed: it stays until the end, so that an interrupted attempt continues.
+static bool host_file_is_state(const char *name)
 {
-    auto_close int fd = openat(at, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    auto_free char **names = fd < 0 ? NULL : directory_names(fd, ".");
-    int r = names ? 0 : error_set_errno(err, errno, "'%s' can't be read", path);
-    for (char **name = names; !r && *name; name++) {
-        if (strcmp(*name, HOST_LEFT_FILE) == 0 || unlinkat(fd, *name, 0) == 0)
-            continue;
-        if (errno != EISDIR) {
-            r = error_set_errno(err, errno, "'%s/%s' can't be removed", path, *name);
-        } else if (host_directory_is_own(*name)) {
-            r = host_directory_remove_files(fd, *name, err);
-            unlinkat(fd, *name, AT_REMOVEDIR); // an empty one does no harm
-        }
+    static const char *const names[] = {
+        HOST_NAME_FILE, HOST_LEAVING_FILE, "client-host", "computer", "etcd.json", "etcd-revision",
+        "forgotten",    "host-id",         "joining",     "starts",   "witness",   NULL};
+    return host_file_is_one_of(name, names) || wal_file_kind_of(name) != WAL_FILE_FOREIGN;
+}
+
+static bool host_file_is_credential(const char *name)
+{
+    static const char *const names[] = {"ca.key",       "ca.pem",      "host.key",
+                                        "host.pem",     "etcd-ca.pem", "etcd-certificate.pem",
+                                        "etcd-key.pem", NULL};
+    return host_file_is_one_of(name, names);
+}
+
+static bool host_file_is_history(const char *name)
+{
+    struct uuid machine;
+    return strcmp(name, HOST_HISTORY_FILE) == 0 || uuid_parse(name, &machine) == 0;
+}
+
+// Removes the files in a folder of the data directory that `is_own` accepts (NULL: all), and the
+// folder if it is empty then.
+static int host_directory_remove_files(const char *directory, const char *folder,
+                                       bool (*is_own)(const char *name), struct error *err)
+{
+    char path[PATH_MAX];
+    if (snprintf(path, sizeof(path), "%s/%s", directory, folder) >= (int)sizeof(path))
+        return error_set_errno(err, ENAMETOOLONG, "'%s/%s' can't be read", directory, folder);
+    auto_free char **names = directory_names(AT_FDCWD, path);
+    if (!names)
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s' can't be read", path);
+    for (char **name = names; *name; name++) {
+        int r = !is_own || is_own(*name) ? host_file_remove(path, *name, err) : 0;
+        if (r)
+            return r;
     }
-    return r;
+    rmdir(path);
+    return 0;
 }
 
 void host_history_copies_remove(const char *directory)
 {
-    struct error ignored = {0};
-    auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd >= 0 && host_directory_remove_files(fd, HOST_HISTORY_COPIES_DIRECTORY, &ignored) == 0)
-        unlinkat(fd, HOST_HISTORY_COPIES_DIRECTORY, AT_REMOVEDIR);
+    host_directory_remove_files(directory, HOST_HISTORY_COPIES_DIRECTORY, NULL, NULL);
 }
 
 int host_left_clear(const char *directory, struct error *err)
 {
     if (!host_file_exists(directory, HOST_LEFT_FILE))
         return 0;
-    int r = host_directory_remove_files(AT_FDCWD, directory, err);
+    host_history_copies_remove(directory);
+    int r = host_directory_remove_files(directory, ".", host_file_is_state, err);
+    if (!r)
+        r = host_directory_remove_files(directory, "tls", host_file_is_credential, err);
+    if (!r)
+        r = host_directory_remove_files(directory, HOST_HISTORY_DIRECTORY, host_file_is_history,
+                                        err);
     return r ? r : host_file_remove(directory, HOST_LEFT_FILE, err);
 }

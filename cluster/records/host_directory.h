@@ -6,7 +6,8 @@
 #include "base/error.h"
 #include "base/ids.h"
 
-// Writes a small file there in one step, with a message on failure.
+// Writes a small file there in one step, with a message on failure. Add each new name to the list
+// in host_directory.c, or the file survives `ferry cluster leave`.
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err);
 bool host_file_exists(const char *directory, const char *name);
 // A file that is missing is no error.
@@ -14,6 +15,7 @@ int host_file_remove(const char *directory, const char *name, struct error *err)
 
 // The graphs of this host and its machines.
 #define HOST_HISTORY_DIRECTORY "history"
+#define HOST_HISTORY_FILE      "host" // the files of machines have their UUIDs as names
 // Removes the copies of other hosts' graphs that version 0.2.0 kept. Nothing reads them, so a
 // failure does no harm, and the next start tries again.
 void host_history_copies_remove(const char *directory);
@@ -23,8 +25,8 @@ void host_history_copies_remove(const char *directory);
 #define HOST_LEAVING_FILE "leaving"
 // This file marks the directory of a host that has left its cluster.
 #define HOST_LEFT_FILE "left"
-// If that file is there, removes all files and ferryd's own directories. Then the host can join a
-// cluster again.
+// If that file is there, removes the files that ferryd has made, and no others. Then the host can
+// join a cluster again.
 int host_left_clear(const char *directory, struct error *err);
 // The file with the name that a host has in its cluster.
 #define HOST_NAME_FILE "name"

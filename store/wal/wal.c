@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "store/wal/wal_internal.h"
+#include "store/wal/wal_names.h"
 
 enum { MEASURE_ROUNDS = 16 };
 
@@ -134,9 +135,10 @@ struct creation {
 static void note_existing(void *opaque, const char *name)
 {
     struct creation *creation = opaque;
-    if (strncmp(name, "wal-", 4) == 0)
+    enum wal_file_kind kind = wal_file_kind_of(name);
+    if (kind == WAL_FILE_SEGMENT)
         creation->segments = true;
-    else if (strncmp(name, "snap-", 5) == 0 || strncmp(name, "spare-", 6) == 0)
+    else if (kind == WAL_FILE_SNAPSHOT || kind == WAL_FILE_SPARE)
         strncpy(creation->remove, name, sizeof(creation->remove) - 1);
 }
 

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "store/wal/wal_internal.h"
+#include "store/wal/wal_names.h"
 
 enum { SNAPSHOTS_MAX = 16 };
 
@@ -19,12 +20,6 @@ struct listing {
     uint32_t spare_highest;
     char remove[FILES_NAME_SIZE]; // a file left over from an interrupted operation
 };
-
-static bool wal_recover_is_temporary(const char *name)
-{
-    size_t length = strlen(name);
-    return length > 4 && length < FILES_NAME_SIZE && strcmp(name + length - 4, ".tmp") == 0;
-}
 
 static void note_snapshot(struct listing *listing, struct raft_position last)
 {
@@ -69,7 +64,7 @@ static void note_name(void *opaque, const char *name)
             listing->spares[listing->spare_count++] = number;
         else
             snprintf(listing->remove, sizeof(listing->remove), "%.39s", name);
-    } else if (wal_recover_is_temporary(name)) {
+    } else if (wal_file_kind_of(name) == WAL_FILE_TEMPORARY) {
         snprintf(listing->remove, sizeof(listing->remove), "%.39s", name);
     }
 }

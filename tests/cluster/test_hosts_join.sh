@@ -198,10 +198,15 @@ check "the others don't know it any more" await left_two
 ferryd_kill 3
 : >"$work/log3"
 mkdir -p "$work/data3/history" "$work/data3/history-copies" "$work/data3/lost+found"
-touch "$work/data3/history/host" "$work/data3/history-copies/machine" "$work/data3/lost+found/found"
+touch "$work/data3/history/host" "$work/data3/history-copies/machine"
+own_files="backup.tmp db.img history/notes lost+found/found snap-shot tls/web.key wal-nut"
+(cd "$work/data3" && touch $own_files)
 rm "$work/data3/tls/ca.pem" # as after a cluster with --insecure, which must not decide about the next one
 ferryd_start 3 --name other
 check "it can join a cluster again" await is_waiting 3
-check "and has kept nothing" test ! -e "$work/data3/host-id" -a ! -e "$work/data3/history/host"
-check "but directories that aren't its own" test -e "$work/data3/lost+found/found"
+files_of_host() { (cd "$work/data3" && find . -type f ! -name '.*' | cut -c3- | LC_ALL=C sort | xargs); }
+says "and has kept only the operator's files" 0 "$own_files" files_of_host
+has_own_files() { (cd "$work/data3" && ls $own_files >/dev/null); }
+check "it sets up a new cluster" quiet on 3 cluster init
+check "whose store leaves those files alone" has_own_files
 finish
