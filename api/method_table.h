@@ -187,7 +187,12 @@ const struct api_method_entry api_methods[] = {
             {"peers", API_OBJECTS, "", .fields = image_peer_fields})},
     {"vm.start", CHANGE(api_vm_start, api_read_tenant), API_OPERATOR, .for_tenants = true,
      .verb = "POST", .path = "/v1/machines/{name}/start", .operation = true,
-     .summary = "Starts a machine: its desired state becomes `running`.", PARAMS(MACHINE, REVISION),
+     .summary = "Starts a machine: its desired state becomes `running`.",
+     PARAMS(
+         MACHINE, REVISION,
+         {"force", API_BOOLEAN,
+          "use the disks that its host has, even if they are older or other ones than it had last",
+          OPTIONAL}),
      RESULT(OPERATION)},
     {"vm.restore", CHANGE(api_vm_restore, api_read_tenant), API_OPERATOR, .verb = "POST",
      .path = "/v1/machines/{name}/restore",

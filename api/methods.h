@@ -153,6 +153,11 @@ int api_cpu_model_resolve(struct api_call *call, json_t *description);
 // Notes in a description with an image which hosts have that, for placement.
 void api_image_add_holders(struct api_call *call, json_t *description);
 
+// Fails if the machine has snapshots that it wouldn't find with the description `next` (JSON text,
+// or NULL). Only then does it ask the machine's host.
+int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
+                               const char *next);
+
 // The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
 // After api_departure_begin(), the caller compares and writes the machine's record.
 int api_departure_begin(struct api_call *call, const struct machine_entry *entry, const char *to,

@@ -21,8 +21,8 @@ static const struct option_spec options[] = {
                 "use this terminal as the guest's console, as `ferry run` does", .letter = 'a',
                 .scope = OPTION_HERE),
     FLAG_OPTION("force", struct start_options, force,
-                "start it even if it was migrated to another host: only if it is gone there",
-                .scope = OPTION_HERE),
+                "start it even if it was migrated to another host: only if it is gone there. In a "
+                "cluster: even if its disks are older or other ones than it had last"),
     FLAG_OPTION(
         "at-boot", struct start_options, at_boot,
         "start all machines whose --restart policy says so: for a service that runs at boot",
@@ -137,6 +137,7 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     char **names = o->vm.common.arguments;
     int status = STATUS_OK;
     o->vm.wait |= !command->cluster_only;
+    o->vm.any_disks = o->force;
     if (o->at_boot ? *names || o->attach || o->force : !*names)
         return options_usage_error(command, "give names, or only --at-boot");
     if (o->at_boot)

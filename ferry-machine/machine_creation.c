@@ -16,6 +16,7 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_guard.h"
+#include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
 #include "host/machines/keeper.h"
 #include "host/machines/machine_files.h"
@@ -88,18 +89,17 @@ int machine_creation_console(struct process *p, struct error *err)
     return r;
 }
 
-// An epoch could claim an undecided copy, but only that of the holder has become the disk.
-static int machine_creation_check_copies(const struct process *p, struct error *err)
+// Gives the disks their identities, and keeps deletions away from the copies that arrive.
+static int machine_creation_identify_disks(struct process *p, struct error *err)
 {
-    for (unsigned i = 0; p->request->holder && i < p->config->disk_count; i++) {
-        const char *path = p->config->disks[i].path;
-        if (disk_epoch_find_copy(path, &p->config->uuid) == DISK_COPY_UNDECIDED)
-            return error_set(err, ESTALE,
-                             "a migration has given up this copy of the disk, which is on host "
-                             "'%s': put a backup in the place of '%s' and its '.epoch'",
-                             p->request->holder, path);
-    }
-    return 0;
+    const struct start_request *request = p->request;
+    int r = 0;
+    for (unsigned i = 0; i < p->config->disk_count && !r; i++)
+        if (request->arrival.new_disks & 1u << i && p->files.epoch_fds[i] >= 0)
+            r = managed_disk_hold(p->files.epoch_fds[i], p->config->disks[i].path, err);
+    return r ? r
+             : managed_disks_identify(p->config, request->expected, request->lease->new_disks,
+                                      request->lease->epoch, err);
 }
 
 static int open_epochs(struct process *p, struct error *err)
@@ -107,9 +107,9 @@ static int open_epochs(struct process *p, struct error *err)
     const struct machine_lease_params *lease = p->request->lease;
     if (!lease)
         return disk_guard_nbd_check_unmanaged(p->config, err);
-    int r = machine_creation_check_copies(p, err);
+    int r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
     if (!r)
-        r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
+        r = machine_creation_identify_disks(p, err);
     if (!r && lease->trace[0])
         r = execution_trace_open(&p->trace, lease->trace, &lease->uuid, err);
     return r;
@@ -332,7 +332,9 @@ int machine_creation_machine(struct process *p, struct error *err)
     int created = machine_files_create_disks(p->config, create, err);
     if (created < 0)
         return created;
-    int r = start_keeper(p, (unsigned)created, err);
+    int r = p->request->lease ? managed_disks_label_created(p->config, (unsigned)created, err) : 0;
+    if (!r)
+        r = start_keeper(p, (unsigned)created, err);
     if (r) {
         machine_files_undo_disks(p->config, (unsigned)created);
         return r;

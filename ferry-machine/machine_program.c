@@ -12,6 +12,7 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "ferry-machine/machine_launch.h"
 #include "ferry-machine/receiver_command.h"
+#include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
 
 // A start request as it was read. Its texts belong to the document.
@@ -19,6 +20,7 @@ struct machine_order {
     json_t *document, *answer;
     struct start_request request;
     struct machine_lease_params lease;
+    struct disk_expectation expected;
     struct grants grants; // its `devices` are the description
 };
 
@@ -107,6 +109,23 @@ static void machine_program_on_started(void *answer, const char *name)
     json_object_set_new(answer, "name", json_string(name));
 }
 
+static void machine_program_read_expectation(struct machine_order *order)
+{
+    struct disk_expectation *expected = &order->expected;
+    const char *holder = text_of(order->document, "holder"); // from ferryd 0.2.0
+    disk_expectation_from_json(expected, json_object_get(order->document, "expected"));
+    expected->machine = order->lease.uuid;
+    if (holder)
+        snprintf(expected->holder, sizeof(expected->holder), "%s", holder);
+    // When disks arrive, their source is using them under the epoch before this one.
+    if (json_object_get(order->document, "receive"))
+        *expected = (struct disk_expectation){
+            .machine = order->lease.uuid,
+            .is_in_use = true,
+            .record = {.epoch = order->lease.epoch - 1,
+                       .forgotten_from = expected->record.forgotten_from}};
+}
+
 static int machine_program_read_request(struct machine_order *order, struct error *err)
 {
     const json_t *document = order->document, *lease = json_object_get(document, "lease");
@@ -123,7 +142,7 @@ static int machine_program_read_request(struct machine_order *order, struct erro
                                       .offline = machine_program_flag(document, "offline"),
                                       .record = (int)json_field_number(document, "record"),
                                       .lease = lease ? &order->lease : NULL,
-                                      .holder = text_of(document, "holder"),
+                                      .expected = &order->expected,
                                       .sandbox_off = machine_program_flag(document, "sandbox_off")};
     if (!request->command) {
         request->started = machine_program_on_started;
@@ -134,7 +153,11 @@ static int machine_program_read_request(struct machine_order *order, struct erro
     int r = machine_program_read_description(order, err);
     if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)
         r = error_set_errno(err, errno, "the record of the start request");
-    return r || !lease ? r : machine_program_read_lease(lease, &order->lease, err);
+    if (r || !lease)
+        return r;
+    r = machine_program_read_lease(lease, &order->lease, err);
+    machine_program_read_expectation(order);
+    return r;
 }
 
 // ---- where the machine comes from ----
@@ -192,6 +215,18 @@ static int machine_program_receive(const struct machine_order *order, const json
                                   : machine_program_listen(&receiver, order->answer, err);
 }
 
+// `state` is as for cluster_restore_before_start().
+static int machine_program_check_disks(struct machine_order *order, char state[PATH_MAX],
+                                       struct error *err)
+{
+    struct machine_config *config = &order->grants.devices;
+    int r = managed_disks_check(config, &order->expected, order->lease.new_disks, err);
+    if (r)
+        return r;
+    managed_disks_read_identities(config);
+    return cluster_restore_before_start(config, text_of(order->document, "restore"), state, err);
+}
+
 static int machine_program_start(struct machine_order *order, struct error *err)
 {
     const json_t *document = order->document, *place = json_object_get(document, "receive");
@@ -207,8 +242,7 @@ static int machine_program_start(struct machine_order *order, struct error *err)
     // Only ferryd's requests say whether the machine's disks are being restored.
     bool is_ferryds = order->request.lease && !json_object_get(document, "grants") &&
                       !machine_program_flag(document, "checked");
-    if (is_ferryds &&
-        cluster_restore_before_start(config, text_of(document, "restore"), state, err))
+    if (is_ferryds && machine_program_check_disks(order, state, err))
         return STATUS_FAILED;
     if (*state)
         snapshot = state;

@@ -65,8 +65,10 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
 static struct arrival plan_pool_arrival(const struct start_request *request, uint64_t size_limit)
 {
     const struct machine_config *devices = &request->grants->devices;
-    struct arrival arrival = {
-        .new_disks = request->lease->new_disks, .lease = request->lease, .size_limit = size_limit};
+    struct arrival arrival = {.new_disks = request->lease->new_disks,
+                              .lease = request->lease,
+                              .expected = request->expected,
+                              .size_limit = size_limit};
     for (unsigned i = 0; i < devices->disk_count; i++) {
         const struct disk_config *disk = &devices->disks[i];
         if (disk->read_only && access(disk->path, F_OK) == 0 &&

@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/member/host_files.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "store/net/certificates.h"
 #include "store/state/backup.h"
@@ -81,6 +82,7 @@ static void free_owner(const struct restoring *restoring, union record_value *va
     after.owner.ran = value->owner.ran;
     after.owner.new_disks = value->owner.new_disks;
     after.owner.holder = value->owner.holder;
+    after.owner.disks = own_disks_restore_record(&value->owner.disks);
     after.owner.copied = value->owner.copied;
     after.owner.restored = true;
     // Only there are the disks that it has in a host's own pool.

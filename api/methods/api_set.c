@@ -195,6 +195,8 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     if (!r && later)
         r = api_set_check_start(call, entry, &after);
     if (!r)
+        r = api_snapshots_check_change(call, entry, texts->next);
+    if (!r)
         r = api_check_texts(call, &after);
     if (r)
         return r;

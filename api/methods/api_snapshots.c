@@ -7,6 +7,7 @@
 #include "api/ask_worker.h"
 #include "api/methods.h"
 #include "api/reach.h"
+#include "base/json_fields.h"
 #include "cluster/records/own_disks.h"
 #include "vmm/runtime_dir.h"
 
@@ -64,11 +65,61 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     return call->result ? 0 : -call->err.code;
 }
 
+// Writes the directory of the first writable disk, as hosts find it: "POOL:", "POOL:DIR/" or
+// "/DIR/".
+static void api_snapshots_find_directory(const char *text, char out[PATH_MAX])
+{
+    json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
+    const json_t *disk;
+    size_t i;
+    out[0] = 0;
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        const char *path = json_field_text(disk, "path");
+        const char *end = strrchr(path, strchr(path, '/') ? '/' : ':');
+        if (!out[0] && end && !json_is_true(json_object_get(disk, "read_only")))
+            snprintf(out, PATH_MAX, "%.*s", (int)(end + 1 - path), path);
+    }
+}
+
+// Whether the machine would no longer find its snapshots with the description `next`.
+static bool api_snapshots_get_lost(const struct machine_entry *entry, const char *next,
+                                   char directory[PATH_MAX])
+{
+    char later[PATH_MAX];
+    api_snapshots_find_directory(entry->machine.description, directory);
+    api_snapshots_find_directory(next, later);
+    return next && directory[0] && strcmp(directory, later) != 0;
+}
+
+// If the host of the snapshots is lost, the operator must be able to name disks from a backup.
+int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
+                               const char *next)
+{
+    char directory[PATH_MAX];
+    json_auto_t *list = NULL;
+    if (!entry->owner.ran || !api_snapshots_get_lost(entry, next, directory))
+        return 0;
+    api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", entry->uuid), &list);
+    call->err = (struct error){0};
+    if (!json_array_size(json_object_get(list, "snapshots")) && !json_field_text(list, "busy")[0])
+        return 0;
+    return error_set(&call->err, EBUSY,
+                     "the snapshots of '%s' are in '%.100s', so its first writable disk must be "
+                     "there, too: remove the snapshots first (`ferry snapshot ls %s`)",
+                     entry->machine.name, directory, entry->machine.name);
+}
+
 // A snapshot needs a machine that runs or is stopped, and has disks by now.
 static int api_snapshots_refuse_state(struct api_call *call, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
     const char *name = entry->machine.name;
+    char directory[PATH_MAX];
+    if (api_snapshots_get_lost(entry, entry->machine.next, directory))
+        return error_set(
+            &call->err, EBUSY,
+            "'%s' loses the disk that would hold the snapshot at its next start: restart it first",
+            name);
     if (!owner->ran)
         return error_set(&call->err, EBUSY, "'%s' hasn't run yet, so there is nothing to save",
                          name);

@@ -393,9 +393,34 @@ static int change_desired_state(struct api_call *call, struct change *change,
     return 0;
 }
 
+// A forced start that was given up must not force the next one.
+static int api_vm_force_start(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    const bool force = json_is_true(json_object_get(call->params, "force"));
+    if (!entry)
+        return -call->err.code;
+    const bool is_stopped =
+        entry->owner.stage == OWNER_NONE && entry->machine.desired == DESIRED_STOPPED;
+    if (force && call->caller->tenant[0])
+        return error_set(&call->err, EPERM, "only an operator of the cluster can force a start");
+    if (force && !is_stopped)
+        return error_set(&call->err, EBUSY,
+                         "'%s' isn't stopped: `ferry vm stop %s --wait` does that",
+                         entry->machine.name, entry->machine.name);
+    if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
+        return 0;
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+    *owner = entry->owner;
+    owner->disks.is_forced = force;
+    return 0;
+}
+
 int api_vm_start(struct api_call *call, struct change *change)
 {
-    return change_desired_state(call, change, DESIRED_RUNNING);
+    int r = api_vm_force_start(call, change);
+    return r ? r : change_desired_state(call, change, DESIRED_RUNNING);
 }
 
 int api_vm_stop(struct api_call *call, struct change *change)

@@ -9,7 +9,9 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/origins.h"
 #include "host/disks/disk_guard.h"
+#include "host/disks/managed_disks.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
@@ -87,6 +89,21 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     return r;
 }
 
+// A process of version 0.2.0 reports no identities, and would refuse a disk that has one.
+static int record_device_identify(struct control_client *machine, struct machine_config *config,
+                                  unsigned created, struct error *err)
+{
+    const struct disk_expectation expected = {.machine = config->uuid};
+    json_auto_t *query = NULL;
+    int r = control_client_call(machine, "query", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &query, err);
+    if (r || !json_object_get(query, "disk_identities"))
+        return r;
+    // A disk with the present epoch continues its branch: the machine has it, or has just had it.
+    uint64_t epoch = json_field_number(json_object_get(query, "lease"), "epoch");
+    r = managed_disks_label_created(config, created, err);
+    return r ? r : managed_disks_identify(config, &expected, UINT32_MAX, epoch - 1, err);
+}
+
 static int plug_disk(struct control_client *machine, struct machine_config *config,
                      struct error *err)
 {
@@ -94,7 +111,9 @@ static int plug_disk(struct control_client *machine, struct machine_config *conf
     int created = machine_files_create_disks(config, UINT32_MAX, err);
     if (created < 0)
         return created;
-    int r = device_call_add_disk(machine, config, 0, true, true, &result, err);
+    int r = record_device_identify(machine, config, (unsigned)created, err);
+    if (!r)
+        r = device_call_add_disk(machine, config, 0, true, true, &result, err);
     if (r == -EREMOTEIO) // the machine has refused it, so nothing uses the image
         machine_files_undo_disks(config, (unsigned)created);
     return r;

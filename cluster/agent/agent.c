@@ -212,9 +212,11 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
     *owner = (struct owner_record){.epoch = s->owner->epoch,
                                    .ran = s->owner->ran,
                                    .holder = s->owner->holder,
+                                   .disks = s->owner->disks,
                                    .copied = s->owner->copied,
                                    .restored = s->owner->restored,
                                    .pending_cleanup = owner->pending_cleanup};
+    owner->disks.is_forced &= should_run(s->entry) && !stop_desired;
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
     // An offline migration that has failed stays in the record, for clients and for the next try.
     enum migration_stage stage = s->owner->migration.stage;
@@ -298,6 +300,14 @@ static bool has_another_holder(const struct step *s)
            own_disks_holder_is_replaced(s->view, owner);
 }
 
+// Whether the record lacks the disks that the process has claimed, or their new state.
+static bool agent_disk_record_is_behind(const struct step *s)
+{
+    const struct disk_record *record = &s->owner->disks;
+    return record->is_forced || (s->local->writes_disks && record->epoch != s->owner->epoch) ||
+           !recorded_disks_equal(&record->list, &s->local->identities);
+}
+
 // Records that the machine has run. From now on its disks must have epoch files.
 static enum agent_action commit_ran(struct step *s)
 {
@@ -306,6 +316,9 @@ static enum agent_action commit_ran(struct step *s)
     owner->ran = true;
     owner->restored = false;
     owner->new_disks = 0;
+    owner->disks.epoch = owner->epoch;
+    owner->disks.is_forced = false;
+    owner->disks.list = s->local->identities;
     own_disks_set_holder(owner,
                          s->local->has_own_disks ? record_view_host(s->view, s->self->host) : NULL);
     snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
@@ -408,6 +421,9 @@ static enum agent_action step_without_process(struct step *s)
     if (s->local->has_own_disks && s->local->end == END_CLEAN &&
         s->local->epoch == s->owner->epoch && (!s->owner->ran || has_another_holder(s)))
         return commit_ran(s);
+    if (s->local->end == END_CLEAN && s->local->epoch == s->owner->epoch &&
+        s->owner->disks.is_forced)
+        return commit_ran(s); // its disks are on a new branch
     if (!should_run(s->entry) || host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
@@ -489,8 +505,8 @@ static enum agent_action step_started(struct step *s)
         if (s->owner->migration.stage == MIGRATION_DONE)
             return commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
         // Also before a migration: without it, another start would make new disks.
-        if (s->local->ran &&
-            (!s->owner->ran || s->owner->restored || s->owner->new_disks || has_another_holder(s)))
+        if (s->local->ran && (!s->owner->ran || s->owner->restored || s->owner->new_disks ||
+                              has_another_holder(s) || agent_disk_record_is_behind(s)))
             return commit_ran(s);
         if (s->owner->migration.stage != MIGRATION_NONE &&
             s->owner->migration.stage != MIGRATION_ABORTED)

@@ -65,8 +65,10 @@ struct local_view {
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not
     // known.
     uint64_t stopped_at;
-    uint64_t disk_mib;           // with `ran`: size of its writable disks
-    char disks[DISK_SIZES_SIZE]; // of each; "": its process has an older version
+    uint64_t disk_mib;                // with `ran`: size of its writable disks
+    char disks[DISK_SIZES_SIZE];      // of each; "": its process has an older version
+    bool writes_disks;                // with `ran`: it has claimed writable disks
+    struct recorded_disks identities; // of these
 };
 
 // What the agent remembers about a machine between two steps.

@@ -102,12 +102,11 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         .offline = entry->owner.offline,
         .restore = machine->restore,
         .force = machine->restore_force,
+        .expected = own_disks_expect(&driver->view, entry, driver->host),
         .new_disks = entry->owner.ran ? entry->owner.new_disks : UINT32_MAX,
     };
-    const char *holder = own_disks_holder(&entry->owner);
-    // After a restore only an operator knows the holder.
-    if (!entry->owner.restored && strcmp(holder, driver->host) != 0)
-        start.holder = holder;
+    if (!own_disks_may_be_created(&entry->owner))
+        start.new_disks = 0;
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
     slot->migration_failure[0] = 0;
     slot->report.reason[0] = 0; // why the process before has ended
@@ -177,6 +176,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .deadline_ns = self->deadline,
         .unbounded = owner->unbounded,
         .offline = owner->offline,
+        .expected = own_disks_expect(&driver->view, entry, driver->host),
         .from_cluster = owner_is_arriving(owner),
         .new_disks = owner_is_arriving(owner)
                          ? UINT32_MAX

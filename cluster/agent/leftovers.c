@@ -18,7 +18,8 @@ static bool leftovers_confirm_record(struct agent_driver *driver, const struct m
 }
 
 static int leftovers_start(struct preparation *worker, struct local_machines *machines,
-                           const struct machine_entry *entry, struct error *err)
+                           const struct machine_entry *entry,
+                           const struct disk_expectation *expected, struct error *err)
 {
     json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
     json_auto_t *copies = json_array();
@@ -27,12 +28,14 @@ static int leftovers_start(struct preparation *worker, struct local_machines *ma
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const char *name = json_string_value(json_object_get(disk, "path"));
-        if (facts_pool_has_copies(facts_find_pool(machines->facts, name)) &&
+        if (!json_is_true(json_object_get(disk, "read_only")) &&
+            facts_pool_has_copies(facts_find_pool(machines->facts, name)) &&
             facts_resolve(machines->facts, name, path, NULL) == 0)
-            json_array_append_new(copies, json_string(path));
+            json_array_append_new(copies, json_pack("{s:s, s:i}", "path", path, "number",
+                                                    (int)own_disks_number_of(disk, i)));
     }
     json_t *task =
-        json_pack("{s:O, s:I}", "given_up", copies, "epoch", (json_int_t)entry->owner.epoch);
+        json_pack("{s:O, s:o}", "copies", copies, "expected", disk_expectation_to_json(expected));
     return preparation_remove(worker, machines, entry->uuid, task, err);
 }
 
@@ -51,11 +54,15 @@ void leftovers_poll(struct preparation *worker, struct agent_driver *driver,
         worker->done = false;
         return;
     }
-    if (worker->done)
+    // A complete copy stays until the holder is seen to use the disk, so that needs another check.
+    const struct disk_expectation expected = own_disks_expect(&driver->view, entry, driver->host);
+    if (worker->done && (worker->had_proof || !expected.is_in_use))
         return;
     driver->busy = true;
-    if (leftovers_confirm_record(driver, entry) &&
-        leftovers_start(worker, &driver->local, entry, &err)) {
+    if (!leftovers_confirm_record(driver, entry))
+        return;
+    worker->had_proof = expected.is_in_use;
+    if (leftovers_start(worker, &driver->local, entry, &expected, &err)) {
         log_warning("machine %s: a copy that was given up stays: %s", entry->uuid, err.message);
         worker->done = true;
     }

@@ -268,6 +268,8 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
     uint64_t disks = (uint64_t)json_integer_value(json_object_get(query, "disk_bytes"));
     report->view.disk_mib = (disks + (1 << 20) - 1) >> 20;
+    report->view.writes_disks = disks;
+    recorded_disks_from_json(&report->view.identities, json_object_get(query, "disk_identities"));
     list_disks(json_object_get(query, "disk_sizes"), report->view.disks);
     if (strcmp(state, "lease-lost") == 0)
         report->view.process = LOCAL_LOST;
@@ -504,8 +506,9 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
         json_object_set_new(origin, "offline", json_true());
     }
     json_t *document =
-        description ? json_pack("{s:s, s:o, s:o}", "runtime_dir", machines->dir.path, "description",
-                                description, "lease", lease_of(machines, start))
+        description ? json_pack("{s:s, s:o, s:o, s:o}", "runtime_dir", machines->dir.path,
+                                "expected", disk_expectation_to_json(&start->expected),
+                                "description", description, "lease", lease_of(machines, start))
                     : NULL;
     // Without its origin, the machine would start anew, perhaps while it runs on another host.
     if (json_object_update(document, origin) != 0) {
@@ -537,8 +540,6 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
         origin = json_pack("{s:s}", "restore", start->restore);
     else if (!(r = origins_resolve(machines->facts, start->origins, start->restore, snapshot, err)))
         origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
-    if (start->holder)
-        json_object_set_new(origin, "holder", json_string(start->holder));
     if (!r)
         r = request_start(machines, spawn, start, origin, err);
     if (r)

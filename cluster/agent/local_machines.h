@@ -15,6 +15,7 @@
 
 #include "cluster/agent/agent.h"
 #include "cluster/agent/process_search.h"
+#include "host/disks/disk_evidence.h"
 #include "vmm/runtime_dir.h"
 
 struct local_link;
@@ -75,8 +76,8 @@ struct local_start {
     bool force;          // restore it also if a disk has changed since
     // One bit for each disk that it hasn't used before. A receiver gets copies of these.
     uint32_t new_disks;
-    const char *holder; // another host that has its own disks (own_disks.h), or NULL
-    bool from_cluster;  // a receiver's source is in another cluster, and connects through ferryd
+    struct disk_expectation expected;
+    bool from_cluster; // a receiver's source is in another cluster, and connects through ferryd
 };
 // Writes the path of the socket that leads a machine to another cluster (departure.h). Returns 0 or
 // -ENAMETOOLONG.

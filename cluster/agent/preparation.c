@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/early_start.h"
 #include "host/pools/pools.h"
@@ -25,14 +26,15 @@ static json_t *preparation_describe(const struct local_machines *machines,
     const struct owner_record *owner = &entry->owner;
     json_t *description = json_loads(machine->next ? machine->next : machine->description, 0, NULL);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
-    json_auto_t *volumes = facts_list_volumes(machines->facts, description, disks);
+    json_auto_t *volumes = facts_list_volumes(machines->facts, description,
+                                              own_disks_may_be_created(owner) ? disks : 0);
     json_object_del(description, "volumes"); // whoever made the description can't choose places
     if (json_array_size(volumes))
         json_object_set(description, "volumes", volumes);
     json_object_del(description, "restore");
     if (cluster_restore_is_named(machine->restore))
         json_object_set_new(description, "restore", json_string(machine->restore));
-    if (owner->ran)
+    if (owner->ran || !own_disks_may_be_created(owner))
         json_object_del(description, "image");
     return description;
 }

@@ -13,9 +13,10 @@
 #include "cluster/agent/local_machines.h"
 
 struct preparation {
-    pid_t pid;  // 0: it doesn't run
-    bool done;  // the machine can start
-    bool fills; // the last program was only needed to complete the disk
+    pid_t pid;      // 0: it doesn't run
+    bool done;      // the machine can start
+    bool fills;     // the last program was only needed to complete the disk
+    bool had_proof; // of leftovers.h: the holder was using the disks when the last program began
     uint64_t fill_again_ns;
     uint64_t mod;                // of the machine's record that it works for, or has worked for
     int errors, output;          // its standard error and standard output, while it runs

@@ -49,6 +49,7 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
     new->ran = old->ran;
     new->new_disks = old->new_disks;
     new->holder = old->holder;
+    new->disks = old->disks;
     new->copied = old->copied;
     new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);

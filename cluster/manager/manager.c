@@ -229,6 +229,7 @@ static struct owner_record *manager_change_owner(struct record_view *view,
     new->ran = old->ran;
     new->new_disks = old->new_disks;
     new->holder = old->holder;
+    new->disks = old->disks;
     new->copied = old->copied;
     new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);

@@ -15,8 +15,10 @@ enum {
     DECODED_MAX = 2 << 20,           // bytes of records for one answer; the member's loop waits
 };
 
-// JSON needs up to 6 bytes for a character. The rest is for the names of the fields.
-_Static_assert(6 * sizeof(struct owner_record) + 4096 <= PART_RECORD_MAX &&
+// JSON needs up to 6 bytes for a character, and 4 for a byte of the list of disks. The rest is for
+// the names of the fields.
+_Static_assert(6 * sizeof(struct owner_record) - 2 * sizeof(struct disk_record) + 2048 <=
+                       PART_RECORD_MAX &&
                    6 * sizeof(struct tombstone_record) + 4096 <= PART_RECORD_MAX,
                "real records must stay below the limit");
 

@@ -1,7 +1,10 @@
 #include "cluster/records/own_disks.h"
 
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
 
@@ -97,4 +100,40 @@ const char *own_disks_occupied_host(const struct record_view *view,
                                     const struct machine_entry *entry)
 {
     return own_disks_must_leave(view, entry) ? own_disks_holder(&entry->owner) : entry->owner.host;
+}
+
+struct disk_expectation own_disks_expect(const struct record_view *view,
+                                         const struct machine_entry *entry, const char *host)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *holder = own_disks_holder(owner);
+    struct disk_expectation expected = {.record = owner->disks,
+                                        .is_restored = owner->restored,
+                                        .is_in_use = owner->stage == OWNER_STARTED &&
+                                                     owner->disks.epoch == owner->epoch &&
+                                                     !record_view_owner_is_over(view, owner)};
+    uuid_parse(entry->uuid, &expected.machine);
+    if (strcmp(holder, host) != 0)
+        snprintf(expected.holder, sizeof(expected.holder), "%s", holder);
+    return expected;
+}
+
+bool own_disks_may_be_created(const struct owner_record *owner)
+{
+    return !owner->restored || owner->disks.is_forced;
+}
+
+struct disk_record own_disks_restore_record(const struct disk_record *saved)
+{
+    struct disk_record record = *saved;
+    record.is_forced = false;
+    if (!record.forgotten_from)
+        record.forgotten_from = record.epoch ? record.epoch : 1;
+    return record;
+}
+
+unsigned own_disks_number_of(const json_t *disk, size_t index)
+{
+    const char *id = json_field_text(disk, "id");
+    return (unsigned)(strncmp(id, "disk", 4) == 0 ? strtoul(id + 4, NULL, 10) : index);
 }

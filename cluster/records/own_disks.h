@@ -8,6 +8,7 @@
 #include <jansson.h>
 
 #include "cluster/records/view.h"
+#include "host/disks/disk_evidence.h"
 
 // Whether the description (JSON text, or NULL) has such disks on the host with these facts.
 bool own_disks_exist(const json_t *facts, const char *description);
@@ -34,3 +35,14 @@ bool own_disks_are_drained(const struct host_entry *host);
 // must leave. "" if there is none.
 const char *own_disks_occupied_host(const struct record_view *view,
                                     const struct machine_entry *entry);
+
+// Returns what the records say about the machine's disks, for this host.
+struct disk_expectation own_disks_expect(const struct record_view *view,
+                                         const struct machine_entry *entry, const char *host);
+// Whether a start may make the disks that the machine has never used. A record from a backup can't
+// prove that: they may have been made and filled since, on any host.
+bool own_disks_may_be_created(const struct owner_record *owner);
+// Returns what a cluster that is restored from a backup keeps of this record.
+struct disk_record own_disks_restore_record(const struct disk_record *saved);
+// Returns the number in the ID of the disk at this index of a description.
+unsigned own_disks_number_of(const json_t *disk, size_t index);

@@ -566,6 +566,8 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
     if (kind == RECORD_OWNER && value->owner.migration.stage != MIGRATION_NONE)
         r = json_object_set_new(object, "migration",
                                 encode_fields(migration_fields, &value->owner.migration));
+    if (!r && kind == RECORD_OWNER && !disk_record_is_empty(&value->owner.disks))
+        r = json_object_set_new(object, "disks", disk_record_to_json(&value->owner.disks));
     const struct cleanup_hosts *pending_cleanup =
         pending_cleanup_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && pending_cleanup && pending_cleanup->count)
@@ -590,6 +592,8 @@ static int decode_rest(enum record_kind kind, const json_t *object, union record
     part = json_object_get(object, "migration");
     if (!r && kind == RECORD_OWNER && part)
         r = decode_fields(migration_fields, part, &value->owner.migration, err);
+    if (kind == RECORD_OWNER)
+        disk_record_from_json(&value->owner.disks, json_object_get(object, "disks"));
     part = json_object_get(object, "usage");
     struct usage *usage = usage_of(kind, value);
     if (!r && usage && part)

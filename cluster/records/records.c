@@ -88,12 +88,15 @@ void machine_record_advance(struct machine_record *machine)
     machine->next_memory = 0;
 }
 
-static bool has_run_with(const json_t *description, uint32_t new_disks, const json_t *path)
+// A disk that was read-only hasn't been claimed, so it is new when it becomes writable.
+static bool has_run_with(const json_t *description, uint32_t new_disks, const json_t *next)
 {
     const json_t *disk;
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        if (json_equal(json_object_get(disk, "path"), path))
+        if (json_equal(json_object_get(disk, "path"), json_object_get(next, "path")) &&
+            json_is_true(json_object_get(disk, "read_only")) <=
+                json_is_true(json_object_get(next, "read_only")))
             return !(new_disks >> i & 1);
     }
     return false;
@@ -110,7 +113,7 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
     size_t i;
     // Without memory no disk counts as new: then a start may fail, but makes no empty disk.
     json_array_foreach (now ? json_object_get(next, "disks") : NULL, i, disk) {
-        if (i < 32 && !has_run_with(now, new_disks, json_object_get(disk, "path")))
+        if (i < 32 && !has_run_with(now, new_disks, disk))
             found |= UINT32_C(1) << i;
     }
     return found;

@@ -21,6 +21,7 @@
 
 #include "base/error.h"
 #include "base/ids.h"
+#include "host/disks/disk_record.h"
 #include "store/state/store.h"
 
 enum {
@@ -301,6 +302,7 @@ struct owner_record {
     // paused from their start, and end with the migration.
     bool offline;
     struct disk_holder holder;
+    struct disk_record disks;
     // Migrations have copied its disks, so other hosts than the holder may have old ones.
     bool copied;
     // This record is from a backup, so the machine may have been on another host since. An operator

@@ -11,13 +11,14 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
-#include "base/files/sync_directory.h"
 #include "base/text/base64.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/disk_filler.h"
 #include "cluster/worker/early_start.h"
 #include "devices/block/block_image.h"
+#include "host/disks/disk_files_managed.h"
+#include "host/disks/managed_disks.h"
 #include "host/images/sparse.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
@@ -67,40 +68,15 @@ static void show_progress(const struct image_progress *progress, void *opaque)
 // ---- new files ----
 
 // Chooses the path under which this host writes the file, and removes what a process left there
-// that was killed. -EAGAIN if another process of this host writes it.
+// that was killed. -EBUSY if another process of this host writes it.
 static int begin_file(const char *path, char unfinished[PATH_MAX], struct error *err)
 {
     char host[65] = "";
     gethostname(host, sizeof(host) - 1);
     if (snprintf(unfinished, PATH_MAX, "%s.%s.new", path, host) >= PATH_MAX)
         return error_set(err, ENAMETOOLONG, "'%s'", path);
-    auto_close int fd = path_open(unfinished, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0);
-    if (fd < 0)
-        return fd == -ENOENT ? 0 : error_set_errno(err, -fd, "'%s'", unfinished);
-    int r = block_image_lock(fd, unfinished, false, err);
-    if (!r && (r = path_remove(unfinished)))
-        error_set_errno(err, -r, "removing '%s'", unfinished);
-    return r;
-}
-
-// Gives the complete file its name, unless another host was faster.
-static int finish_file(const char *unfinished, const char *path, struct error *err)
-{
-    int fd = path_open(unfinished, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
-    int r = fd < 0 ? fd : fsync(fd) != 0 ? -errno : 0;
-    if (fd >= 0)
-        close(fd);
-    const char *from = "", *to = strrchr(path, '/') + 1;
-    auto_close int dir = r ? r : path_open_parent(unfinished, &from);
-    r = dir < 0 ? dir : 0;
-    // Some file systems, such as NFS, can only do this with a second link.
-    if (!r && renameat2(dir, from, dir, to, RENAME_NOREPLACE) != 0 && errno != EEXIST &&
-        linkat(dir, from, dir, to, 0) != 0 && errno != EEXIST)
-        r = -errno;
-    path_remove(unfinished);
-    if (!r)
-        r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
+    const struct disk_facts facts = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    return disk_files_delete(unfinished, &facts, err);
 }
 
 static bool cluster_disk_exists(const char *path)
@@ -163,7 +139,7 @@ static int make_seed(struct preparation *p, struct error *err)
     int r = begin_file(path, unfinished, err);
     if (!r)
         r = cluster_disk_write_seed(p, unfinished, err);
-    return r ? r : finish_file(unfinished, path, err);
+    return r ? r : disk_files_publish(unfinished, path, err);
 }
 
 // ---- the disk ----
@@ -199,10 +175,10 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
     r = block_image_lock(fd, unfinished, false, err);
     if (!r)
         r = cluster_disk_copy_image(p, image, fd, size, err);
-    if (r)
-        path_remove(unfinished);
-    else
-        r = finish_file(unfinished, path, err);
+    if (!r)
+        return disk_files_publish(unfinished, path, err);
+    block_image_unlock(fd);
+    disk_files_undo_creation(unfinished);
     return r;
 }
 
@@ -294,6 +270,7 @@ int cluster_disk_make(json_t *description, cluster_image_source *source, struct 
         r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
     if (!r && p.image)
         r = pull_and_make(&p, err);
+    managed_disks_read_identities(&p.config);
     if (!r && json_is_string(restore))
         r = cluster_restore_disks(&p.config, json_string_value(restore), err);
     machine_config_free(&p.config);
@@ -305,55 +282,6 @@ int cluster_disk_make(json_t *description, cluster_image_source *source, struct 
 
 // ---- after the machine's deletion ----
 
-// Removes a disk with its epoch file, if it is there. A machine from another cluster has further
-// ones than the first: "disk1", "disk2", ...
-static int cluster_disk_remove_one(int directory, const char *name, unsigned number,
-                                   const struct uuid *uuid, struct error *err)
-{
-    char path[PATH_MAX], files[2][32];
-    snprintf(files[0], sizeof(files[0]), "disk%.0u", number);
-    snprintf(files[1], sizeof(files[1]), "disk%.0u.epoch", number);
-    if (snprintf(path, sizeof(path), "%s/%s", name, files[0]) >= (int)sizeof(path))
-        return error_set(err, ENAMETOOLONG, "'%s'", name);
-    bool exists = faccessat(directory, files[0], F_OK, AT_SYMLINK_NOFOLLOW) == 0;
-    // What users have put there stays.
-    if (number && faccessat(directory, files[1], F_OK, AT_SYMLINK_NOFOLLOW) != 0)
-        return 0;
-    int r = exists ? volumes_may_remove(path, uuid, err) : 0;
-    for (size_t i = 0; i < 2 && !r; i++)
-        if (unlinkat(directory, files[i], 0) != 0 && errno != ENOENT)
-            r = error_set_errno(err, errno, "removing '%s/%s'", name, files[i]);
-    return r;
-}
-
-static int remove_all(int directory, const char *name, const struct uuid *uuid, struct error *err)
-{
-    char mark_name[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
-    const char *const names[] = {"disk" BLOCK_INCOMPLETE_DATA, "disk" BLOCK_INCOMPLETE_CHUNKS,
-                                 "seed.iso", "uefi-variables", mark_name};
-    uuid_format(uuid, mark_name + strlen(POOL_DIRECTORY_MARK));
-    if (faccessat(directory, mark_name, F_OK, AT_SYMLINK_NOFOLLOW) != 0)
-        return error_set(err, EPERM, "'%s' wasn't made for this machine", name);
-    int r = 0;
-    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && !r; i++)
-        r = cluster_disk_remove_one(directory, name, i, uuid, err);
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]) && !r; i++)
-        if (unlinkat(directory, names[i], 0) != 0 && errno != ENOENT)
-            r = error_set_errno(err, errno, "removing '%s/%s'", name, names[i]);
-    // What users have put there stays.
-    if (!r && rmdir(name) != 0 && errno != ENOTEMPTY && errno != EEXIST)
-        r = error_set_errno(err, errno, "removing '%s'", name);
-    return r;
-}
-
-static int remove_directory(const char *name, const struct uuid *uuid, struct error *err)
-{
-    auto_close int directory = open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
-    if (directory < 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", name);
-    return remove_all(directory, name, uuid, err);
-}
-
 int cluster_disk_remove(json_t *made, struct error *err)
 {
     struct uuid uuid;
@@ -361,15 +289,15 @@ int cluster_disk_remove(json_t *made, struct error *err)
     const char *directory = json_string_value(json_object_get(made, "directory"));
     if (!machine || uuid_parse(machine, &uuid))
         return error_set(err, EINVAL, "'%s' is not a UUID", machine ? machine : "");
+    struct disk_expectation expected;
+    disk_expectation_from_json(&expected, json_object_get(made, "expected"));
     int r = cluster_snapshots_remove_all(json_object_get(made, "disks"), &uuid, err);
     if (!r && directory)
-        r = remove_directory(directory, &uuid, err);
+        r = pool_remove_directory(directory, &uuid, volumes_may_remove, err);
     if (!r)
         r = volumes_remove(json_object_get(made, "pools"), &uuid, err);
     if (!r)
-        r = volumes_remove_given_up(json_object_get(made, "given_up"), &uuid,
-                                    (uint64_t)json_integer_value(json_object_get(made, "epoch")),
-                                    err);
+        r = volumes_remove_leftovers(json_object_get(made, "copies"), &expected, err);
     // whatever can't be removed
     return volumes_give_up(json_object_get(made, "disks"), &uuid, err) ? -err->code : r;
 }

@@ -12,10 +12,12 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/directory_names.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "devices/block/block_image.h"
+#include "host/disks/managed_disks.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
 #include "host/snapshots/snapshot_transfer.h"
@@ -30,18 +32,35 @@ enum {
 
 // ---- where they are ----
 
+#define PLACE_MARK ".ferry-"
+
 struct place {
     struct snapshot_home home;
     char directory[PATH_MAX];
 };
 
+// The disk that has given the directory its name may have left the machine. So any directory with
+// the machine's UUID counts, if it lies beside `disk`.
 static int place_name(const char *disk, const struct uuid *machine, char out[PATH_MAX],
                       struct error *err)
 {
-    char text[UUID_TEXT_SIZE];
-    return snprintf(out, PATH_MAX, "%s.ferry-%s", disk, uuid_format(machine, text)) < PATH_MAX - 128
-               ? 0
-               : error_set(err, ENAMETOOLONG, "'%.100s...'", disk);
+    char suffix[sizeof(PLACE_MARK) + UUID_TEXT_SIZE] = PLACE_MARK;
+    const char *file;
+    uuid_format(machine, suffix + strlen(suffix));
+    if (snprintf(out, PATH_MAX, "%s%s", disk, suffix) >= PATH_MAX - NAME_MAX - 128)
+        return error_set(err, ENAMETOOLONG, "'%.100s...'", disk);
+    if (access(out, F_OK) == 0)
+        return 0;
+    auto_close int parent = path_open_parent(disk, &file);
+    auto_free char **names = parent < 0 ? NULL : directory_names(parent, ".");
+    for (char **name = names; name && *name; name++) {
+        const char *end = strstr(*name, suffix);
+        if (end && !end[strlen(suffix)]) {
+            snprintf(out, PATH_MAX, "%.*s%s", (int)(file - disk), disk, *name);
+            break;
+        }
+    }
+    return 0;
 }
 
 static int place_find(struct place *place, const struct machine_config *config, const char *machine,
@@ -317,6 +336,7 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_config_from_json(&order.config, json_object_get(request, "description"), err);
     order_forget_unused_bases(&order.config);
+    managed_disks_read_identities(&order.config);
     if (!r && strcmp(action, "list") == 0)
         r = order_list(&order, place_find(&order.place, &order.config, machine, NULL) == 0, result,
                        err);
@@ -340,6 +360,7 @@ int cluster_snapshots_send(json_t *description, struct error *err)
     json_object_del(description, "image"); // only for cluster_disk_make()
     int r = machine_config_from_json(&config, description, err);
     if (!r && program_fork_detached() == 0) {
+        managed_disks_read_identities(&config);
         snapshot_send_serve(SOCKET,
                             place_find(&place, &config, config.name, NULL) ? NULL : &place.home);
         _exit(0);

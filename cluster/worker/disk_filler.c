@@ -11,6 +11,7 @@
 #include "base/files/file_range.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
+#include "host/disks/disk_files_managed.h"
 #include "host/images/sparse.h"
 
 _Static_assert((int)BLOCK_INCOMPLETE_CHUNK == (int)PIECE_SIZE, "a piece is one chunk");
@@ -47,12 +48,6 @@ static int disk_filler_open_file(const char *path, const char *suffix, int flags
     char name[PATH_MAX];
     return path_open(block_incomplete_path(path, suffix, name),
                      flags | O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK, 0600);
-}
-
-static void disk_filler_remove_file(const char *path, const char *suffix)
-{
-    char name[PATH_MAX];
-    path_remove(block_incomplete_path(path, suffix, name));
 }
 
 static int disk_filler_lock(struct disk_filler *filler, int flags, struct error *err)
@@ -163,19 +158,16 @@ void disk_filler_tidy(const char *path)
         if (block_incomplete_write_header(chunks, &header))
             return;
     }
-    disk_filler_remove_file(path, BLOCK_INCOMPLETE_DATA);
-    disk_filler_remove_file(path, BLOCK_INCOMPLETE_CHUNKS);
+    disk_files_delete_side_file(path, BLOCK_INCOMPLETE_DATA, NULL);
+    disk_files_delete_side_file(path, BLOCK_INCOMPLETE_CHUNKS, NULL);
 }
 
 int disk_filler_finish(struct disk_filler *filler, struct error *err)
 {
-    char data[PATH_MAX];
-    int r =
-        path_rename(block_incomplete_path(filler->path, BLOCK_INCOMPLETE_DATA, data), filler->path);
-    if (r)
-        return error_set_errno(err, -r, "renaming '%s'", data);
-    disk_filler_tidy(filler->path);
-    return 0;
+    int r = disk_files_complete(filler->path, err);
+    if (!r)
+        disk_filler_tidy(filler->path);
+    return r;
 }
 
 // ---- the image ----

@@ -21,6 +21,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/managed_disks.h"
 #include "host/images/image_store.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
@@ -317,26 +318,13 @@ static int arrival_create_disk(struct migration_target *target, unsigned index, 
     return r;
 }
 
-// Removes what an earlier migration has left here.
-static int remove_outdated(const struct machine_lease_params *lease, const char *path,
-                           struct error *err)
-{
-    bool exists = access(path, F_OK) == 0 || disk_epoch_exists(path);
-    // The source uses the disk under the epoch before this one.
-    if (exists && !disk_epoch_is_outdated(path, &lease->uuid, lease->epoch - 1))
-        return error_set(
-            err, EEXIST,
-            "'%s' exists on this host, and isn't an old copy of the disk that arrives: "
-            "remove it, or rename it",
-            path);
-    return exists ? volumes_remove_copy(path, err) : 0;
-}
-
 // Until the copy is complete, no epoch can claim it.
-static int create_incomplete(const struct uuid *uuid, const char *path, struct error *err)
+static int create_incomplete(const struct machine_lease_params *lease, const char *path,
+                             struct error *err)
 {
     int fd = disk_epoch_open(-1, path, true, err);
-    int r = fd < 0 ? fd : disk_epoch_mark_copy(fd, uuid, DISK_COPY_INCOMPLETE, 0);
+    int r = fd < 0 ? fd
+                   : disk_epoch_mark_copy(fd, -1, &lease->uuid, DISK_COPY_INCOMPLETE, lease->epoch);
     if (fd < 0)
         return r;
     close(fd);
@@ -356,9 +344,13 @@ static int create_named(const char *path, uint64_t size, struct error *err)
 }
 
 // Frees the disk's path in a pool, or in the directory of a machine from an image.
-static int arrival_clear_place(const struct machine_lease_params *lease,
-                               const struct disk_config *disk, struct error *err)
+static int arrival_clear_place(const struct arrival *arrival, const struct disk_config *disk,
+                               bool *was_users, struct error *err)
 {
+    const struct machine_lease_params *lease = arrival->lease;
+    // A seed never changes, and the source has it.
+    const struct disk_facts seed = {
+        .state = DISK_STATE_OLD, .made_by_ferry = true, .relation = DISK_SAME};
     char directory[PATH_MAX];
     const char *path = disk->path;
     snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
@@ -368,9 +360,9 @@ static int arrival_clear_place(const struct machine_lease_params *lease,
     if (r)
         return r;
     if (disk->read_only)
-        return pool_is_seed(path, &lease->uuid) ? volumes_remove_copy(path, err) : 0;
-    r = remove_outdated(lease, path, err);
-    return r ? r : create_incomplete(&lease->uuid, path, err);
+        return pool_is_seed(path, &lease->uuid) ? disk_files_delete(path, &seed, err) : 0;
+    r = volumes_clear_for_arrival(disk, arrival->expected, was_users, err);
+    return r ? r : create_incomplete(lease, path, err);
 }
 
 // Creates a disk that gets all of its contents. Returns its descriptor, or -errno with a message.
@@ -422,6 +414,31 @@ static bool open_old_disk(const struct disk_config *old, struct block_files *fil
     return false;
 }
 
+// Gives the new copy its identity, and the owner and mode of the deleted file `old_fd` (-1: none).
+static int arrival_label_pool_disk(const struct disk_config *disk, int old_fd, bool was_users,
+                                   struct error *err)
+{
+    char old[32];
+    if (disk->read_only)
+        return 0;
+    snprintf(old, sizeof(old), "/proc/self/fd/%d", old_fd);
+    int r = old_fd < 0 ? 0 : disk_files_copy_access(old, disk->path);
+    return r ? error_set_errno(err, -r, "keeping the owner of '%s'", disk->path)
+             : managed_disk_label_copy(disk, !was_users, err);
+}
+
+// No old copy is deleted unless all disks can arrive.
+static int arrival_check_pool_disks(const struct arrival *arrival, struct migration_target *target,
+                                    struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    int r = arrival_check_size(arrival, target, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (arrival->new_disks & 1u << i && !config->disks[i].read_only)
+            r = volumes_check_arrival(&config->disks[i], arrival->expected, err);
+    return r;
+}
+
 static int arrival_create_pool_disk(const struct arrival *arrival, struct migration_target *target,
                                     unsigned index, struct error *err)
 {
@@ -438,10 +455,13 @@ static int arrival_create_pool_disk(const struct arrival *arrival, struct migrat
         before.base = NULL;
     struct block_files old;
     bool has_old = open_old_disk(&before, &old); // it gets removed
-    int r = arrival_clear_place(arrival->lease, disk, err);
+    bool was_users = false;
+    int r = arrival_clear_place(arrival, disk, &was_users, err);
     if (!r)
         r = arrival_has_base(disk, size) ? arrival_create_disk(target, index, disk->path, err)
                                          : arrival_create_whole(arrival, target, index, err);
+    if (!r)
+        r = arrival_label_pool_disk(disk, has_old ? old.fds[BLOCK_IN_IMAGE] : -1, was_users, err);
     if (!r && has_old)
         migration_target_use_old_disk(target, index, &old);
     else if (has_old)
@@ -576,7 +596,7 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
     if (!arrival->lease)
         return arrival->new_disks ? arrival_create_host_disks(arrival, target, runtime_dir, err)
                                   : 0;
-    int r = arrival_check_size(arrival, target, err);
+    int r = arrival_check_pool_disks(arrival, target, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         if (!(arrival->new_disks & 1u << i))
             continue;

@@ -22,8 +22,9 @@ struct arrival {
     unsigned marked_disks; // out: those that the source has open and that are at the same path here
     // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
     const struct machine_lease_params *lease;
-    unsigned based_disks;        // in a cluster: those whose description has a base
-    struct incoming_disks disks; // out, without a cluster: how the new disks are copied
+    const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
+    unsigned based_disks;                    // in a cluster: those whose description has a base
+    struct incoming_disks disks;             // out, without a cluster: how the new disks are copied
 };
 
 // Adds to `grants`: each disk that the source has open and that is at the same path here; and, if

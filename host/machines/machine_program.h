@@ -26,7 +26,7 @@
 //                keep_ns, new_disks, trace}, as in struct machine_lease_params. `unbounded`: the
 //                machine has no deadline, and the one here, if any, is for its start.
 //   runtime_dir, command, foreground, boot_files, name, load_whole, keep_clock, force, save, again,
-//   offline, record, holder, sandbox_off
+//   offline, record, expected, sandbox_off
 //                as in struct start_request
 //
 // A member that is missing has the meaning of an option that wasn't given. An unknown one is

@@ -49,8 +49,8 @@ struct start_request {
     int record; // of migrations, from saved_migration_open(); 0: the process opens it
     // For a machine that a cluster manages. NULL otherwise.
     const struct machine_lease_params *lease;
-    // Another host that has the machine's own disks, by the cluster's record. NULL: none has.
-    const char *holder;
+    // In the process of such a machine: what the cluster knows of its disks.
+    const struct disk_expectation *expected;
     bool sandbox_off;
 };
 

@@ -11,9 +11,13 @@
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/files/sync_directory.h"
+#include "devices/block/block_incomplete.h"
+#include "host/disks/disk_files_managed.h"
 #include "host/pools/pools.h"
+#include "vmm/config/machine_config.h"
 
-#define MARK ".machine-"
+// What ferry has made for a machine that a user has deleted.
+static const struct disk_facts of_deleted_machine = {.made_by_ferry = true, .is_requested = true};
 
 static int pool_dir_find(const char *where, char path[PATH_MAX], struct error *err)
 {
@@ -43,7 +47,7 @@ static int pool_dir_make(int directory, const char *volume, uint64_t size,
 {
     char mark[NAME_MAX + 1] = "", text[UUID_TEXT_SIZE];
     struct stat st;
-    if (machine && snprintf(mark, sizeof(mark), "%s" MARK "%s", volume,
+    if (machine && snprintf(mark, sizeof(mark), "%s" POOL_VOLUME_MARK "%s", volume,
                             uuid_format(machine, text)) >= (int)sizeof(mark))
         return -ENAMETOOLONG;
     bool is_new = fstatat(directory, volume, &st, AT_SYMLINK_NOFOLLOW) != 0;
@@ -79,36 +83,45 @@ static int pool_dir_create(const struct pool *pool, const char *volume, uint64_t
     return r ? error_set_errno(err, -r, "making the disk '%s/%s'", pool->path, volume) : 0;
 }
 
-static int pool_dir_remove_volume(int directory, const struct pool *pool, const char *volume,
+static bool pool_dir_has(const char *path, const char *suffix)
+{
+    char name[PATH_MAX];
+    struct stat st;
+    return snprintf(name, sizeof(name), "%s%s", path, suffix) < (int)sizeof(name) &&
+           lstat(name, &st) == 0;
+}
+
+int pool_delete_volume(const char *path, const struct uuid *machine, const struct disk_facts *facts,
+                       struct error *err)
+{
+    char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
+    uuid_format(machine, mark + strlen(mark));
+    int r = disk_files_delete_managed(path, facts, err);
+    if (!r && pool_dir_has(path, mark))
+        r = disk_files_delete_side_file(path, ".owner", err);
+    return r ? r : disk_files_delete_side_file(path, mark, err);
+}
+
+static int pool_dir_remove_volume(const char *directory, const char *volume,
                                   const struct uuid *machine, pool_may_remove *may_remove,
                                   struct error *err)
 {
-    static const char *const suffixes[] = {"", ".epoch", ".map", ".owner", MARK};
-    char path[PATH_MAX], name[NAME_MAX + 1], text[UUID_TEXT_SIZE];
-    if (snprintf(path, sizeof(path), "%s/%s", pool->path, volume) >= (int)sizeof(path))
-        return error_set(err, ENAMETOOLONG, "'%s/%s'", pool->path, volume);
-    int r = faccessat(directory, volume, F_OK, AT_SYMLINK_NOFOLLOW) == 0
-                ? may_remove(path, machine, err)
-                : 0;
-    for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]) && !r; i++) {
-        bool is_mark = i + 1 == sizeof(suffixes) / sizeof(suffixes[0]);
-        snprintf(name, sizeof(name), "%.180s%s%s", volume, suffixes[i],
-                 is_mark ? uuid_format(machine, text) : "");
-        if (unlinkat(directory, name, 0) != 0 && errno != ENOENT)
-            r = error_set_errno(err, errno, "removing '%s/%s'", pool->path, name);
-    }
-    return r;
+    char path[PATH_MAX];
+    if (snprintf(path, sizeof(path), "%s/%s", directory, volume) >= (int)sizeof(path))
+        return error_set(err, ENAMETOOLONG, "'%s/%s'", directory, volume);
+    int r = pool_dir_has(path, "") ? may_remove(path, machine, err) : 0;
+    return r ? r : pool_delete_volume(path, machine, &of_deleted_machine, err);
 }
 
 static int pool_dir_remove_marked(const struct pool *pool, const struct uuid *machine,
                                   pool_may_remove *may_remove, struct error *err)
 {
-    char mark[sizeof(MARK) + UUID_TEXT_SIZE] = MARK;
+    char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
     int r = 0;
     auto_close int directory = pool_dir_open_pool(pool, err);
     if (directory < 0)
         return directory;
-    uuid_format(machine, mark + strlen(MARK));
+    uuid_format(machine, mark + strlen(POOL_VOLUME_MARK));
     auto_free char **names = directory_names(directory, ".");
     for (char **name = names; name && *name; name++) {
         size_t length = strlen(*name), end = strlen(mark);
@@ -117,7 +130,7 @@ static int pool_dir_remove_marked(const struct pool *pool, const struct uuid *ma
         if (length <= end || strcmp(*name + length - end, mark) != 0)
             continue;
         snprintf(volume, sizeof(volume), "%.*s", (int)(length - end), *name);
-        if (pool_dir_remove_volume(directory, pool, volume, machine, may_remove, &why))
+        if (pool_dir_remove_volume(pool->path, volume, machine, may_remove, &why))
             r = error_set(err, why.code, "%s", why.message);
     }
     return r;
@@ -154,14 +167,69 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
     return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;
 }
 
-bool pool_is_seed(const char *path, const struct uuid *uuid)
+// A machine from another cluster has further disks than the first: "disk1", "disk2", ... Without an
+// epoch file, such a name is that of a user's file.
+static int pool_dir_remove_disks(const char *directory, const struct uuid *machine,
+                                 pool_may_remove *may_remove, struct error *err)
+{
+    int r = pool_dir_remove_volume(directory, "disk", machine, may_remove, err);
+    for (unsigned i = 1; i < MACHINE_DISKS_LIMIT && !r; i++) {
+        char name[32], epoch[48];
+        snprintf(name, sizeof(name), "disk%u", i);
+        snprintf(epoch, sizeof(epoch), "/%s.epoch", name);
+        if (pool_dir_has(directory, epoch))
+            r = pool_dir_remove_volume(directory, name, machine, may_remove, err);
+    }
+    return r;
+}
+
+int pool_remove_directory(const char *directory, const struct uuid *machine,
+                          pool_may_remove *may_remove, struct error *err)
+{
+    char mark[sizeof(POOL_DIRECTORY_MARK) + UUID_TEXT_SIZE] = "/" POOL_DIRECTORY_MARK, opened[32];
+    const char *const others[] = {"/disk" BLOCK_INCOMPLETE_DATA, "/disk" BLOCK_INCOMPLETE_CHUNKS,
+                                  "/seed.iso", "/uefi-variables", mark};
+    uuid_format(machine, mark + strlen(mark));
+    auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    if (fd < 0)
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
+    // A guest that can write to the pool could put a symbolic link in the directory's place.
+    snprintf(opened, sizeof(opened), "/proc/self/fd/%d", fd);
+    if (!pool_dir_has(opened, mark))
+        return error_set(err, EPERM, "'%s' wasn't made for this machine", directory);
+    int r = pool_dir_remove_disks(opened, machine, may_remove, err);
+    for (size_t i = 0; i < sizeof(others) / sizeof(others[0]) && !r; i++)
+        r = disk_files_delete_side_file(opened, others[i], err);
+    if (r)
+        return error_prefix(err, "'%s'", directory);
+    // What users have put there stays.
+    return rmdir(directory) == 0 || errno == ENOTEMPTY || errno == EEXIST
+               ? 0
+               : error_set_errno(err, errno, "removing '%s'", directory);
+}
+
+// Whether the path is that of the file `name` in a directory that was made for this machine.
+static bool pool_dir_is_own_file(const char *path, const char *name, const struct uuid *machine)
 {
     char mark[PATH_MAX], text[UUID_TEXT_SIZE];
     const char *file = strrchr(path, '/');
-    return file && strcmp(file, "/seed.iso") == 0 &&
+    return file && strcmp(file + 1, name) == 0 &&
            snprintf(mark, sizeof(mark), "%.*s/" POOL_DIRECTORY_MARK "%s", (int)(file - path), path,
-                    uuid_format(uuid, text)) < (int)sizeof(mark) &&
+                    uuid_format(machine, text)) < (int)sizeof(mark) &&
            access(mark, F_OK) == 0;
+}
+
+bool pool_is_seed(const char *path, const struct uuid *uuid)
+{
+    return pool_dir_is_own_file(path, "seed.iso", uuid);
+}
+
+bool pool_was_made_for(const char *path, const struct uuid *machine)
+{
+    char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
+    uuid_format(machine, mark + strlen(mark));
+    return pool_dir_has(path, mark) || pool_dir_is_own_file(path, "disk", machine) ||
+           pool_is_seed(path, machine);
 }
 
 const struct pool_type pool_type_dir = {

@@ -19,6 +19,8 @@
 #include "base/error.h"
 #include "base/ids.h"
 
+struct disk_facts;
+
 struct pool {
     const struct pool_type *type;
     char path[PATH_MAX];
@@ -81,6 +83,17 @@ int pool_make_directory_of(const char *path, const struct uuid *machine, struct 
 // Whether the file is the seed in a directory that was made for this machine.
 bool pool_is_seed(const char *path, const struct uuid *uuid);
 #define POOL_DIRECTORY_MARK "machine-"
+#define POOL_VOLUME_MARK    ".machine-"
+// Removes ferry's files from such a directory after the machine's deletion, and the directory if
+// it is empty then. Returns 0 or -errno with a message.
+int pool_remove_directory(const char *directory, const struct uuid *machine,
+                          pool_may_remove *may_remove, struct error *err);
+// Whether a mark says that ferry has made the file for this machine.
+bool pool_was_made_for(const char *path, const struct uuid *machine);
+// Deletes a file in a directory pool with its marks, if `facts` allow that
+// (host/disks/disk_files.h).
+int pool_delete_volume(const char *path, const struct uuid *machine, const struct disk_facts *facts,
+                       struct error *err);
 // Whether ferry has chosen this name for a new volume: NAME-1f2e3d4c, with a random number.
 bool pool_volume_is_generated(const char *volume);
 // Runs a program of the storage for at most a minute. *output returns what it has printed, which

@@ -8,10 +8,14 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
+#include "host/disks/disk_files_managed.h"
 #include "host/disks/disk_guard.h"
+#include "host/disks/managed_disks.h"
 #include "host/pools/pools.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -92,9 +96,8 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
         r = disk_guard_name_local(path, local, err);
     if (!r && (disk_epoch_is_of_another(path, machine) || disk_epoch_is_of_another(local, machine)))
         r = error_set(err, EPERM, "'%s' belongs to another machine now", path);
-    snprintf(local + strlen(local), sizeof(local) - strlen(local), ".epoch");
     if (!r)
-        unlink(local);
+        disk_files_delete_side_file(local, ".epoch", NULL);
     return r;
 }
 
@@ -102,17 +105,13 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
 // copy stays marked as such, because the machine's disk is on another host.
 static int give_up(const char *path, const struct uuid *machine, struct error *err)
 {
-    char epoch[PATH_MAX];
     struct stat st;
     bool exists = stat(path, &st) == 0;
     if ((exists && (!S_ISREG(st.st_mode) || disk_epoch_find_copy(path, machine))) ||
-        disk_epoch_is_of_another(path, machine) ||
-        snprintf(epoch, sizeof(epoch), "%s.epoch", path) >= (int)sizeof(epoch))
+        disk_epoch_is_of_another(path, machine))
         return 0;
     int r = exists ? volumes_may_remove(path, machine, err) : 0;
-    if (r || unlink(epoch) == 0 || errno == ENOENT)
-        return r;
-    return error_set_errno(err, errno, "removing '%s'", epoch);
+    return r ? r : disk_files_delete_side_file(path, ".epoch", err);
 }
 
 int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err)
@@ -128,34 +127,79 @@ int volumes_give_up(const json_t *disks, const struct uuid *machine, struct erro
     return result;
 }
 
-// The epoch file comes last. Without it, what is left would pass for a file of someone else.
-int volumes_remove_copy(const char *path, struct error *err)
+static int volumes_remove_leftover(const char *path, unsigned number,
+                                   const struct disk_expectation *expected, struct error *err)
 {
-    static const char *const suffixes[] = {"", ".map", ".epoch"};
-    char name[PATH_MAX];
-    for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]); i++) {
-        snprintf(name, sizeof(name), "%.4000s%s", path, suffixes[i]);
-        if (unlink(name) != 0 && errno != ENOENT)
-            return error_set_errno(err, errno, "removing the copy '%s'", name);
-    }
-    return 0;
+    struct disk_evidence found;
+    auto_close int lock = -1;
+    if (disk_epoch_find_copy(path, &expected->machine) == DISK_COPY_OLD)
+        return 0; // its process may still be ending, and hold the lock
+    int r = managed_disk_examine_locked(path, &lock, &found, err);
+    if (r)
+        return r;
+    struct disk_facts facts = disk_evidence_judge_copy(&found, expected, number);
+    facts.made_by_ferry |= pool_was_made_for(path, &expected->machine);
+    return disk_evidence_is_leftover(&found, &facts)
+               ? pool_delete_volume(path, &expected->machine, &facts, err)
+               : 0;
 }
 
-int volumes_remove_given_up(const json_t *disks, const struct uuid *machine, uint64_t epoch,
-                            struct error *err)
+int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation *expected,
+                             struct error *err)
 {
-    const json_t *disk;
+    const json_t *copy;
     size_t i;
     int result = 0;
-    json_array_foreach (disks, i, disk) {
-        const char *path = json_string_value(disk);
-        enum disk_copy copy = path ? disk_epoch_find_copy(path, machine) : DISK_COPY_NONE;
-        // An old copy stays, because it makes the machine's way back short.
-        if (copy != DISK_COPY_NONE && copy != DISK_COPY_OLD &&
-            disk_epoch_is_outdated(path, machine, epoch) && volumes_remove_copy(path, err))
-            result = -err->code;
+    json_array_foreach (copies, i, copy) {
+        int r = volumes_remove_leftover(json_field_text(copy, "path"),
+                                        (unsigned)json_field_number(copy, "number"), expected, err);
+        result = r ? r : result;
     }
     return result;
+}
+
+// The source knows its disk better than the record, which can be from before the source's start.
+static int volumes_judge_arrival(const struct disk_config *disk, struct disk_expectation expected,
+                                 int *lock, struct disk_facts *facts, struct error *err)
+{
+    struct disk_evidence found;
+    struct stat st;
+    int r = managed_disk_examine_locked(disk->path, lock, &found, err);
+    if (r)
+        return r;
+    expected.record.list = (struct recorded_disks){
+        .count = disk_identity_is_set(&disk->identity),
+        .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};
+    *facts = disk_evidence_judge_copy(&found, &expected, disk->number);
+    if (lstat(disk->path, &st) != 0 && errno == ENOENT) // at most its side files are left
+        *facts = (struct disk_facts){.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    const char *refusal = disk_rules_refuse_replacement(facts);
+    if (!refusal)
+        return 0;
+    return error_set(
+        err, EEXIST,
+        "'%s' exists on this host, and %s: rename it, or see `ferry disk ls --cluster`",
+        basename(disk->path), facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
+}
+
+int volumes_check_arrival(const struct disk_config *disk, const struct disk_expectation *expected,
+                          struct error *err)
+{
+    struct disk_facts facts;
+    auto_close int lock = -1;
+    return volumes_judge_arrival(disk, *expected, &lock, &facts, err);
+}
+
+int volumes_clear_for_arrival(const struct disk_config *disk,
+                              const struct disk_expectation *expected, bool *was_users,
+                              struct error *err)
+{
+    struct disk_facts facts = {0};
+    auto_close int lock = -1;
+    int r = volumes_judge_arrival(disk, *expected, &lock, &facts, err);
+    *was_users = !facts.made_by_ferry;
+    facts.made_by_ferry = true; // a newer state of the same disk takes the file's place
+    return r ? r : disk_files_delete_managed(disk->path, &facts, err);
 }
 
 int volumes_remove(const json_t *pools, const struct uuid *machine, struct error *err)

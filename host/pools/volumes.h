@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/error.h"
+#include "host/disks/disk_evidence.h"
 #include "vmm/config/machine_config.h"
 
 // Gives each disk "POOL:SIZE" a new volume's name, POOL:NAME-1f2e3d4c. `name` is the machine's.
@@ -26,9 +27,16 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
 // Removes the epoch files of a deleted machine's disks, so that other machines can have them. A
 // disk that has another machine by now stays as it is.
 int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err);
-// Removes a copy of a disk, with its map and its epoch file.
-int volumes_remove_copy(const char *path, struct error *err);
-// Removes those of these paths that a migration of the machine has left incomplete or undecided.
-// The caller knows that another host has the machine's disks, under `epoch`.
-int volumes_remove_given_up(const json_t *disks, const struct uuid *machine, uint64_t epoch,
-                            struct error *err);
+// Deletes those copies, each a {"path", "number"}, that are leftovers of migrations
+// (disk_evidence_is_leftover()). The caller knows that another host is the holder.
+int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation *expected,
+                             struct error *err);
+
+// Checks that the writable `disk` can arrive: its path is free, or has a proven older copy of it.
+// `disk` has its identity from the source. Changes nothing. Returns 0 or -errno with a message.
+int volumes_check_arrival(const struct disk_config *disk, const struct disk_expectation *expected,
+                          struct error *err);
+// The same, and deletes that copy. *was_users returns whether a user had made the file.
+int volumes_clear_for_arrival(const struct disk_config *disk,
+                              const struct disk_expectation *expected, bool *was_users,
+                              struct error *err);

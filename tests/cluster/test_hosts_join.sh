@@ -204,7 +204,7 @@ own_files="backup.tmp db.img history/notes lost+found/found snap-shot tls/web.ke
 rm "$work/data3/tls/ca.pem" # as after a cluster with --insecure, which must not decide about the next one
 ferryd_start 3 --name other
 check "it can join a cluster again" await is_waiting 3
-files_of_host() { (cd "$work/data3" && find . -type f ! -name '.*' | cut -c3- | LC_ALL=C sort | xargs); }
+files_of_host() { (cd "$work/data3" && find . -type f ! -name '.*' -printf '%P\n' | LC_ALL=C sort | xargs); }
 says "and has kept only the operator's files" 0 "$own_files" files_of_host
 has_own_files() { (cd "$work/data3" && ls $own_files >/dev/null); }
 check "it sets up a new cluster" quiet on 3 cluster init

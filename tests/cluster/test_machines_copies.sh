@@ -88,8 +88,7 @@ check "the machine counts as stopped meanwhile" machine_is web stopped
 check "and can't be resumed" refuses "on no host" on 1 vm resume web
 power_off 2
 host_boot 2
-check "when the source fails, the target removes its copy" await has_no_copy 3
-check "and the next try succeeds" quiet on 1 vm migrate web --offline --to h3 --wait
+check "when the source fails, the next try replaces the target's copy" await quiet on 1 vm migrate web --offline --to h3 --wait
 
 check "no machine ran twice" check_traces
 passing || { sed 's/^/# /' "$work/output"; on 1 vm ls | sed 's/^/# /'; }

@@ -90,8 +90,8 @@ check "a request from after the last start" quiet restore_at 1000
 check "replaces the disk, although a FIFO is in the way" test "$(digest)" = "$at_rest"
 record=$(echo "$(disk)".ferry-*/snapshots/second/snapshot.json)
 sed -i "s|\"[^\"]*/web-[0-9a-f]*\"|\"$work/victim\"|g" "$record"
-check "a forged snapshot can't name other files" refuses "has none of the machine's disks" restore_at 1000
-check "so none is made" test ! -e "$work/victim"
+check "a restore ignores the paths in a forged snapshot" quiet restore_at 1000
+check "so no other file is made" test ! -e "$work/victim"
 check "the machine is deleted" quiet on 1 vm delete web --wait
 check "with its snapshots" await sh -c "[ -z \"\$(ls -A '$work/pool')\" ]"
 

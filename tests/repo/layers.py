@@ -37,7 +37,7 @@ LAYERS = {
     "cluster/placement": ["base"],
     "cluster/worker": ["host"],
     "ferry-machine": ["cluster/worker"],
-    "cluster/records": ["store/client", "cluster/placement", "cluster/worker"],
+    "cluster/records": ["store/client", "store/wal", "cluster/placement", "cluster/worker"],
     "cluster/heartbeat": ["cluster/records"],
     "cluster/agent": ["cluster/heartbeat"],
     "cluster/manager": ["cluster/heartbeat"],

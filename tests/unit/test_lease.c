@@ -8,7 +8,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "devices/lease.h"
+#include "host/disks/managed_disks.h"
 #include "host/pools/volumes.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
@@ -209,21 +211,15 @@ static void spoil(off_t at)
 START_TEST(test_copies_of_a_disk)
 {
     ck_assert_int_eq(claim(&mine, 5, 5, true), 0);
-    ck_assert(disk_epoch_is_outdated(image, &mine, 6));
-    ck_assert(!disk_epoch_is_outdated(image, &mine, 5));
-    ck_assert(!disk_epoch_is_outdated(image, &other, 6));
-    // A restored cluster may have forgotten that this copy is the newest.
-    ck_assert(!disk_epoch_is_outdated(image, &mine, UINT64_C(1) << 32 | 6));
     int fd = disk_epoch_open(image_fd, image, false, &err);
-    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_OLD, 5), 0);
-    ck_assert(disk_epoch_is_outdated(image, &mine, 1));
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, image_fd, &mine, DISK_COPY_OLD, 5), 0);
     json_t *disks = json_pack("[s]", image);
     ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0); // the machine was deleted
     ck_assert(disk_epoch_exists(image));
     ck_assert_int_eq(claim(&mine, 9, 9, false), -ESTALE);
-    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_INCOMPLETE, 8), 0);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, image_fd, &mine, DISK_COPY_INCOMPLETE, 8), 0);
     ck_assert_int_eq(claim(&mine, 9, 9, false), -ESTALE);
-    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_UNDECIDED, 8), 0);
+    ck_assert_int_eq(disk_epoch_mark_copy(fd, image_fd, &mine, DISK_COPY_UNDECIDED, 8), 0);
     ck_assert_int_eq(disk_epoch_find_copy(image, &mine), DISK_COPY_UNDECIDED);
     close(fd);
     ck_assert_int_eq(claim(&mine, 8, 8, false), 0);
@@ -234,23 +230,93 @@ START_TEST(test_copies_of_a_disk)
 }
 END_TEST
 
-START_TEST(test_only_copies_that_were_given_up_are_removed)
+// Makes the image a copy that a migration has marked under epoch 5. Returns a record that knows it.
+static struct disk_expectation make_copy(enum disk_copy copy)
 {
-    json_auto_t *disks = json_pack("[s]", image);
+    const struct disk_label label = {.uuid = {{7}}, .branch = 3, .made_by_ferry = true};
+    ck_assert_int_eq(disk_epoch_write_label(image, &label, &err), 0);
+    ck_assert(!disk_epoch_exists(image)); // a label alone makes it no machine's
     ck_assert_int_eq(claim(&mine, 5, 5, true), 0);
-    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, 9, &err), 0); // perhaps a backup
-    int fd = disk_epoch_open(image_fd, image, false, &err);
-    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_OLD, 5), 0);
-    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, 9, &err), 0);
-    ck_assert_int_eq(disk_epoch_mark_copy(fd, &mine, DISK_COPY_UNDECIDED, 5), 0);
-    close(fd);
-    ck_assert_int_eq(volumes_remove_given_up(disks, &other, 9, &err), 0);
-    // A restored cluster doesn't know how the migration has ended.
-    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, UINT64_C(1) << 32 | 2, &err), 0);
+    auto_close int fd = disk_epoch_open(image_fd, image, false, &err);
+    if (copy)
+        ck_assert_int_eq(disk_epoch_mark_copy(fd, image_fd, &mine, copy, 5), 0);
+    return (struct disk_expectation){
+        .machine = mine,
+        .is_in_use = true,
+        .record = {.epoch = 9, .list = {1, {{.branch = 3, .uuid = label.uuid}}}}};
+}
+
+enum doubt {
+    NO_DOUBT,
+    UNMARKED,
+    OTHER_MACHINE,
+    OTHER_DISK,
+    OTHER_BRANCH,
+    OLD_RECORD,
+    RESTORED,
+    FORGOTTEN,
+    NOT_IN_USE,
+    EDITED,
+    DAMAGED_SLOT,
+    DAMAGED_MARK,
+    DAMAGED_LABEL,
+    RECEIVING,
+    DOUBTS
+};
+
+START_TEST(test_a_copy_is_only_deleted_without_a_doubt)
+{
+    struct disk_expectation expected =
+        make_copy(_i == UNMARKED ? DISK_COPY_NONE : DISK_COPY_UNDECIDED);
+    struct recorded_disk *known = &expected.record.list.disks[0];
+    auto_close int fd = disk_epoch_open(image_fd, image, false, &err);
+    expected.machine = _i == OTHER_MACHINE ? other : mine;
+    known->uuid.bytes[1] = _i == OTHER_DISK;
+    known->branch += _i == OTHER_BRANCH;
+    expected.record.epoch = _i == OLD_RECORD ? 3 : UINT64_C(1) << 32 | 2;
+    expected.record.forgotten_from = _i == FORGOTTEN ? 5 : 6;
+    expected.is_restored = _i == RESTORED;
+    expected.is_in_use = _i != NOT_IN_USE;
+    if (_i == EDITED)
+        ck_assert_int_eq(futimens(image_fd, (struct timespec[]){{1, 0}, {1, 0}}), 0);
+    if (_i == DAMAGED_SLOT || _i == DAMAGED_MARK || _i == DAMAGED_LABEL)
+        spoil(_i == DAMAGED_SLOT ? 4096 + 25 : _i == DAMAGED_MARK ? 4096 + 61 : 8192 + 33);
+    if (_i == RECEIVING)
+        ck_assert_int_eq(managed_disk_hold(fd, image, &err), 0);
+
+    const struct disk_config disk = {.path = image, .identity = {known->uuid, {known->branch}, 1}};
+    json_auto_t *copies = json_pack("[{s:s, s:i}]", "path", image, "number", 0);
+    ck_assert_int_eq(volumes_check_arrival(&disk, &expected, &err) == 0, _i == NO_DOUBT);
+    volumes_remove_leftovers(copies, &expected, &err);
+    ck_assert_int_eq(access(image, F_OK) == 0, _i != NO_DOUBT);
+    ck_assert_int_eq(disk_epoch_exists(image), _i != NO_DOUBT);
+}
+END_TEST
+
+START_TEST(test_an_old_copy_stays_for_the_return)
+{
+    const struct disk_expectation expected = make_copy(DISK_COPY_OLD);
+    json_auto_t *copies = json_pack("[{s:s, s:i}]", "path", image, "number", 0);
+    ck_assert_int_eq(volumes_remove_leftovers(copies, &expected, &err), 0);
     ck_assert_int_eq(access(image, F_OK), 0);
-    ck_assert_int_eq(volumes_remove_given_up(disks, &mine, 9, &err), 0);
-    ck_assert_int_ne(access(image, F_OK), 0);
-    ck_assert(!disk_epoch_exists(image));
+}
+END_TEST
+
+START_TEST(test_an_undecided_copy_needs_the_record_or_an_operator)
+{
+    struct disk_expectation expected = make_copy(DISK_COPY_UNDECIDED);
+    const struct disk_config disk = {.path = image, .is_local = true};
+    ck_assert_int_eq(managed_disk_check(&disk, &expected, false, &err), -ESTALE); // older
+    expected.record.epoch = 5;
+    ck_assert_int_eq(managed_disk_check(&disk, &expected, false, &err), 0);
+    expected.is_restored = true;
+    ck_assert_int_eq(managed_disk_check(&disk, &expected, false, &err), -ESTALE);
+    strcpy(expected.holder, "other");
+    ck_assert_int_eq(managed_disk_check(&disk, &expected, false, &err), 0);
+    expected.is_restored = false;
+    ck_assert_int_eq(managed_disk_check(&disk, &expected, false, &err), -ESTALE);
+    expected.record.is_forced = true;
+    ck_assert_int_eq(managed_disk_check(&disk, &expected, false, &err), 0);
 }
 END_TEST
 
@@ -304,7 +370,9 @@ int main(void)
     tcase_add_test(epoch, test_another_machines_disk);
     tcase_add_test(epoch, test_nobody_in_between);
     tcase_add_test(epoch, test_copies_of_a_disk);
-    tcase_add_test(epoch, test_only_copies_that_were_given_up_are_removed);
+    tcase_add_loop_test(epoch, test_a_copy_is_only_deleted_without_a_doubt, 0, DOUBTS);
+    tcase_add_test(epoch, test_an_old_copy_stays_for_the_return);
+    tcase_add_test(epoch, test_an_undecided_copy_needs_the_record_or_an_operator);
     tcase_add_test(epoch, test_half_written);
     tcase_add_test(epoch, test_an_empty_file);
     tcase_add_test(epoch, test_no_file_no_epoch);

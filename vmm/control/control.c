@@ -72,6 +72,21 @@ static json_t *lease_summary(const struct machine *machine)
     return lease;
 }
 
+static json_t *control_list_disk_identities(const struct machine_config *config)
+{
+    char uuid[UUID_TEXT_SIZE];
+    json_t *list = json_array();
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (disk_identity_is_set(&disk->identity))
+            json_array_append_new(list,
+                                  json_pack("{s:i, s:s, s:I}", "number", (int)disk->number, "uuid",
+                                            uuid_format(&disk->identity.uuid, uuid), "branch",
+                                            (json_int_t)disk_identity_state(&disk->identity)));
+    }
+    return list;
+}
+
 static json_t *machine_summary(const struct control *control)
 {
     const struct machine_config *config = machine_config(control->machine);
@@ -83,8 +98,10 @@ static json_t *machine_summary(const struct control *control)
                   machine_state_name(machine_state(control->machine)), "pid", (int)getpid(), "cpus",
                   (int)config->cpus, "memory", (json_int_t)config->memory, "uptime_ms",
                   (json_int_t)(uptime / NSEC_PER_MSEC), "version", FERRY_VERSION);
-    if (summary && machine_is_managed(control->machine))
+    if (summary && machine_is_managed(control->machine)) {
         json_object_set_new(summary, "lease", lease_summary(control->machine));
+        json_object_set_new(summary, "disk_identities", control_list_disk_identities(config));
+    }
     if (summary)
         json_object_set_new(summary, "disk_bytes",
                             json_integer((json_int_t)machine_disk_bytes(control->machine)));

@@ -11,9 +11,11 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
+#include "base/files/file_range.h"
 #include "base/files/sync_directory.h"
 #include "base/log.h"
 #include "base/wait_ready.h"
@@ -25,8 +27,17 @@ enum {
     UUID_AT = 8,
     EPOCH_AT = 24,
     CRC_AT = 32,
-    RECORD_SIZE = 36
+    RECORD_SIZE = 36,
+    MARK_EPOCH_AT = 36,
+    MARK_SIZE_AT = 44,
+    MARK_TIME_AT = 52,
+    MARK_CRC_AT = 60,
+    MARK_END = 64,
+    LABEL_OFFSET = SLOTS * SLOT_SIZE,
+    BRANCH_AT = 24,
+    FLAGS_AT = 28,
 };
+static const char label_magic[MAGIC_SIZE + 1] = "ferryDL1";
 static const char magic[MAGIC_SIZE + 1] = "ferryEP1";
 // No owner ever has these epochs, nor the first one of a generation (disk_epoch_undecided()).
 #define DISOWNED   UINT64_MAX
@@ -76,31 +87,34 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
 static int open_existing(const char *name, int flags)
 {
     bool is_device = strncmp(name, "/dev/", 5) == 0;
-    return path_open(name, flags | O_CLOEXEC | O_NOCTTY | (is_device ? 0 : O_NOFOLLOW), 0);
-}
-
-bool disk_epoch_exists(const char *path)
-{
-    char name[PATH_MAX];
-    struct stat st;
-    return snprintf(name, sizeof(name), "%s.epoch", path) < (int)sizeof(name) &&
-           stat(name, &st) == 0 && (st.st_size > 0 || S_ISBLK(st.st_mode));
+    return path_open(name, flags | O_CLOEXEC | O_NOCTTY | O_NONBLOCK | (is_device ? 0 : O_NOFOLLOW),
+                     0);
 }
 
 struct record {
     struct uuid uuid;
     uint64_t epoch;
+    uint64_t marked_epoch, size, changed_ns; // of a copy; all 0 if they aren't known
 };
 
 static bool read_slot(int fd, unsigned slot, struct record *record)
 {
-    uint8_t bytes[RECORD_SIZE];
-    if (pread(fd, bytes, sizeof(bytes), (off_t)slot * SLOT_SIZE) != (ssize_t)sizeof(bytes) ||
+    uint8_t bytes[MARK_END] = {0};
+    if (pread(fd, bytes, sizeof(bytes), (off_t)slot * SLOT_SIZE) < RECORD_SIZE ||
         memcmp(bytes, magic, MAGIC_SIZE) != 0 ||
         bytes_get_u32(bytes + CRC_AT) != crc32c(0, bytes, CRC_AT))
         return false;
     memcpy(record->uuid.bytes, bytes + UUID_AT, sizeof(record->uuid.bytes));
     record->epoch = bytes_get_u64(bytes + EPOCH_AT);
+    record->marked_epoch = bytes_get_u64(bytes + MARK_EPOCH_AT);
+    record->size = bytes_get_u64(bytes + MARK_SIZE_AT);
+    record->changed_ns = bytes_get_u64(bytes + MARK_TIME_AT);
+    // No image has this size, so a damaged mark can't prove that its image is unchanged.
+    if ((record->marked_epoch || record->changed_ns) &&
+        bytes_get_u32(bytes + MARK_CRC_AT) != crc32c(0, bytes, MARK_CRC_AT)) {
+        record->marked_epoch = 0;
+        record->size = record->changed_ns = UINT64_MAX;
+    }
     return true;
 }
 
@@ -133,19 +147,29 @@ static int disk_epoch_read_record(int fd, struct record *newest, unsigned *slot)
     return has_only_zeros(fd) ? 0 : -EBADMSG;
 }
 
+static int disk_epoch_open_beside(const char *path)
+{
+    char name[PATH_MAX];
+    return snprintf(name, sizeof(name), "%s.epoch", path) < (int)sizeof(name)
+               ? open_existing(name, O_RDONLY)
+               : -ENAMETOOLONG;
+}
+
 // Reads the record beside an image. Returns as above, or -ENOENT if there is no epoch file.
 static int read_beside(const char *path, struct record *record)
 {
-    char name[PATH_MAX];
     unsigned slot;
-    if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
-        return -ENAMETOOLONG;
-    int fd = open_existing(name, O_RDONLY);
-    if (fd < 0)
-        return fd;
-    int r = disk_epoch_read_record(fd, record, &slot);
-    close(fd);
-    return r;
+    auto_close int fd = disk_epoch_open_beside(path);
+    return fd < 0 ? fd : disk_epoch_read_record(fd, record, &slot);
+}
+
+bool disk_epoch_exists(const char *path)
+{
+    char name[PATH_MAX];
+    struct stat st;
+    return snprintf(name, sizeof(name), "%s.epoch", path) < (int)sizeof(name) &&
+           stat(name, &st) == 0 &&
+           (S_ISBLK(st.st_mode) || (st.st_size > 0 && read_beside(path, &(struct record){0}) != 0));
 }
 
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid)
@@ -155,12 +179,12 @@ bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid)
     return (r < 0 && r != -ENOENT) || (r > 0 && !uuid_equal(&record.uuid, uuid));
 }
 
-bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t epoch)
+static enum disk_copy disk_epoch_copy_of(uint64_t epoch)
 {
-    struct record record = {0};
-    return read_beside(path, &record) > 0 && uuid_equal(&record.uuid, uuid) &&
-           (record.epoch >= INCOMPLETE ||
-            (record.epoch < epoch && record.epoch >> 32 == epoch >> 32));
+    return epoch == DISOWNED                      ? DISK_COPY_OLD
+           : epoch == INCOMPLETE                  ? DISK_COPY_INCOMPLETE
+           : epoch == disk_epoch_undecided(epoch) ? DISK_COPY_UNDECIDED
+                                                  : DISK_COPY_NONE;
 }
 
 enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid)
@@ -168,10 +192,66 @@ enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid)
     struct record record = {0};
     if (read_beside(path, &record) <= 0 || !uuid_equal(&record.uuid, uuid))
         return DISK_COPY_NONE;
-    return record.epoch == DISOWNED                             ? DISK_COPY_OLD
-           : record.epoch == INCOMPLETE                         ? DISK_COPY_INCOMPLETE
-           : record.epoch == disk_epoch_undecided(record.epoch) ? DISK_COPY_UNDECIDED
-                                                                : DISK_COPY_NONE;
+    return disk_epoch_copy_of(record.epoch);
+}
+
+static uint64_t disk_epoch_time_of(const struct stat *image)
+{
+    return (uint64_t)image->st_mtim.tv_sec * NSEC_PER_SEC + (uint64_t)image->st_mtim.tv_nsec;
+}
+
+static void disk_epoch_read_label(int fd, struct disk_label *label)
+{
+    uint8_t bytes[RECORD_SIZE];
+    if (pread(fd, bytes, sizeof(bytes), LABEL_OFFSET) != (ssize_t)sizeof(bytes) ||
+        memcmp(bytes, label_magic, MAGIC_SIZE) != 0 ||
+        bytes_get_u32(bytes + CRC_AT) != crc32c(0, bytes, CRC_AT))
+        return;
+    memcpy(label->uuid.bytes, bytes + UUID_AT, sizeof(label->uuid.bytes));
+    label->branch = bytes_get_u32(bytes + BRANCH_AT);
+    label->made_by_ferry = bytes_get_u32(bytes + FLAGS_AT) & 1;
+}
+
+int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err)
+{
+    uint8_t bytes[RECORD_SIZE];
+    auto_close int fd = disk_epoch_open(-1, path, true, err);
+    if (fd < 0)
+        return fd;
+    memcpy(bytes, label_magic, MAGIC_SIZE);
+    memcpy(bytes + UUID_AT, label->uuid.bytes, sizeof(label->uuid.bytes));
+    bytes_put_u32(bytes + BRANCH_AT, label->branch);
+    bytes_put_u32(bytes + FLAGS_AT, label->made_by_ferry);
+    bytes_put_u32(bytes + CRC_AT, crc32c(0, bytes, CRC_AT));
+    int r = file_range_write(fd, bytes, sizeof(bytes), LABEL_OFFSET);
+    if (!r && fsync(fd) != 0)
+        r = -errno;
+    return r ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
+}
+
+void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
+{
+    struct record record = {0};
+    struct stat image;
+    unsigned slot;
+    auto_close int fd = disk_epoch_open_beside(path);
+    int r = fd < 0 ? fd : disk_epoch_read_record(fd, &record, &slot);
+    *evidence = (struct disk_evidence){.status = DISK_EVIDENCE_UNREADABLE};
+    if (r == 0 || r == -ENOENT)
+        evidence->status = DISK_EVIDENCE_UNCLAIMED;
+    if (r >= 0)
+        disk_epoch_read_label(fd, &evidence->label);
+    if (r <= 0)
+        return;
+    evidence->status = DISK_EVIDENCE_CLAIMED;
+    evidence->machine = record.uuid;
+    evidence->copy = disk_epoch_copy_of(record.epoch);
+    evidence->epoch = evidence->copy ? record.marked_epoch : record.epoch;
+    if (evidence->copy && record.changed_ns)
+        evidence->has_changed = stat(path, &image) != 0
+                                    ? errno != ENOENT
+                                    : (uint64_t)image.st_size != record.size ||
+                                          disk_epoch_time_of(&image) != record.changed_ns;
 }
 
 int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err)
@@ -187,30 +267,43 @@ int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, 
                      path);
 }
 
-static int disk_epoch_write_record(int fd, unsigned slot, const struct uuid *uuid, uint64_t epoch)
+static int disk_epoch_write_record(int fd, unsigned slot, const struct record *record)
 {
-    uint8_t bytes[RECORD_SIZE];
+    uint8_t bytes[MARK_END];
     memcpy(bytes, magic, MAGIC_SIZE);
-    memcpy(bytes + UUID_AT, uuid->bytes, sizeof(uuid->bytes));
-    bytes_put_u64(bytes + EPOCH_AT, epoch);
+    memcpy(bytes + UUID_AT, record->uuid.bytes, sizeof(record->uuid.bytes));
+    bytes_put_u64(bytes + EPOCH_AT, record->epoch);
     bytes_put_u32(bytes + CRC_AT, crc32c(0, bytes, CRC_AT));
+    bytes_put_u64(bytes + MARK_EPOCH_AT, record->marked_epoch);
+    bytes_put_u64(bytes + MARK_SIZE_AT, record->size);
+    bytes_put_u64(bytes + MARK_TIME_AT, record->changed_ns);
+    bytes_put_u32(bytes + MARK_CRC_AT, crc32c(0, bytes, MARK_CRC_AT));
     ssize_t n = pwrite(fd, bytes, sizeof(bytes), (off_t)slot * SLOT_SIZE);
     if (n != (ssize_t)sizeof(bytes))
         return n < 0 ? -errno : -ENOSPC;
     return fsync(fd) < 0 ? -errno : 0;
 }
 
-int disk_epoch_mark_copy(int fd, const struct uuid *uuid, enum disk_copy copy, uint64_t epoch)
+int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum disk_copy copy,
+                         uint64_t epoch)
 {
     static const uint8_t none[RECORD_SIZE];
     uint64_t mark = copy == DISK_COPY_UNDECIDED    ? disk_epoch_undecided(epoch)
                     : copy == DISK_COPY_INCOMPLETE ? INCOMPLETE
                                                    : DISOWNED;
     struct record record = {0};
+    struct stat image = {0};
     unsigned slot = 1;
+    if (image_fd >= 0 && fstat(image_fd, &image) != 0)
+        return -errno;
+    const struct record marked = {.uuid = *uuid,
+                                  .epoch = mark,
+                                  .marked_epoch = epoch,
+                                  .size = (uint64_t)image.st_size,
+                                  .changed_ns = disk_epoch_time_of(&image)};
     int r = disk_epoch_read_record(fd, &record, &slot);
     if (r >= 0)
-        r = disk_epoch_write_record(fd, 1 - slot, uuid, mark);
+        r = disk_epoch_write_record(fd, 1 - slot, &marked);
     if (r < 0 || record.epoch <= mark)
         return r;
     // Until this is durable, the larger epoch counts.
@@ -249,7 +342,7 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
                          path, record.epoch, epoch);
     if (r > 0 && record.epoch == epoch)
         return 0;
-    r = disk_epoch_write_record(fd, 1 - slot, uuid, epoch);
+    r = disk_epoch_write_record(fd, 1 - slot, &(struct record){.uuid = *uuid, .epoch = epoch});
     return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
 }
 

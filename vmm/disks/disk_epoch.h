@@ -8,7 +8,12 @@
 // epoch and u32 CRC-32C of these, little-endian. Of the valid slots, the one with the larger epoch
 // counts. Epochs that no owner has mark an image as a copy of the machine's disk: 2^64 - 1 as an
 // old one, 2^64 - 2 as an incomplete one, and multiples of 2^32 as an undecided one
-// (docs/internals/leases.md).
+// (docs/internals/leases.md). Such a mark is followed by u64 epoch, u64 size and u64 modification
+// time that the image had then, and a CRC-32C of the slot up to there.
+//
+// The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
+// flags (1: ferry has made the image) and CRC-32C. Version 0.2.0 neither writes nor reads the label
+// and what follows a mark.
 //
 // Block devices and the disks of servers have no such file. A disk guard keeps their epoch: a
 // process beside the machine (host/disks/disk_guard.h). disk_epoch_claim() and disk_epoch_release()
@@ -33,9 +38,6 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
 bool disk_epoch_exists(const char *path);
 // Whether the image has been used by another machine than this one, or that can't be known.
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
-// Whether the image is an old copy of the machine's disk, or an incomplete one: no owner from
-// `epoch` on has used it.
-bool disk_epoch_is_outdated(const char *path, const struct uuid *uuid, uint64_t epoch);
 
 // Reads the epoch under which the machine has used the image last. Returns 0, or -ESTALE with a
 // message if the image has none of this machine, or is a copy.
@@ -50,10 +52,35 @@ enum disk_copy {
     DISK_COPY_UNDECIDED,
     DISK_COPY_OLD, // the machine runs elsewhere; no epoch can claim it
 };
-// Notes that durably. `epoch` is one of the present generation. Returns 0 or -errno.
-int disk_epoch_mark_copy(int fd, const struct uuid *uuid, enum disk_copy copy, uint64_t epoch);
+// Notes that durably, with the caller's epoch, and with the size and time of the image `image_fd`
+// (-1: there is none yet). Returns 0 or -errno.
+int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum disk_copy copy,
+                         uint64_t epoch);
 // Reads the note. It is DISK_COPY_NONE if the image isn't this machine's, or that can't be known.
 enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid);
+
+struct disk_label {
+    struct uuid uuid; // of the disk; all zero: there is no valid label
+    // Copies on one branch are states of one history, which their epochs put in order. A start from
+    // a copy that isn't known to be the newest one begins a branch with a random number.
+    uint32_t branch;
+    bool made_by_ferry;
+};
+
+// All that an epoch file says about its image.
+struct disk_evidence {
+    enum { DISK_EVIDENCE_UNREADABLE, DISK_EVIDENCE_UNCLAIMED, DISK_EVIDENCE_CLAIMED } status;
+    struct uuid machine;
+    enum disk_copy copy;
+    uint64_t epoch;   // of the last claim or mark; 0 if version 0.2.0 has written the mark
+    bool has_changed; // the image has another size or time than at its mark
+    struct disk_label label;
+};
+// Reads the epoch file beside the image `path`. A missing or empty one counts as unclaimed.
+void disk_epoch_examine(const char *path, struct disk_evidence *evidence);
+// Writes the label durably, and creates the epoch file if necessary. Returns 0 or -errno with a
+// message.
+int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err);
 
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.

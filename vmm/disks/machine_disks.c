@@ -277,7 +277,9 @@ static int machine_disks_mark_copy(struct machine *m, unsigned index, enum disk_
                                    struct error *err)
 {
     int fd = m->files.epoch_fds[index];
-    int r = fd < 0 ? 0 : disk_epoch_mark_copy(fd, &m->config.uuid, copy, machine_lease_epoch(m));
+    int r = fd < 0 ? 0
+                   : disk_epoch_mark_copy(fd, m->lock_fds[index], &m->config.uuid, copy,
+                                          machine_lease_epoch(m));
     return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", m->config.disks[index].path) : 0;
 }
 

@@ -303,6 +303,7 @@ static void step_machines(struct host *host)
         // The agent removes the files of a deleted machine.
         if (!entry && index < 0)
             continue;
+        own_disks_tidy(host, m, entry, &local);
         agent->view.time_ms = host_time_ms(host);
         enum agent_action action =
             agent_machine_step(&agent->self, &agent->view, entry, &local, &agent->machines[m],

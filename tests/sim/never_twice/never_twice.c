@@ -42,6 +42,7 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
     uint64_t starts = 0, migrations = 0, continued = 0, fences = 0, declared = 0, counted = 0,
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
              excused = 0, moved = 0;
+    uint64_t copies_deleted = 0, copies_kept = 0;
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
         starts += world->starts;
@@ -56,6 +57,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         retired += world->retired;
         excused += world->excused;
         moved += world->moved;
+        copies_deleted += world->copies_deleted;
+        copies_kept += world->copies_kept;
         events += world->events.done;
         if (world->failure[0]) {
             failed++;
@@ -80,6 +83,9 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         return tap_end(&tap);
     }
     // Check that enough has happened in the runs.
+    tap_ok(&tap, step > 1 || (copies_deleted >= seeds / 50 && copies_kept >= seeds / 50),
+           "%lu old copies of disks were deleted, and %lu times a file with other data was kept",
+           copies_deleted, copies_kept);
     tap_ok(
         &tap,
         starts > 5 * seeds && migrations > seeds / 4 && continued > seeds / 4 && fences > seeds &&

@@ -272,7 +272,7 @@ static void enter_guest(struct process *process)
     if (was_replaced(process))
         world_fail(world, "machine %d runs on %s in epoch %lu, which its agent took for ended",
                    process->machine, host_of(process)->name, process->epoch);
-    own_disks_run(world, process->machine, process->host);
+    own_disks_run(process);
     machine_of(process)->last_ran = process->epoch;
     process->phase = PROCESS_RUNNING;
     process->in_guest = true;
@@ -607,7 +607,7 @@ static void switch_over(void *owner, uint64_t argument)
     if (process->has_lock)
         drop_lock(process);
     peer->loaded = true;
-    own_disks_copy(process->world, process->machine, process->host, peer->host);
+    own_disks_copy(process, peer);
     // The store may become slow at the worst moment.
     if (process->world->faulty && sim_random_chance(&process->world->faults, 700000))
         host_of(process)->switch_lags_until = process->world->events.now + 6 * SIM_SECOND;
@@ -659,6 +659,7 @@ void process_local_view(struct world *world, int host, int machine, struct local
         snprintf(local->migration_id, sizeof(local->migration_id), "%s", process->migration_id);
         local->migrating = process->migrating;
         local->ran = process->phase == PROCESS_RUNNING;
+        own_disks_report(process, local);
         // The disk grows now and then.
         local->disk_mib = world->machines[machine].has_disk ? 1000 + process->epoch / 3 : 0;
         local->stopped_at = process->phase == PROCESS_LOST ? process->deadline : 0;

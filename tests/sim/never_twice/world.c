@@ -366,6 +366,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     sim_random_seed(&world->random, seed, 1);
     sim_random_seed(&world->faults, seed, 2);
     sim_random_seed(&world->places, seed, 7);
+    world->disks = world->places; // a stream of its own leaves the other choices of a seed alone
     sim_events_reset(&world->events);
     choose_settings(world);
     failsafe_begin(world, seed);

@@ -12,6 +12,7 @@
 #include "cluster/heartbeat/failsafe.h"
 #include "cluster/heartbeat/renewal.h"
 #include "cluster/manager/manager.h"
+#include "host/disks/disk_evidence.h"
 #include "tests/lib/defects/mutant.h"
 #include "tests/sim/events.h"
 #include "tests/sim/random.h"
@@ -109,14 +110,26 @@ struct process {
     enum local_end end; // that it reports when its last write has ended
 };
 
+// The file at the path of a machine's own disk on one host (own_disks.c).
+struct sim_copy {
+    bool exists;
+    bool is_unique; // it has data that no other file has
+    uint64_t contents;
+    struct disk_evidence evidence;
+    bool is_tidying; // a worker has got `expected`, and hasn't acted yet
+    struct disk_expectation expected;
+};
+
 struct machine {
     char uuid[UUID_TEXT_SIZE];
     bool no_ha;
     bool has_disk; // that all hosts reach
     uint64_t disk_epoch;
-    bool own_disks;                   // that only its host has (own_disks.c)
-    uint64_t contents[HOSTS], newest; // what the copies have, by host; what the right one has
-    int lock_holder;                  // process index, -1
+    bool own_disks; // that only its host has (own_disks.c)
+    struct sim_copy copies[HOSTS];
+    uint64_t recorded_epoch; // the latest state of the disk that the store has ever had
+    uint64_t newest;         // the contents of the right copy
+    int lock_holder;         // process index, -1
     // By host: how the last process there ended.
     enum local_end end[HOSTS];
     uint64_t end_epoch[HOSTS];
@@ -212,7 +225,7 @@ struct world {
     struct sim_losses *losses;     // NULL: the store loses nothing
     struct past *past;             // the states that reads may show; NULL: only the present one
     struct sim_events events;
-    struct sim_random random, faults, places;
+    struct sim_random random, faults, places, disks;
     struct record_view store;
     uint64_t revision;
     sim_time store_stalled_until;
@@ -236,7 +249,8 @@ struct world {
     // To check that the runs do something.
     uint64_t starts, migrations, continued, fences, declared, counted, confirmed, copies_refused,
         retired, excused;
-    uint64_t moved; // agents to another place
+    uint64_t copies_deleted, copies_kept; // of own disks
+    uint64_t moved;                       // agents to another place
 };
 
 // world.c
@@ -282,9 +296,14 @@ int machine_index(const struct world *world, const char *uuid);
 // The only host where the machine may start, or NULL.
 const char *own_disks_home(const struct world *world, const struct machine_entry *entry);
 // The guest runs, and writes to the disk.
-void own_disks_run(struct world *world, int machine, int host);
+void own_disks_run(const struct process *process);
 // A migration has copied the disk.
-void own_disks_copy(struct world *world, int machine, int from, int to);
+void own_disks_copy(const struct process *source, const struct process *target);
+// Adds what a running process reports about its disks.
+void own_disks_report(const struct process *process, struct local_view *local);
+// The part of an agent's step that deletes leftovers. `entry` is from the agent's view, or NULL.
+void own_disks_tidy(struct host *host, int machine, const struct machine_entry *entry,
+                    struct local_view *local);
 
 // copies.c
 // Copies a host's disk to another computer at some time, in some runs.

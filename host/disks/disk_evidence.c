@@ -1,0 +1,124 @@
+#include "host/disks/disk_evidence.h"
+
+#include <stdio.h>
+
+#include "base/json_fields.h"
+
+json_t *disk_expectation_to_json(const struct disk_expectation *expected)
+{
+    char text[UUID_TEXT_SIZE];
+    return json_pack("{s:s, s:o, s:s, s:b, s:b}", "machine", uuid_format(&expected->machine, text),
+                     "record", disk_record_to_json(&expected->record), "holder", expected->holder,
+                     "restored", expected->is_restored, "in_use", expected->is_in_use);
+}
+
+void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object)
+{
+    *expected =
+        (struct disk_expectation){.is_restored = json_is_true(json_object_get(object, "restored")),
+                                  .is_in_use = json_is_true(json_object_get(object, "in_use"))};
+    uuid_parse(json_field_text(object, "machine"), &expected->machine);
+    snprintf(expected->holder, sizeof(expected->holder), "%s", json_field_text(object, "holder"));
+    disk_record_from_json(&expected->record, json_object_get(object, "record"));
+}
+
+bool disk_label_is_set(const struct disk_label *label)
+{
+    return !uuid_equal(&label->uuid, &(struct uuid){0});
+}
+
+static bool disk_evidence_names(const struct disk_evidence *found, const struct uuid *machine)
+{
+    return found->status == DISK_EVIDENCE_CLAIMED && uuid_equal(&found->machine, machine);
+}
+
+// ---- before a start ----
+
+static enum disk_verdict disk_evidence_compare(const struct disk_evidence *found,
+                                               const struct disk_record *record, unsigned number)
+{
+    const struct recorded_disk *disk = disk_record_find(record, number);
+    if (disk && disk_label_is_set(&found->label)) {
+        if (!uuid_equal(&found->label.uuid, &disk->uuid))
+            return DISK_VERDICT_OTHER_DISK;
+        if (found->label.branch != disk->branch)
+            return DISK_VERDICT_DIVERGED;
+    }
+    return found->epoch && found->epoch < record->epoch ? DISK_VERDICT_OLDER
+                                                        : DISK_VERDICT_CONTINUES;
+}
+
+enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
+                                            const struct disk_expectation *expected,
+                                            struct disk_slot slot)
+{
+    // A machine only gets to another host than its holder if an operator has named that host.
+    const bool is_elsewhere = expected->holder[0];
+    if (found->status == DISK_EVIDENCE_UNCLAIMED && slot.is_new)
+        return DISK_VERDICT_CONTINUES;
+    if (found->status == DISK_EVIDENCE_UNCLAIMED && expected->is_restored &&
+        !expected->record.is_forced)
+        return DISK_VERDICT_UNPROVEN;
+    if (!disk_evidence_names(found, &expected->machine) || found->copy == DISK_COPY_OLD ||
+        found->copy == DISK_COPY_INCOMPLETE)
+        return DISK_VERDICT_UNCLAIMABLE;
+    if (expected->record.is_forced)
+        return DISK_VERDICT_FORKS;
+    if (found->copy == DISK_COPY_UNDECIDED && is_elsewhere != expected->is_restored)
+        return is_elsewhere ? DISK_VERDICT_GIVEN_UP : DISK_VERDICT_UNDECIDED;
+    if (slot.is_new || (slot.is_local && is_elsewhere && !expected->is_restored))
+        return DISK_VERDICT_FORKS;
+    return disk_evidence_compare(found, &expected->record, slot.number);
+}
+
+// ---- copies ----
+
+// Whether the record knows what became of the migration that has marked a copy under this epoch.
+// The target of a migration marks its copy with the epoch after that of the source.
+static bool disk_evidence_is_remembered(const struct disk_record *record, uint64_t epoch)
+{
+    bool is_forgotten = record->forgotten_from && epoch >= record->forgotten_from &&
+                        epoch >> 32 != record->epoch >> 32;
+    return !is_forgotten && epoch <= record->epoch + 1;
+}
+
+static enum disk_state disk_evidence_find_state(const struct disk_evidence *found,
+                                                const struct disk_expectation *expected,
+                                                unsigned number)
+{
+    const struct disk_record *record = &expected->record;
+    const struct recorded_disk *disk = disk_record_find(record, number);
+    const bool has_label = disk_label_is_set(&found->label);
+    if (!disk_evidence_names(found, &expected->machine))
+        return DISK_STATE_UNKNOWN;
+    if (found->copy == DISK_COPY_INCOMPLETE)
+        return DISK_STATE_INCOMPLETE;
+    if (expected->is_restored || !disk_evidence_is_remembered(record, found->epoch))
+        return DISK_STATE_UNKNOWN;
+    if (has_label && disk && !uuid_equal(&found->label.uuid, &disk->uuid))
+        return DISK_STATE_DETACHED;
+    // Without a mark, no migration has copied the last writes, however low the epoch is.
+    if (found->copy == DISK_COPY_NONE || found->has_changed ||
+        found->label.branch != (disk ? disk->branch : 0))
+        return DISK_STATE_DIVERGED;
+    // Only version 0.2.0 leaves copies without a label, and its marks have no epoch.
+    if (found->epoch ? !has_label : found->copy == DISK_COPY_UNDECIDED && record->forgotten_from)
+        return DISK_STATE_UNKNOWN;
+    return DISK_STATE_OLD;
+}
+
+struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
+                                           const struct disk_expectation *expected, unsigned number)
+{
+    enum disk_state state = disk_evidence_find_state(found, expected, number);
+    return (struct disk_facts){
+        .state = state,
+        .made_by_ferry = found->label.made_by_ferry || state == DISK_STATE_INCOMPLETE,
+        .relation = state == DISK_STATE_OLD && expected->is_in_use ? DISK_OLDER : DISK_UNRELATED};
+}
+
+// The copy that a complete migration has left stays, because it makes the machine's return fast.
+bool disk_evidence_is_leftover(const struct disk_evidence *found, const struct disk_facts *facts)
+{
+    return found->copy != DISK_COPY_OLD && !disk_rules_refuse_deletion(facts);
+}

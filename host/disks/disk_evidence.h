@@ -1,0 +1,54 @@
+// Compares an epoch file with the cluster's record: may the machine start from this image, and what
+// is a copy on another host than the holder (docs/internals/cluster-disks.md)?
+//
+// This code is pure, and the simulator runs it.
+#pragma once
+
+#include "host/disks/disk_record.h"
+#include "host/disks/disk_rules.h"
+#include "vmm/disks/disk_epoch.h"
+
+// What the cluster knows about the disks of one machine, from the view of one host.
+struct disk_expectation {
+    struct uuid machine;
+    struct disk_record record;
+    char holder[NAME_LIMIT + 1]; // another host that has the machine's local disks, or ""
+    bool is_restored;            // the record is from a backup, and the machine hasn't run since
+    bool is_in_use; // a process has claimed the disks and still has them, so they exist
+};
+// Returns a new object, or NULL without memory.
+json_t *disk_expectation_to_json(const struct disk_expectation *expected);
+// `object` may be NULL: then nothing is known.
+void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object);
+
+enum disk_verdict {
+    DISK_VERDICT_CONTINUES,   // the machine has used this very image last, or the image is new
+    DISK_VERDICT_FORKS,       // a person has chosen the image, which may lack later writes
+    DISK_VERDICT_UNCLAIMABLE, // disk_epoch_claim() refuses the image, and says why
+    // The machine must not start:
+    DISK_VERDICT_UNPROVEN,  // no disk is here, and a record from a backup can't say where it is
+    DISK_VERDICT_GIVEN_UP,  // a migration has left the copy, and another host is the holder
+    DISK_VERDICT_UNDECIDED, // a migration has left the copy, and its outcome is forgotten
+    DISK_VERDICT_OTHER_DISK,
+    DISK_VERDICT_DIVERGED,
+    DISK_VERDICT_OLDER,
+};
+
+struct disk_slot {
+    unsigned number; // as in "disk0"
+    bool is_local;   // in a pool that only this host reaches
+    bool is_new;     // the machine hasn't run since the disk was added
+};
+// Judges the image that a start finds for one of the machine's disks.
+enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
+                                            const struct disk_expectation *expected,
+                                            struct disk_slot slot);
+
+// Returns what is known of a file on another host than the holder, at the path of the disk
+// `number`. The caller adds who needs the file, and whether a user has asked to delete it.
+struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
+                                           const struct disk_expectation *expected,
+                                           unsigned number);
+// Whether an agent deletes such a file by itself.
+bool disk_evidence_is_leftover(const struct disk_evidence *found, const struct disk_facts *facts);
+bool disk_label_is_set(const struct disk_label *label);

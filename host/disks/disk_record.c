@@ -1,0 +1,62 @@
+#include "host/disks/disk_record.h"
+
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "vmm/config/machine_config.h"
+
+_Static_assert((int)DISK_RECORD_LIMIT == (int)MACHINE_DISKS_LIMIT, "a record can list all disks");
+
+const struct recorded_disk *disk_record_find(const struct disk_record *record, unsigned number)
+{
+    for (unsigned i = 0; i < record->list.count; i++)
+        if (record->list.disks[i].number == number)
+            return &record->list.disks[i];
+    return NULL;
+}
+
+bool recorded_disks_equal(const struct recorded_disks *a, const struct recorded_disks *b)
+{
+    return a->count == b->count && memcmp(a->disks, b->disks, a->count * sizeof(a->disks[0])) == 0;
+}
+
+void recorded_disks_from_json(struct recorded_disks *list, const json_t *array)
+{
+    *list = (struct recorded_disks){0};
+    for (size_t i = 0; i < json_array_size(array) && i < DISK_RECORD_LIMIT; i++) {
+        const json_t *object = json_array_get(array, i);
+        struct recorded_disk disk = {.number = (uint32_t)json_field_number(object, "number"),
+                                     .branch = (uint32_t)json_field_number(object, "branch")};
+        if (uuid_parse(json_field_text(object, "uuid"), &disk.uuid) == 0)
+            list->disks[list->count++] = disk;
+    }
+}
+
+bool disk_record_is_empty(const struct disk_record *record)
+{
+    return !record->epoch && !record->forgotten_from && !record->is_forced && !record->list.count;
+}
+
+json_t *disk_record_to_json(const struct disk_record *record)
+{
+    char text[UUID_TEXT_SIZE];
+    json_auto_t *list = json_array();
+    for (unsigned i = 0; i < record->list.count; i++) {
+        const struct recorded_disk *disk = &record->list.disks[i];
+        json_t *object =
+            json_pack("{s:I, s:s, s:I}", "number", (json_int_t)disk->number, "uuid",
+                      uuid_format(&disk->uuid, text), "branch", (json_int_t)disk->branch);
+        if (json_array_append_new(list, object) != 0)
+            return NULL;
+    }
+    return json_pack("{s:I, s:I, s:b, s:O}", "epoch", (json_int_t)record->epoch, "forgotten_from",
+                     (json_int_t)record->forgotten_from, "forced", record->is_forced, "list", list);
+}
+
+void disk_record_from_json(struct disk_record *record, const json_t *object)
+{
+    record->epoch = json_field_number(object, "epoch");
+    record->forgotten_from = json_field_number(object, "forgotten_from");
+    record->is_forced = json_is_true(json_object_get(object, "forced"));
+    recorded_disks_from_json(&record->list, json_object_get(object, "list"));
+}

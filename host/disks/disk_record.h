@@ -1,0 +1,45 @@
+// What a cluster's owner record says about the writable disks of its machine. disk_evidence.h
+// compares that with the files of a host.
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/ids.h"
+
+enum { DISK_RECORD_LIMIT = 16 };
+
+struct recorded_disk {
+    uint32_t number; // as in "disk0"
+    uint32_t branch; // as in struct disk_label
+    struct uuid uuid;
+};
+
+// Only disks in files are listed, and none while a process of version 0.2.0 runs the machine.
+struct recorded_disks {
+    unsigned count;
+    struct recorded_disk disks[DISK_RECORD_LIMIT];
+};
+
+struct disk_record {
+    // The state of the disks: the machine has claimed all of them under this epoch. 0: not known.
+    uint64_t epoch;
+    // The cluster was restored from a backup, so it doesn't know what happened to the disks from
+    // this epoch until the end of that generation. 0: nothing was forgotten.
+    uint64_t forgotten_from;
+    bool is_forced; // an operator has told the next start to use the disks that it finds
+    struct recorded_disks list;
+};
+
+// Returns NULL if the record doesn't list the disk.
+const struct recorded_disk *disk_record_find(const struct disk_record *record, unsigned number);
+bool recorded_disks_equal(const struct recorded_disks *a, const struct recorded_disks *b);
+// Reads an array of {"number", "uuid", "branch"}, which may be NULL. Leaves out invalid members.
+void recorded_disks_from_json(struct recorded_disks *list, const json_t *array);
+
+bool disk_record_is_empty(const struct disk_record *record);
+// Returns a new object, or NULL without memory.
+json_t *disk_record_to_json(const struct disk_record *record);
+// `object` may be NULL: then the record is empty.
+void disk_record_from_json(struct disk_record *record, const json_t *object);

@@ -1,0 +1,189 @@
+#include "host/disks/managed_disks.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "devices/block/block_image.h"
+#include "host/disks/disk_files_managed.h"
+
+#define OR_FORCE ", or stop the machine and `ferry vm start --force` it"
+
+bool managed_disk_is_file(const struct disk_config *disk)
+{
+    struct stat st;
+    if (disk->read_only || disk->path[0] != '/')
+        return false;
+    return stat(disk->path, &st) == 0 ? S_ISREG(st.st_mode) : strncmp(disk->path, "/dev/", 5) != 0;
+}
+
+static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
+                                            const struct disk_expectation *expected, bool is_new,
+                                            struct disk_evidence *found)
+{
+    const struct disk_slot slot = {
+        .number = disk->number, .is_local = disk->is_local, .is_new = is_new};
+    disk_epoch_examine(disk->path, found);
+    return disk_evidence_judge_start(found, expected, slot);
+}
+
+// The messages have no paths, because a machine's record keeps only 200 characters of them.
+int managed_disk_check(const struct disk_config *disk, const struct disk_expectation *expected,
+                       bool is_new, struct error *err)
+{
+    struct disk_evidence found;
+    if (!managed_disk_is_file(disk))
+        return 0;
+    switch (managed_disk_judge(disk, expected, is_new, &found)) {
+    case DISK_VERDICT_UNPROVEN:
+        return error_set(err, ESTALE,
+                         "disk%u isn't here, and the cluster's backup can't tell where it is. Stop "
+                         "the machine, and name its host (`ferry disk ls --cluster`). If the disk "
+                         "was never used: `ferry vm start --force`",
+                         disk->number);
+    case DISK_VERDICT_GIVEN_UP:
+        return error_set(err, ESTALE,
+                         "a migration has given up this copy of disk%u, which is on host '%s': put "
+                         "a backup with its '.epoch' in its place" OR_FORCE,
+                         disk->number, expected->holder);
+    case DISK_VERDICT_UNDECIDED:
+        return error_set(err, ESTALE,
+                         "disk%u may have migrated since the cluster's backup: name its host "
+                         "(`ferry disk ls --cluster`)" OR_FORCE,
+                         disk->number);
+    case DISK_VERDICT_OTHER_DISK:
+        return error_set(err, ESTALE,
+                         "the file of disk%u is another disk than the machine had: put the right "
+                         "one back" OR_FORCE,
+                         disk->number);
+    case DISK_VERDICT_DIVERGED:
+        return error_set(err, ESTALE,
+                         "the file of disk%u has diverged from the copy that the machine used "
+                         "last: put that one back" OR_FORCE,
+                         disk->number);
+    case DISK_VERDICT_OLDER:
+        return error_set(err, ESTALE,
+                         "the file of disk%u is an older copy (epoch %" PRIu64 ", not %" PRIu64
+                         "): mount the right file system" OR_FORCE,
+                         disk->number, found.epoch, expected->record.epoch);
+    default:
+        return 0;
+    }
+}
+
+int managed_disks_check(const struct machine_config *config,
+                        const struct disk_expectation *expected, unsigned new_disks,
+                        struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = managed_disk_check(&config->disks[i], expected, new_disks & 1u << i, err);
+    return r;
+}
+
+// ---- identities ----
+
+// The branch is the only state in the history of a cluster's disk.
+static struct disk_identity managed_disk_identity_of(const struct uuid *uuid, uint32_t branch)
+{
+    return (struct disk_identity){.uuid = *uuid, .states = {branch}, .state_count = branch != 0};
+}
+
+// An identity without a UUID gets a new one.
+static int managed_disk_write_label(const char *path, struct disk_identity identity, bool forks,
+                                    bool made_by_ferry, struct error *err)
+{
+    int r = disk_identity_is_set(&identity) ? 0 : disk_identity_create(&identity, err);
+    if (!r && forks)
+        r = disk_identity_advance(&identity, 0, err);
+    const struct disk_label label = {.uuid = identity.uuid,
+                                     .branch = disk_identity_state(&identity),
+                                     .made_by_ferry = made_by_ferry};
+    return r ? r : disk_epoch_write_label(path, &label, err);
+}
+
+// Somebody may have deleted an earlier copy at this path, and left its epoch file.
+static int managed_disk_label_new(const char *path, struct error *err)
+{
+    struct disk_evidence found;
+    disk_epoch_examine(path, &found);
+    int r = found.copy ? disk_files_delete_side_file(path, ".epoch", err) : 0;
+    return r ? r : managed_disk_write_label(path, (struct disk_identity){0}, false, true, err);
+}
+
+int managed_disks_label_created(const struct machine_config *config, unsigned created,
+                                struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (created & 1u << i)
+            r = managed_disk_label_new(config->disks[i].path, err);
+    return r;
+}
+
+int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err)
+{
+    return managed_disk_write_label(disk->path, disk->identity, false, made_by_ferry, err);
+}
+
+static int managed_disk_identify(const struct disk_config *disk,
+                                 const struct disk_expectation *expected, bool is_new,
+                                 uint64_t epoch, struct error *err)
+{
+    struct disk_evidence found;
+    enum disk_verdict verdict = managed_disk_judge(disk, expected, is_new, &found);
+    const bool forks = verdict == DISK_VERDICT_FORKS, has_label = disk_label_is_set(&found.label);
+    if (found.epoch > epoch || (!forks && (verdict != DISK_VERDICT_CONTINUES || has_label)))
+        return 0;
+    const struct recorded_disk *known =
+        has_label || is_new ? NULL : disk_record_find(&expected->record, disk->number);
+    struct disk_identity identity =
+        known ? managed_disk_identity_of(&known->uuid, known->branch)
+              : managed_disk_identity_of(&found.label.uuid, found.label.branch);
+    return managed_disk_write_label(disk->path, identity, forks, found.label.made_by_ferry, err);
+}
+
+int managed_disks_identify(struct machine_config *config, const struct disk_expectation *expected,
+                           unsigned new_disks, uint64_t epoch, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (managed_disk_is_file(&config->disks[i]))
+            r = managed_disk_identify(&config->disks[i], expected, new_disks & 1u << i, epoch, err);
+    managed_disks_read_identities(config);
+    return r;
+}
+
+void managed_disks_read_identities(struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        struct disk_evidence found = {0};
+        if (managed_disk_is_file(disk))
+            disk_epoch_examine(disk->path, &found);
+        disk->identity = managed_disk_identity_of(&found.label.uuid, found.label.branch);
+    }
+}
+
+// ---- deletions and migrations exclude each other ----
+
+int managed_disk_hold(int epoch_fd, const char *path, struct error *err)
+{
+    struct stat st;
+    if (block_image_claim(epoch_fd, path, true, NULL) == 0 && fstat(epoch_fd, &st) == 0 &&
+        st.st_nlink)
+        return 0;
+    return error_set(err, EBUSY,
+                     "the new copy '%s' is being deleted, or can't be locked: try again", path);
+}
+
+int managed_disk_examine_locked(const char *path, int *lock, struct disk_evidence *found,
+                                struct error *err)
+{
+    *lock = disk_epoch_open(-1, path, false, NULL);
+    if (*lock >= 0 && block_image_claim(*lock, path, false, NULL) != 0)
+        return error_set(err, EBUSY, "a machine uses or receives '%s'", path);
+    disk_epoch_examine(path, found);
+    return 0;
+}

@@ -1,0 +1,38 @@
+// Applies disk_evidence.h to the files of a machine that a cluster manages. Only writable disks in
+// files have an identity: other storage has one copy of each volume.
+//
+// Storage can hang. So these functions run in workers, and in a machine's process before its
+// sandbox. `new_disks` has one bit for each disk that the machine hasn't run with. Functions with
+// `err` return 0, or -errno with a message.
+#pragma once
+
+#include "host/disks/disk_evidence.h"
+#include "vmm/config/machine_config.h"
+
+// Whether the disk has an epoch file beside it, once the machine has used it.
+bool managed_disk_is_file(const struct disk_config *disk);
+// Fails with -ESTALE if the image isn't the one that the machine has used last. Changes nothing.
+int managed_disk_check(const struct disk_config *disk, const struct disk_expectation *expected,
+                       bool is_new, struct error *err);
+int managed_disks_check(const struct machine_config *config,
+                        const struct disk_expectation *expected, unsigned new_disks,
+                        struct error *err);
+// Labels the images that have no identity yet or begin a new branch, and puts all identities into
+// `config`. Images that a later epoch than `epoch` has claimed stay as they are.
+int managed_disks_identify(struct machine_config *config, const struct disk_expectation *expected,
+                           unsigned new_disks, uint64_t epoch, struct error *err);
+// Only reads the identities into `config`.
+void managed_disks_read_identities(struct machine_config *config);
+// Labels the images that ferry has just made, one bit for each, as new disks.
+int managed_disks_label_created(const struct machine_config *config, unsigned created,
+                                struct error *err);
+// Labels the copy that a migration brings, with the identity that `disk` has on the source.
+int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err);
+
+// The target of a migration can't lock its images before the switch. So it holds their open epoch
+// files with this shared lock, until it ends.
+int managed_disk_hold(int epoch_fd, const char *path, struct error *err);
+// Keeps such targets away, and then reads the evidence for a deletion. The caller closes *lock
+// after the deletion; it is negative without an epoch file. -EBUSY: a machine has the image.
+int managed_disk_examine_locked(const char *path, int *lock, struct disk_evidence *found,
+                                struct error *err);

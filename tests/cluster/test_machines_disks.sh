@@ -1,0 +1,70 @@
+#!/bin/sh
+# test: check namespaces
+# A cluster knows each disk by its identity and state. It starts no machine from another file, and deletes no file in doubt.
+security=
+. tests/lib/hosts.sh
+
+mkdir "$work/all" "$work/own1" "$work/own2"
+for i in 1 2; do
+    facts "$i" --host-pool "all=$work/all" --host-pool "own=$work/own$i,local"
+done
+require "two hosts form a cluster" hosts_start 2 1
+
+create() { # NAME OPTION...
+    quiet on 1 vm create "$@" --wait --kernel "$guest" --append test=idle --memory 32M --host h1 && quiet on 1 vm set "$1" --any-host
+}
+stop() { quiet on 1 kill "$1" || quiet on 1 vm stop "$1" --wait; }
+start() { quiet on 1 vm start "$@" --wait; }
+migrate() { on 1 vm migrate "$1" --to "$2" --wait; }
+why() { machine_field "$1" reason | grep -q "$2"; }
+start_fails() { quiet on 1 vm start "$1" && await why "$@" && quiet on 1 vm stop "$1" --wait; } # NAME REASON
+copy_disk() { cp "$work/$1" "$work/$2" && cp "$work/$1.epoch" "$work/$2.epoch"; }
+write() { printf %s "$2" 1<>"$work/$1"; }
+has() { grep -q "$2" "$work/$1"; }
+
+require "a machine has two disks in a shared pool" create web --disk all:a.img,size=1M --disk all:b.img,size=1M
+stop web
+copy_disk all/a.img older
+start web && stop web
+copy_disk all/a.img newer
+copy_disk all/b.img all/a.img
+check "it doesn't start with one in the place of the other" start_fails web "disk0 is another disk"
+copy_disk older all/a.img
+check "nor with an older copy, as a missing mount uncovers one" start_fails web "disk0 is an older copy"
+check "unless an operator forces that" start web --force
+stop web
+copy_disk all/a.img forced
+copy_disk newer all/a.img
+check "then the other copy has diverged" start_fails web "disk0 has diverged"
+copy_disk forced all/a.img
+check "and the forced one is the disk" start web
+
+stop web
+write all/b.img "at the snapshot"
+require "the machine has a snapshot" quiet on 1 snapshot web first
+write all/b.img "after that moment"
+check "which can't be left behind in another pool" refuses "snapshots of 'web' are in 'all:'" \
+    on 1 vm set web --remove disk0 --remove disk1 --disk own:1M
+require "the first disk is removed" quiet on 1 vm set web --remove disk0
+check "and the snapshot is still restored" quiet on 1 restore web first --yes
+check "with the other disk's contents" has all/b.img "at the snapshot"
+
+require "a machine has two local disks" create db --disk own:1M --disk own:archive.img,size=1M
+chmod 640 "$work/own1/archive.img"
+check "it migrates" quiet migrate db h2
+check "and returns in the place of its old copies" quiet migrate db h1
+says "which keep their mode" 0 640 stat -c %a "$work/own1/archive.img"
+write own2/archive.img "an edit"
+check "an old copy that was edited isn't replaced" refuses "have diverged" migrate db h2
+check "and stays" has own2/archive.img "an edit"
+check "as does the old copy of the other disk" test -e "$work"/own2/db-????????
+rm "$work/own2/archive.img"
+
+stop db
+write own1/archive.img "ten years"
+quiet on 1 vm set db --remove disk1
+start db && quiet migrate db h2
+require "on another host, a new disk gets the name of a detached one" quiet on 1 vm device add db --disk own:archive.img,size=1M
+check "the detached disk isn't replaced" refuses "is another disk" migrate db h1
+check "and keeps its data" has own1/archive.img "ten years"
+finish
