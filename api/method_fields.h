@@ -431,6 +431,27 @@ static const struct api_field machine_now[] = {
         "done", API_BOOLEAN,                                                                       \
             "false: it goes on; follow `busy` and `failure` of `vm.snapshot.list`"                 \
     }
+static const struct api_field disk_file_fields[] = {
+    {"name", API_STRING, "such as `web/disk0`, or its path if no machine has the disk"},
+    {"machine", API_STRING, "that has it or had it last, or \"\""},
+    {"uuid", API_STRING, "of the disk, or \"\""},
+    {"branch", API_INTEGER, "of [its history](../internals/cluster-disks.md)"},
+    {"epoch", API_INTEGER, "of its last use; 0: not known"},
+    {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|unknown"},
+    {"path", API_STRING, "as in descriptions"},
+    {"base", API_STRING, "of an overlay, or \"\""},
+    {"local", API_BOOLEAN, "only this host reaches the file"},
+    {"made_by", API_STRING, "", .values = "ferry|user"},
+    {"read_only", API_BOOLEAN, ""},
+    {"missing", API_BOOLEAN, "the file isn't there"},
+    {"size_bytes", API_INTEGER, "0 if the disk is no file"},
+    {"stored_bytes", API_INTEGER, "the space that it takes"},
+    {"used_by", API_STRINGS, "the machines that need the file"},
+    {"moved_to", API_STRING, "the host that has the disk of which this is a copy, or \"\""},
+    {"problem", API_STRING, "what is wrong, or \"\""},
+    {0},
+};
+
 static const struct api_field snapshot_fields[] = {
     {"name", API_STRING, ""},
     {"created", API_INTEGER, "seconds since 1970"},

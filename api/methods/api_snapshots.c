@@ -50,16 +50,34 @@ static json_t *api_snapshots_describe(struct api_call *call, const struct machin
     return description;
 }
 
+// Returns what cluster_snapshots_ask() must know of the machine, or NULL with an error.
+static json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
+{
+    const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
+    json_t *description = api_snapshots_describe(call, entry);
+    if (!description)
+        return NULL;
+    json_t *request = json_from_fields((struct json_field[]){
+        {"machine", json_string(entry->machine.name)},
+        {"runtime_dir", json_string(call->api->dir->path)},
+        {"description", description},
+        {"runs", json_boolean(entry->owner.stage == OWNER_STARTED)},
+        {"expected", disk_expectation_to_json(&expected)},
+        {"new_disks", json_integer(entry->owner.ran ? entry->owner.new_disks : UINT32_MAX)},
+        {0},
+    });
+    if (!request)
+        error_set(&call->err, ENOMEM, "out of memory");
+    return request;
+}
+
 static int api_snapshots_ask_worker(struct api_call *call, const struct machine_entry *entry,
                                     const char *action)
 {
-    json_t *description = api_snapshots_describe(call, entry);
-    if (!description)
+    json_t *request = api_snapshots_make_request(call, entry);
+    if (!request)
         return -call->err.code;
-    json_t *request =
-        json_pack("{s:s, s:s, s:s, s:o, s:b}", "action", action, "machine", entry->machine.name,
-                  "runtime_dir", call->api->dir->path, "description", description, "runs",
-                  entry->owner.stage == OWNER_STARTED);
+    json_object_set_new(request, "action", json_string(action));
     json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
     call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");
     return call->result ? 0 : -call->err.code;
@@ -162,4 +180,23 @@ int api_vm_snapshot_create(struct api_call *call)
 int api_vm_snapshot_remove(struct api_call *call)
 {
     return api_snapshots_call(call, "remove");
+}
+
+int api_vm_snapshot_verify(struct api_call *call)
+{
+    return api_snapshots_call(call, "verify");
+}
+
+int api_vm_disk_locate(struct api_call *call)
+{
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    if (!host)
+        return -call->err.code;
+    if (strcmp(host, call->api->host) != 0)
+        return error_set(&call->err, EBUSY, "the disks of '%s' are on host '%s'",
+                         entry->machine.name, host);
+    json_t *request = api_snapshots_make_request(call, entry);
+    call->result = json_pack("{s:o}", "source", request);
+    return request ? 0 : -call->err.code;
 }

@@ -441,7 +441,7 @@ int api_vm_delete(struct api_call *call, struct change *change)
     if (entry->tombstone.mod)
         return 1;
     change_add_tombstone(change, entry, keeps_disks);
-    return 0;
+    return keeps_disks ? 0 : api_disks_check_deletion(call, entry);
 }
 
 static int api_vm_check_restore(struct api_call *call, const char *snapshot, const char *file)

@@ -15,6 +15,7 @@
 #include "base/control/control_server.h"
 #include "base/json_fields.h"
 #include "base/net/byte_relay.h"
+#include "cluster/worker/cluster_snapshots.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/screen_client.h"
 #include "host/machines/ssh_server.h"
@@ -359,5 +360,61 @@ int relay_machine(const struct runtime_dir *dir, const char *name,
     }
     free(relay.input);
     control_client_close(relay.machine);
+    return r;
+}
+
+// ---- disks ----
+
+struct disk_relay {
+    const json_t *request;
+    bool has_answered;
+};
+
+static int relay_send_disk(void *opaque, struct block_reader *disk, struct error *err)
+{
+    struct disk_relay *export = opaque;
+    json_auto_t *result = json_object();
+    relay_answer(export->request, result, NULL, NULL);
+    export->has_answered = true;
+    int r = snapshot_stream_send_disk(disk, stdout);
+    return r ? error_set_errno(err, -r, "sending the disk") : 0;
+}
+
+static int relay_export_disk(const struct relay *relay, struct disk_relay *export,
+                             struct error *err)
+{
+    const json_t *params = json_object_get(export->request, "params");
+    char id[ENTRY_ID_SIZE] = "";
+    json_auto_t *located = NULL;
+    if (relay->caller.read_only)
+        return error_set(err, EACCES, "only operators of the cluster may export disks");
+    int r = relay->caller.name ? write_audit(relay, "disk.export", id, NULL, err) : 0;
+    if (!r)
+        r = daemon_client_call(relay->dir, "vm.disk.locate",
+                               json_pack("{s:s}", "name", relay->name), &located, err);
+    if (!r)
+        r = cluster_snapshots_open_disk(json_object_get(located, "source"),
+                                        json_string_value(json_object_get(params, "snapshot")),
+                                        json_field_text(params, "id"), relay_send_disk, export,
+                                        err);
+    if (id[0])
+        write_audit(relay, "disk.export", id, r ? err : NULL, &(struct error){0});
+    return r;
+}
+
+int relay_disk(const struct runtime_dir *dir, const char *name, const struct relay_caller *caller,
+               struct error *err)
+{
+    const struct relay relay = {.dir = dir, .name = name, .caller = *caller};
+    json_auto_t *hello = json_pack("{s:{s:s}}", "hello", "protocol", CONTROL_PROTOCOL);
+    char line[1024];
+    relay_send_line(hello);
+    json_auto_t *request = fgets(line, sizeof(line), stdin) ? json_loads(line, 0, NULL) : NULL;
+    struct disk_relay export = {.request = request};
+    int r = strcmp(json_field_text(request, "method"), "disk.export") == 0
+                ? relay_export_disk(&relay, &export, err)
+                : error_set(err, EINVAL, "the only method here is disk.export");
+    if (r && !export.has_answered)
+        relay_answer(request, NULL, error_code(err), err);
     return r;
 }

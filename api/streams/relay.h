@@ -24,3 +24,7 @@ struct relay_caller {
 // which the caller has got, too.
 int relay_machine(const struct runtime_dir *dir, const char *name,
                   const struct relay_caller *caller, struct error *err);
+// Serves one request "disk.export" with "id" and perhaps "snapshot". The machine needn't run. The
+// disk follows the answer (snapshot_stream.h). Returns as above.
+int relay_disk(const struct runtime_dir *dir, const char *name, const struct relay_caller *caller,
+               struct error *err);

@@ -47,6 +47,20 @@ int snapshot_stream_send(int fd, FILE *out)
     return fflush(out) && !r ? -EPIPE : r;
 }
 
+static int snapshot_stream_send_data(void *out, const uint8_t *data, size_t length, uint64_t offset)
+{
+    return send_header(offset, length, out) == 0 && fwrite(data, 1, length, out) == length ? 0
+                                                                                           : -EPIPE;
+}
+
+int snapshot_stream_send_disk(struct block_reader *disk, FILE *out)
+{
+    int r = block_reader_visit(disk, 0, disk->size, snapshot_stream_send_data, out);
+    if (!r)
+        r = send_header(disk->size, 0, out);
+    return fflush(out) && !r ? -EPIPE : r;
+}
+
 static int snapshot_stream_receive_parts(struct control_client *client, int fd, char *buffer,
                                          struct error *err)
 {

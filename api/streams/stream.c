@@ -136,7 +136,8 @@ static void api_stream_refuse(struct stream *stream, const char *code, const cha
 
 static bool is_valid(const json_t *question)
 {
-    static const char *const known[] = {"console", "log", "vmm-log", "why", "control", "migration"};
+    static const char *const known[] = {"console", "log",       "vmm-log", "why",
+                                        "control", "migration", "disk"};
     const char *machine = json_string_value(json_object_get(question, "machine"));
     const char *what = json_string_value(json_object_get(question, "what"));
     struct uuid uuid;
@@ -144,6 +145,12 @@ static bool is_valid(const json_t *question)
     for (size_t i = 0; what && i < sizeof(known) / sizeof(known[0]); i++)
         valid = valid || strcmp(what, known[i]) == 0;
     return valid && machine && uuid_parse(machine, &uuid) == 0;
+}
+
+// Disks outlive the machine's runtime directory.
+static bool stream_is_for_disk(const json_t *question)
+{
+    return strcmp(json_field_text(question, "what"), "disk") == 0;
 }
 
 static const char gone[] = "the machine isn't on this host (any more): try again";
@@ -301,7 +308,7 @@ static int stream_open_source(struct stream *stream, const char *machine, const 
 {
     char path[PATH_MAX];
     int pair[2], alive = runtime_dir_is_alive(stream->streams->dir, machine);
-    if (alive < 0)
+    if (alive < 0 && !stream_is_for_disk(question))
         return -ENOENT;
     if (strcmp(json_string_value(json_object_get(question, "what")), "console") == 0) {
         if (alive != 1 ||
@@ -534,7 +541,7 @@ static void serve_here(struct stream *stream, const json_t *question)
                    "this host's machines have a console.sock, and \"control\"");
         return;
     }
-    if (runtime_dir_is_alive(stream->streams->dir, machine) < 0) {
+    if (runtime_dir_is_alive(stream->streams->dir, machine) < 0 && !stream_is_for_disk(question)) {
         stream_end(stream, "not-found", gone);
         return;
     }

@@ -45,14 +45,15 @@ static int stream_program_why(const struct runtime_dir *dir, const char *machine
     return stream_program_print(NULL, "\n", 1);
 }
 
-static int stream_program_control(const struct runtime_dir *dir, const char *machine,
+static int stream_program_control(const struct runtime_dir *dir, const char *machine, bool is_disk,
                                   const json_t *request, struct error *err)
 {
     const struct relay_caller caller = {
         .read_only = !json_is_false(json_object_get(request, "read_only")),
         .name = json_string_value(json_object_get(request, "caller")),
         .origin = json_field_text(request, "origin")};
-    return relay_machine(dir, machine, &caller, err);
+    return is_disk ? relay_disk(dir, machine, &caller, err)
+                   : relay_machine(dir, machine, &caller, err);
 }
 
 int stream_program_run(const char *what, const char *machine, const char *request_text)
@@ -63,7 +64,9 @@ int stream_program_run(const char *what, const char *machine, const char *reques
     prctl(PR_SET_NAME, "ferry-stream");
     if (!request || runtime_dir_open(&dir, json_field_text(request, "runtime_dir"), &err))
         return STATUS_FAILED;
-    int r = strcmp(what, "control") == 0 ? stream_program_control(&dir, machine, request, &err)
+    const bool is_disk = strcmp(what, "disk") == 0;
+    int r = is_disk || strcmp(what, "control") == 0
+                ? stream_program_control(&dir, machine, is_disk, request, &err)
             : strcmp(what, "why") == 0
                 ? stream_program_why(&dir, machine, request, &err)
                 : stream_program_log(&dir, machine, strcmp(what, "vmm-log") == 0, request, &err);

@@ -1,9 +1,11 @@
 // ferry disk: ls, inspect, rm, prune, outdate and check
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/cleanup.h"
 #include "base/units.h"
+#include "cli/cluster/cluster_disks.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/snapshots/disk_export.h"
@@ -12,8 +14,26 @@
 
 struct disk_options {
     struct common_options common;
-    bool old;
+    bool old, in_cluster;
+    const char *host;
 };
+
+// As in `ferry image`, --cluster has no value, so only the environment can name a cluster
+// elsewhere.
+#define DISK_OPTIONS                                                                               \
+    FLAG_OPTION("cluster", struct disk_options, in_cluster,                                        \
+                "the disks of the cluster's machines, on all hosts (see FERRY_CLUSTER)"),          \
+        TEXT_OPTION("host", "HOST", struct disk_options, host, "the same, only on this host"),     \
+        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
+
+static const struct option_spec disk_plain_options[] = {DISK_OPTIONS, {0}};
+
+static bool disk_chooses_cluster(struct disk_options *o)
+{
+    o->common.cluster = getenv("FERRY_CLUSTER");
+    o->common.certificates = getenv("FERRY_CERTIFICATES");
+    return o->in_cluster || o->host;
+}
 
 static int disk_open_inventory(const struct common_options *common, unsigned flags,
                                struct inventory *inventory, struct error *err)
@@ -26,6 +46,7 @@ static int disk_open_inventory(const struct common_options *common, unsigned fla
 
 static const struct table_column disk_columns[] = {
     {.title = "DISK"},
+    {.title = "HOST", .optional = true},
     {.title = "STATE"},
     {.title = "SIZE", .right = true},
     {.title = "STORED", .right = true},
@@ -41,6 +62,9 @@ static void disk_add_row(struct table *table, const json_t *disk)
     char size[32];
     const json_t *users = json_object_get(disk, "used_by");
     table_add(table, "%s", output_text_of(disk, "name"));
+    table_add(table, "%s",
+              json_is_false(json_object_get(disk, "local")) ? "(shared)"
+                                                            : output_text_of(disk, "host"));
     table_add(table, "%s%s", output_text_of(disk, "state"),
               json_is_true(json_object_get(disk, "missing")) ? ", missing" : "");
     table_add(table, "%s",
@@ -57,8 +81,21 @@ static void disk_add_row(struct table *table, const json_t *disk)
     table_add(table, "%s", output_text_of(disk, "path"));
 }
 
+static int disk_list_cluster(const struct subcommand *command, const struct disk_options *o,
+                             struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    if (cluster_disks_read(&o->common, o->host, &all, err) != 0)
+        return -err->code;
+    output_list(all.disks, &o->common, disk_columns, disk_add_row);
+    return cluster_disks_report(command, &all);
+}
+
 static int disk_ls_run(const struct subcommand *command, void *values, struct error *err)
 {
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return disk_list_cluster(command, o, err);
     auto_inventory struct inventory inventory = {0};
     int r = disk_open_inventory(values, 0, &inventory, err);
     json_auto_t *list = r ? NULL : inventory_list(&inventory);
@@ -67,8 +104,7 @@ static int disk_ls_run(const struct subcommand *command, void *values, struct er
     return r;
 }
 
-static const struct option_spec ls_options[] = {
-    OPTIONS_WIDE, OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+static const struct option_spec ls_options[] = {OPTIONS_WIDE, DISK_OPTIONS, {0}};
 
 static const struct subcommand disk_ls = {
     .name = "disk ls",
@@ -89,6 +125,9 @@ static const struct subcommand disk_ls = {
 
 static int disk_inspect_run(const struct subcommand *command, void *values, struct error *err)
 {
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_inspect(command, values, o->host, err);
     const struct common_options *common = values;
     auto_inventory struct inventory inventory = {0};
     struct inventory_machine *machine;
@@ -106,7 +145,7 @@ static const struct subcommand disk_inspect = {
     .arguments = "DISK",
     .summary = "prints a disk's files, its base, its history and its users as JSON",
     .details = "DISK is a name such as web/disk0, a UUID or a path.",
-    .options = options_here,
+    .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_inspect_run,
 };
@@ -132,6 +171,9 @@ static int disk_delete(const struct common_options *common, const struct invento
 
 static int disk_rm_run(const struct subcommand *command, void *values, struct error *err)
 {
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_remove(command, values, o->host, err);
     const struct common_options *common = values;
     auto_inventory struct inventory inventory = {0};
     struct inventory_machine *machine;
@@ -151,14 +193,16 @@ static const struct subcommand disk_rm = {
     .details =
         "DISK is a name such as web/disk0, a UUID or a path. A file that you have named with "
         "--disk is never deleted:\nferry only forgets whose disk it was.",
-    .options = options_here,
+    .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_rm_run,
 };
 
 static int disk_prune_run(const struct subcommand *command, void *values, struct error *err)
 {
-    const struct disk_options *o = values;
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_prune(command, values, o->host, o->old, err);
     auto_inventory struct inventory inventory = {0};
     int status = disk_open_inventory(&o->common, INVENTORY_LOCK, &inventory, err);
     if (!status)
@@ -184,8 +228,7 @@ static int disk_prune_run(const struct subcommand *command, void *values, struct
 static const struct option_spec prune_options[] = {
     FLAG_OPTION("old", struct disk_options, old,
                 "also the old copies of machines that are on other hosts now"),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    DISK_OPTIONS,
     {0},
 };
 
@@ -242,12 +285,16 @@ static void disk_print_problems(const json_t *problems)
 
 static int disk_check_run(const struct subcommand *command, void *values, struct error *err)
 {
+    struct disk_options *o = values;
     const struct common_options *common = values;
     auto_inventory struct inventory inventory = {0};
-    int r = disk_open_inventory(common, 0, &inventory, err);
-    if (r)
-        return r;
-    json_t *problems = inventory_list_problems(&inventory);
+    json_t *problems = NULL;
+    if (disk_chooses_cluster(o))
+        problems = cluster_disks_check(common, o->host, err);
+    else if (disk_open_inventory(common, 0, &inventory, err) == 0)
+        problems = inventory_list_problems(&inventory);
+    if (!problems && err->code)
+        return -err->code;
     int status = problems && !json_array_size(problems) ? STATUS_OK : STATUS_FAILED;
     output_answer(problems, common->format, disk_print_problems);
     return status;
@@ -258,7 +305,7 @@ static const struct subcommand disk_check = {
     .arguments = "",
     .summary = "finds missing, diverged and incomplete disks, changed bases and damaged records",
     .details = "Changes nothing. The exit status is 1 if there is a problem.",
-    .options = options_here,
+    .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_check_run,
 };

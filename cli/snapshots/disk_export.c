@@ -3,6 +3,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/access/machine_access.h"
+#include "cli/cluster/vm_snapshots.h"
 #include "cli/command.h"
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
@@ -17,16 +19,21 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
 {
     struct export_options *o = values;
     const char *disk = o->common.arguments[0], *file = o->common.arguments[1];
-    char machine[NAME_LIMIT + 2];
-    size_t length = strcspn(disk, "/");
-    snprintf(machine, sizeof(machine), "%.*s", (int)length, disk);
-    if (!disk[length] || !name_is_valid(machine))
+    const char *slash = strrchr(disk, '/'); // a tenant's machine has one in its name, too
+    char machine[2 * NAME_LIMIT + 3];
+    snprintf(machine, sizeof(machine), "%.*s", slash ? (int)(slash - disk) : 0, disk);
+    if (machine[0] && machine_access_find(command, &o->common, machine, err))
+        return -err->code;
+    if (!slash || (!o->common.in_cluster && !name_is_valid(machine)))
         return options_usage_error(command, "'%s' names no disk: write it like web/disk0", disk);
-    int r = disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot,
-                        disk + length + 1, file, err);
+    int r = o->common.in_cluster
+                ? vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err)
+                : disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot, slash + 1,
+                              file, err);
     if (r)
         return r;
-    if (!o->snapshot && saved_migration_check(o->common.runtime_dir, machine, NULL) != 0)
+    if (!o->snapshot && !o->common.in_cluster &&
+        saved_migration_check(o->common.runtime_dir, machine, NULL) != 0)
         fprintf(stderr, "ferry: disk export: '%s' has migrated: its new host may have newer data\n",
                 machine);
     output_name(file, "written", o->common.format);
@@ -36,8 +43,7 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
 static const struct option_spec options[] = {
     TEXT_OPTION("snapshot", "NAME", struct export_options, snapshot,
                 "the disk as this snapshot has it. Then the machine may run"),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    OPTIONS_COMMON,
     {0},
 };
 

@@ -63,6 +63,8 @@ static int restore_request(const struct vm_options *o, const char *machine, cons
     int r = is_named ? vm_snapshots_check(&o->common, machine, from, err) : 0;
     if (!r && is_named)
         r = snapshots_make_sure(machine, from, o->yes, err);
+    if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, true, err) < 0)
+        return -err->code;
     if (!r && is_named)
         r = kill_cluster_machine(&o->common, machine, err);
     return r ? r

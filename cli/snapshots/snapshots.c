@@ -354,7 +354,10 @@ static int snapshots_verify_one(const struct subcommand *command,
                                 const struct common_options *common, const char *name)
 {
     struct error why = {0};
-    int r = snapshot_verify(SNAPSHOTS_OF(common->runtime_dir, common->arguments[0]), name, &why);
+    int r =
+        common->in_cluster
+            ? vm_snapshots_verify(common, common->arguments[0], name, false, &why)
+            : snapshot_verify(SNAPSHOTS_OF(common->runtime_dir, common->arguments[0]), name, &why);
     if (r < 0)
         return command_fail(command, &why);
     if (common->format == OUTPUT_JSON)
@@ -370,12 +373,11 @@ static int snapshots_verify(const struct subcommand *command, void *values, stru
     char **arguments = common->arguments;
     if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
-    if (common->in_cluster)
-        return error_set(err, ENOTSUP,
-                         "snapshots of a cluster's machine are only checked by a restore");
     json_auto_t *names =
         arguments[1] ? json_array()
-                     : snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
+        : common->in_cluster
+            ? vm_snapshots_list_names(common, arguments[0], err)
+            : snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
     if (!names)
         return -err->code;
     int status = STATUS_OK;

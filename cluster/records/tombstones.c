@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "host/pools/pools.h"
 
 // Adds a line to the places, unless it is there already.
@@ -76,4 +77,43 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     if (entry->owner.mod) // from now on nothing is counted for it
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
     return tombstone;
+}
+
+// Whether the path is or lies in "POOL:NAME-1f2e3d4c", as ferry names files for such a machine.
+static bool tombstone_is_named_for(const char *path, const char *name)
+{
+    char volume[NAME_MAX + 1];
+    size_t pool = pool_name_length(path), length = strcspn(path, "/");
+    if (!pool)
+        return false;
+    snprintf(volume, sizeof(volume), "%.*s", (int)(length - pool - 1), path + pool + 1);
+    return pool_volume_is_generated(volume) && strncmp(volume, name, strlen(name)) == 0 &&
+           strrchr(volume, '-') == volume + strlen(name);
+}
+
+// Only the pool knows for which machine of that name a volume was made. A disk that another machine
+// writes to is that machine's by its epoch file, and stays in any case.
+static bool tombstone_deletes_disk_in(const char *text, const struct machine_record *deleted,
+                                      bool is_own)
+{
+    json_auto_t *description =
+        text && strstr(text, deleted->name) ? json_loads(text, 0, NULL) : NULL;
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        bool counts = is_own || json_is_true(json_object_get(disk, "read_only"));
+        if ((counts && tombstone_is_named_for(json_field_text(disk, "path"), deleted->name)) ||
+            tombstone_is_named_for(json_field_text(disk, "base"), deleted->name))
+            return true;
+    }
+    return false;
+}
+
+bool tombstone_deletes_disk_of(const struct machine_entry *entry, const struct machine_record *user)
+{
+    const bool is_own = user == &entry->machine;
+    if (!is_own && strcmp(user->name, entry->machine.name) == 0)
+        return false; // the machine of another tenant has such names for its own files
+    return tombstone_deletes_disk_in(user->description, &entry->machine, is_own) ||
+           tombstone_deletes_disk_in(user->next, &entry->machine, is_own);
 }

@@ -7,3 +7,7 @@
 // made for the machine, unless `keeps_disks`, or the records are those of an offer from a backup.
 struct tombstone_record *change_add_tombstone(struct change *change,
                                               const struct machine_entry *entry, bool keeps_disks);
+// Whether `user` has a disk or a base that the cluster has made for the machine `entry`, and would
+// delete with it.
+bool tombstone_deletes_disk_of(const struct machine_entry *entry,
+                               const struct machine_record *user);

@@ -20,10 +20,12 @@
 #include "host/disks/managed_disks.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
+#include "host/pools/pools.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/control/agent_client.h"
 #include "vmm/disks/disk_epoch.h"
+#include "vmm/machine.h"
 
 enum {
     ANSWER_MS = 8000, // then the caller hears that the job goes on
@@ -192,6 +194,21 @@ struct order {
     struct agent_client *agent; // while the guest's file systems are frozen
 };
 
+// Fails if this host has other files than the machine has used last, as when a mount is missing.
+static int order_check_disks(const struct order *order, struct error *err)
+{
+    const struct machine_config *config = &order->config;
+    const unsigned new_disks = (unsigned)json_field_number(order->request, "new_disks");
+    struct disk_expectation expected;
+    uint64_t epoch;
+    disk_expectation_from_json(&expected, json_object_get(order->request, "expected"));
+    int r = managed_disks_check(config, &expected, new_disks, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (!(new_disks & 1u << i) && managed_disk_is_file(&config->disks[i]))
+            r = disk_epoch_read(config->disks[i].path, &config->uuid, &epoch, err);
+    return r;
+}
+
 // The machine thaws them when the connection ends.
 static int order_freeze(void *opaque, struct error *err)
 {
@@ -258,7 +275,9 @@ static int order_copy_stopped(struct order *order, struct snapshot_copy *copy, s
 static int order_create(struct order *order, struct error *err)
 {
     struct snapshot_copy copy;
-    int r = snapshot_restore_finish(&order->place.home, err);
+    int r = order_check_disks(order, err);
+    if (!r)
+        r = snapshot_restore_finish(&order->place.home, err);
     if (r)
         return r;
     r = snapshot_copy_begin(&copy, &order->place.home, &order->config, order->name, err);
@@ -267,6 +286,33 @@ static int order_create(struct order *order, struct error *err)
                 ? order_copy_running(order, &copy, err)
                 : order_copy_stopped(order, &copy, err);
     return snapshot_copy_end(&copy, r, err);
+}
+
+// Checks what the machine needs for its start, besides the disks that a restore replaces.
+static int restore_check_start(const struct machine_config *config, struct error *err)
+{
+    const char *const images[] = {config->kernel, config->initrd};
+    for (size_t i = 0; i < sizeof(images) / sizeof(images[0]); i++) {
+        auto_close int fd =
+            images[i] ? path_open(images[i], O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0) : -1;
+        if (images[i] && fd < 0)
+            return error_set_errno(err, -fd, "the machine couldn't start without '%s'", images[i]);
+    }
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = pool_activate(config->disks[i].path, err);
+    return r ? r : machine_files_check_host(config, err);
+}
+
+static int order_verify(struct order *order, struct error *err)
+{
+    const struct snapshot_home *home = &order->place.home;
+    if (!json_is_true(json_object_get(order->request, "restore")))
+        return snapshot_verify(home, order->name, err) < 0 ? -err->code : 0;
+    int r = order_check_disks(order, err);
+    if (!r)
+        r = restore_check_start(&order->config, err);
+    return r ? r : snapshot_restore_check(home, order->name, err);
 }
 
 static int order_remove(struct order *order, struct error *err)
@@ -312,6 +358,8 @@ static int order_list(const struct order *order, bool has_place, json_t **result
     json_t *list = has_place ? snapshot_list(&order->place.home, err) : json_array();
     if (json_object_set_new(answer, "snapshots", list) != 0)
         return err->code ? -err->code : error_set(err, ENOMEM, "out of memory");
+    json_object_set_new(answer, "names",
+                        has_place ? snapshot_list_names(&order->place.home, NULL) : json_array());
     *result = json_incref(answer);
     return 0;
 }
@@ -327,23 +375,72 @@ static void order_forget_unused_bases(struct machine_config *config)
     }
 }
 
+static int order_read_description(struct order *order, struct error *err)
+{
+    int r = machine_config_from_json(&order->config, json_object_get(order->request, "description"),
+                                     err);
+    order_forget_unused_bases(&order->config);
+    managed_disks_read_identities(&order->config);
+    return r;
+}
+
+static bool order_has_checksums(const struct order *order)
+{
+    struct machine_config then;
+    if (machine_config_init(&then) != 0)
+        return false;
+    json_auto_t *record = snapshot_read(&order->place.home, order->name, &then, &(struct error){0});
+    machine_config_free(&then);
+    return json_object_get(json_array_get(json_object_get(record, "files"), 0), "sums");
+}
+
+static int order_carry_out(struct order *order, json_t **result, struct error *err)
+{
+    const char *action = json_field_text(order->request, "action");
+    const char *machine = json_field_text(order->request, "machine");
+    if (strcmp(action, "list") == 0)
+        return order_list(order, place_find(&order->place, &order->config, machine, NULL) == 0,
+                          result, err);
+    int r = place_find(&order->place, &order->config, machine, err);
+    if (r)
+        return r;
+    if (strcmp(action, "create") == 0)
+        return order_run(order, "making", order_create, result, err);
+    if (strcmp(action, "remove") == 0)
+        return order_run(order, "removing", order_remove, result, err);
+    r = order_run(order, "verifying", order_verify, result, err);
+    if (!r)
+        json_object_set_new(*result, "checksums", json_boolean(order_has_checksums(order)));
+    return r;
+}
+
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
 {
     struct order order = {.request = request, .name = json_field_text(request, "snapshot")};
-    const char *action = json_field_text(request, "action");
-    const char *machine = json_field_text(request, "machine");
     if (machine_config_init(&order.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&order.config, json_object_get(request, "description"), err);
-    order_forget_unused_bases(&order.config);
-    managed_disks_read_identities(&order.config);
-    if (!r && strcmp(action, "list") == 0)
-        r = order_list(&order, place_find(&order.place, &order.config, machine, NULL) == 0, result,
-                       err);
-    else if (!r && !(r = place_find(&order.place, &order.config, machine, err)))
-        r = strcmp(action, "create") == 0
-                ? order_run(&order, "making", order_create, result, err)
-                : order_run(&order, "removing", order_remove, result, err);
+    int r = order_read_description(&order, err);
+    if (!r)
+        r = order_carry_out(&order, result, err);
+    machine_config_free(&order.config);
+    return r;
+}
+
+int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
+                                disk_export_sink *sink, void *opaque, struct error *err)
+{
+    struct order order = {.request = request};
+    if (snapshot && !snapshot_name_is_valid(snapshot))
+        return error_set(err, EINVAL, "'%.60s' is not a name of a snapshot", snapshot);
+    if (machine_config_init(&order.config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = order_read_description(&order, err);
+    if (!r)
+        r = place_find(&order.place, &order.config, json_field_text(request, "machine"), err);
+    if (!r && !snapshot)
+        r = order_check_disks(&order, err);
+    if (!r)
+        r = disk_export_open(&order.place.home, snapshot, id, sink, opaque, err);
     machine_config_free(&order.config);
     return r;
 }
@@ -414,6 +511,8 @@ static int restore_replace(const struct place *place, int job, const char *name,
 {
     struct snapshot_restore restore;
     int r = snapshot_restore_begin(&restore, &place->home, name, err);
+    if (!r)
+        r = restore_check_start(place->home.config, err);
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // with the locks, no start can come between this and the new files

@@ -18,12 +18,17 @@
 #include <stdint.h>
 
 #include "base/error.h"
+#include "host/snapshots/disk_export.h"
 #include "vmm/config/machine_config.h"
 
-// The worker's task "snapshots". `request` has the "action" (list, create or remove), the
+// The worker's task "snapshots". `request` has the "action" (list, create, verify or remove), the
 // parameters of its method, "machine" (a name for messages), its "description" with this host's
-// paths, the "runtime_dir", and whether it "runs". *result is that of the method.
+// paths, the "runtime_dir", whether it "runs", what is "expected" of its disks, and its
+// "new_disks". *result is that of the method.
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
+// Does what disk_export_open() does, for the machine of such a request.
+int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
+                                disk_export_sink *sink, void *opaque, struct error *err);
 // Removes the snapshots beside these disks of a deleted machine.
 int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine,
                                  struct error *err);

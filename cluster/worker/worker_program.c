@@ -11,6 +11,7 @@
 #include "base/json_fields.h"
 #include "base/options.h"
 #include "cluster/worker/cluster_disk.h"
+#include "cluster/worker/cluster_inventory.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/images/catalogue.h"
@@ -175,6 +176,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"space", .run = worker_print_space},
                  {"snapshots", .ask = cluster_snapshots_ask},
                  {"send-snapshots", .run = cluster_snapshots_send},
+                 {"disks", .ask = cluster_inventory_ask},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};
     struct error err = {0};

@@ -8,6 +8,7 @@
 //   remove    cluster_disk_remove()
 //   snapshots cluster_snapshots_ask(). Prints {"result": ...}
 //   send-snapshots  cluster_snapshots_send()
+//   disks     cluster_inventory_ask(). Prints {"result": ...}
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
 //             cluster. Prints {"result": DESCRIPTION}

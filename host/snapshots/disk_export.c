@@ -47,7 +47,8 @@ static int disk_export_publish(const char *complete, const char *file, struct er
     return r ? error_set_errno(err, -r, "exporting to '%s'", file) : 0;
 }
 
-int disk_export_reader(const struct block_reader *disk, const char *file, struct error *err)
+int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
+                        struct error *err)
 {
     const struct export_format *format = disk_export_format_of(file);
     char folder[PATH_MAX], raw[PATH_MAX + 16], converted[PATH_MAX + 16];
@@ -60,7 +61,7 @@ int disk_export_reader(const struct block_reader *disk, const char *file, struct
         return error_set_errno(err, errno, "exporting to '%s'", file);
     snprintf(raw, sizeof(raw), "%s/raw", folder);
     snprintf(converted, sizeof(converted), "%s/converted", folder);
-    int r = snapshots_write_file(&(struct snapshot_layers){.reader = *disk}, raw, 0, err);
+    int r = write_raw(opaque, raw, err);
     if (!r && format)
         r = run_program((const char *const[]){"qemu-img", "convert", "-f", "raw", "-O",
                                               format->name, "-o", format->options, raw, converted,
@@ -72,7 +73,24 @@ int disk_export_reader(const struct block_reader *disk, const char *file, struct
     return r;
 }
 
-int disk_export_files(const struct disk_config *disk, const char *file, struct error *err)
+static int disk_export_write_layers(void *layers, const char *raw, struct error *err)
+{
+    return snapshots_write_file(layers, raw, 0, err);
+}
+
+int disk_export_reader(const struct block_reader *disk, const char *file, struct error *err)
+{
+    return disk_export_written(disk_export_write_layers, &(struct snapshot_layers){.reader = *disk},
+                               file, err);
+}
+
+static int disk_export_to_file(void *file, struct block_reader *disk, struct error *err)
+{
+    return disk_export_reader(disk, file, err);
+}
+
+static int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink,
+                                  void *opaque, struct error *err)
 {
     struct disk_config reading = {
         .path = disk->path, .base = disk->base, .no_links = disk->no_links, .read_only = true};
@@ -92,7 +110,7 @@ int disk_export_files(const struct disk_config *disk, const char *file, struct e
                          disk->path);
     if (r || (r = block_reader_open(&reader, &files, disk->path, err)))
         return r;
-    r = disk_export_reader(&reader, file, err);
+    r = sink(opaque, &reader, err);
     block_reader_close(&reader);
     return r;
 }
@@ -110,7 +128,8 @@ static const struct disk_config *disk_export_find(const struct machine_config *c
 }
 
 static int disk_export_snapshot(const struct snapshot_home *home, const char *snapshot,
-                                const char *id, const char *file, struct error *err)
+                                const char *id, disk_export_sink *sink, void *opaque,
+                                struct error *err)
 {
     struct block_reader reader = {0};
     auto_source struct snapshot_source source;
@@ -123,16 +142,16 @@ static int disk_export_snapshot(const struct snapshot_home *home, const char *sn
                          disk ? ", which was read-only" : "");
     r = snapshot_source_open_disk(&source, disk, true, &reader, err);
     if (!r)
-        r = disk_export_reader(&reader, file, err);
+        r = sink(opaque, &reader, err);
     block_reader_close(&reader);
     return r;
 }
 
-int disk_export(const struct snapshot_home *home, const char *snapshot, const char *id,
-                const char *file, struct error *err)
+int disk_export_open(const struct snapshot_home *home, const char *snapshot, const char *id,
+                     disk_export_sink *sink, void *opaque, struct error *err)
 {
     if (snapshot)
-        return disk_export_snapshot(home, snapshot, id, file, err);
+        return disk_export_snapshot(home, snapshot, id, sink, opaque, err);
     auto_config struct machine_config config;
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
@@ -140,6 +159,17 @@ int disk_export(const struct snapshot_home *home, const char *snapshot, const ch
     if (r || (r = snapshots_read_description(home, &config, err)))
         return r;
     const struct disk_config *disk = disk_export_find(&config, id);
-    return disk ? disk_export_files(disk, file, err)
+    return disk ? disk_export_open_files(disk, sink, opaque, err)
                 : error_set(err, ENOENT, "'%s' has no %s", home->machine, id);
+}
+
+int disk_export(const struct snapshot_home *home, const char *snapshot, const char *id,
+                const char *file, struct error *err)
+{
+    return disk_export_open(home, snapshot, id, disk_export_to_file, (char *)file, err);
+}
+
+int disk_export_files(const struct disk_config *disk, const char *file, struct error *err)
+{
+    return disk_export_open_files(disk, disk_export_to_file, (char *)file, err);
 }

@@ -48,6 +48,14 @@ check "which can't be left behind in another pool" refuses "snapshots of 'web' a
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
 check "and the snapshot is still restored" quiet on 1 restore web first --yes
 check "with the other disk's contents" has all/b.img "at the snapshot"
+says "the snapshot is verified" 0 "first: intact" on 2 snapshot verify web
+check "a disk that is in use isn't exported" refuses "stop the machine" on 2 disk export web/disk1 "$work/export"
+check "its snapshot is, from another host" quiet on 2 disk export web/disk1 "$work/export" --snapshot first
+check "with all contents" cmp "$work/export" "$work/all/b.img"
+printf damage 1<>"$(echo "$work"/all/a.img.ferry-*/snapshots/first/1)"
+check "a damaged snapshot is found" refuses "damaged" on 2 snapshot verify web
+check "and isn't restored" refuses "damaged" on 2 restore web first --yes
+check "so the machine still runs" machine_is web running
 
 require "a machine has two local disks" create db --disk own:1M --disk own:archive.img,size=1M
 chmod 640 "$work/own1/archive.img"
@@ -58,6 +66,7 @@ write own2/archive.img "an edit"
 check "an old copy that was edited isn't replaced" refuses "have diverged" migrate db h2
 check "and stays" has own2/archive.img "an edit"
 check "as does the old copy of the other disk" test -e "$work"/own2/db-????????
+says "disk check reports the edited copy" 1 "db/disk1 on h2: *" on 1 disk check --cluster
 rm "$work/own2/archive.img"
 
 stop db
@@ -67,4 +76,16 @@ start db && quiet migrate db h2
 require "on another host, a new disk gets the name of a detached one" quiet on 1 vm device add db --disk own:archive.img,size=1M
 check "the detached disk isn't replaced" refuses "is another disk" migrate db h1
 check "and keeps its data" has own1/archive.img "ten years"
+
+states() { on 1 disk ls --cluster --format json | jq -r 'map(select(.local) | "\(.host):\(.state)") | sort | join(" ")'; }
+says "disk ls has all copies" 0 "h1:detached h1:old h2:current h2:current" states
+check "disk rm refuses a machine's disk" refuses "'db' needs" on 1 disk rm own:archive.img --host h2
+check "and doesn't choose between files" refuses "means 2 files" on 1 disk rm own:archive.img --cluster
+stop db
+says "disk prune keeps the old copy of a stopped machine" 0 "" on 2 disk prune --cluster
+says "and deletes only that with --old" 0 "own:db-???????? on h1" on 2 disk prune --cluster --old
+check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --host h1
+says "and nothing is left of both" 0 "" ls -A "$work/own1"
+quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
+check "a machine isn't deleted with a disk that another one reads" refuses "'reader' needs a disk" on 1 vm delete db
 finish

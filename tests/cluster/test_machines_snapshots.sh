@@ -72,7 +72,8 @@ head -c 2M /dev/urandom 1<>"$(disk)"
 later=$(digest)
 restore_at() { # EPOCH
     jq -n --arg disk "$(disk)" --arg uuid "$(machine_field web uuid)" --arg restore "second@$1" \
-        '{name: $uuid, uuid: $uuid, restore: $restore, disks: [{path: $disk}]}' | "$ferryd" __worker make
+        '{name: $uuid, uuid: $uuid, restore: $restore, kernel: "/dev/null", disks: [{path: $disk}]}' |
+        LD_PRELOAD=$stand_in "$ferryd" __worker make
 }
 check "a request from before the last start" quiet restore_at 1
 check "changes nothing" test "$(digest)" = "$later"

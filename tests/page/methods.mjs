@@ -206,6 +206,8 @@ await check('a snapshot is made, restored and removed', async () => {
     same(await use('New snapshot', 'Make snapshot'), 'ferry vm snapshot web snapshot-2');
     same(await use('Restore snapshot-2', 'Restore'), 'ferry vm restore web snapshot-2 --yes');
     same(sent('vm.restore'), '{"snapshot":"snapshot-2"}');
+    same(sent('vm.snapshot.verify'), '{"snapshot":"snapshot-2","restore":true}');
+    same(await use('Verify snapshot-2', 'Verify'), 'ferry vm snapshot verify web snapshot-2');
     await use('Remove snapshot-2', 'Remove');
     await page.getByRole('rowheader', { name: 'snapshot-2' }).waitFor({ state: 'detached' });
 });
@@ -313,6 +315,15 @@ await check('a new host gets its command', async () => {
 await check('a backup arrives byte for byte', async () => {
     const [download] = await Promise.all([page.waitForEvent('download'), use('Back up', 'Download')]);
     same(readFileSync(await download.path(), 'latin1'), 'FERRYBAK\x01\xff');
+});
+
+await check('a diverged disk is removed, and old copies are pruned', async () => {
+    await browser.go(page, 'hosts/alpha');
+    await page.getByText('The copy may have other data').waitFor();
+    same(await button('Remove fast:web.img').count(), 0);
+    same(await use('Remove fast:build.img', 'Remove'), 'ferry disk rm fast:build.img --cluster --host alpha');
+    same(await use('Delete old copies', 'Delete', { 'Also those': true }), 'ferry disk prune --cluster --host alpha --old');
+    await button('Remove fast:cache.img').waitFor({ state: 'detached' });
 });
 
 await check('an image is spread, watched and removed', async () => {

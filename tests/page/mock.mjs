@@ -167,12 +167,24 @@ function ofDevices(method, machine, what, body) {
     return {};
 }
 
+// ---- disks ----
+
+const diskOf = (name, state, more) => ({ name: `${name}/disk0`, path: `fast:${long(name)}.img`, state, made_by: 'ferry', size_bytes: 20 * GIB, stored_bytes: 3 * GIB, used_by: [], moved_to: '', problem: '', ...more });
+let disks = [diskOf('web', 'current', { used_by: ['web'] }), diskOf('cache', 'old', { moved_to: 'beta' }), diskOf('build', 'diverged', { problem: why('the copy may have other data') })];
+
+function ofDisks(what, body) {
+    if (what === 'remove-disk') disks = disks.filter(({ path }) => path !== body.path);
+    if (what === 'prune-disks') disks = disks.filter(({ state }) => state !== 'old');
+    return { disks, problems: [] };
+}
+
 // ---- snapshots ----
 
 function ofSnapshots(method, machine, what, { snapshot: name, disks_only }) {
     machine.snapshots ??= [{ name: long('installed'), created: 1790000000, bytes: 3 * GIB, memory: false, parent: '', present: true }];
     const parent = machine.snapshots.at(-1)?.name || '';
     if (method === 'GET') return { snapshots: machine.snapshots, busy: '', failure: '' };
+    if (what === 'verify-snapshot') return { done: true };
     if (what === 'snapshots') machine.snapshots.push({ name, created: Date.now() / 1000, bytes: GIB, memory: !disks_only, parent });
     else machine.snapshots = machine.snapshots.filter((one) => one.name !== name);
     return { done: true };
@@ -365,6 +377,7 @@ function answer(method, [first, name, what], body, search) {
     if (first === 'cluster' && name === 'join-tokens') return { token: '0123456789abcdef'.repeat(6), address: hosts[0].address };
     if (first === 'cluster' && name === 'backup') return { backup: Buffer.from('FERRYBAK\x01\xff', 'latin1').toString('base64') };
     if (first === 'cluster') return clusterNow();
+    if (first === 'hosts' && /disk/.test(what)) return ofDisks(what, body);
     if (first === 'hosts') return name ? ofHost(method, name, what, search) : { hosts: hosts.map(hostNow) };
     if (first === 'machines' && name) return ofMachine(method, name, what, body, search);
     if (first === 'machines') return method === 'POST' ? createMachine(body) : list(search);

@@ -1,6 +1,6 @@
 // A machine's snapshots. Its host makes and removes them in the background.
 import { html, useEffect } from '../html.js';
-import { path } from '../http.js';
+import { path, request } from '../http.js';
 import { bytes, sentence, time } from '../format.js';
 import { mayHosts } from '../session.js';
 import { Ask, ferry } from './ask.js';
@@ -31,6 +31,26 @@ const create = (machine, list, read) => ({
     run: (values) => change(machine, 'snapshots', values).finally(read),
 });
 
+// Fails if the snapshot is damaged. With `restore`, also if the machine lacks something that it needs.
+async function awaitVerification(machine, params) {
+    let { done } = await change(machine, 'verify-snapshot', params);
+    while (!done) {
+        await new Promise((resolve) => setTimeout(resolve, BUSY_MS));
+        const { busy, failure } = await request('GET', path('machines', machine.uuid, 'snapshots'));
+        if (failure) throw new Error(failure);
+        done = !busy;
+    }
+}
+
+const verify = (machine, { name }, read) => ({
+    title: `Verify the snapshot ${name}?`,
+    text: 'Its host reads all of it, and compares it with its checksums. Nothing changes.',
+    verb: 'Verify',
+    done: `No damage was found in ${name}.`,
+    command: () => ferry('vm', 'snapshot', 'verify', fullName(machine), name),
+    run: () => awaitVerification(machine, { snapshot: name }).finally(read),
+});
+
 const restore = (machine, { name, memory }) => ({
     title: `Bring ${machine.name} back to ${name}?`,
     text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'boots from the disks of the snapshot'}.`,
@@ -39,6 +59,7 @@ const restore = (machine, { name, memory }) => ({
     done: `${machine.name} starts from ${name}.`,
     command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
     run: async () => {
+        await awaitVerification(machine, { snapshot: name, restore: true });
         const stopping = await change(machine, 'stop');
         await change(machine, 'kill').catch(() => {}); // it may have ended already
         if (stopping.operation) await awaitOperation(stopping);
@@ -71,7 +92,7 @@ export function Snapshots({ machine }) {
         `${bytes(snapshot.bytes)}, ${snapshot.memory ? 'with' : 'without'} memory`,
         snapshot.parent || '–',
         html`<div class="row-actions">
-            ${may && [['Restore', restore], ['Remove', remove]].map(([name, dialog]) => html`<${Ask} key=${name} class="quiet" label=${`${name} ${snapshot.name}`} dialog=${() => dialog(machine, snapshot, read)}>${name}<//>`)}
+            ${may && [['Restore', restore], ['Verify', verify], ['Remove', remove]].map(([name, dialog]) => html`<${Ask} key=${name} class="quiet" label=${`${name} ${snapshot.name}`} dialog=${() => dialog(machine, snapshot, read)}>${name}<//>`)}
         </div>`,
     ];
     return html`<${Card} title="Snapshots" actions=${may && html`<${Ask} dialog=${() => create(machine, snapshots, read)}><${Icon} name="plus" />New snapshot<//>`}>

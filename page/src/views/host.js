@@ -10,6 +10,7 @@ import { Action, Bar, Card, Empty, Facts, Icon, Loading, Page } from '../parts/u
 import { Ask, ferry } from '../parts/ask.js';
 import { Busiest } from '../parts/busiest.js';
 import { limitOf } from '../parts/capacity.js';
+import { Disks } from '../parts/disks.js';
 import { stop, typedName } from '../parts/machine_actions.js';
 import { fullName, hostState } from '../parts/names.js';
 import { useAnswer } from '../parts/use.js';
@@ -147,6 +148,7 @@ export function Host({ name }) {
             </div>
         </div>
         <${Busiest} items=${items} only=${name} />
+        ${up && html`<${Disks} key=${name} host=${name} />`}
         <h2>Machines</h2>
         ${items.length ? html`<${MachineRows} items=${items} label=${`Machines on ${name}`} />` : html`<${Empty} title="No machines on this host" />`}
     <//>`;

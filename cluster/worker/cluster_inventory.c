@@ -1,0 +1,400 @@
+#include "cluster/worker/cluster_inventory.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/directory_names.h"
+#include "base/json_fields.h"
+#include "devices/block/block_incomplete.h"
+#include "host/disks/disk_files_managed.h"
+#include "host/disks/managed_disks.h"
+#include "host/pools/pools.h"
+
+struct survey {
+    const json_t *request, *machines;
+    // By inode, because machines can have several names for a file. Each has "path", "file",
+    // "local" and "uses" as in the request. If a pool has marks for it: "marked", and perhaps
+    // "made_for".
+    json_t *files;
+    json_t *problems; // of pools
+};
+
+// What is known about one of these files.
+struct finding {
+    const json_t *entry;
+    const char *file;
+    const json_t *use;     // as a disk, or NULL
+    const json_t *machine; // NULL: the cluster doesn't know its machine
+    struct uuid machine_uuid;
+    struct disk_evidence evidence;
+    struct disk_expectation expected;
+    struct disk_facts facts;
+    struct stat status;
+    bool is_missing;
+    bool is_copy; // of the disk in `use`, which another host holds
+};
+
+static bool survey_flag(const json_t *object, const char *name)
+{
+    return json_is_true(json_object_get(object, name));
+}
+
+// ---- finding files ----
+
+// Returns NULL without memory, or if the name isn't UTF-8.
+static json_t *survey_add(struct survey *survey, const char *path, const char *file, bool is_local)
+{
+    char inode[48];
+    struct stat st = {0};
+    const char *key = stat(file, &st) == 0 ? inode : path;
+    snprintf(inode, sizeof(inode), "%ju %ju", (uintmax_t)st.st_dev, (uintmax_t)st.st_ino);
+    if (!json_object_get(survey->files, key))
+        json_object_set_new(survey->files, key,
+                            json_pack("{s:s, s:s, s:b, s:[]}", "path", path, "file", file, "local",
+                                      is_local, "uses"));
+    return json_object_get(survey->files, key);
+}
+
+// If `name` is an epoch file or a mark, adds the disk that it belongs to. `folder` is "" or ends
+// with '/'.
+static void survey_add_marked(struct survey *survey, const json_t *pool, const char *folder,
+                              const char *name)
+{
+    char path[PATH_MAX], file[PATH_MAX];
+    const char *end = strrchr(name, '.'), *made_for = NULL;
+    if (*folder && strncmp(name, POOL_DIRECTORY_MARK, strlen(POOL_DIRECTORY_MARK)) == 0) {
+        made_for = name + strlen(POOL_DIRECTORY_MARK);
+        name = "disk";
+        end = name + strlen(name);
+    } else if (end && strncmp(end, POOL_VOLUME_MARK, strlen(POOL_VOLUME_MARK)) == 0) {
+        made_for = end + strlen(POOL_VOLUME_MARK);
+    } else if (!end || strcmp(end, ".epoch") != 0) {
+        return;
+    }
+    snprintf(path, sizeof(path), "%s:%s%.*s", json_field_text(pool, "name"), folder,
+             (int)(end - name), name);
+    if (confined_path_make(json_field_text(pool, "path"), strchr(path, ':') + 1, file) != 0)
+        return;
+    json_t *entry = survey_add(survey, path, file, !survey_flag(pool, "shared"));
+    json_object_set_new(entry, "marked", json_true());
+    if (made_for)
+        json_object_set_new(entry, "made_for", json_string(made_for));
+}
+
+// Machines from images have directories of their own, one level below the pool.
+static void survey_scan_pool(struct survey *survey, const json_t *pool)
+{
+    auto_close int directory =
+        open(json_field_text(pool, "path"), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_free char **names = directory < 0 ? NULL : directory_names(directory, ".");
+    if (!names)
+        json_array_append_new(survey->problems,
+                              json_sprintf("the pool '%s' can't be read: %s",
+                                           json_field_text(pool, "name"), strerror(errno)));
+    for (char **name = names; name && *name; name++) {
+        char folder[NAME_MAX + 2];
+        survey_add_marked(survey, pool, "", *name);
+        auto_close int below =
+            openat(directory, *name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+        auto_free char **inner = below < 0 ? NULL : directory_names(below, ".");
+        snprintf(folder, sizeof(folder), "%s/", *name);
+        for (size_t i = 0; inner && inner[i]; i++)
+            survey_add_marked(survey, pool, folder, inner[i]);
+    }
+}
+
+static int survey_collect(struct survey *survey, struct error *err)
+{
+    json_t *use, *pool;
+    size_t i;
+    json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
+        json_t *entry = survey_add(survey, json_field_text(use, "path"),
+                                   json_field_text(use, "file"), survey_flag(use, "local"));
+        if (json_array_append(json_object_get(entry, "uses"), use) != 0)
+            return error_set(err, ENOMEM, "out of memory");
+    }
+    json_array_foreach (json_object_get(survey->request, "pools"), i, pool) {
+        if (!json_object_get(pool, "type"))
+            survey_scan_pool(survey, pool);
+    }
+    return 0;
+}
+
+// ---- judging a file ----
+
+static const json_t *survey_machine_of(const struct survey *survey, const json_t *use)
+{
+    return json_object_get(survey->machines, json_field_text(use, "machine"));
+}
+
+// Of several machines that name the file, the one in its epoch file comes first.
+static void finding_choose_machine(struct finding *f, const struct survey *survey)
+{
+    char claimant[UUID_TEXT_SIZE] = "";
+    const json_t *use;
+    size_t i;
+    if (f->evidence.status == DISK_EVIDENCE_CLAIMED)
+        uuid_format(&f->evidence.machine, claimant);
+    json_array_foreach (json_object_get(f->entry, "uses"), i, use) {
+        bool has_claimed = strcmp(json_field_text(use, "machine"), claimant) == 0;
+        bool is_home = survey_flag(survey_machine_of(survey, use), "home");
+        if (json_object_get(use, "number") && (has_claimed || (!f->use && is_home)))
+            f->use = use;
+    }
+    const char *uuid = f->use        ? json_field_text(f->use, "machine")
+                       : claimant[0] ? claimant
+                                     : json_field_text(f->entry, "made_for");
+    uuid_parse(uuid, &f->machine_uuid);
+    f->machine = json_object_get(survey->machines, uuid);
+    disk_expectation_from_json(&f->expected, json_object_get(f->machine, "expected"));
+}
+
+// Whether the machine only has the path in common with the file, because its disk is on another
+// host.
+static bool survey_is_elsewhere(const struct survey *survey, const json_t *use)
+{
+    const json_t *expected = json_object_get(survey_machine_of(survey, use), "expected");
+    return survey_flag(use, "writes") && survey_flag(use, "local") &&
+           json_field_text(expected, "holder")[0];
+}
+
+// Returns the names of the machines that need the file, as a new array.
+static json_t *finding_list_users(const struct finding *f, const struct survey *survey)
+{
+    json_t *users = json_array();
+    const json_t *use;
+    size_t i;
+    json_array_foreach (json_object_get(f->entry, "uses"), i, use) {
+        const json_t *machine = survey_machine_of(survey, use);
+        if ((!survey_is_elsewhere(survey, use) || survey_flag(machine, "busy")) &&
+            !json_list_has(users, json_field_text(machine, "name")))
+            json_array_append(users, json_object_get(machine, "name"));
+    }
+    return users;
+}
+
+// The state of a file that is no machine's disk.
+static enum disk_state finding_state_of_stray(const struct finding *f)
+{
+    const struct disk_evidence *evidence = &f->evidence;
+    if (evidence->copy == DISK_COPY_INCOMPLETE && f->machine)
+        return DISK_STATE_INCOMPLETE;
+    if (evidence->copy == DISK_COPY_OLD)
+        return evidence->has_changed ? DISK_STATE_DIVERGED : DISK_STATE_OLD;
+    bool is_detached = evidence->status == DISK_EVIDENCE_UNCLAIMED ||
+                       (evidence->status == DISK_EVIDENCE_CLAIMED && f->machine && !evidence->copy);
+    return is_detached ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+}
+
+// Volumes on servers and in volume groups can't be examined without their programs.
+static bool finding_is_file(const struct finding *f)
+{
+    return managed_disk_is_file(&(struct disk_config){.path = (char *)f->file});
+}
+
+// With `lock`, the result holds until the caller closes that. Only then can this fail.
+static int finding_make(struct finding *f, const struct survey *survey, const json_t *entry,
+                        int *lock, struct error *err)
+{
+    char data[PATH_MAX];
+    *f = (struct finding){.entry = entry, .file = json_field_text(entry, "file")};
+    if (finding_is_file(f)) {
+        if (!lock)
+            disk_epoch_examine(f->file, &f->evidence);
+        else if (managed_disk_examine_locked(f->file, lock, &f->evidence, err) != 0)
+            return -err->code;
+        f->is_missing = stat(block_incomplete_find_data(f->file, data), &f->status) != 0;
+    }
+    finding_choose_machine(f, survey);
+    f->is_copy = survey_is_elsewhere(survey, f->use);
+    if (f->is_copy)
+        f->facts = disk_evidence_judge_copy(&f->evidence, &f->expected,
+                                            (unsigned)json_field_number(f->use, "number"));
+    else
+        f->facts.state = f->use ? DISK_STATE_CURRENT : finding_state_of_stray(f);
+    json_auto_t *users = finding_list_users(f, survey);
+    f->facts.is_needed = !users || json_array_size(users);
+    f->facts.made_by_ferry |=
+        f->evidence.label.made_by_ferry || pool_was_made_for(f->file, &f->machine_uuid);
+    return 0;
+}
+
+static bool finding_is_listed(const struct finding *f)
+{
+    if (f->use && survey_flag(f->machine, "home"))
+        return !f->is_missing || !survey_flag(f->use, "new");
+    return !f->is_missing && (f->is_copy || survey_flag(f->entry, "marked"));
+}
+
+// ---- list ----
+
+// Sets `problem` if the machine couldn't start from its disk.
+static void finding_check_current(const struct finding *f, struct error *problem)
+{
+    const struct disk_config disk = {.path = (char *)f->file,
+                                     .number = (unsigned)json_field_number(f->use, "number")};
+    const bool is_new = survey_flag(f->use, "new");
+    const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
+    if (f->is_missing)
+        error_set(problem, ENOENT, "the file is missing: is its file system mounted?");
+    else if (!survey_flag(f->use, "writes") || !finding_is_file(f))
+        return;
+    else if (disk_evidence_judge_start(&f->evidence, &f->expected, slot) ==
+             DISK_VERDICT_UNCLAIMABLE)
+        error_set(problem, ESTALE, "%s",
+                  f->evidence.copy ? "the file is a copy that a migration has left"
+                                   : "its '.epoch' file is missing, damaged or another machine's");
+    else
+        managed_disk_check(&disk, &f->expected, is_new, problem);
+}
+
+static void finding_check(const struct finding *f, struct error *problem)
+{
+    if (f->facts.state == DISK_STATE_CURRENT)
+        finding_check_current(f, problem);
+    else if (f->facts.state == DISK_STATE_DIVERGED)
+        error_set(problem, ESTALE, "the copy may have data that the machine's disk lacks");
+    else if (f->facts.state == DISK_STATE_UNKNOWN)
+        error_set(problem, ESTALE, "the cluster's records don't explain the file");
+    else if (f->facts.state == DISK_STATE_INCOMPLETE && !f->facts.is_needed)
+        error_set(problem, ESTALE, "a migration has left the copy incomplete");
+}
+
+static json_t *finding_describe(const struct finding *f, const struct survey *survey)
+{
+    const struct disk_label *label = &f->evidence.label;
+    const char *machine = json_field_text(f->machine, "name"),
+               *path = json_field_text(f->entry, "path");
+    const bool is_attached = f->use && f->facts.state != DISK_STATE_DETACHED;
+    char uuid[UUID_TEXT_SIZE];
+    struct error problem = {0};
+    finding_check(f, &problem);
+    return json_from_fields((struct json_field[]){
+        {"name", is_attached ? json_sprintf("%s/disk%u", machine,
+                                            (unsigned)json_field_number(f->use, "number"))
+                             : json_string(path)},
+        {"machine", json_string(machine)},
+        {"uuid", json_string(disk_label_is_set(label) ? uuid_format(&label->uuid, uuid) : "")},
+        {"branch", json_integer(label->branch)},
+        {"epoch", json_integer((json_int_t)(f->evidence.epoch & INT64_MAX))},
+        {"state", json_string(disk_state_names[f->facts.state])},
+        {"path", json_string(path)},
+        {"base", json_string(is_attached ? json_field_text(f->use, "base") : "")},
+        {"local", json_boolean(survey_flag(f->entry, "local"))},
+        {"made_by", json_string(f->facts.made_by_ferry ? "ferry" : "user")},
+        {"read_only", json_boolean(f->use && !survey_flag(f->use, "writes"))},
+        {"missing", json_boolean(f->is_missing)},
+        {"size_bytes", json_integer(f->status.st_size)},
+        {"stored_bytes", json_integer(f->status.st_blocks * 512)},
+        {"used_by", finding_list_users(f, survey)},
+        {"moved_to", json_string(f->is_copy && is_attached ? f->expected.holder : "")},
+        {"problem", json_string(problem.message)},
+        {0},
+    });
+}
+
+static int survey_list(const struct survey *survey, json_t **result, struct error *err)
+{
+    json_auto_t *disks = json_array();
+    const char *key;
+    json_t *entry;
+    json_object_foreach (survey->files, key, entry) {
+        struct finding f;
+        finding_make(&f, survey, entry, NULL, err);
+        if (finding_is_listed(&f) &&
+            json_array_append_new(disks, finding_describe(&f, survey)) != 0)
+            return error_set(err, ENOMEM, "out of memory");
+    }
+    *result = json_pack("{s:O, s:O}", "disks", disks, "problems", survey->problems);
+    return 0;
+}
+
+// ---- remove, prune ----
+
+static int survey_remove_file(const struct survey *survey, const json_t *entry, json_t **result,
+                              struct error *err)
+{
+    struct finding f;
+    auto_close int lock = -1;
+    int r = finding_make(&f, survey, entry, &lock, err);
+    if (r)
+        return r;
+    json_auto_t *users = finding_list_users(&f, survey);
+    if (json_array_size(users))
+        return error_set(err, EBUSY, "'%s' needs '%s': remove the disk from that machine first",
+                         json_string_value(json_array_get(users, 0)),
+                         json_field_text(entry, "path"));
+    if (f.machine && f.evidence.epoch > json_field_number(f.machine, "epoch") + 1)
+        return error_set(err, EAGAIN, "'%s' has just been used: check it again",
+                         json_field_text(entry, "path"));
+    const bool deletes = f.facts.made_by_ferry;
+    f.facts.is_requested = f.facts.made_by_ferry = true;
+    r = deletes ? pool_delete_volume(f.file, &f.machine_uuid, &f.facts, err)
+                : disk_files_check_deletion(f.file, &f.facts, err);
+    if (!r && !deletes) // a user's file is only forgotten
+        r = disk_files_delete_side_file(f.file, ".epoch", err);
+    *result = r ? NULL : json_pack("{s:b}", "deleted", deletes);
+    return r;
+}
+
+static int survey_remove(const struct survey *survey, json_t **result, struct error *err)
+{
+    const char *key, *path = json_field_text(survey->request, "path");
+    json_t *entry;
+    json_object_foreach (survey->files, key, entry) {
+        if (strcmp(json_field_text(entry, "path"), path) == 0)
+            return survey_remove_file(survey, entry, result, err);
+    }
+    return error_set(err, ENOENT, "this host has no disk '%s' (ferry disk ls --cluster)", path);
+}
+
+// "old" is the user's word that the disks of stopped machines exist. While their holder is lost, an
+// old copy may be all that is left.
+static bool finding_may_be_pruned(struct finding *f, const struct survey *survey)
+{
+    f->facts.is_requested = f->is_copy && f->facts.state == DISK_STATE_OLD &&
+                            survey_flag(survey->request, "old") && survey_flag(f->machine, "alive");
+    return finding_is_listed(f) && !disk_rules_refuse_deletion(&f->facts);
+}
+
+static int survey_prune(const struct survey *survey, json_t **result, struct error *err)
+{
+    json_auto_t *deleted = json_array();
+    const char *key;
+    json_t *entry;
+    json_object_foreach (survey->files, key, entry) {
+        struct finding f;
+        struct error why = {0};
+        auto_close int lock = -1;
+        finding_make(&f, survey, entry, NULL, &why); // so only candidates get locked
+        if (finding_may_be_pruned(&f, survey) &&
+            finding_make(&f, survey, entry, &lock, &why) == 0 &&
+            finding_may_be_pruned(&f, survey) &&
+            pool_delete_volume(f.file, &f.machine_uuid, &f.facts, &why) == 0)
+            json_array_append(deleted, json_object_get(entry, "path"));
+        if (why.code)
+            json_array_append_new(survey->problems, json_string(why.message));
+    }
+    *result = json_pack("{s:O, s:O}", "deleted", deleted, "problems", survey->problems);
+    return 0;
+}
+
+int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
+{
+    json_auto_t *files = json_object(), *problems = json_array();
+    struct survey survey = {.request = request,
+                            .machines = json_object_get(request, "machines"),
+                            .files = files,
+                            .problems = problems};
+    const char *action = json_field_text(request, "action");
+    int r = survey_collect(&survey, err);
+    if (r)
+        return r;
+    return strcmp(action, "remove") == 0  ? survey_remove(&survey, result, err)
+           : strcmp(action, "prune") == 0 ? survey_prune(&survey, result, err)
+                                          : survey_list(&survey, result, err);
+}

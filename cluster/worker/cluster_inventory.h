@@ -1,0 +1,19 @@
+// The disks that one host of a cluster reaches: what machines name, and what ferry has left in the
+// host's directory pools. The list is made anew each time, from the records and the epoch files.
+#pragma once
+
+#include <jansson.h>
+
+#include "base/error.h"
+
+// The worker's task "disks". `request` has:
+//
+//   action     list, remove or prune, with the parameters of that method. *result is the method's
+//   pools      of the host's facts
+//   machines   by UUID: "name", "epoch", "expected" (host/disks/disk_evidence.h), and whether
+//              this host is its "home", its holder is "alive", and it is "busy" here or migrates
+//   uses       each file that a machine names: "machine", "path" as in the description, "file" on
+//              this host and "local". Its present disks also have "number", "writes", "new", "base"
+//
+// Returns 0, or -errno with a message.
+int cluster_inventory_ask(json_t *request, json_t **result, struct error *err);
