@@ -8,6 +8,7 @@
 #   make page       the web page: build/page (needs npm; everything else works without it)
 #   make deb        the Debian package with the web page: build/deb/ferry_*.deb (needs npm, too)
 #   make bench      figures beside peers (CASE=start: one of them); make lint: style and static checks
+#   make WERROR=1 ...   warnings are errors, as in CI
 #   make FLAVOUR=asan ...   the same programs with ASan and UBSan, and the fuzzers, in build/asan
 #
 # Every .c file in these folders belongs to the library. Each folder may add to this file by FOLDER/module.mk.
@@ -34,7 +35,9 @@ endif
 CC := gcc
 CLANG := clang
 PKGS := libuv jansson liburing gnutls libmicrohttpd
-WARN := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wvla -Wno-unused-parameter -Werror
+# Each new compiler and library brings new warnings. They stop the build only for developers (WERROR=1) and in CI.
+WERROR ?= $(if $(filter true,$(CI)),1)
+WARN := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wvla -Wno-unused-parameter$(if $(filter 1,$(WERROR)), -Werror)
 STD := -std=gnu11 -D_GNU_SOURCE -DFERRY_VERSION='"$(VERSION)"'
 CFLAGS_release := -O2 -g -fstack-protector-strong -fstack-clash-protection -fcf-protection -D_FORTIFY_SOURCE=2 -fPIE
 LDFLAGS_release := -pie -Wl,-z,relro,-z,now,-z,noexecstack -Wl,--as-needed
@@ -92,7 +95,7 @@ clean:
 
 -include $(LIB_OBJS:.o=.d) $(CLI_OBJS:.o=.d)
 
-SETUPS := $(addprefix setup-,run test check soak lint bench deb)
+SETUPS := $(addprefix setup-,build run demo test check soak lint bench deb)
 .PHONY: all clean run linux lint lint-format lint-cppcheck lint-tidy lint-shell install deb $(SETUPS)
 
 $(SETUPS): setup-%:

@@ -95,7 +95,7 @@ static void explain_confirmations(struct api_call *call)
 }
 
 // Calls the method, unless an earlier call with the same ID has made the change.
-static int call_once(struct api_call *call)
+static int api_call_once(struct api_call *call)
 {
     int r = api_operation_begin(call);
     if (!r && api_text(call, "request"))
@@ -123,7 +123,7 @@ static int call_method(const struct api_caller *caller, const struct api_method_
     call.params = params;
     call.err = *err;
     api_audit_begin(&call);
-    int r = refused ? refused : call_once(&call);
+    int r = refused ? refused : api_call_once(&call);
     if (r && !refused) {
         explain_silence(&call);
         explain_confirmations(&call);

@@ -25,7 +25,8 @@ enum {
     SECURITY_VENCRYPT = 19,
 };
 
-static const char version[12] = "RFB 003.008\n";
+static const char version[] = "RFB 003.008\n";
+enum { VERSION_LENGTH = sizeof(version) - 1 };
 
 struct vnc_peer {
     struct tls_stream stream; // without a session: no TLS, or not yet
@@ -46,7 +47,7 @@ static bool vnc_peer_write(struct vnc_peer *p, const void *bytes, size_t length)
 
 static bool vnc_peer_expect(struct vnc_peer *p, const void *wanted, size_t length)
 {
-    char got[sizeof(version)];
+    char got[VERSION_LENGTH];
     return vnc_peer_read(p, got, length) && memcmp(got, wanted, length) == 0;
 }
 
@@ -142,9 +143,9 @@ static int vnc_login_greet(const struct vnc_login *login, struct vnc_peer *viewe
                            struct error *err)
 {
     const uint8_t kind = login->certificate ? SECURITY_VENCRYPT : SECURITY_PASSWORD;
-    char answer[sizeof(version)];
+    char answer[VERSION_LENGTH];
     viewer->deadline_ns = clock_monotonic_ns() + GREETING_SECONDS * NSEC_PER_SEC;
-    if (!vnc_peer_write(viewer, version, sizeof(version)) ||
+    if (!vnc_peer_write(viewer, version, VERSION_LENGTH) ||
         !vnc_peer_read(viewer, answer, sizeof(answer)) || memcmp(answer, version, 8) != 0)
         return error_set(err, EPROTO, "it doesn't speak VNC");
     viewer->deadline_ns = clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC;
@@ -185,8 +186,8 @@ static int vnc_login_connect(const char *path, struct error *err)
 {
     struct vnc_peer server = {.stream.fd = local_socket_connect(path, err),
                               .deadline_ns = clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC};
-    if (server.stream.fd >= 0 && vnc_peer_expect(&server, version, sizeof(version)) &&
-        vnc_peer_write(&server, version, sizeof(version)) &&
+    if (server.stream.fd >= 0 && vnc_peer_expect(&server, version, VERSION_LENGTH) &&
+        vnc_peer_write(&server, version, VERSION_LENGTH) &&
         vnc_peer_expect(&server, (uint8_t[]){1, SECURITY_NONE}, 2) &&
         vnc_peer_write(&server, (uint8_t[]){SECURITY_NONE}, 1) &&
         vnc_peer_expect(&server, "\0\0\0\0", 4))

@@ -385,6 +385,9 @@ static void appliance_take_text(void *opaque, const char *text, int length)
     d->text[d->length] = 0;
 }
 
+// Expat 2.9 deprecates XML_GetCurrentLineNumber(), but older versions lack its successor.
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 #define EXPAT_FUNCTIONS(X)                                                                         \
     X(XML_ErrorString)                                                                             \
     X(XML_GetCurrentLineNumber)                                                                    \
@@ -415,6 +418,7 @@ static int load_expat(struct expat *expat, struct error *err)
 #undef FIND
     return 0;
 }
+#pragma GCC diagnostic pop
 
 static int appliance_parse(const struct expat *expat, struct description *d, const char *text,
                            size_t length, struct error *err)

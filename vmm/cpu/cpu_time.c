@@ -44,7 +44,8 @@ void cpu_time_create(struct cpu_time *t, struct guest_memory *memory, unsigned v
         log_warning("creating the page with steal time: %s", strerror(errno));
         return;
     }
-    struct page_head head = {.magic = "FERRYCPU", .version = PAGE_VERSION, .vcpus = vcpus};
+    struct page_head head = {.version = PAGE_VERSION, .vcpus = vcpus};
+    memcpy(head.magic, "FERRYCPU", sizeof(head.magic));
     memcpy(page, &head, sizeof(head));
     int r = ops->memory_map(machine, LAYOUT_CPU_TIME, page, LAYOUT_CPU_TIME_SIZE, true);
     if (r < 0) {

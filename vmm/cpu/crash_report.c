@@ -96,7 +96,10 @@ struct disassembler {
 
 static bool open_disassembler(struct disassembler *d, const struct kvm_sregs *s)
 {
-    d->library = dlopen("libcapstone.so.4", RTLD_NOW | RTLD_LOCAL);
+    // The layout of cs_insn differs between versions, so only that of the header will do.
+    char name[32];
+    snprintf(name, sizeof(name), "libcapstone.so.%d", CS_API_MAJOR);
+    d->library = dlopen(name, RTLD_NOW | RTLD_LOCAL);
     if (!d->library)
         return false;
     cs_err (*open)(cs_arch, cs_mode, csh *) =
@@ -135,7 +138,7 @@ static void crash_report_print_code(FILE *out, struct machine *m, const struct v
     fputc('\n', out);
     struct disassembler d;
     if (!open_disassembler(&d, s)) {
-        fprintf(out, "  (not disassembled: libcapstone.so.4 could not be loaded)\n");
+        fprintf(out, "  (not disassembled: libcapstone.so.%d could not be loaded)\n", CS_API_MAJOR);
         return;
     }
     cs_insn *list = NULL;

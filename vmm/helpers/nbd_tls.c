@@ -31,7 +31,8 @@ enum {
     REPLY_ACKNOWLEDGED = 1,
 };
 
-static const uint8_t first_magic[8] = "NBDMAGIC", option_magic[8] = "IHAVEOPT";
+static const uint8_t first_magic[] = "NBDMAGIC", option_magic[] = "IHAVEOPT";
+enum { MAGIC_LENGTH = sizeof(first_magic) - 1 };
 
 struct nbd_tls {
     struct tls_stream server; // plain until the session begins
@@ -159,14 +160,13 @@ static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error 
     int r = tls_stream_read_all(&t->server, greeting, GREETING, deadline);
     if (r < 0)
         return error_set(err, -r, "TLS: its server sends nothing: is it an NBD server?");
-    if (memcmp(greeting, first_magic, sizeof(first_magic)) != 0 ||
-        memcmp(greeting + 8, option_magic, sizeof(option_magic)) != 0 ||
-        !(greeting[17] & FIXED_NEWSTYLE))
+    if (memcmp(greeting, first_magic, MAGIC_LENGTH) != 0 ||
+        memcmp(greeting + 8, option_magic, MAGIC_LENGTH) != 0 || !(greeting[17] & FIXED_NEWSTYLE))
         return error_set(err, EPROTO, "TLS: its server is no NBD server that knows TLS");
     greeting[16] = 0;
     greeting[17] &= KNOWN_FLAGS;
     put_u32(request, greeting[17]);
-    memcpy(request + CLIENT_FLAGS, option_magic, sizeof(option_magic));
+    memcpy(request + CLIENT_FLAGS, option_magic, MAGIC_LENGTH);
     put_u32(request + CLIENT_FLAGS + 8, STARTTLS);
     if (tls_stream_write(&t->server, request, sizeof(request), deadline) < 0)
         return error_set(err, EIO, "TLS: its server has closed the connection");
@@ -185,7 +185,7 @@ static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error 
 static int nbd_tls_confirm(struct nbd_tls *t, uint64_t deadline)
 {
     uint8_t request[OPTION] = {0}, reply[REPLY], text;
-    memcpy(request, option_magic, sizeof(option_magic));
+    memcpy(request, option_magic, MAGIC_LENGTH);
     put_u32(request + 8, STARTTLS);
     int r = tls_stream_write(&t->server, request, sizeof(request), deadline);
     if (r == 0)

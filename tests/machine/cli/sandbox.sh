@@ -70,7 +70,7 @@ ferry kill again >/dev/null
 
 ferry run --name crash --kernel "$GUEST" --memory 32M --append "test=crash mode=triple" </dev/null >"$work/out" 2>&1
 # (Under SVM the registers of a triple fault are those of a reset: there's no code to show then.)
-grep -q "> 0f 0b" "$work/out" && [ -e /usr/lib/x86_64-linux-gnu/libcapstone.so.4 ] &&
+grep -q "> 0f 0b" "$work/out" &&
     check "a crash report disassembles code" grep -q "^ *[0-9a-f]\{16\}  ud2" "$work/out"
 check "nothing was denied" sh -c '! grep -h "sandbox: thread" "$FERRY_RUNTIME_DIR"/*/log'
 
