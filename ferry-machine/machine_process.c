@@ -16,6 +16,7 @@
 #include "base/log.h"
 #include "base/options.h"
 #include "base/sandbox/sandbox.h"
+#include "base/sandbox/sandbox_loop.h"
 #include "ferry-machine/machine_creation.h"
 #include "ferry-machine/machine_end.h"
 #include "host/machines/keeper.h"
@@ -520,7 +521,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
     memset(&p.files, 0xff, sizeof(p.files));
     limit_thread_stacks();
     spare_memory();
-    int r = uv_loop_init(&p.loop);
+    int r = sandbox_loop_init(&p.loop);
     if (r) {
         error_set_errno(err, -r, "preparing the event loop");
         return start_failure_status(config);

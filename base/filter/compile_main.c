@@ -241,6 +241,10 @@ static const struct argument_rule argument_rules[] = {
     {MAIN, "ioctl", 1, EXACT, TCSETS},
     {MAIN, "ioctl", 1, EXACT, TCSETSW},
     {MAIN, "ioctl", 1, EXACT, TCSETSF},
+    {MAIN, "ioctl", 1, EXACT, TCGETS2}, // glibc uses these four since 2.42
+    {MAIN, "ioctl", 1, EXACT, TCSETS2},
+    {MAIN, "ioctl", 1, EXACT, TCSETSW2},
+    {MAIN, "ioctl", 1, EXACT, TCSETSF2},
     {MAIN, "ioctl", 1, EXACT, TIOCGWINSZ},
     {MAIN, "ioctl", 1, EXACT, TIOCGPGRP},
     // Registers the file of an added disk with an io_uring that was created and restricted before
@@ -267,7 +271,8 @@ static const struct argument_rule argument_rules[] = {
 
 // Calls that libraries try first and can do without. They fail with ENOSYS.
 static const struct call missing[] = {
-    {ALL, "clone3"}, // a filter cannot read its flags; clone follows
+    {ALL, "clone3"},         // a filter cannot read its flags; clone follows
+    {ALL, "io_uring_setup"}, // libuv since 1.45, for each event loop
 };
 
 static const char *const kind_names[THREAD_FILTER_KINDS] = {"main", "migration", "io", "vcpu"};

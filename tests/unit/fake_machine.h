@@ -11,7 +11,8 @@
 #include "devices/machine_ops.h"
 #include "devices/pci.h"
 
-enum { FAKE_VECTORS = 512, FAKE_DOORBELLS = 256, FAKE_PCI_WINDOW = 0xc0000000u };
+enum { FAKE_VECTORS = 512, FAKE_DOORBELLS = 256 };
+enum { FAKE_PCI_WINDOW = 0xc0000000u };
 #define FAKE_ECAM UINT64_C(0xe0000000)
 
 struct fake_vector {

@@ -333,7 +333,7 @@ static const struct expectation {
     {"memory that is written and executed", ALL, try_written_code, DIES, 0, "mmap"},
     {"code", M | G, try_code, 0, 0, NULL},
     {"code", I | V, try_code, DIES, 0, "mmap"},
-    {"a ring", ALL, try_ring, DIES, 0, "io_uring_setup"},
+    {"a ring", ALL, try_ring, -ENOSYS, 0, NULL},
     {"lifting the restrictions of a ring", ALL, try_lift_restrictions, DIES, 0,
      "io_uring_register"},
     {"a pair of sockets", ALL, try_socket_pair, DIES, 0, "socketpair"},

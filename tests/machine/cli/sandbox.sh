@@ -74,6 +74,15 @@ grep -q "> 0f 0b" "$work/out" &&
     check "a crash report disassembles code" grep -q "^ *[0-9a-f]\{16\}  ud2" "$work/out"
 check "nothing was denied" sh -c '! grep -h "sandbox: thread" "$FERRY_RUNTIME_DIR"/*/log'
 
+# libuv makes its ring directly after the loop's epoll descriptor. That ring would have no restrictions.
+run rings idle >/dev/null
+descriptors() { ls -lv "/proc/$(pid_of rings)/fd" | grep -A 1 eventpoll >"$work/descriptors"; }
+if [ "$(id -u)" = 0 ]; then
+    check "a machine has event loops" descriptors
+    check "which have no io_uring" not grep io_uring "$work/descriptors"
+fi
+ferry kill rings >/dev/null
+
 own=$(sed -n 's/^Seccomp:[[:space:]]*//p' /proc/self/status)
 run open "idle seconds=0" --sandbox off >/dev/null || not_ok "a machine starts with --sandbox off"
 check "--sandbox off means off" [ "$(field "$(pid_of open)" Seccomp)" = "$own" ]
