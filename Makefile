@@ -102,9 +102,12 @@ $(SETUPS): setup-%:
 	@scripts/setup $* $(if $(filter bench,$*),'$(CASE)')
 
 PARALLEL := --no-print-directory -j$(shell nproc)
+# The small Linux guest is made of Debian's packages. Other distributions go on without it.
+LINUX_IS_OPTIONAL = { ! grep -qx ID=debian /etc/os-release && echo "going on without the small Linux guest, which needs Debian's packages"; }
 # The goals that set up first build in a make of their own, which then finds what was installed.
 run: setup-run
-	@$(MAKE) $(PARALLEL) all linux
+	@$(MAKE) $(PARALLEL) all
+	@scripts/linux-guest || $(LINUX_IS_OPTIONAL)
 	@scripts/run-guests
 
 linux:

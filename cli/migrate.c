@@ -203,12 +203,6 @@ static void migrate_serve_snapshots(int socket, const void *home)
     snapshot_send_serve(socket, home);
 }
 
-// In a process, because the migration may go on after this one has ended.
-static int start_connector(const struct sockaddr_storage *target, int *socket, struct error *err)
-{
-    return helper_start("ferry-connect", connector_serve, target, -1, socket, err);
-}
-
 // Where the target is, and how the machine gets there.
 struct migrate_way {
     char to[sizeof(((struct channel_address *)0)->text)]; // its numeric address
@@ -251,8 +245,8 @@ static int migrate_send_start(struct control_client *client, const char *name,
     if (r == 0 && way->tls && o->tls_name)
         json_object_set_new(json_object_get(params, "tls"), "name", json_string(o->tls_name));
     if (r == 0)
-        r = migration_sockets_add(client, params, way->through, start_connector, fds, &fd_count,
-                                  err);
+        r = migration_sockets_add(client, params, way->through, migration_connector_start_process,
+                                  fds, &fd_count, err);
     int helper = -1;
     if (r == 0 && !o->no_snapshots && saved_machine_exists(o->vm.common.runtime_dir, name))
         r = helper_start("ferry-snapshots", migrate_serve_snapshots,

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/files/data_dir.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/units.h"
@@ -208,6 +209,17 @@ static void ps_print_names(const json_t *list)
     }
 }
 
+// After a new installation of the system, the user's machines would seem to be lost.
+static void ps_mention_other_host(void)
+{
+    char top[PATH_MAX];
+    if (data_dir_is_of_another_host(top))
+        fprintf(stderr,
+                "ferry: ps: the machines in '%s' belong to another host with this home directory. "
+                "If this host replaces that one, see FERRY_DATA_DIR in `man ferry`\n",
+                top);
+}
+
 static int ps(const struct subcommand *command, void *values, struct error *err)
 {
     struct ps_options *o = values;
@@ -228,6 +240,8 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         output_list(o->list, &o->common, columns, ps_add_row);
     if (!r && o->common.format != OUTPUT_JSON && !o->quiet)
         mention_cluster(&o->common, o->list);
+    if (!r && o->common.format != OUTPUT_JSON && !o->quiet && o->all && !json_array_size(o->list))
+        ps_mention_other_host();
     json_decref(o->list);
     runtime_dir_close(&dir);
     return r;

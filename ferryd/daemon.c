@@ -70,10 +70,10 @@ static int take_host_lock(struct host_daemon *daemon, struct error *err)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     const struct runtime_dir *dir = &daemon->agent.local.dir;
-    daemon->lock_fd =
-        openat(dir->fd, ".ferryd.lock", O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    daemon->lock_fd = openat(dir->fd, RUNTIME_DAEMON_LOCK,
+                             O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, RUNTIME_SHARED_FILE_MODE);
     if (daemon->lock_fd < 0)
-        return error_set_errno(err, errno, "'%s/.ferryd.lock'", dir->path);
+        return error_set_errno(err, errno, "'%s/" RUNTIME_DAEMON_LOCK "'", dir->path);
     if (fcntl(daemon->lock_fd, F_OFD_SETLK, &lock) != 0)
         return error_set(err, EBUSY,
                          "another ferryd runs for '%s': a host has one (or give this one a "

@@ -83,7 +83,7 @@ PYTEST = /usr/bin/python3 -m pytest --junitxml=$(BUILD_ROOT)/junit-$@.xml
 
 test: setup-test
 	@$(MAKE) $(PARALLEL) test-programs
-	@if $(B)/ferry doctor --format json 2>/dev/null | jq -e .ring0_native | grep -q true; then scripts/linux-guest --without-lab; fi
+	@if $(B)/ferry doctor --format json 2>/dev/null | jq -e .ring0_native | grep -q true; then scripts/linux-guest --without-lab || $(LINUX_IS_OPTIONAL); fi
 	@$(PYTEST) -m quick $(T)
 
 check: setup-check

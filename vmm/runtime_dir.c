@@ -5,10 +5,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/bounded_read.h"
@@ -21,19 +23,50 @@ enum { LIST_LOCK_WAIT_SECONDS = 10, EXIT_SIZE = 4096, EXIT_LIMIT = 64 * 1024 };
 
 // ---- the directory ----
 
+static bool lock_is_held(int fd);
+
+static int runtime_dir_visit_alive(const char *name, bool alive, void *opaque)
+{
+    return alive;
+}
+
+// Whether a machine or ferryd runs with this runtime directory.
+static bool runtime_dir_is_in_use(const char *path)
+{
+    auto_close int fd = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    if (fd < 0)
+        return false;
+    auto_close int daemon = regular_file_open(fd, RUNTIME_DAEMON_LOCK);
+    const struct runtime_dir dir = {.fd = fd};
+    return (daemon >= 0 && lock_is_held(daemon)) ||
+           runtime_dir_list(&dir, runtime_dir_visit_alive, NULL, NULL) > 0;
+}
+
+// logind deletes $XDG_RUNTIME_DIR at the user's logout, so that directory is the second choice. It
+// serves while machines run there, as those of version 0.2.0 do, and if another user has taken the
+// name in /tmp.
+static int runtime_dir_path_of_user(char *out, size_t size)
+{
+    char session[PATH_MAX];
+    struct stat st;
+    const char *xdg = getenv("XDG_RUNTIME_DIR");
+    int n = snprintf(out, size, "/tmp/ferry-%u", (unsigned)geteuid());
+    if (!xdg || *xdg != '/' || snprintf(session, sizeof(session), "%s/ferry", xdg) >= PATH_MAX)
+        return n;
+    bool is_taken = lstat(out, &st) == 0 && st.st_uid != geteuid();
+    return is_taken || runtime_dir_is_in_use(session) ? snprintf(out, size, "%s", session) : n;
+}
+
 static int runtime_dir_default_path(char *out, size_t size)
 {
     const char *environment = getenv("FERRY_RUNTIME_DIR");
-    const char *xdg = getenv("XDG_RUNTIME_DIR");
     int n;
     if (environment && *environment)
         n = snprintf(out, size, "%s", environment);
     else if (geteuid() == 0)
         n = snprintf(out, size, RUNTIME_DIR_OF_ROOT);
-    else if (xdg && *xdg == '/')
-        n = snprintf(out, size, "%s/ferry", xdg);
     else
-        n = snprintf(out, size, "/tmp/ferry-%u", (unsigned)geteuid());
+        n = runtime_dir_path_of_user(out, size);
     return n < 0 || (size_t)n >= size ? -ENAMETOOLONG : 0;
 }
 
@@ -100,7 +133,8 @@ void runtime_dir_close(struct runtime_dir *dir)
 
 int runtime_dir_open_run_queue(const struct runtime_dir *dir, struct error *err)
 {
-    int fd = openat(dir->fd, RUN_QUEUE_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int fd = openat(dir->fd, RUN_QUEUE_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC,
+                    RUNTIME_SHARED_FILE_MODE);
     struct stat st;
     if (fd < 0 && errno == ELOOP)
         return error_set(err, ELOOP,
@@ -141,7 +175,8 @@ static bool lock_is_held(int fd)
 // stopped.
 static int list_lock(const struct runtime_dir *dir, struct error *err)
 {
-    int fd = openat(dir->fd, ".lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int fd = openat(dir->fd, ".lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC,
+                    RUNTIME_SHARED_FILE_MODE);
     if (fd < 0)
         return error_set_errno(err, errno, "opening '%s/.lock'", dir->path);
     uint64_t limit = clock_monotonic_ns() + LIST_LOCK_WAIT_SECONDS * NSEC_PER_SEC;
@@ -228,6 +263,7 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
     (void)!fchown(lock_fd, geteuid(), getegid());
     runtime_dir_remove_files(fd, BEFORE_LOCKS);
     set_exit_aside(fd);
+    flock(fd, LOCK_SH | LOCK_NB); // systemd-tmpfiles deletes no old files in a locked directory
     machine->fd = fd;
     machine->lock_fd = lock_fd;
     snprintf(machine->name, sizeof(machine->name), "%s", name);

@@ -24,6 +24,10 @@
 #include "base/ids.h"
 
 #define RUNTIME_DIR_OF_ROOT "/run/ferry"
+#define RUNTIME_DAEMON_LOCK ".ferryd.lock"
+// For files in DIR itself. The sticky bit keeps systemd-tmpfiles from deleting them when they are
+// old.
+#define RUNTIME_SHARED_FILE_MODE 01600
 
 struct runtime_dir {
     int fd;
@@ -31,9 +35,9 @@ struct runtime_dir {
 };
 
 // Opens `path`. If `path` is NULL, uses the first of these that applies: $FERRY_RUNTIME_DIR,
-// /run/ferry for root, $XDG_RUNTIME_DIR/ferry, /tmp/ferry-UID. Creates the directory if it does not
-// exist. Refuses a directory that belongs to another user, or to which other users may write.
-// Returns 0 or -errno with a message.
+// /run/ferry for root, /tmp/ferry-UID (docs/guide/hosts.md has the exceptions). Creates the
+// directory if it does not exist. Refuses a directory that belongs to another user, or to which
+// other users may write. Returns 0 or -errno with a message.
 int runtime_dir_open(struct runtime_dir *dir, const char *path, struct error *err);
 void runtime_dir_close(struct runtime_dir *dir);
 // Opens the run queue that machines share (vmm/sched/run_queue.h), and creates it if it does not

@@ -6,15 +6,21 @@
 //
 // DIR is the first of these that applies: $FERRY_DATA_DIR, /var/lib/ferry for root,
 // $XDG_DATA_HOME/ferry, ~/.local/share/ferry.
+//
+// Several hosts may share a home directory. So the last two belong to the host that DIR/host names,
+// and each other host has a data directory of its own in DIR/hosts/ (docs/guide/hosts.md).
 #pragma once
 
 #include <limits.h>
+#include <stdbool.h>
 
 #include "base/error.h"
 
 // Writes the path of an entry, such as "machines/web", to `out`, which has PATH_MAX bytes. Returns
 // 0, or -errno with a message.
 int data_dir_path(const char *entry, char *out, struct error *err);
+// Whether another host has claimed the data directory in the user's home, whose path `top` returns.
+bool data_dir_is_of_another_host(char top[PATH_MAX]);
 // Checks a directory with data of machines. Another user who can write there could replace a
 // machine's disk, or the commands of its SSH configuration. Returns 0, also if the directory does
 // not exist, or -errno with a message.

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
@@ -237,6 +238,7 @@ static int reopen(const struct sandbox_places *places)
     auto_close int machine = open(MACHINE_DIR, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (machine < 0)
         return -errno;
+    flock(machine, LOCK_SH | LOCK_NB); // as the old one was, against systemd-tmpfiles
     return dup3(machine, places->machine_dir, O_CLOEXEC) < 0 ? -errno : 0;
 }
 

@@ -1,14 +1,32 @@
 // ferry doctor
 #include <stdio.h>
+#include <string.h>
+#include <unistd.h>
 
+#include "base/files/bounded_read.h"
 #include "base/text/wrapped_text.h"
 #include "cli/access/machine_access.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/style.h"
+#include "host/diagnose/self_test.h"
 #include "vmm/doctor/doctor.h"
 
 enum { TEXT_COLUMN = 28 };
+
+struct doctor_options {
+    struct common_options common;
+    bool self_test;
+};
+
+static const struct option_spec options[] = {
+    FLAG_OPTION(
+        "self-test", struct doctor_options, self_test,
+        "run test machines for less than a minute, and print a report without personal data"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
 
 // Elsewhere than on a terminal, a program may search the lines.
 static void print_text(const char *text)
@@ -52,31 +70,110 @@ static void doctor_print_json(const struct doctor_summary *summary, json_t *find
     json_decref(object);
 }
 
+// ---- the report of --self-test: `findings` is a list for JSON, or NULL to print text ----
+
+// Only paths can hold personal data, such as a user's name. Those of devices stay.
+static void doctor_report(json_t *findings, enum doctor_verdict verdict, const char *subject,
+                          const char *text)
+{
+    struct doctor_finding finding = {.verdict = verdict, .subject = subject};
+    char *out = finding.fact, before = ' ';
+    while (*text && out < finding.fact + sizeof(finding.fact) - sizeof("PATH")) {
+        if (*text == '/' && strchr(" '(=", before) && strncmp(text, "/dev/", 5) != 0) {
+            out = stpcpy(out, "PATH");
+            text += strcspn(text, before == '\'' ? "'" : " ");
+        } else {
+            *out++ = before = *text++;
+        }
+    }
+    (findings ? collect_finding : print_finding)(&finding, findings);
+}
+
+// Reports the value of the line of a file that begins with `key`.
+static void doctor_report_file(json_t *findings, const char *subject, const char *path,
+                               const char *key)
+{
+    char text[4096];
+    char *value = bounded_read_file(text, sizeof(text), "%s", path) > 0 ? strstr(text, key) : NULL;
+    if (!value)
+        return;
+    value += strlen(key);
+    value += strspn(value, " \t:=\"");
+    value[strcspn(value, "\"\n")] = 0;
+    doctor_report(findings, DOCTOR_NOTE, subject, value);
+}
+
+static void doctor_report_system(json_t *findings)
+{
+    doctor_report(findings, DOCTOR_NOTE, "ferry",
+                  geteuid() ? FERRY_VERSION ", as an ordinary user" : FERRY_VERSION ", as root");
+    doctor_report_file(findings, "distribution", "/etc/os-release", "PRETTY_NAME");
+    doctor_report_file(findings, "kernel", "/proc/sys/kernel/osrelease", "");
+    doctor_report_file(findings, "processor", "/proc/cpuinfo", "model name");
+    doctor_report_file(findings, "microcode", "/proc/cpuinfo", "microcode");
+    doctor_report_file(findings, "online CPUs", "/sys/devices/system/cpu/online", "");
+    doctor_report_file(findings, "memory", "/proc/meminfo", "MemTotal");
+    doctor_report_file(findings, "clock source",
+                       "/sys/devices/system/clocksource/clocksource0/current_clocksource", "");
+}
+
+static void doctor_report_unusual(const struct doctor_finding *finding, void *findings)
+{
+    if (finding->verdict != DOCTOR_GOOD)
+        doctor_report(findings, finding->verdict, finding->subject, finding->fact);
+}
+
+static void doctor_report_step(void *findings, const char *step, bool passed, const char *text)
+{
+    doctor_report(findings, passed ? DOCTOR_GOOD : DOCTOR_BAD, step, text);
+}
+
+// Returns whether all steps have passed.
+static bool doctor_self_test(const struct runtime_dir *dir, json_t *findings,
+                             struct doctor_summary *summary)
+{
+    struct error err = {0};
+    doctor_report_system(findings);
+    doctor_examine(dir, doctor_report_unusual, findings, summary);
+    int r = self_test_run(doctor_report_step, findings, &err);
+    doctor_report_step(findings, "self-test", r == 0,
+                       r < 0 ? err.message
+                       : r   ? "failed"
+                             : "passed");
+    return r == 0;
+}
+
+// ---- the command ----
+
 static int doctor(const struct subcommand *command, void *values, struct error *err)
 {
-    const struct common_options *common = values;
+    const struct doctor_options *o = values;
+    const struct common_options *common = &o->common;
     struct runtime_dir dir;
     bool have_dir = runtime_dir_open(&dir, common->runtime_dir, err) == 0;
     if (!have_dir)
         command_fail(command, err);
     struct doctor_summary summary;
-    if (common->format == OUTPUT_JSON) {
-        json_t *list = json_array();
-        doctor_examine(have_dir ? &dir : NULL, collect_finding, list, &summary);
+    json_t *list = common->format == OUTPUT_JSON ? json_array() : NULL;
+    bool passed = true;
+    if (o->self_test)
+        passed = doctor_self_test(have_dir ? &dir : NULL, list, &summary);
+    else
+        doctor_examine(have_dir ? &dir : NULL, list ? collect_finding : print_finding, list,
+                       &summary);
+    if (list)
         doctor_print_json(&summary, list);
-    } else {
-        doctor_examine(have_dir ? &dir : NULL, print_finding, NULL, &summary);
-    }
     if (have_dir)
         runtime_dir_close(&dir);
-    return summary.worst == DOCTOR_BAD || !have_dir ? STATUS_FAILED : STATUS_OK;
+    return summary.worst == DOCTOR_BAD || !have_dir || !passed ? STATUS_FAILED : STATUS_OK;
 }
 
 const struct subcommand command_doctor = {
     .name = "doctor",
     .arguments = "",
     .summary = "checks whether this host can run machines, and what is missing",
-    .details = "Exit status: 1 when no machine can run here.",
-    .options = options_here,
+    .details = "Exit status: 1 when no machine can run here, or the self-test fails.",
+    .options = options,
+    OPTION_VALUES(struct doctor_options),
     .act = doctor,
 };

@@ -14,6 +14,7 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "host/machines/logout.h"
 #include "host/machines/machine_program.h"
 
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
@@ -27,6 +28,7 @@ const char *const sandbox_choice_names[] = {"on", "off", NULL};
 struct spawn_document {
     json_t *object;
     int failure; // the exit status of an error
+    bool by_ssh; // the login ends as soon as the machine has arrived
     struct error err;
 };
 
@@ -251,12 +253,26 @@ static int spawn_in_background(const struct spawn_call *call, const struct start
     return status;
 }
 
+// A user can still act on a warning, unless the logout follows at once.
+static void spawn_prepare_for_logout(struct spawn_document *d, const struct start_request *request)
+{
+    struct error why = {0};
+    if (d->err.code || request->foreground || request->offline ||
+        logout_protect(request->runtime_dir, &why) == 0)
+        return;
+    if (d->by_ssh)
+        d->err = why;
+    else
+        fprintf(stderr, "ferry: warning: %s\n", why.message);
+}
+
 // Sends the document, and frees it.
 static int spawn_send(struct spawn_document *d, const struct start_request *request,
                       struct error *err)
 {
     struct spawn_call call = {0};
     int status = d->failure;
+    spawn_prepare_for_logout(d, request);
     // The new program inherits this copy.
     auto_close int record = request->record ? fcntl(request->record, F_DUPFD, 3) : -1;
     if (request->record && record < 0)
@@ -308,6 +324,7 @@ int machine_spawn_snapshot(const char *path, const struct start_request *request
 int machine_spawn_receiver(const struct receiver *receiver, struct error *err)
 {
     struct spawn_document d = spawn_begin(&receiver->request);
+    d.by_ssh = receiver->stdio;
     uint64_t bytes = receiver->new_disks_size;
     json_t *place = json_from_fields((struct json_field[]){
         {"disk_bytes", json_integer(bytes > INT64_MAX ? INT64_MAX : (int64_t)bytes)},

@@ -39,6 +39,7 @@ build=${FERRY_BUILD:-$root/build}
 PATH=$build:$root/tests/lib/bin:$PATH:/usr/sbin:/sbin
 work=$(mktemp -d "${TMPDIR:-/tmp}/ferry-test.XXXXXX") || exit 1
 export FERRY_IMAGE_DIR="$work/images" XDG_CONFIG_HOME="$work/config" XDG_DATA_HOME="$work/data"
+export FERRY_LOGOUT_CHECK=off # on a desktop, each start would print a warning
 # The library of the stand-in for KVM, if this computer needs it.
 stand_in=
 { [ -r /dev/kvm ] && [ -w /dev/kvm ]; } || stand_in=$root/build/tests/kvm/stand_in.so

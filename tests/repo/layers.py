@@ -73,6 +73,7 @@ STARTS_PROGRAMS = {
     "host/networks/network_dns.c": "dnsmasq",
     "host/networks/network_links.c": "ip bridge nft",
     "host/pools/pools.c": "the programs of LVM and other storage",
+    "host/machines/logout.c": "busctl",
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/helper_net.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",

@@ -2,71 +2,15 @@
 # test: soak limit=1800
 # The Debian package under a real systemd: machines survive restarts, crashes and upgrades of ferryd, and a reboot
 # starts those that should. Prints TAP. Needs root and the package that `make deb` has made.
-#
-# Debian runs here in namespaces of its own, as in a container, so that it takes seconds to boot.
-
-# boot ROOT: becomes init. Runs in new namespaces.
-boot() {
-    mount --make-rprivate /
-    mount --bind "$1" "$1"
-    mount -t proc proc "$1/proc"
-    mount -t sysfs -o ro sysfs "$1/sys"
-    mount -t cgroup2 cgroup2 "$1/sys/fs/cgroup"
-    mount -t tmpfs tmpfs "$1/run"
-    mount -t tmpfs tmpfs "$1/dev"
-    mkdir -p "$1"/dev/{net,shm,pts}
-    for device in null zero full random urandom tty kvm net/tun; do
-        touch "$1/dev/$device"
-        mount --bind "/dev/$device" "$1/dev/$device"
-    done
-    # The kernel's own ID stays when a container boots again. A host's changes, and ferryd notices.
-    cat /proc/sys/kernel/random/uuid >"$1/run/boot_id"
-    mount --bind "$1/run/boot_id" "$1/proc/sys/kernel/random/boot_id"
-    mount -t devpts -o newinstance,ptmxmode=0666 devpts "$1/dev/pts"
-    ln -s pts/ptmx "$1/dev/ptmx"
-    ln -s /proc/self/fd "$1/dev/fd"
-    ip link set lo up
-    mkdir -p "$1/old"
-    cd "$1" && pivot_root . old && umount -l /old
-    exec env -i container=ferry PATH=/usr/sbin:/usr/bin:/sbin:/bin /sbin/init
-}
-if [ "$1" = --boot ]; then
-    boot "$2"
-fi
-
-. tests/lib/machine.sh
+. tests/lib/systemd.sh
 package=$(ls "$PWD"/build/deb/ferry_*.deb 2>/dev/null)
-suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
 guest=$PWD/build/guest/testguest-pvh.elf
-root=$work/root
-unified=$(awk '$3 == "cgroup2" { print $2; exit }' /proc/mounts)
-group=$unified/ferry-package-$$
 
-for need in "$package" /dev/kvm /dev/net/tun "$unified" "$guest"; do
+for need in "$package" /dev/kvm /dev/net/tun "$guest"; do
     [ -e "$need" ] || {
-        skip_all "the package under systemd" "needs root, KVM, control groups of version 2, and make deb"
+        skip_all "the package under systemd" "needs KVM and make deb"
     }
 done
-
-init=
-inside() { nsenter -t "$init" -m -p -i -u -n -C -r -w env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive "$@"; }
-start_host() {
-    mkdir -p "$group"
-    (
-        echo "$BASHPID" >"$group/cgroup.procs"
-        exec setsid unshare -mpiunC --fork --kill-child "$0" --boot "$root" >"$work/boot" 2>&1 </dev/null
-    ) &
-    host=$!
-    await pgrep -P $host || return 1
-    init=$(pgrep -P $host)
-    await inside systemctl is-active multi-user.target
-}
-stop_host() {
-    [ -n "$init" ] && kill -9 "$init" 2>/dev/null
-    wait 2>/dev/null
-    find "$group" -depth -type d -exec rmdir {} + 2>/dev/null
-}
-at_exit stop_host
 
 for file in usr/share/ferry/page/index.html usr/share/man/man1/ferry.1.gz usr/share/man/man1/ferryd.1.gz \
     usr/share/bash-completion/completions/ferryd usr/share/zsh/vendor-completions/_ferry \
@@ -81,6 +25,7 @@ check "Debian with the package" mmdebstrap --variant=apt --include=systemd-sysv,
     "$suite" "$root" "deb $mirror $suite main"
 cp "$guest" "$root/srv/guest.elf"
 start_host && ok "it boots" || not_ok "it boots" "$(cat "$work/boot")"
+check "the self-test needs no other package" inside ferry doctor --self-test
 check "local machines have a service" inside systemctl is-active ferry-machines
 says "ferryd waits for its configuration" 2 "*--name NAME is missing*" inside ferryd --check
 printf 'name = host1\nlisten-peer = 127.0.0.1:7000\nlisten-client = 127.0.0.1:7001\n' >>"$root/etc/ferry/ferryd.conf"

@@ -369,10 +369,7 @@ START_TEST(default_places)
     // As a user who isn't root: in the saved id we stay what we are.
     uid_t self = geteuid(), other_user = self ? self : 12345;
     ck_assert_int_eq(seteuid(other_user), 0);
-    setenv("XDG_RUNTIME_DIR", "/nonexistent", 1);
-    ck_assert_int_lt(runtime_dir_open(&other, NULL, &err), 0);
-    ck_assert_ptr_nonnull(strstr(err.message, "/nonexistent/ferry"));
-    unsetenv("XDG_RUNTIME_DIR");
+    setenv("XDG_RUNTIME_DIR", root, 1);
     snprintf(expected, sizeof(expected), "/tmp/ferry-%u", (unsigned)other_user);
     bool existed = access(expected, F_OK) == 0; // then it is the user's real directory
     ck_assert_int_eq(runtime_dir_open(&other, NULL, &err), 0);

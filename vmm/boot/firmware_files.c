@@ -73,12 +73,26 @@ static const struct uefi_files {
     const char *code, *vars;
 } uefi_files[] = {
     {"/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"},
-    {"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"}, // until Debian 12
+    {"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"},           // until Debian 12
+    {"/usr/share/edk2/ovmf/OVMF_CODE.fd", "/usr/share/edk2/ovmf/OVMF_VARS.fd"}, // Fedora
+    {"/usr/share/edk2/x64/OVMF_CODE.4m.fd", "/usr/share/edk2/x64/OVMF_VARS.4m.fd"}, // Arch
 };
 enum { UEFI_FILES = sizeof(uefi_files) / sizeof(uefi_files[0]) };
 
-static const char bios_file[] = "/usr/share/seabios/bios-256k.bin";
-static const char vga_bios_file[] = "/usr/share/seabios/vgabios-ramfb.bin";
+static const char *const bios_files[] = {"/usr/share/seabios/bios-256k.bin",
+                                         "/usr/share/qemu/bios-256k.bin", NULL};
+static const char *const vga_bios_files[] = {"/usr/share/seabios/vgabios-ramfb.bin",
+                                             "/usr/share/seavgabios/vgabios-ramfb.bin",
+                                             "/usr/share/qemu/vgabios-ramfb.bin", NULL};
+
+// Returns the first file that is installed, or the first of all.
+static const char *firmware_find_file(const char *const *paths)
+{
+    for (const char *const *path = paths; *path; path++)
+        if (access(*path, R_OK) == 0)
+            return *path;
+    return paths[0];
+}
 
 // Returns the first files that are installed, or the first of all.
 static const struct uefi_files *choose_uefi(void)
@@ -106,10 +120,10 @@ static int open_firmware(const char *path, const char *package, struct error *er
 int firmware_check_installed(enum firmware firmware, struct error *err)
 {
     bool is_bios = firmware == FIRMWARE_BIOS;
-    if (firmware == FIRMWARE_NONE && access(bios_file, R_OK) == 0)
+    if (firmware == FIRMWARE_NONE && access(firmware_find_file(bios_files), R_OK) == 0)
         return 0;
-    int fd =
-        open_firmware(is_bios ? bios_file : choose_uefi()->code, is_bios ? "seabios" : "ovmf", err);
+    int fd = open_firmware(is_bios ? firmware_find_file(bios_files) : choose_uefi()->code,
+                           is_bios ? "seabios" : "ovmf", err);
     if (fd >= 0)
         close(fd);
     return fd < 0 ? fd : 0;
@@ -118,7 +132,7 @@ int firmware_check_installed(enum firmware firmware, struct error *err)
 int firmware_vga_open(const struct machine_config *config, int *fd, struct error *err)
 {
     bool needed = firmware_needs_vga(config);
-    *fd = needed ? open_firmware(vga_bios_file, "seabios", err) : -1;
+    *fd = needed ? open_firmware(firmware_find_file(vga_bios_files), "seabios", err) : -1;
     return needed && *fd < 0 ? *fd : 0;
 }
 
@@ -252,7 +266,7 @@ int firmware_files_open(const struct machine_config *config, bool lock, int *cod
 {
     *code_fd = *vars_fd = -1;
     if (config->firmware == FIRMWARE_BIOS) {
-        *code_fd = open_firmware(bios_file, "seabios", err);
+        *code_fd = open_firmware(firmware_find_file(bios_files), "seabios", err);
         return *code_fd < 0 ? *code_fd : 0;
     }
     int r = open_uefi(config, lock, code_fd, vars_fd, err);

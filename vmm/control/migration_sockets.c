@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/net/host_port.h"
+#include "vmm/helpers/helper.h"
 
 // Parses "tcp://10.0.0.1:77", "tls://[fd00::1]:77" or the path of a Unix socket.
 static int parse_target(const char *to, struct sockaddr_storage *target, struct error *err)
@@ -61,6 +62,12 @@ int migration_tls_add(json_t *params, const struct tls_files *files, tls_signer_
     json_t *tls = json_pack("{s:{s:i}, s:{s:i}, s:{s:i}}", "certificate", "fd", first, "signer",
                             "fd", first + 1, "ca", "fd", first + 2);
     return json_object_set_new(params, "tls", tls) < 0 ? error_set_errno(err, ENOMEM, "TLS") : 0;
+}
+
+int migration_connector_start_process(const struct sockaddr_storage *target, int *socket,
+                                      struct error *err)
+{
+    return helper_start("ferry-connect", connector_serve, target, -1, socket, err);
 }
 
 int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,

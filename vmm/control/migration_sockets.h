@@ -21,6 +21,8 @@ int migration_tls_add(json_t *params, const struct tls_files *files, tls_signer_
                       int *fds, unsigned *count, struct error *err);
 
 typedef int connector_start(const struct sockaddr_storage *target, int *socket, struct error *err);
+// For commands: starts the connector as a process, since the migration may outlast the command.
+connector_start migration_connector_start_process;
 
 // Adds a connector to `fds` and, as "connector", to `params`, for a migration to `to` (a numeric
 // address, or the path of a Unix socket that leads there). `start` starts it. `fds` needs a

@@ -52,19 +52,29 @@ int mount(const char *source, const char *target, const char *type, unsigned lon
 
 enum { START_MS = 10000, ARGUMENTS = 12 };
 
-// The two programs with the same purpose and different options.
+// There are two programs with the same purpose and different options.
+static const char *const standalone_arguments[ARGUMENTS] = {
+    "--shared-dir=" FOLDER, "--announce-submounts",  "--log-level=warn",
+    "--rlimit-nofile=0",    "--modcaps=" NO_DEVICES, THREADS};
+static const char *const qemu_arguments[ARGUMENTS] = {"-f",
+                                                      "-o",
+                                                      "source=" FOLDER,
+                                                      "-o",
+                                                      "announce_submounts",
+                                                      "-o",
+                                                      "log_level=warn",
+                                                      "-o",
+                                                      "modcaps=" NO_DEVICES,
+                                                      "--rlimit-nofile=0",
+                                                      THREADS};
+
 static const struct server {
     const char *path;
-    const char *arguments[ARGUMENTS];
+    const char *const *arguments;
 } servers[] = {
-    // Debian 13: package virtiofsd
-    {"/usr/libexec/virtiofsd",
-     {"--shared-dir=" FOLDER, "--announce-submounts", "--log-level=warn", "--rlimit-nofile=0",
-      "--modcaps=" NO_DEVICES, THREADS}},
-    // Debian 12: package qemu-system-common
-    {"/usr/lib/qemu/virtiofsd",
-     {"-f", "-o", "source=" FOLDER, "-o", "announce_submounts", "-o", "log_level=warn", "-o",
-      "modcaps=" NO_DEVICES, "--rlimit-nofile=0", THREADS}},
+    {"/usr/libexec/virtiofsd", standalone_arguments}, // Debian 13, Ubuntu 24.04, Fedora
+    {"/usr/lib/virtiofsd", standalone_arguments},     // Arch
+    {"/usr/lib/qemu/virtiofsd", qemu_arguments},      // Debian 12, Ubuntu 22.04
 };
 
 struct share {

@@ -59,7 +59,7 @@ def kvm_is_usable():
 @functools.cache
 def kvm_runs_linux():
     """Some hosts that are guests themselves only emulate ring 0, and can't run stock kernels."""
-    if not kvm_is_usable() or not (ROOT / "build/ferry").exists():
+    if not kvm_is_usable() or not (ROOT / "build/ferry").exists() or not (ROOT / "build/linux/vmlinuz").exists():
         return False
     doctor = subprocess.run([ROOT / "build/ferry", "doctor", "--format", "json"], capture_output=True, check=False)
     return json.loads(doctor.stdout or "{}").get("ring0_native") is True

@@ -109,7 +109,7 @@ def environment():
     # With a folder that the user can't search, a shell reports "Permission denied" for a command that is missing.
     path = ["/usr/sbin", "/usr/bin", "/sbin", "/bin", *(folder for folder in os.get_exec_path() if os.access(folder, os.X_OK))]
     # libcheck's time limits are meant for a test that has a CPU to itself.
-    return dict(variables, PATH=":".join(path), LANG="C.UTF-8", CK_TIMEOUT_MULTIPLIER="5")
+    return dict(variables, PATH=":".join(path), LANG="C.UTF-8", CK_TIMEOUT_MULTIPLIER="5", FERRY_LOGOUT_CHECK="off")
 
 
 @functools.cache

@@ -1,0 +1,73 @@
+#!/bin/sh
+# test: quick kvm
+# An ordinary user's machines stay in reach after a logout, and hosts that share the home directory keep theirs apart.
+. tests/lib/machine.sh
+[ "$(id -u)" = 0 ] || skip_all "an ordinary user" "needs root, to become another user"
+user=64999
+mkdir "$work/home"
+cp "$build/ferry" "$build/ferry-machine" "$GUEST" ${stand_in:+"$stand_in"} "$work/home"
+for host in a b c; do
+    mkdir -p "$work/$host/session" "$work/$host/home" "$work/$host/dev"
+    tr -d - </proc/sys/kernel/random/uuid >"$work/$host/id"
+done
+chown -R $user "$work"/*
+
+# on HOST COMMAND...: runs as the user. Each host has its own /tmp and machine ID, and all have the same home.
+on() {
+    on_host=$1
+    shift
+    unshare --mount --uts sh -ec 'mount --bind "$0/../home" "$0/home" && mount --rbind "$0" /tmp
+        if [ -e /etc/machine-id ]; then mount --bind /tmp/id /etc/machine-id; else hostname -F /tmp/id; fi
+        if [ -e /dev/kvm ]; then
+            mount -t tmpfs tmpfs /tmp/dev && cp -a /dev/kvm /tmp/dev && chmod 666 /tmp/dev/kvm
+            mount --bind /tmp/dev/kvm /dev/kvm
+        fi
+        exec "$@"' "$work/$on_host" env -i -C /tmp/home PATH=/tmp/home:/usr/bin HOME=/tmp/home FERRY_LOGOUT_CHECK=off \
+        XDG_RUNTIME_DIR=/tmp/session LD_PRELOAD=${stand_in:+/tmp/home/stand_in.so} \
+        setpriv --reuid $user --regid $user --clear-groups "$@"
+}
+at_exit 'for host in a b c; do for name in old web db; do on $host ferry kill $name >/dev/null; done; done'
+start() { on "$1" ferry run testguest.elf --name "$2" -m 32M --append test=idle -d; }
+list() { on "$1" ferry ps -a --format json | jq -r 'map(.name + "=" + .state) | sort | join(" ")'; }
+lists() { list "$1" | grep -x "$2"; }
+data=.local/share/ferry
+
+# Version 0.2.0 used these directories, and made no claim.
+require "a machine runs in the session's directory" on a env FERRY_RUNTIME_DIR=/tmp/session/ferry \
+    FERRY_DATA_DIR=/tmp/home/$data ferry run testguest.elf --name old -m 32M --append test=idle -d
+check "another host lists machines first" list b
+says "the machine is found" 0 old=running list a
+check "it can be ended" on a ferry kill old
+check "and started again" on a ferry start old
+require "a new machine starts" start a web
+rm -r "$work/a/session/ferry"
+says "both are in reach after a logout" 0 "old=running web=running" list a
+check "the cleaner of /tmp is locked out" not flock -n "$work/a/ferry-$user/web" true
+check "a machine can be removed" on a sh -c 'ferry kill old && ferry rm old'
+
+says "the other host has no machines" 0 "" list b
+says "and explains why" 0 "*belong to another host*" on b ferry ps -a
+says "it can't start the first host's machine" 1 "*no machine named*" on b ferry start web
+migrate() {
+    on "$2" ferry receive --listen tcp://127.0.0.1:0 --token secret-of-this-test --detach >"$work/place" &&
+        on "$1" ferry migrate web "$(sed -n 's/^listening at //p' "$work/place")" --token secret-of-this-test &&
+        await lists "$2" web=running
+}
+check "the machine migrates" migrate a b
+says "its old host doesn't start it again" 1 "*was migrated*" on a ferry start web
+check "it migrates back" migrate b a
+check "the other host removes its own copy" on b ferry rm web
+check "the machine ends" on a ferry kill web
+
+check "the data directory moves" on a mv .local/share moved
+check "and still has the machine" on a env XDG_DATA_HOME=/tmp/home/moved sh -c 'ferry start web && ferry kill web'
+check "a backup is restored" on a sh -c 'mkdir .local/share && tar -cC moved . | tar -xC .local/share'
+says "the second host keeps its part" 0 "" list b
+says "a new host adopts the machine" 0 web on c ferry ps -aq
+check "and starts it" on c ferry start web
+says "then the old host no longer has it" 1 "*no machine named*" on a ferry start web
+
+chown 0 "$work/b/ferry-$user"
+check "a machine starts although another user has taken the name in /tmp" start b db
+says "and is found" 0 db=running list b
+finish

@@ -1,0 +1,37 @@
+#!/bin/sh
+# test: quick
+# Building on other systems than the developers': warnings, newer headers, other package names, and no apt.
+. tests/lib/test.sh
+
+compile_command() { env -u CI -u WERROR -u MAKEFLAGS "$@" make -n -W base/log.c build/obj/base/log.o | grep -e ' -c '; }
+says "a user's build survives warnings" 0 "*-Wno-unused-parameter -O2*" compile_command
+says "a developer's doesn't" 0 "* -Werror *" compile_command WERROR=1
+says "nor does CI's" 0 "* -Werror *" compile_command CI=true
+check "no name collides with call_once(), which newer C libraries declare in stdlib.h" \
+    gcc -D_GNU_SOURCE -DFERRY_VERSION='""' -I. -Ibuild/gen -include threads.h -fsyntax-only api/methods.c
+
+says "make demo has a setup of its own" 0 "scripts/setup demo*" make -sn MAKE=: demo
+check "without the packages of tests" not sh -c 'scripts/setup --list demo | grep -E "pytest|clang|qemu|grub"'
+cut -f 1 scripts/packages.tsv >"$work/known"
+unknown() { for goal in run demo test lint; do scripts/setup --list $goal; done | cut -d : -f 1 | grep -vxFf "$work/known"; }
+says "each common package has names for Fedora and Arch" 1 "" unknown
+
+mkdir "$work/bin"
+for program in bash dirname grep sed tr gcc make pkg-config iasl; do ln -s "$(command -v $program)" "$work/bin"; done
+setup() { PATH=$work/bin scripts/setup "$@"; }
+says "without apt, a complete system passes" 0 "" setup build
+without_libraries() { PKG_CONFIG_LIBDIR=/nowhere PATH=$work/bin scripts/setup build; }
+says "and an incomplete one gets a list" 1 "*libuv.pc is missing*dnf install libuv-devel *pacman -S --needed libuv *" without_libraries
+
+# A system with apt, on which no files of packages are found.
+fake() { printf '#!/bin/sh\n%s\n' "$2" >"$work/bin/$1" && chmod +x "$work/bin/$1"; }
+cp scripts/setup "$work"
+sed 's,/usr/,/nowhere/,g' scripts/packages.tsv >"$work/packages.tsv"
+fake id 'echo 0'
+fake apt-get :
+fake dpkg-query 'echo "installed gcc-renamed gcc (= 1), other"'
+fake apt-cache 'echo "  Candidate: 1.0"'
+says "a renamed package counts, and virtiofsd is installed" 0 "*installed make * passt virtiofsd qemu-utils *" env PATH="$work/bin" "$work/setup" run
+fake apt-cache 'echo "  Candidate: (none)"'
+says "or QEMU's, in older releases" 0 "*installed * passt qemu-system-common qemu-utils *" env PATH="$work/bin" "$work/setup" run
+finish
