@@ -60,6 +60,9 @@ static int block_rings_map(struct block_ring *ring)
     int rc = io_uring_queue_mmap(ring->fd, &ring->params, &ring->uring);
     if (rc < 0)
         return rc;
+    // Newer versions of liburing leave these to the caller, too.
+    ring->uring.ring_fd = ring->uring.enter_ring_fd = ring->fd;
+    ring->uring.flags = ring->params.flags;
     ring->uring.features = ring->params.features;
     for (unsigned i = 0; i < ring->params.sq_entries; i++)
         ring->uring.sq.array[i] = i;
