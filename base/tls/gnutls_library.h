@@ -104,7 +104,9 @@
     X(gnutls_x509_crq_verify)                                                                      \
     X(gnutls_x509_crt_export2)                                                                     \
     X(gnutls_x509_crt_get_key_id)                                                                  \
+    X(gnutls_x509_crt_get_subject_key_id)                                                          \
     X(gnutls_x509_crt_set_activation_time)                                                         \
+    X(gnutls_x509_crt_set_authority_key_id)                                                        \
     X(gnutls_x509_crt_set_basic_constraints)                                                       \
     X(gnutls_x509_crt_set_dn_by_oid)                                                               \
     X(gnutls_x509_crt_set_expiration_time)                                                         \
@@ -229,7 +231,9 @@ int gnutls_library_load(struct error *err);
 #define gnutls_x509_crq_verify                 gnutls_library.gnutls_x509_crq_verify
 #define gnutls_x509_crt_export2                gnutls_library.gnutls_x509_crt_export2
 #define gnutls_x509_crt_get_key_id             gnutls_library.gnutls_x509_crt_get_key_id
+#define gnutls_x509_crt_get_subject_key_id     gnutls_library.gnutls_x509_crt_get_subject_key_id
 #define gnutls_x509_crt_set_activation_time    gnutls_library.gnutls_x509_crt_set_activation_time
+#define gnutls_x509_crt_set_authority_key_id   gnutls_library.gnutls_x509_crt_set_authority_key_id
 #define gnutls_x509_crt_set_basic_constraints  gnutls_library.gnutls_x509_crt_set_basic_constraints
 #define gnutls_x509_crt_set_dn_by_oid          gnutls_library.gnutls_x509_crt_set_dn_by_oid
 #define gnutls_x509_crt_set_expiration_time    gnutls_library.gnutls_x509_crt_set_expiration_time

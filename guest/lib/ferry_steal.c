@@ -21,7 +21,7 @@ static bool present;
 
 bool ferry_steal_start(void)
 {
-    static const char magic[8] = "FERRYCPU";
+    static const char magic[] = {'F', 'E', 'R', 'R', 'Y', 'C', 'P', 'U'};
     const volatile struct steal_page_head *head = (void *)(uint64_t)PAGE_ADDRESS;
     pages_map_device(PAGE_ADDRESS, PAGE_SIZE);
     present = head->version == PAGE_VERSION;

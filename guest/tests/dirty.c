@@ -42,7 +42,7 @@ static void writers_report(uint64_t *last_pages, uint64_t *last, uint64_t now, u
 
 static void counter_job(const struct writer *counter)
 {
-    volatile uint64_t count = 0;
+    volatile uint64_t count __attribute__((unused)) = 0;
     while (!counter->end || time_tsc() < counter->end)
         count++;
 }

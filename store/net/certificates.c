@@ -81,7 +81,14 @@ static int sign_and_export(gnutls_x509_crt_t certificate, gnutls_x509_crt_t by,
                            gnutls_x509_privkey_t key, char **text)
 {
     gnutls_datum_t pem = {0};
-    int code = gnutls_x509_crt_sign2(certificate, by, key, GNUTLS_DIG_SHA256, 0);
+    uint8_t id[KEY_ID_BYTES];
+    size_t size = sizeof(id);
+    int code = 0;
+    // RFC 5280, 4.2.1.1. Python 3.13 refuses certificates that don't name their issuer's key.
+    if (by != certificate && gnutls_x509_crt_get_subject_key_id(by, id, &size, NULL) >= 0)
+        code = gnutls_x509_crt_set_authority_key_id(certificate, id, size);
+    if (code >= 0)
+        code = gnutls_x509_crt_sign2(certificate, by, key, GNUTLS_DIG_SHA256, 0);
     if (code >= 0)
         code = gnutls_x509_crt_export2(certificate, GNUTLS_X509_FMT_PEM, &pem);
     if (code >= 0 && !(*text = certificates_text_of(&pem)))

@@ -22,6 +22,7 @@ import sys
 class Connection:
     def __init__(self, options):
         context = ssl.create_default_context(cafile=f"{options.client}/ca.pem")
+        context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
         if not options.token:
             context.load_cert_chain(f"{options.client}/cert.pem", f"{options.client}/key.pem")
         host, port = options.address.rsplit(":", 1)

@@ -17,6 +17,7 @@ inside() {
 }
 copy_checkout() {
     mkdir "$system/src" && git ls-files -z | tar -c --null -T - | tar -x --no-same-owner -C "$system/src" &&
+        tr -d - </proc/sys/kernel/random/uuid >"$system/etc/machine-id" &&
         cp /etc/hosts "$system/etc" && inside sh -c 'git init -q && git add -A'
 }
 

@@ -262,7 +262,7 @@ static bool set_disk_priority(void)
 static bool make_ring(void)
 {
     struct io_uring_params params = {0};
-    return is_allowed(syscall(SYS_io_uring_setup, 4, &params));
+    return syscall(SYS_io_uring_setup, 4, &params) >= 0;
 }
 // The result of an operation by a ring that the machine has.
 static int ask_ring(const struct io_uring_sqe *wanted)
@@ -271,6 +271,8 @@ static int ask_ring(const struct io_uring_sqe *wanted)
     struct io_uring_cqe *cqe;
     if (spare_ring < 0 || io_uring_queue_mmap(spare_ring, &ring_params, &ring) < 0)
         return -EIO;
+    ring.ring_fd = ring.enter_ring_fd = spare_ring;
+    ring.flags = ring_params.flags;
     ring.sq.sqe_head = ring.sq.sqe_tail = *ring.sq.ktail;
     for (unsigned i = 0; i < ring_params.sq_entries; i++)
         ring.sq.array[i] = i;
@@ -283,13 +285,13 @@ static int ask_ring(const struct io_uring_sqe *wanted)
 }
 static bool open_by_ring(void)
 {
-    struct io_uring_sqe sqe;
+    struct io_uring_sqe sqe = {0};
     io_uring_prep_openat(&sqe, AT_FDCWD, "/proc/self/status", O_RDONLY, 0);
     return ask_ring(&sqe) != -EACCES;
 }
 static bool make_socket_by_ring(void)
 {
-    struct io_uring_sqe sqe;
+    struct io_uring_sqe sqe = {0};
     io_uring_prep_socket(&sqe, AF_UNIX, SOCK_STREAM, 0, 0);
     sqe.flags |= IOSQE_FIXED_FILE;
     return ask_ring(&sqe) != -EACCES;
@@ -303,7 +305,7 @@ static bool run_program(void)
 }
 static bool make_process(void)
 {
-    pid_t child = _Fork();
+    pid_t child = (pid_t)syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0); // _Fork() may block SIGSYS
     if (child == 0)
         _exit(0);
     return child > 0 && waitpid(child, NULL, 0) == child;
