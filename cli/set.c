@@ -14,6 +14,7 @@
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshots.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/machine.h"
 
@@ -304,6 +305,11 @@ static int set_edit_with_devices(struct machine_config *config, void *opaque, st
 
 static int set_change_machine(struct change *change, struct error *err)
 {
+    const struct snapshot_home *home = SNAPSHOTS_OF(change->set->common.runtime_dir, change->name);
+    // Completing an interrupted restore later would undo this change.
+    if (snapshot_restore_recover(home, err) != 0 ||
+        (change->set->added.disk_count && snapshot_identify_removed_disks(home, err) != 0))
+        return error_prefix(err, "'%s'", change->name);
     if (saved_machine_edit(change->set->common.runtime_dir, change->name, &change->config,
                            set_edit_with_devices, change, err) != 0) {
         bool is_undone = set_undo_devices(change);

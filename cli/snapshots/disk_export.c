@@ -15,6 +15,31 @@ struct export_options {
     const char *snapshot;
 };
 
+static int disk_export_listed(const char *runtime_dir, const char *reference, const char *file,
+                              struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    char id[24];
+    int r = saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err);
+    if (r || (r = inventory_find(&inventory, reference, &machine, &disk, err)))
+        return r;
+    if (disk->state == DISK_STATE_INCOMPLETE)
+        return error_set(
+            err, EINVAL,
+            "'%s' is an incomplete copy: export the disk on the host that has its machine",
+            reference);
+    if (disk->state != DISK_STATE_CURRENT)
+        fprintf(stderr, "ferry: disk export: note that the state of '%s' is '%s'\n", reference,
+                disk_state_names[disk->state]);
+    if (disk->number < 0)
+        return disk_export_files(&(struct disk_config){.path = disk->path, .base = disk->base},
+                                 file, err);
+    snprintf(id, sizeof(id), "disk%d", disk->number);
+    return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL, id, file, err);
+}
+
 static int disk_export_act(const struct subcommand *command, void *values, struct error *err)
 {
     struct export_options *o = values;
@@ -22,20 +47,19 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     const char *slash = strrchr(disk, '/'); // a tenant's machine has one in its name, too
     char machine[2 * NAME_LIMIT + 3];
     snprintf(machine, sizeof(machine), "%.*s", slash ? (int)(slash - disk) : 0, disk);
-    if (machine[0] && machine_access_find(command, &o->common, machine, err))
+    bool is_name = slash && disk[0] != '/' && disk[0] != '.'; // and neither a path nor a UUID
+    if (is_name && machine_access_find(command, &o->common, machine, err))
         return -err->code;
-    if (!slash || (!o->common.in_cluster && !name_is_valid(machine)))
-        return options_usage_error(command, "'%s' names no disk: write it like web/disk0", disk);
-    int r = o->common.in_cluster
+    bool in_cluster = is_name && o->common.in_cluster;
+    if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))
+        return options_usage_error(command, "with --snapshot, name the disk like web/disk0");
+    int r = in_cluster
                 ? vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err)
-                : disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot, slash + 1,
-                              file, err);
+            : o->snapshot ? disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot,
+                                        slash + 1, file, err)
+                          : disk_export_listed(o->common.runtime_dir, disk, file, err);
     if (r)
         return r;
-    if (!o->snapshot && !o->common.in_cluster &&
-        saved_migration_check(o->common.runtime_dir, machine, NULL) != 0)
-        fprintf(stderr, "ferry: disk export: '%s' has migrated: its new host may have newer data\n",
-                machine);
     output_name(file, "written", o->common.format);
     return STATUS_OK;
 }

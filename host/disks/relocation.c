@@ -38,21 +38,34 @@ static void relocation_change_path(json_t *object, const char *key, const char *
     }
 }
 
-static void relocation_change_paths(json_t *document, const char *root)
+// In a snapshot, the paths of the copied files are labels that tie its layers together.
+static void relocation_change_description(json_t *description, bool keep_labels, const char *then,
+                                          const char *now)
 {
     static const char *const keys[] = {"kernel", "initrd", "firmware_vars", NULL};
-    const char *then = json_field_text(document, MACHINE_CONFIG_SAVED_IN);
-    auto_free char *now = relocation_make_absolute(root);
     json_t *disk;
     size_t i;
-    if (then[0] != '/' || !now || strcmp(then, now) == 0)
-        return;
-    for (const char *const *key = keys; *key; key++)
-        relocation_change_path(document, *key, then, now);
-    json_array_foreach (json_object_get(document, "disks"), i, disk) {
-        relocation_change_path(disk, "path", then, now);
+    for (const char *const *key = keys; *key && !keep_labels; key++)
+        relocation_change_path(description, *key, then, now);
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        if (!keep_labels || json_is_true(json_object_get(disk, "read_only")))
+            relocation_change_path(disk, "path", then, now);
         relocation_change_path(disk, "base", then, now);
     }
+}
+
+static void relocation_change_paths(json_t *document, const char *root)
+{
+    const char *then = json_field_text(document, MACHINE_CONFIG_SAVED_IN);
+    auto_free char *now = relocation_make_absolute(root);
+    json_t *files = json_object_get(document, "files");
+    bool is_restore = json_is_true(json_object_get(document, "planned"));
+    if (then[0] != '/' || !now || strcmp(then, now) == 0)
+        return;
+    relocation_change_description(document, false, then, now);
+    relocation_change_description(json_object_get(document, "description"), !is_restore, then, now);
+    for (size_t i = 0; is_restore && i < json_array_size(files); i++)
+        relocation_change_path(json_array_get(files, i), "path", then, now);
 }
 
 int relocation_read(const char *root, const char *path, json_t **document, struct error *err)

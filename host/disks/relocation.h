@@ -8,7 +8,8 @@
 
 // Notes the root in a document that is about to be saved.
 void relocation_note_root(json_t *document, const char *root);
-// Reads such a document, which has the keys of a machine's description. Paths into the data
-// directory of that time become paths into the present one. *document returns a new object. Returns
-// 0, or -errno with a message: -ENOENT if there is no such file.
+// Reads such a document, which has the keys of a machine's description, of a snapshot's record or
+// of a restore's marker. Paths into the data directory of that time become paths into the present
+// one. *document returns a new object. Returns 0, or -errno with a message: -ENOENT if there is no
+// such file.
 int relocation_read(const char *root, const char *path, json_t **document, struct error *err);

@@ -228,7 +228,7 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
     int r = snapshots_path(home, RESTORING, marker, err);
     if (r || (access(marker, F_OK) != 0 && errno != EIO && errno != ESTALE))
         return r;
-    json_auto_t *record = snapshots_read_record(marker, err);
+    json_auto_t *record = snapshots_read_record(home, marker, err);
     r = record ? snapshots_is_outdated(home, record, err) : -EINVAL;
     if (r > 0)
         remove_copies(home, record);
@@ -482,6 +482,7 @@ int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
     auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
     if (dir < 0)
         return error_set_errno(err, -dir, "'%s'", directory);
+    snapshots_note_root(&restore->home, restore->record);
     // From here on, the restore will be completed.
     auto_free char *text = json_dumps(restore->record, JSON_INDENT(2));
     r = text ? replace_file(dir, RESTORING, text, 0600) : -ENOMEM;

@@ -17,8 +17,10 @@
 #include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
 #include "base/files/sync_directory.h"
+#include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
+#include "host/disks/relocation.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/machines/saved_machine.h"
@@ -44,7 +46,7 @@ int snapshots_path(const struct snapshot_home *home, const char *file, char *out
                : error_set(err, ENAMETOOLONG, "'%s'", home->directory);
 }
 
-json_t *snapshots_read_record(const char *path, struct error *err)
+static json_t *snapshots_read_in_pool(const char *path, struct error *err)
 {
     const char *file;
     auto_close int dir = path_open_parent(path, &file);
@@ -56,6 +58,24 @@ json_t *snapshots_read_record(const char *path, struct error *err)
     if (!record)
         error_prefix(err, "'%.*s'", (int)(file - 1 - path), path);
     return record;
+}
+
+json_t *snapshots_read_record(const struct snapshot_home *home, const char *path, struct error *err)
+{
+    char root[PATH_MAX];
+    json_t *record = NULL;
+    if (home->directory)
+        return snapshots_read_in_pool(path, err);
+    if (saved_machine_root(home->runtime_dir, root, err) == 0)
+        relocation_read(root, path, &record, err);
+    return record;
+}
+
+void snapshots_note_root(const struct snapshot_home *home, json_t *record)
+{
+    char root[PATH_MAX];
+    if (!home->directory && saved_machine_root(home->runtime_dir, root, NULL) == 0)
+        relocation_note_root(record, root);
 }
 
 int snapshot_file_path(const struct snapshot_home *home, const char *name, const char *file,
@@ -124,7 +144,7 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
                          "%s '%s' is no file, so ferry can't copy it. Let its storage make a "
                          "snapshot while the machine is paused, and save the memory to a file "
                          "(ferry snapshot %s ./FILE)",
-                         what, path, copy->machine);
+                         what, path, copy->home.machine);
     json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
     return 0;
 }
@@ -210,7 +230,7 @@ static int snapshots_find_parent(struct snapshot_copy *copy, struct error *err)
 int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
                         const struct machine_config *config, const char *name, struct error *err)
 {
-    *copy = (struct snapshot_copy){.machine = home->machine,
+    *copy = (struct snapshot_copy){.home = *home,
                                    .name = name,
                                    .snapshots = -1,
                                    .layers = -1,
@@ -310,7 +330,7 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
                          "'%s' was started by an older version of ferry, which can't copy disks: "
                          "stop and start it first, or save only its memory (ferry snapshot %s "
                          "./FILE)",
-                         copy->machine, copy->machine);
+                         copy->home.machine, copy->home.machine);
     copy->has_state = memory;
     // One message has the gate, the state, each file, and the map of each layer.
     int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);
@@ -392,6 +412,7 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
                   copy->has_state, "running", copy->was_running, "parent", copy->parent,
                   "parent_created_ns", json_object_get(copy->parent_record, "created_ns"), "files",
                   copy->files, "description", copy->description, "own_paths", true);
+    snapshots_note_root(&copy->home, record);
     if (copy->has_state)
         snapshot_seal_read_only_disks(record, copy->parent_record);
     int r = snapshot_seal(copy->snapshots, SNAPSHOT_PARTIAL, record, err);
@@ -479,7 +500,7 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
         return NULL;
     }
     int r = snapshot_file_path(home, name, "snapshot.json", path, err);
-    json_t *record = r ? NULL : snapshots_read_record(path, err);
+    json_t *record = r ? NULL : snapshots_read_record(home, path, err);
     json_t *description = json_object_get(record, "description");
     // Without one, the snapshot is of an older version. The machine has probably not changed.
     if (record)
@@ -501,6 +522,62 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
             return (int)i;
     }
     return error_set(err, ENOENT, "the snapshot has no copy of '%s'", path);
+}
+
+// ---- snapshots of ferry 0.2 ----
+
+// Returns 1 if the record has changed, 0, or -errno with a message.
+static int snapshots_identify_disks(json_t *record, const json_t *present, struct error *err)
+{
+    json_t *disk;
+    size_t i;
+    int changed = 0;
+    json_array_foreach (json_object_get(json_object_get(record, "description"), "disks"), i, disk) {
+        struct disk_identity identity;
+        if (json_object_get(disk, "uuid") ||
+            json_list_find(present, "path", json_field_text(disk, "path")))
+            continue;
+        int r = disk_identity_create(&identity, err);
+        if (r)
+            return r;
+        disk_identity_to_json(&identity, disk);
+        changed = 1;
+    }
+    return changed;
+}
+
+static int snapshots_identify(int snapshots, const char *name, const json_t *present,
+                              struct error *err)
+{
+    json_auto_t *unlocked = snapshot_tree_read(snapshots, name, NULL);
+    int r = snapshots_identify_disks(unlocked, present, err);
+    if (r <= 0)
+        return r;
+    int lock = snapshot_tree_lock(snapshots, LOCK_EX, err); // a merge writes records, too
+    json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);
+    auto_close int dir = snapshot_tree_open_directory(snapshots, name);
+    r = lock < 0 ? lock : snapshots_identify_disks(record, present, err);
+    if (r > 0 && (r = snapshot_tree_write(dir, "snapshot.json", record)))
+        error_set_errno(err, -r, "writing the record of the snapshot '%s'", name);
+    snapshot_tree_unlock(lock);
+    return r;
+}
+
+int snapshot_identify_removed_disks(const struct snapshot_home *home, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    if (snapshots < 0)
+        return 0;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    json_auto_t *names = snapshot_list_names(home, err);
+    int r = names ? snapshots_read_description(home, &config, err) : -err->code;
+    json_auto_t *present = machine_config_to_json(&config);
+    for (size_t i = 0; i < json_array_size(names) && !r; i++)
+        r = snapshots_identify(snapshots, json_string_value(json_array_get(names, i)),
+                               json_object_get(present, "disks"), err);
+    return r;
 }
 
 // ---- list and remove ----

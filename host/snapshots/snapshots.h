@@ -52,7 +52,8 @@ int snapshot_file_path(const struct snapshot_home *home, const char *name, const
                        char *out, struct error *err);
 
 struct snapshot_copy {
-    const char *machine, *name;
+    struct snapshot_home home;
+    const char *name;
     char directory[PATH_MAX], partial[PATH_MAX]; // for messages
     int snapshots;                               // the directory of all, locked
     int layers;                                  // the lock that keeps merges away
@@ -135,6 +136,10 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
 // The same for a caller that doesn't hold the machine's record, and hasn't read its description
 // yet.
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
+// Snapshots of ferry 0.2 know their disks only by path. This gives a UUID to those disks that the
+// machine no longer has. Call it before a disk is added, which may have the same path. Returns 0 or
+// -errno with a message.
+int snapshot_identify_removed_disks(const struct snapshot_home *home, struct error *err);
 
 // Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
 // oldest first, or NULL with a message.

@@ -1,0 +1,162 @@
+#!/bin/sh
+# test: check kvm
+# A restore checks first, and replaces only the machine's own disks. The data can be read without ferry.
+. tests/lib/machine.sh
+machines=$FERRY_RUNTIME_DIR/.machines
+stop() { ferry kill "$1" >/dev/null && await is_state "$1" ended; }
+noise() { { head -c 4096 /dev/zero && head -c "$2" /dev/urandom; } >"$1"; }
+disk() { ferry inspect "$1" | jq -r ".disks[$2].${3:-path}"; }
+has_written() { await grep -q result=pass "$FERRY_RUNTIME_DIR/$1/console.log"; }
+edit() { jq "$2" "$1" >"$work/edited" && cp "$work/edited" "$1"; }
+refuses() { # WHAT MESSAGE
+    cp "$work/system" "$work/before"
+    says "$1" 1 "$2" ferry restore web first --yes
+    check "the machine runs on" is_state web running
+    check "with its disk" cmp "$work/system" "$work/before"
+    check "and no copy is left" [ -z "$(find "$work" -name '*.restored*[0-9]')" ]
+}
+
+# ---- what the machine needs is checked first ----
+for file in system base tools; do noise "$work/$file" 1M; done
+cp "$work/system" "$work/original"
+ln "$work/system" "$work/hard"
+ln -s system "$work/soft"
+echo mine >"$work/system.restored"
+mkdir "$work/sockets"
+require "a machine starts" run web idle --disk "$work/soft" --disk "$work/tools,ro" --disk "$work/data,base=$work/base" \
+    --net "socket=$work/sockets/net,listen"
+require "it gets a snapshot" ferry snapshot web first
+says "which is intact" 0 "first: intact" ferry snapshot verify web
+echo later 1<>"$work/system"
+mv "$work/tools" "$work/aside"
+refuses "a read-only disk is gone" "*tools*Nothing was changed*"
+noise "$work/tools" 1M
+refuses "or has other contents" "*tools' has changed*"
+cp "$work/aside" "$work/tools"
+mv "$work/sockets" "$work/away"
+refuses "a network is gone" "*sockets/net*"
+mv "$work/away" "$work/sockets"
+if [ "$(disk web 2 base)" != null ]; then
+    mv "$work/base" "$work/aside"
+    refuses "a base is gone" "*/base'*"
+    mv "$work/aside" "$work/base"
+fi
+memory=$machines/web/snapshots/first/state
+cp "$memory" "$work/memory"
+printf damage | dd of="$memory" bs=1 seek=$(($(stat -c %s "$memory") - 9999)) conv=notrunc status=none
+refuses "the memory is damaged" "*memory*damaged*--disks-only*"
+says "verify finds that" 1 "*memory*damaged*" ferry snapshot verify web
+cp "$work/memory" "$memory"
+says "with the same contents in new files, it works" 0 web ferry restore web first --yes
+check "hard links have the restored disk" cmp "$work/hard" "$work/original"
+check "a symbolic link stays" [ -L "$work/soft" ]
+check "and so does a file with a similar name" grep mine "$work/system.restored"
+
+# ---- other disks under the same IDs and paths ----
+stop web
+ferry set web --remove disk1 --remove disk2 >/dev/null
+rm "$work/data" "$work/data.map"
+noise "$work/data" 2M
+cp "$work/data" "$work/other"
+require "another file becomes disk1" ferry set web --disk "$work/data"
+says "a removed disk comes back as a new file" 0 "*disk2 is restored to*" ferry restore web first --yes --disks-only
+check "the other file is unchanged" cmp "$work/data" "$work/other"
+says "the memory needs the disks of its time" 0 "*data' isn't part of the snapshot*" ferry restore web first --yes
+says "the read-only disk is still read-only" 0 true disk web 1 read_only
+
+# ---- the machine isn't believed ----
+edit "$machines/web/description.json" 'del(.disks[1])'
+check "a disk that is only plugged in counts" ferry snapshot web plugged
+mv "$work/other" "$work/tools"
+says "a file that the machine only names doesn't" 1 "*neither in its description nor among its open files*" \
+    ferry snapshot web named
+stop web
+
+# ---- a stopped machine ----
+rm -r "$FERRY_RUNTIME_DIR/web"
+check "a snapshot after the host's boot" ferry snapshot web booted
+FERRY_RUNTIME_DIR=$work/elsewhere run writer idle --disk "$work/system" >/dev/null
+says "but not while another process writes" 1 "*is being written*" ferry snapshot web torn
+says "an export replaces no other file" 1 "*data' exists*" ferry snapshot export web booted "$work/data"
+
+# ---- a map that grows in the pause ----
+run busy "blk mode=bench op=write depth=1 rate=50 seconds=600" --disk "$work/busy,size=3T,base=$work/base" >/dev/null
+has_data() { [ "$(stat -c %b "$1")" -gt 64 ]; }
+await has_data "$work/busy"
+for name in first second; do
+    check "a guest that writes all over a huge overlay gets its $name snapshot" ferry snapshot busy $name --disks-only
+done
+stop busy
+check "their checksums are right" ferry snapshot verify busy
+
+# ---- without ferry ----
+noise "$work/image" 6M
+cp "$work/image" "$work/plain"
+run plain "blk mode=write offset=1M size=2M exit=none" --disk "$work/plain" >/dev/null
+run thin "blk mode=write offset=1M size=1M exit=none" --disk "$work/thin,base=$work/image" >/dev/null
+has_written plain && stop plain
+has_written thin && ferry snapshot thin first --disks-only >/dev/null
+stop thin
+sed -i s/offset=1M/offset=2M/ "$machines/thin/description.json"
+ferry start thin >/dev/null
+has_written thin && ferry snapshot thin second --disks-only >/dev/null
+stop thin
+exports() { ferry disk export "$@" && qemu-img compare -f "${2##*.}" -F raw "$2" "$work/plain"; }
+check "an overlay is exported with its base" exports thin/disk0 "$work/out.qcow2"
+check "and so is its snapshot" exports thin/disk0 "$work/out.raw" --snapshot second
+says "but not over another file" 1 "*out.raw' exists*" ferry disk export thin/disk0 "$work/out.raw"
+says "nor a disk that is being written" 1 "*--snapshot*" ferry disk export web/disk0 "$work/torn"
+ferry set thin --remove disk0 >/dev/null
+check "a detached disk is exported" exports "$work/thin" "$work/detached.raw"
+describes() { qemu-img compare -F raw "$(python3 share/ferry-to-qcow2.py "$@")" "$work/plain"; }
+check "qcow2 headers describe an overlay" describes "$work/thin" "$work/headers1" --base "$work/image"
+check "and the layers of its snapshot" describes "$machines/thin/snapshots/second" "$work/headers2"
+says "nothing can be written through them" 1 "*" qemu-io -c "write 0 4k" "$work/headers1/disk.qcow2"
+layer=$machines/thin/snapshots/second/0.layer
+[ ! -e "$layer" ] || says "qemu-img refuses a layer" 1 "*use ferry disk export*" qemu-img convert "$layer" "$work/half"
+
+# ---- the copy of a machine whose seed has another name, as after a migration ----
+truncate -s 16M "$work/tiny"
+mkfs.ext4 -q "$work/tiny"
+export FERRY_DATA_DIR="$work/home"
+machines=$FERRY_DATA_DIR/machines
+ferry image import -q "$work/tiny" --name tiny >/dev/null
+require "a machine from an image" run origin idle tiny --net none --no-wait
+stop origin
+mv "$machines/origin/seed.iso" "$machines/origin/disk1"
+sed -i 's/seed\.iso/disk1/' "$machines/origin/description.json"
+ferry snapshot origin first >/dev/null
+check "is copied" ferry restore origin first --name branch
+says "with only a seed of its own" 0 "$machines/branch/seed.iso" disk branch '1:]['
+
+# ---- a data directory that has moved ----
+stop branch
+ferry set origin --remove disk0 >/dev/null
+mv "$work/home" "$work/moved"
+FERRY_DATA_DIR=$work/moved
+check "a base that only a snapshot names is found" ferry snapshot verify origin
+
+# ---- snapshots of the previous release ----
+old=$(scripts/previous-release 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
+rounds() { grep -c "blk loop requests" "$FERRY_RUNTIME_DIR/old/console.log"; }
+more_than() { [ "$(rounds)" -gt "$1" ]; }
+goes_on() { await more_than "$(rounds)" && ! grep "blk error" "$FERRY_RUNTIME_DIR/old/console.log"; }
+"$old/ferry" run "$GUEST" --name old --detach --memory 32M --append "test=blk mode=loop size=1M seconds=0" \
+    --disk "$work/old,base=$work/image" --disk "$work/tools,ro" >/dev/null
+goes_on && "$old/ferry" pause old >/dev/null && "$old/ferry" resume old >/dev/null
+for name in a b; do "$old/ferry" snapshot old $name >/dev/null; done
+check "a machine of the previous release gets a new snapshot" ferry snapshot old c
+says "only the new one has checksums" 0 "a: readable*b: readable*c: intact" ferry snapshot verify old
+check "an old one is merged" ferry snapshot rm old a --wait
+for name in b c; do
+    says "the snapshot $name is restored" 0 old ferry restore old $name --yes
+    check "its memory fits its disk" goes_on
+done
+stop old
+ferry set old --remove disk0 >/dev/null
+rm "$work/old" "$work/old.map"
+cp "$work/plain" "$work/old"
+ferry set old --disk "$work/old" >/dev/null
+check "with another disk at the old path" ferry restore old b --yes
+check "which keeps its data" cmp "$work/old" "$work/plain"
+finish
