@@ -85,6 +85,42 @@ FINDS_OWN_PROGRAM = {
     "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
     "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
+# Only host/disks/disk_files*.c deletes, renames and replaces the files of disks. Each other file that removes or renames
+# anything is here, by the beginning of its path, with what that is.
+REMOVES_FILES = {
+    "host/disks/disk_files": "disks",
+    "api/metrics/history.c": "old graphs",
+    "base/control/local_socket.c": "dead sockets",
+    "base/files/": "what the caller names",
+    "cli/access/ssh_target.c": "temporary files for ssh",
+    "cli/screen.c": "a socket",
+    "cluster/agent/departure.c": "a socket",
+    "cluster/agent/host_networks.c": "records of networks",
+    "cluster/agent/local_machines.c": "locks",
+    "cluster/heartbeat/heartbeat_link.c": "a socket",
+    "cluster/member/": "a member's keys and records",
+    "cluster/records/host_": "a host's keys and records",
+    "cluster/worker/cluster_snapshots.c": "the snapshots of a deleted machine",
+    "devices/block/block_create.c": "the unfinished files of a disk that doesn't exist yet",
+    "devices/block/overlay_files.c": "the map of a disk that doesn't exist yet",
+    "host/diagnose/self_test.c": "its temporary directory",
+    "host/images/": "images, downloads and unfinished seeds",
+    "host/machines/login.c": "a private key",
+    "host/machines/saved_machine.c": "descriptions",
+    "host/networks/network.c": "records of networks",
+    "host/snapshots/disk_export.c": "unfinished exports",
+    "host/snapshots/snapshot_export.c": "unfinished exports",
+    "host/snapshots/snapshot_layers.c": "layers of snapshots",
+    "host/snapshots/snapshot_receive.c": "snapshots that are arriving",
+    "host/snapshots/snapshot_restore.c": "the record of a restore",
+    "host/snapshots/snapshot_tree.c": "merged snapshots",
+    "host/snapshots/snapshots.c": "unfinished snapshots and copies",
+    "store/wal/": "the store's log",
+    "vmm/runtime_dir.c": "sockets, locks and logs",
+    "vmm/sched/cpu_cgroup.c": "control groups",
+}
+REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|image_remove_tree"
+                     r"|uv_fs_unlink|uv_fs_rename)\(([^;{]*)")
 START = re.compile(r"\b(run_program\w*|program_start|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
 OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
@@ -154,6 +190,26 @@ def program_faults(path, text):
         faults.append(f"{path}: uses ferry's own program without an entry: call a function instead")
     return faults
 
+def removal_faults(path, text):
+    """The calls with which a file could delete or replace a disk without asking the inventory."""
+    if not path.endswith(".c") or path.startswith("host/disks/disk_files"):
+        return []
+    return [f"{path}: calls {call}(): use host/disks/disk_files.h for disks, and REMOVES_FILES for other files"
+            for call, arguments in REMOVAL.findall(re.sub(r"//.*", "", text))
+            if not path.startswith(tuple(REMOVES_FILES)) or re.search(r"\bdisk(s\[|->|\.)", arguments)]
+
+def check_removals():
+    works = (removal_faults("host/machines/keeper.c", "unlink(path);")
+             and removal_faults("host/machines/login.c", "unlink(config->disks[0].path);")
+             and not removal_faults("host/machines/login.c", "unlink(key);"))
+    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
+              for path in sorted((ROOT / top).rglob("*.c"))
+              for fault in removal_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    print(f"{'ok' if works and not faults else 'not ok'} - only one module deletes and renames the files of disks")
+    for line in faults:
+        print(f"# {line}")
+    return works and not faults
+
 def main():
     # The check itself: an include that points up is found, one that points down is not.
     works = (violations("base/log.c", '#include "vmm/machine.h"\n')
@@ -175,7 +231,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    return 1 if not check_symbols() or wrong or runners or not works or not counts else 0
+    return 1 if not check_removals() or not check_symbols() or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":
     sys.exit(main())
