@@ -20,12 +20,12 @@
 #include "host/disks/managed_disks.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_files.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/control/agent_client.h"
 #include "vmm/disks/disk_epoch.h"
-#include "vmm/machine.h"
 
 enum {
     ANSWER_MS = 8000, // then the caller hears that the job goes on

@@ -128,6 +128,11 @@ static int open_local_epoch(const struct disk_config *disk, bool create, struct 
              : disk_epoch_open(-1, path, create, err);
 }
 
+bool disk_guard_is_needed(const struct disk_config *disk)
+{
+    return disk_guard_find_kind(disk);
+}
+
 int disk_guard_check_added(const struct disk_config *disk, struct error *err)
 {
     const struct disk_guard_kind *kind = disk->read_only ? NULL : disk_guard_find_kind(disk);

@@ -89,3 +89,5 @@ int disk_guard_nbd_check_unmanaged(const struct machine_config *config, struct e
 // For tests: guards every disk if the environment has FERRY_TEST_DISK_GUARD=DIRECTORY. The lock and
 // the epoch are files in that directory.
 extern const struct disk_guard_kind disk_guard_test;
+// Whether a guard keeps the epoch of this writable disk, and not a file beside its image.
+bool disk_guard_is_needed(const struct disk_config *disk);

@@ -7,13 +7,14 @@
 
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
+#include "host/disks/disk_guard.h"
 
 #define OR_FORCE ", or stop the machine and `ferry vm start --force` it"
 
 bool managed_disk_is_file(const struct disk_config *disk)
 {
     struct stat st;
-    if (disk->read_only || disk->path[0] != '/')
+    if (disk->read_only || disk->path[0] != '/' || disk_guard_is_needed(disk))
         return false;
     return stat(disk->path, &st) == 0 ? S_ISREG(st.st_mode) : strncmp(disk->path, "/dev/", 5) != 0;
 }
@@ -117,7 +118,7 @@ int managed_disks_label_created(const struct machine_config *config, unsigned cr
 {
     int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (created & 1u << i)
+        if (created & 1u << i && managed_disk_is_file(&config->disks[i]))
             r = managed_disk_label_new(config->disks[i].path, err);
     return r;
 }
