@@ -586,8 +586,8 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                     : 0;
 }
 
-// Removes a host only if it is fenced and no owner record names it. No record can name it later,
-// because such a change compares that the host isn't fenced.
+// Removes a host only if no owner record names it, and if it is fenced, or leaves and has drained
+// itself. No record can name it later, because such a change compares the host's status.
 static int fill_removal(struct api_call *call, struct change *change)
 {
     const char *name = call->removed;
@@ -599,11 +599,13 @@ static int fill_removal(struct api_call *call, struct change *change)
                          "host '%s' hasn't joined since the restore: `ferry cluster declare-dead "
                          "%s` says that it never will",
                          name, name);
-    if (host->status.mod && !host->status.fenced)
+    if (host->status.mod && !host->status.fenced && !(call->leaves && host->host.draining))
         return error_set(&call->err, EBUSY,
                          "host '%s' is alive: drain it, switch its ferryd off, and wait until it "
                          "counts as dead",
                          name);
+    if (call->leaves && api_leave_check(call, change))
+        return -call->err.code;
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct owner_record *owner = &call->view.machines[i].owner;
         if (call->view.machines[i].owner.mod && strcmp(owner_responsible_host(owner), name) == 0)
@@ -613,6 +615,7 @@ static int fill_removal(struct api_call *call, struct change *change)
     if (r)
         return r;
     change_compare(change, RECORD_HOST_STATUS, name, host->status.mod);
+    change_compare(change, RECORD_HOST, name, host->host.mod);
     change_remove(change, RECORD_HOST_STATUS, name);
     change_remove(change, RECORD_RENEWAL, name);
     change_remove(change, RECORD_HOST, name);

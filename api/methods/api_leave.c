@@ -4,6 +4,7 @@
 #include "api/methods.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/records/host_directory.h"
+#include "cluster/records/machine_counts.h"
 #include "store/client/store_admin.h"
 
 // Another host must stay that can run the manager. Witnesses have no host records. The comparison
@@ -26,8 +27,7 @@ static int api_leave_require_other_host(struct api_call *call, struct change *ch
         call->api->lease->data);
 }
 
-// Fences this host, so that it gets no more machines. It has none, so nothing has to stop.
-static int fill_end(struct api_call *call, struct change *change)
+int api_leave_check(struct api_call *call, struct change *change)
 {
     const char *name = call->api->host;
     const struct host_entry *host = record_view_host(&call->view, name);
@@ -35,23 +35,34 @@ static int fill_end(struct api_call *call, struct change *change)
     int r = api_leave_require_other_host(call, change);
     if (r)
         return r;
-    for (size_t i = 0; i < call->view.machine_count; i++) {
-        const struct owner_record *owner = &call->view.machines[i].owner;
-        machines += owner->mod && strcmp(owner->host, name) == 0;
-    }
+    for (size_t i = 0; i < call->view.machine_count; i++)
+        machines += machine_involves_host(&call->view, &call->view.machines[i], name);
     if (machines)
         return error_set(&call->err, EBUSY,
                          "host '%s' still has machines (%u): `ferry cluster drain %s --wait` first",
                          name, machines, name);
-    if (!host || !host->status.mod || host->status.fenced)
-        return 1;
-    r = api_check_disks(call, host);
+    return host ? api_check_disks(call, host) : 0;
+}
+
+// Drains this host, so that it gets no more machines. A change that gives it a machine may still be
+// under way. Such a change compares the status record, so rewriting that record makes it fail. The
+// removal then checks that none came first.
+//
+// The host must not fence itself instead: a fence tells the manager that all deadlines have passed.
+static int api_leave_fill_drain(struct api_call *call, struct change *change)
+{
+    const struct host_entry *host = record_view_host(&call->view, call->api->host);
+    int r = api_leave_check(call, change);
     if (r)
         return r;
-    change_compare(change, RECORD_HOST_STATUS, name, host->status.mod);
-    struct host_status_record *status = &change_put(change, RECORD_HOST_STATUS, name)->host_status;
-    *status = host->status;
-    status->fenced = true;
+    if (!host || !host->status.mod || host->status.fenced)
+        return 1;
+    change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
+    change_compare(change, RECORD_HOST, host->name, host->host.mod);
+    change_put(change, RECORD_HOST_STATUS, host->name)->host_status = host->status;
+    struct host_record *drained = &change_put(change, RECORD_HOST, host->name)->host;
+    *drained = host->host;
+    drained->draining = true;
     return 0;
 }
 
@@ -62,7 +73,7 @@ static int api_leave_prepare(struct api_call *call)
     change_clear(&unused);
     int r = api_read(call);
     if (!r)
-        r = fill_end(call, &unused);
+        r = api_leave_check(call, &unused);
     if (r < 0)
         return r;
     if (store_admin_retire(call->records.client, call->api->lease->member, &call->err) == STORE_OK)
@@ -93,7 +104,7 @@ int api_cluster_leave(struct api_call *call)
     host_lease_leave(lease, HOST_LEAVES);
     r = host_file_write(lease->data, HOST_LEAVING_FILE, "", &call->err);
     if (!r)
-        r = api_change(call, fill_end);
+        r = api_change(call, api_leave_fill_drain);
     if (!r)
         r = api_remove_host(call, call->api->host);
     // ferryd ends when its member is removed, so the answer comes first.

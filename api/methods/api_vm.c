@@ -243,8 +243,7 @@ static bool is_in_page(const struct api_call *call, const struct page *page,
     if (page->state &&
         strcmp(deleted ? "deleted" : machine_state_of(&call->view, entry), page->state) != 0)
         return false;
-    return !page->host ||
-           (!deleted && strcmp(own_disks_occupied_host(&call->view, entry), page->host) == 0);
+    return !page->host || (!deleted && machine_occupies_host(&call->view, entry, page->host));
 }
 
 // Returns the objects, or appends to `rows`. Sets page->last if there are more machines.

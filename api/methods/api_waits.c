@@ -119,6 +119,24 @@ static bool describe_handover(const struct owner_record *owner, char text[RECORD
     return failed;
 }
 
+// Returns true if a stopped machine has its only disks on a drained host, and no migration can copy
+// them.
+static bool describe_stranded_disks(const struct record_view *view,
+                                    const struct machine_entry *entry, char text[RECORD_TEXT_SIZE])
+{
+    const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
+    if (entry->owner.stage != OWNER_NONE || entry->tombstone.mod || !host ||
+        !own_disks_are_drained(host) || !own_disks_are_on(view, entry, host) ||
+        own_disks_must_leave(view, entry))
+        return false;
+    bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
+    snprintf(
+        text, RECORD_TEXT_SIZE, "its only disks can't leave '%s' %s", host->name,
+        is_down ? "while that host is down"
+                : "before the machine has run again: undrain the host, and start the machine once");
+    return true;
+}
+
 bool waits_may(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
@@ -135,6 +153,8 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
     text[0] = 0;
     if (host_is_cluster(owner->host) && !entry->tombstone.mod)
         return describe_handover(owner, text);
+    if (!waits->hidden && describe_stranded_disks(view, entry, text))
+        return true;
     if (!waits->hidden && owner->offline && migration_is_under_way(owner))
         snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
                  owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);

@@ -280,13 +280,6 @@ struct emptying {
     json_t *last;         // the last list of machines
 };
 
-// A stopped machine is there while the host has its disks.
-static bool cluster_is_left(const struct emptying *emptying, const json_t *machine)
-{
-    return strcmp(output_text_of(machine, "host"), emptying->host) == 0 ||
-           strcmp(output_text_of(machine, "leaves"), emptying->host) == 0;
-}
-
 static int cluster_check_rest(void *opaque, const json_t *list, struct error *err)
 {
     struct emptying *emptying = opaque;
@@ -298,8 +291,6 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     emptying->last = json_incref((json_t *)(uintptr_t)list);
     emptying->left = emptying->stuck = 0;
     json_array_foreach (json_object_get(list, "machines"), i, machine) {
-        if (!cluster_is_left(emptying, machine))
-            continue;
         emptying->left++;
         emptying->stuck += json_is_true(json_object_get(machine, "stuck"));
     }
@@ -321,8 +312,6 @@ static void print_rest(const struct emptying *emptying)
         const char *why = output_text_of(machine, "waits");
         const char *name = output_text_of(machine, "name");
         const char *reason = output_text_of(machine, "reason");
-        if (!cluster_is_left(emptying, machine))
-            continue;
         fprintf(stderr, "%s: %s\n", name, *why ? why : "it hasn't left yet");
         if (*reason && !strstr(why, reason))
             fprintf(stderr, "%s: %s\n", name, reason);

@@ -9,9 +9,8 @@
 
 #define STOP_LIMIT_NS (120 * NSEC_PER_SEC)
 
-// The machines that are still on the host.
+// The machines that are still on the host, or on their way to it.
 struct rest {
-    const char *host;
     bool migrate; // those that can't migrate don't count
 };
 
@@ -25,8 +24,7 @@ static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct 
         return 1;
     json_array_foreach (json_object_get(list, "machines"), i, machine) {
         bool stuck = json_is_true(json_object_get(machine, "stuck"));
-        left +=
-            strcmp(output_text_of(machine, "host"), rest->host) == 0 && !(rest->migrate && stuck);
+        left += output_text_of(machine, "host")[0] && !(rest->migrate && stuck);
     }
     if (left)
         error_set(err, EAGAIN, "%u machine%s left", left, left == 1 ? " is" : "s are");
@@ -38,7 +36,7 @@ static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct 
 static int cluster_shutdown_leave(const struct common_options *common, const char *host, bool stop,
                                   uint64_t limit, struct error *err)
 {
-    struct rest rest = {.host = host, .migrate = !stop};
+    struct rest rest = {.migrate = !stop};
     int r = daemon_call(
         common, "cluster.drain",
         json_pack("{s:s, s:b, s:b}", "host", host, "until_boot", true, "stop", stop), NULL, err);

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/array.h"
+#include "base/text/text_list.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
@@ -358,8 +359,9 @@ static void place_machine(struct manager *manager, struct record_view *view,
     const struct host_entry *target = record_view_host(view, host);
     struct change *change = next_change(changes, view);
     struct owner_record *owner = manager_change_owner(view, entry, change);
-    // The change is refused if the host is fenced meanwhile.
+    // The change is refused if the host is fenced or drained meanwhile.
     change_compare(change, RECORD_HOST_STATUS, host, target->status.mod);
+    change_compare(change, RECORD_HOST, host, target->host.mod);
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);
     owner->incarnation = target->status.incarnation;
@@ -436,6 +438,7 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_HOST_STATUS, to, target->status.mod);
+    change_compare(change, RECORD_HOST, to, target->host.mod); // a drain may begin
     struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *owner = entry->owner;
     if (owner->migration.copies) // the target of an aborted one may have some left
@@ -447,6 +450,12 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     snprintf(owner->migration.id, sizeof(owner->migration.id), "%s", id);
     snprintf(owner->migration.target, sizeof(owner->migration.target), "%s", to);
     owner->migration.tries = tries;
+    if (tries > 1) {
+        const struct migration_record *last = &entry->owner.migration;
+        memcpy(owner->migration.failed_targets, last->failed_targets, sizeof(last->failed_targets));
+        text_list_add(owner->migration.failed_targets, sizeof(last->failed_targets), " ", "%s",
+                      last->target);
+    }
     if (owner->stage == OWNER_NONE)
         manager_assign_offline(view, owner, change);
     struct machine_record *after = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;

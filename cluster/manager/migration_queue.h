@@ -9,7 +9,6 @@
 enum {
     MIGRATIONS_PER_HOST = 2,     // at a time, from and to one host
     MIGRATIONS_PER_CLUSTER = 16, // at a time
-    DRAIN_TRIES_LIMIT = 5,       // for one machine; then an operator has to act
 };
 
 // The migrations that are under way, and those that operators have requested and that wait.

@@ -7,7 +7,7 @@
 
 #include "base/array.h"
 #include "base/clock.h"
-#include "cluster/records/own_disks.h"
+#include "cluster/records/machine_counts.h"
 
 enum {
     PAGE = 200,
@@ -111,7 +111,7 @@ static struct operation_status check_drain(const struct record_view *view,
     const struct host_entry *host = record_view_host(view, operation->name);
     uint32_t left = 0, all = operation->machines;
     for (size_t i = 0; i < view->machine_count; i++)
-        left += strcmp(own_disks_occupied_host(view, &view->machines[i]), operation->name) == 0;
+        left += machine_occupies_host(view, &view->machines[i], operation->name);
     if (!left)
         return done();
     if (!host || !host->host.draining)

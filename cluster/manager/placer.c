@@ -232,6 +232,22 @@ static struct placement_processor placer_processor_of(const struct constraints *
     return needs;
 }
 
+// Lists the targets to which a drain has failed to migrate the machine. The names point into
+// `migration`, which is changed.
+static placement_names placer_list_failed_targets(struct migration_record *migration,
+                                                  const char *names[DRAIN_TRIES_LIMIT + 1])
+{
+    if (migration->stage != MIGRATION_ABORTED || !migration->tries)
+        return NULL;
+    char *rest = migration->failed_targets;
+    unsigned count = 0;
+    names[count++] = migration->target;
+    while (rest && *rest && count < DRAIN_TRIES_LIMIT)
+        names[count++] = strsep(&rest, " ");
+    names[count] = NULL;
+    return names;
+}
+
 // Returns -EINVAL for a machine that placement can't have.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
                               const struct machine_entry *entry, uint64_t version)
@@ -262,6 +278,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
                         ? json_loads(last->host.facts, 0, NULL)
                         : NULL;
     struct placement_space copies[COPIES_LIMIT];
+    struct migration_record migration = owner->migration;
+    const char *failed_targets[DRAIN_TRIES_LIMIT + 1];
     struct placement_machine machine = {
         .id = entry->uuid,
         .host = placed   ? owner->host
@@ -280,6 +298,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .pools = constraints.pools.list,
         .nets = constraints.nets.list,
         .near = owner->ran ? NULL : constraints.near.list, // later it only needs its own disk
+        .avoided = placer_list_failed_targets(&migration, failed_targets),
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
         .version = version,

@@ -377,6 +377,7 @@ static void decide_choose(struct placement *p, const struct question *q,
 {
     struct score parts;
     word lacking;
+    bool best_is_avoided = false;
     d->hosts = p->host_count;
     for (unsigned i = 0; i < p->host_count; i++) {
         const struct known_host *h = p->hosts[i];
@@ -385,8 +386,11 @@ static void decide_choose(struct placement *p, const struct question *q,
         if (reason != PLACEMENT_FITS)
             continue;
         int64_t score = add_up(p, h, q->machine, &parts);
-        if (d->host && score <= d->score) // among equal hosts the first name wins
+        bool is_avoided = words_have(&q->machine->avoided, h->word);
+        // Among equal hosts the first name wins.
+        if (d->host && (is_avoided == best_is_avoided ? score <= d->score : is_avoided))
             continue;
+        best_is_avoided = is_avoided;
         d->host = h->name;
         d->score = score;
     }

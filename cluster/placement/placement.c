@@ -340,6 +340,7 @@ static void free_machine(struct known_machine *m)
     free(m->pools.list);
     free(m->nets.list);
     free(m->near.list);
+    free(m->avoided.list);
     free(m->copies.list);
     free(m);
 }
@@ -385,6 +386,7 @@ static struct known_machine *make_machine(struct placement *p,
     intern_all(p, machine->pools, &m->pools, rc);
     intern_all(p, machine->nets, &m->nets, rc);
     intern_all(p, machine->near, &m->near, rc);
+    intern_all(p, machine->avoided, &m->avoided, rc);
     take_spaces(p, machine->copies, machine->copy_count, &m->copies, rc);
     copy_rules(p, machine, m, rc);
     if (*rc < 0) {

@@ -83,7 +83,8 @@ struct placement_machine {
     placement_names cpu_features;                     // that it requires
     placement_names labels, host_labels, pools, nets; // the last three are required of its host
     placement_names near;                             // hosts that already have its data
-    const char *disks_on; // the only host that has its disks; NULL: they are in shared storage
+    placement_names avoided; // hosts that are only chosen if no other one fits
+    const char *disks_on;    // the only host that has its disks; NULL: they are in shared storage
     // What another host needs for copies of them. None: they can't be copied now.
     const struct placement_space *copies;
     unsigned copy_count;

@@ -59,7 +59,7 @@ struct known_machine {
     uint64_t memory;
     word cpu_id;
     struct placement_processor processor;
-    struct words features, labels, host_labels, pools, nets, near;
+    struct words features, labels, host_labels, pools, nets, near, avoided;
     struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;

@@ -48,6 +48,28 @@ const char *migration_source_of(const struct owner_record *owner)
     return owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
 }
 
+bool machine_involves_host(const struct record_view *view, const struct machine_entry *entry,
+                           const char *host)
+{
+    const struct owner_record *owner = &entry->owner;
+    if (strcmp(owner->host, host) == 0)
+        return true;
+    const char *other = migration_is_under_way(owner)              ? owner->migration.target
+                        : owner->migration.stage == MIGRATION_DONE ? owner->migration.source
+                                                                   : NULL;
+    return other && strcmp(other, host) == 0 && !record_view_owner_is_over(view, owner);
+}
+
+bool machine_occupies_host(const struct record_view *view, const struct machine_entry *entry,
+                           const char *host)
+{
+    const struct host_entry *drained = record_view_host(view, host);
+    if (!drained || !drained->host.draining)
+        return strcmp(own_disks_occupied_host(view, entry), host) == 0;
+    return machine_involves_host(view, entry, host) ||
+           (own_disks_are_drained(drained) && own_disks_are_on(view, entry, drained));
+}
+
 bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));

@@ -21,6 +21,14 @@ bool migration_takes_a_place(const struct machine_entry *entry);
 // Returns the host from which the machine would migrate. Without an owner, that is where its own
 // disks are.
 const char *migration_source_of(const struct owner_record *owner);
+// Whether the host has or may get a process of the machine: as its owner, as the target of a
+// migration, or as a source whose memory is still needed.
+bool machine_involves_host(const struct record_view *view, const struct machine_entry *entry,
+                           const char *host);
+// Whether the host isn't empty because of this machine. On a drained host, migrations to the host
+// and the only disks of stopped machines count, too.
+bool machine_occupies_host(const struct record_view *view, const struct machine_entry *entry,
+                           const char *host);
 // Whether the host that would have the machine's own disks is dead, or was installed anew.
 bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry);
 // Whether the manager may have something to do for the machine, or has to count it for the queue of

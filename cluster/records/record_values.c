@@ -191,6 +191,7 @@ static const struct field migration_fields[] = {
     FIELD("copies", migration_record, copies, FIELD_BOOL, true),
     FIELD("awaits_source", migration_record, awaits_source, FIELD_BOOL, true),
     FIELD("ticket", migration_record, ticket, FIELD_TEXT, true),
+    FIELD("failed_targets", migration_record, failed_targets, FIELD_TEXT, true),
     {0},
 };
 

@@ -234,6 +234,7 @@ enum migration_stage {
 };
 
 enum { RECORD_PLACE_SIZE = UUID_TEXT_SIZE + 12 };
+enum { DRAIN_TRIES_LIMIT = 5 }; // for one machine; then an operator has to act
 
 struct migration_record {
     enum migration_stage stage;
@@ -250,6 +251,8 @@ struct migration_record {
     bool copies;                   // the target gets copies of disks that only the source has
     bool awaits_source;            // of an offline migration: the source has no process yet
     char ticket[UUID_TEXT_SIZE];   // that another cluster has given for it (handover.h), or ""
+    // The targets of this drain's earlier tries, separated by spaces.
+    char failed_targets[(DRAIN_TRIES_LIMIT - 1) * (NAME_LIMIT + 1)];
 };
 
 // Hosts that may still have a process or memory of a machine (pending_cleanup.h).
