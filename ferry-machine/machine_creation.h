@@ -45,6 +45,7 @@ struct process {
     struct control *control;
     struct migrate_control *migrate;
     struct cpu_prepared cpu;
+    bool is_undecided; // the machine has arrived, and its cluster decides whether it runs here
     struct error incoming_err; // why a machine from another host never ran here
     struct foreground *foreground;
     bool button_pressed;

@@ -53,6 +53,15 @@ void machine_end_write(const struct machine_end *end, int status)
         log_error("%s", err.message);
 }
 
+void machine_end_write_not_started(const struct runtime_machine *place, uint64_t epoch)
+{
+    struct error err = {0};
+    json_auto_t *object =
+        json_pack("{s:s, s:I}", "reason", "not-started", "epoch", (json_int_t)epoch);
+    if (object && runtime_machine_write_exit(place, object, &err) != 0)
+        log_error("%s", err.message);
+}
+
 // Logs each line as an entry of its own, because the length of an entry is limited.
 static void log_report(const char *report)
 {

@@ -23,3 +23,6 @@ int machine_end_status(const struct machine_end *end);
 void machine_end_report(const struct machine_end *end);
 // Writes exit.json.
 void machine_end_write(const struct machine_end *end, int status);
+// Writes exit.json for the target of a migration in a cluster that has never run its guest. With
+// this proof, the agent returns the machine to the source.
+void machine_end_write_not_started(const struct runtime_machine *place, uint64_t epoch);

@@ -130,8 +130,9 @@ static void on_migration_ended(void *opaque)
 
 static int on_incoming_starting(void *opaque, struct error *err)
 {
-    const struct process *p = opaque;
-    keeper_tell(p->keeper, p->request->lease ? KEEPER_UNDECIDED : KEEPER_STARTING);
+    struct process *p = opaque;
+    p->is_undecided = p->request->lease != NULL;
+    keeper_tell(p->keeper, p->is_undecided ? KEEPER_UNDECIDED : KEEPER_STARTING);
     int r = p->saving.is_next ? keeper_await_answer(p->keeper, err) : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
     return r || !p->saving.is_arriving ? r : machine_saving_record(&p->saving, SAVED_MIGRATED, err);
@@ -154,10 +155,18 @@ static void on_incoming_ask(void *opaque, enum arbiter_question question)
     migrate_control_ask(((struct process *)opaque)->migrate, question);
 }
 
+// Whether the cluster may have made this host the owner of a machine that has then failed to start.
+static bool process_may_return(const struct process *p)
+{
+    return p->is_undecided && p->incoming_err.code && !p->request->offline;
+}
+
 static void on_incoming_failed(void *opaque, const struct error *err)
 {
     struct process *p = opaque;
     p->incoming_err = *err;
+    if (process_may_return(p))
+        machine_end_write_not_started(&p->place, p->request->lease->epoch);
     p->ending = true;
     uv_stop(&p->loop);
 }
@@ -432,7 +441,8 @@ static void process_clean_up(struct process *p, enum keeper_report end)
 {
     bool is_temporary = p->config->temporary && end != KEEPER_ELSEWHERE;
     bool has_arrived_offline = p->request->offline && p->request->incoming;
-    bool forget = end == KEEPER_NOT_STARTED || is_temporary || has_arrived_offline;
+    bool forget = (end == KEEPER_NOT_STARTED && !process_may_return(p)) || is_temporary ||
+                  has_arrived_offline;
     p->ending = true; // signals can still arrive
     foreground_stop(p->foreground);
     // The threads of a migration call into the loop and the machine, so they end first.

@@ -62,8 +62,6 @@ static int machine_program_read_lease(const json_t *object, struct machine_lease
         .epoch = json_field_number(object, "epoch"),
         .deadline_ns = json_field_number(object, "deadline_ns"),
         .begin_until_ns = json_field_number(object, "begin_until_ns"),
-        .keep_ns = json_object_get(object, "keep_ns") ? json_field_number(object, "keep_ns")
-                                                      : LEASE_KEEP_DEFAULT,
         .new_disks = (unsigned)json_field_number(object, "new_disks")};
     bool unbounded = machine_program_flag(object, "unbounded");
     bool has_limit = lease->deadline_ns || (unbounded && json_object_get(object, "begin_until_ns"));

@@ -39,7 +39,7 @@ enum machine_stop_reason {
     MACHINE_STOP_KILLED, // by machine_kill()
     MACHINE_STOP_FAILED, // ferry could not continue; the log says why
     MACHINE_STOP_MIGRATED,   // it runs on another host now
-    MACHINE_STOP_LEASE_LOST, // the cluster did not reinstate the lease in time
+    MACHINE_STOP_LEASE_LOST, // the deadline passed before the guest had run
 };
 
 enum machine_event {

@@ -18,8 +18,6 @@ struct machine_lease {
     struct machine_lease_params params;
     int timer_fd; // uses CLOCK_BOOTTIME, which libuv's timers do not support
     uv_poll_t timer;
-    uv_timer_t keep;
-    unsigned open_handles;
     bool was_running;     // before the lease was lost
     uint64_t deadline_ns; // the latest one, also when the lease is lost
     struct execution_trace *trace;
@@ -40,13 +38,6 @@ int machine_lease_boot_id(char *out, size_t size)
 
 // ---- loss of the lease ----
 
-static void on_keep_over(uv_timer_t *keep)
-{
-    struct machine_lease *l = keep->data;
-    log_error("the lease was not reinstated in time: the machine's memory is freed");
-    machine_end(l->machine, MACHINE_STOP_LEASE_LOST);
-}
-
 static void machine_lease_lose(struct machine *m)
 {
     struct machine_lease *l = m->managed;
@@ -65,7 +56,6 @@ static void machine_lease_lose(struct machine *m)
     // Flush before unlocking: a write that this host still has in its cache must not reach the disk
     // after the next owner has started.
     machine_disks_flush_and_unlock(m);
-    uv_timer_start(&l->keep, on_keep_over, l->params.keep_ns / NSEC_PER_MSEC, 0);
     machine_emit(m, MACHINE_EVENT_LEASE_LOST);
 }
 
@@ -118,8 +108,6 @@ static void begin_tenure(struct machine *m)
 static void machine_lease_on_closed(uv_handle_t *handle)
 {
     struct machine_lease *l = handle->data;
-    if (--l->open_handles > 0)
-        return;
     close(l->timer_fd);
     free(l);
 }
@@ -131,7 +119,6 @@ void machine_lease_close(struct machine *m)
         return;
     m->managed = NULL;
     uv_close((uv_handle_t *)&l->timer, machine_lease_on_closed);
-    uv_close((uv_handle_t *)&l->keep, machine_lease_on_closed);
 }
 
 int machine_manage(struct machine *m, const struct machine_lease_params *params,
@@ -157,9 +144,7 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
         free(l);
         return error_set_errno(err, -r, "preparing a timer for the lease");
     }
-    uv_timer_init(m->loop, &l->keep);
-    l->timer.data = l->keep.data = l;
-    l->open_handles = 2;
+    l->timer.data = l;
     uv_poll_start(&l->timer, UV_READABLE, machine_lease_on_timer);
     machine_lease_arm(l, params->deadline_ns);
     m->managed = l;
@@ -301,7 +286,6 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
         return error_set(err, ETIMEDOUT, "the new deadline has passed as well");
     }
     machine_lease_arm(l, deadline_ns);
-    uv_timer_stop(&l->keep);
     m->state = MACHINE_PAUSED;
     m->in_doubt = false;
     begin_tenure(m);

@@ -5,7 +5,7 @@
 //
 // After the deadline the machine is in the state lease-lost. Its vCPUs are stopped, no new I/O is
 // submitted, I/O in flight is awaited and written data is flushed. Only then the disks are
-// unlocked. The memory is kept for `keep_ns`; then the machine stops for good. Within that time
+// unlocked. The memory is kept until the process is ended. At any time,
 // machine_lease_reinstate() with a larger epoch resumes it.
 //
 // Lease and epoch are not part of the machine's description or saved state: a migration does not
@@ -30,15 +30,12 @@ struct machine_lease_params {
     // Until when (CLOCK_BOOTTIME) a machine without a deadline must have begun to start, and a
     // receiver accepts its source. 0: until the deadline.
     uint64_t begin_until_ns;
-    uint64_t keep_ns;
     // One bit for each disk, in the order of the description, that the machine hasn't used before:
     // its image and its epoch file may be missing, and are created.
     unsigned new_disks;
     // The directory for devices/execution_trace.h, or "" for none. The caller opens the trace.
     char trace[LEASE_TRACE_SIZE];
 };
-
-#define LEASE_KEEP_DEFAULT (600 * NSEC_PER_SEC)
 
 // Names the lease that a call refers to. Each field is compared.
 struct machine_lease_name {

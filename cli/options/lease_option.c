@@ -35,8 +35,6 @@ static int parse_field(struct machine_lease_params *p, const char *key, const ch
         r = units_parse_number(value, most, &p->deadline_ns);
     else if (strcmp(key, "accept") == 0)
         r = units_parse_number(value, most, &p->begin_until_ns);
-    else if (strcmp(key, "keep") == 0)
-        r = units_parse_duration(value, &p->keep_ns);
     else if (strcmp(key, "trace") == 0)
         r = snprintf(p->trace, sizeof(p->trace), "%s", value) < (int)sizeof(p->trace) ? 0 : -EINVAL;
     else if (strcmp(key, "boot") == 0)
@@ -54,7 +52,7 @@ int lease_option_parse(void *lease, const char *text, struct error *err)
     static const struct uuid none;
     char *copy = strdup(text), *rest = copy, *field;
     int r = copy ? 0 : error_set(err, ENOMEM, "out of memory");
-    *p = (struct machine_lease_params){.keep_ns = LEASE_KEEP_DEFAULT};
+    *p = (struct machine_lease_params){0};
     while (r == 0 && (field = strsep(&rest, ","))) {
         char *value = field;
         const char *key = strsep(&value, "=");

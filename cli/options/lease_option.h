@@ -7,7 +7,7 @@
 #include "vmm/machine_lease.h"
 
 // Parses into a struct machine_lease_params:
-// uuid=UUID,epoch=N,deadline=NS|none[,name=NAME][,boot=ID][,keep=TIME][,new-disks][,trace=DIR]
+// uuid=UUID,epoch=N,deadline=NS|none[,name=NAME][,boot=ID][,new-disks][,trace=DIR]
 // [,accept=NS]. Returns 0, or -errno with a message.
 int lease_option_parse(void *lease, const char *text, struct error *err);
 

@@ -589,6 +589,9 @@ static enum agent_action step_foreign(struct step *s)
     // may still continue here.
     if (s->owner->epoch <= s->local->epoch)
         return AGENT_WAIT;
+    // The host that has got the machine may be lost before it starts a process.
+    if (s->owner->stage == OWNER_ASSIGNED && memory_is_current(s))
+        return AGENT_WAIT;
     return AGENT_DESTROY;
 }
 

@@ -124,11 +124,16 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
 {
     struct error err = {0};
     log_info("machine %s: continues, epoch %lu", slot->uuid, slot->machine.to_start);
-    // A machine without a deadline keeps none, because deadlines only grow.
-    int r =
-        local_reinstate(&driver->local, slot->uuid, slot->machine.to_start, self->deadline, &err);
+    // A machine that returns from the target of a migration has skipped two epochs: the target's,
+    // and that of the return.
+    uint64_t epoch = slot->machine.to_start, target_epoch = slot->machine.to_continue + 1;
+    int r = local_reinstate(&driver->local, slot->uuid, epoch, self->deadline,
+                            epoch >= target_epoch + 2 ? target_epoch : 0, &err);
     if (r)
         log_warning("machine %s: it can't continue: %s", slot->uuid, err.message);
+    // Another process has used a disk, so this memory can never continue.
+    if (r && error_is(&err, "wrong-epoch"))
+        local_kill(&driver->local, slot->uuid, &err);
     agent_machine_started(&slot->machine, clock_boottime_ns());
 }
 
@@ -319,13 +324,31 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     return true;
 }
 
+// Recognises a process that waits for the outcome of a migration which this agent doesn't remember,
+// for example after a restart of ferryd.
+static void agent_find_undecided(struct agent_driver *driver, struct agent_slot *slot,
+                                 const struct owner_record *owner)
+{
+    struct local_view *view = &slot->report.view;
+    char phase[24] = "", reason[RECORD_TEXT_SIZE];
+    if (!view->ran && owner->migration.stage == MIGRATION_DONE && view->epoch == owner->epoch)
+        view->process = LOCAL_INCOMING;
+    if (strcmp(slot->report.state, "paused") == 0 &&
+        (owner->migration.stage != MIGRATION_NONE || view->epoch != owner->epoch))
+        local_migration(&driver->local, slot->uuid, phase, reason);
+    if (strcmp(phase, "in-doubt") == 0)
+        view->process = LOCAL_IN_DOUBT;
+}
+
 // Completes the report of a machine that migrates.
 static void agent_check_migration(struct agent_driver *driver, struct agent_slot *slot,
                                   const struct machine_entry *entry)
 {
     struct local_view *view = &slot->report.view;
     char phase[24], reason[RECORD_TEXT_SIZE];
-    if (view->process == LOCAL_INCOMING)
+    if (entry && view->process == LOCAL_LIVE && !slot->migrating_id[0])
+        agent_find_undecided(driver, slot, &entry->owner);
+    if (view->process == LOCAL_INCOMING || view->process == LOCAL_IN_DOUBT)
         start_listener(driver, slot);
     if (view->process != LOCAL_LIVE || !slot->migrating_id[0]) {
         if (view->process == LOCAL_NONE || view->process == LOCAL_LIVE)

@@ -220,7 +220,7 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
     report->view.epoch = (uint64_t)json_integer_value(json_object_get(end, "epoch"));
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(end, "stopped_ns"));
     if (reason) {
-        report->view.end = END_FAILED;
+        report->view.end = strcmp(reason, "not-started") == 0 ? END_NOT_STARTED : END_FAILED;
         snprintf(report->reason, sizeof(report->reason), "%s", reason);
         for (int i = 0; i < 3; i++)
             if (strcmp(reason, clean[i]) == 0)
@@ -599,10 +599,11 @@ int local_start_helper(struct local_machines *machines, const struct local_start
 }
 
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,
-                    uint64_t deadline_ns, struct error *err)
+                    uint64_t deadline_ns, uint64_t not_started, struct error *err)
 {
     json_t *params = json_pack("{s:s, s:s, s:I, s:I}", "uuid", uuid, "boot_id", machines->boot_id,
                                "epoch", (json_int_t)epoch, "deadline_ns", (json_int_t)deadline_ns);
+    json_object_set_new(params, "not_started", json_integer((json_int_t)not_started));
     return local_call(machines, uuid, "lease.reinstate", params, KILL_TIMEOUT_MS, NULL, err);
 }
 

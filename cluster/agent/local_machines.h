@@ -113,9 +113,10 @@ int local_cancel(struct local_machines *machines, const char *uuid, struct error
 // phase is "none" if there was no migration, and "" if the machine doesn't answer.
 void local_migration(struct local_machines *machines, const char *uuid, char phase[24],
                      char reason[RECORD_TEXT_SIZE]);
-// Lets a machine whose deadline has passed continue under a new epoch.
+// Lets a machine whose deadline has passed continue under a new epoch. `not_started` is an epoch
+// that may have claimed its disks but has never run, or 0.
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,
-                    uint64_t deadline_ns, struct error *err);
+                    uint64_t deadline_ns, uint64_t not_started, struct error *err);
 int local_press_power(struct local_machines *machines, const char *uuid, struct error *err);
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
 // Removes the files of a machine that has ended for good.

@@ -23,7 +23,7 @@
 // And how it runs:
 //
 //   lease        {uuid, name, host, boot_id, epoch, deadline_ns, unbounded, begin_until_ns,
-//                keep_ns, new_disks, trace}, as in struct machine_lease_params. `unbounded`: the
+//                new_disks, trace}, as in struct machine_lease_params. `unbounded`: the
 //                machine has no deadline, and the one here, if any, is for its start.
 //   runtime_dir, command, foreground, boot_files, name, load_whole, keep_clock, force, save, again,
 //   offline, record, expected, sandbox_off

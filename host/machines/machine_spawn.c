@@ -121,7 +121,6 @@ static void spawn_set_lease(struct spawn_document *d, const struct machine_lease
         {"deadline_ns", json_integer(unbounded ? 0 : (json_int_t)lease->deadline_ns)},
         {"unbounded", json_boolean(unbounded)},
         {"begin_until_ns", json_integer((json_int_t)lease->begin_until_ns)},
-        {"keep_ns", json_integer(lease->keep_ns > INT64_MAX ? INT64_MAX : (int64_t)lease->keep_ns)},
         {"new_disks", json_integer(lease->new_disks)},
         {0}});
     spawn_set_text(d, object, "boot_id", lease->boot_id);

@@ -34,7 +34,7 @@ FERRY_RUNTIME_DIR=$work/run
 check "for good" await ended old failed
 check "and the log says why" sh -c 'ferry logs --vmm old | grep "later owner (epoch 6"'
 
-check "past its deadline a machine" run m idle --disk "$disk" --lease "$(lease 7 4000 ,keep=600s)"
+check "past its deadline a machine" run m idle --disk "$disk" --lease "$(lease 7 4000)"
 check "gives its disk up" await is_state m lease-lost
 FERRY_RUNTIME_DIR=$work/next
 check "so that its successor runs" run m hello --disk "$disk" --lease "$(lease 8 600000)"

@@ -51,7 +51,7 @@ says "nor does one without an epoch" 2 "ferry: run: *uuid=, epoch= and deadline=
 says "a field that a lease doesn't have" 2 "ferry: run: *no field 'epok'*" run m idle --lease "uuid=$uuid,epok=3"
 says "a disk without an epoch file isn't the machine's" 1 "ferry: run: *no '.epoch' file beside it*" \
     run m idle --disk "$disk" --lease "$(lease 5 60000)"
-check "but for the first start" run m pattern --disk "$disk" --lease "$(lease 5 60000 ,new-disks,keep=2s)"
+check "but for the first start" run m pattern --disk "$disk" --lease "$(lease 5 60000 ,new-disks)"
 check "query shows the lease" sh -c 'ferry ps --format json >/dev/null && printf "{\"method\":\"query\"}\n" |
     socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/m/control.sock" | tail -n +2 |
     jq -e ".result.lease.epoch == 5 and .result.lease.lost == false and .result.lease.deadline_ns > 0"'
@@ -93,13 +93,13 @@ says "with an old epoch" 1 "ferry: restore: *used by a later owner (epoch 5, thi
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 4 60000)"
 says "with another machine's lease" 1 "ferry: restore: *another machine*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ac,epoch=9,deadline=$(in_ms 60000)"
-check "with its own" ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 6 60000 ,keep=1s)"
+check "with its own" ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 6 60000)"
 check "it has that one" sh -c 'printf "{\"method\":\"query\"}\n" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/m/control.sock" |
     tail -n +2 | jq -e ".result.lease.epoch == 6"'
 
 # ---- a successor waits for the disk ----
 FERRY_RUNTIME_DIR=$work/next
-check "a start while the disk is locked waits" run m idle --disk "$disk" --lease "$(lease 7 60000 ,keep=1s)"
+check "a start while the disk is locked waits" run m idle --disk "$disk" --lease "$(lease 7 60000)"
 check "created, with its control socket" sh -c 'printf "{\"method\":\"query\"}\n" |
     socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/m/control.sock" | tail -n +2 | jq -e ".result.state == \"created\""'
 answers "which takes renewals" '*"state":"created"*' renew m 7 "$(in_ms 80000)"
@@ -112,7 +112,7 @@ ferry kill m >/dev/null
 FERRY_RUNTIME_DIR=$work/run
 
 # ---- the deadline ----
-check "a start" run m "pattern size=1M" --disk "$disk" --lease "$(lease 8 4000 ,keep=20s)"
+check "a start" run m "pattern size=1M" --disk "$disk" --lease "$(lease 8 4000)"
 check "past the deadline it is lease-lost" await is_state m lease-lost
 first=$(digest m)
 answers "no renewal brings it back" '*"lease-lost"*' renew m 8 "$(in_ms 60000)"
@@ -131,11 +131,8 @@ await ended other power-off
 kill_later=$(pid m)
 ferry kill m >/dev/null
 await gone "$kill_later"
-check "without help its process ends after a while" run m idle --disk "$disk" --lease "$(lease 9 4000 ,keep=500ms)"
-check "it does" await ended m lease-lost
-check "exit.json says why" jq -e '.reason == "lease-lost" and .epoch == 9' "$FERRY_RUNTIME_DIR/m/exit.json"
 
-check "a paused machine gives its disk up, too" run m pattern --disk "$disk" --lease "$(lease 10 4000 ,keep=60s)"
+check "a paused machine gives its disk up, too" run m pattern --disk "$disk" --lease "$(lease 10 4000)"
 ferry pause m >/dev/null
 await is_state m lease-lost
 FERRY_RUNTIME_DIR=$work/next
@@ -148,7 +145,7 @@ ferry kill m >/dev/null
 # ---- a deadline that passes while the disks are taken ----
 FERRY_RUNTIME_DIR=$work/late
 PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=lease-disks-taken:stop check "a machine that stops itself when it has its disks again" \
-    run m idle --disk "$disk" --lease "$(lease 20 4000 ,keep=600s)"
+    run m idle --disk "$disk" --lease "$(lease 20 4000)"
 check "loses its lease" await is_state m lease-lost
 late=$(pid m)
 deadline=$(in_ms 4000)
@@ -165,7 +162,7 @@ ferry kill m >/dev/null
 FERRY_RUNTIME_DIR=$work/two
 second=$work/second
 dd if=/dev/zero of="$second" bs=64k count=1 2>/dev/null
-check "a machine with two disks" run m idle --disk "$disk" --disk "$second" --lease "$(lease 23 4000 ,new-disks,keep=600s)"
+check "a machine with two disks" run m idle --disk "$disk" --disk "$second" --lease "$(lease 23 4000 ,new-disks)"
 check "loses its lease, too" await is_state m lease-lost
 cp "$second.epoch" "$work/saved"
 echo damaged >"$second.epoch"

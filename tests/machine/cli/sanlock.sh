@@ -82,7 +82,7 @@ check "and is refused in the end" await ended old failed
 check "because a later one has written" sh -c 'ferry logs --vmm old | grep "later owner (epoch 6"'
 
 # The machine loses its own lease first, and gives the disk up by itself.
-check "a machine past its deadline" run m idle --disk "$disk" --lease "$(lease 7 4000 ,keep=600s)"
+check "a machine past its deadline" run m idle --disk "$disk" --lease "$(lease 7 4000)"
 check "gives its lease up" await is_state m lease-lost
 host 2
 check "so that host 2 has the disk at once" run m hello --disk "$disk" --lease "$(lease 8 600000)"

@@ -6,8 +6,6 @@
 
 #include "world.h"
 
-#define KEEP_LOST (20 * SIM_SECOND)
-
 static uint64_t argument_of(const struct process *process)
 {
     return (uint64_t)process->number * PROCESSES + (uint64_t)(process - process->world->processes);
@@ -204,14 +202,6 @@ static void guest_out(void *owner, uint64_t argument)
         stop_writes(process);
 }
 
-static void keep_ends(void *owner, uint64_t argument)
-{
-    struct process *process = find(owner, argument);
-    if (process && process->phase == PROCESS_LOST &&
-        process->world->events.now - process->lost_at >= KEEP_LOST)
-        process_end(process, END_UNKNOWN);
-}
-
 // The deadline has passed: no new I/O is submitted, and the vCPUs stop within the stop time.
 static void expire(struct process *process)
 {
@@ -220,8 +210,6 @@ static void expire(struct process *process)
         return;
     trace(process, "deadline passed");
     process->phase = PROCESS_LOST;
-    process->lost_at = world->events.now;
-    later(process, KEEP_LOST, keep_ends);
     if (process->in_guest)
         later(process, sim_random_between(&world->random, 0, world->settings.stop_ns / 1000),
               guest_out);

@@ -104,9 +104,8 @@ struct process {
     bool on_host;        // its runtime lock is held; false: only its last writes are left
     bool migrating, asked_commit, answer_awaited, committed, loaded;
     char migration_id[UUID_TEXT_SIZE];
-    uint64_t seen; // a revision that has the migration
-    int peer;      // process index of the other side of a migration
-    sim_time lost_at;
+    uint64_t seen;      // a revision that has the migration
+    int peer;           // process index of the other side of a migration
     enum local_end end; // that it reports when its last write has ended
 };
 
