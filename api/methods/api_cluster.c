@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
+#include "base/text/text_list.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/images/image_site.h"
 #include "cluster/records/facts.h"
@@ -327,6 +328,25 @@ static void api_cluster_warn_of_disks(const struct record_view *view, json_t *en
                                    view->hosts[i].name, names[i]));
 }
 
+static json_t *api_cluster_describe_brake(struct api_call *call)
+{
+    static const char *const reasons[] = {
+        [BRAKE_OUTAGE] = "the cluster has just had an outage, so they get more time",
+        [BRAKE_MANY] = "they fell silent together, so they get more time",
+        [BRAKE_MAJORITY] = "they are the majority, so the network has probably failed",
+    };
+    struct record_view *view = &call->view;
+    char names[RECORD_TEXT_SIZE] = "";
+    view->time_ms = record_client_time_ms(&call->records);
+    for (size_t i = 0; i < view->host_count; i++)
+        if (!view->hosts[i].status.fenced && record_view_renewal_is_old(view, &view->hosts[i]))
+            text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
+    return json_sprintf(
+        "silent hosts aren't fenced (%u%s%s): %s. Check the network. If a host is certainly off, "
+        "`ferry cluster declare-dead HOST` starts its machines elsewhere",
+        view->manager.overdue, names[0] ? ": " : "", names, reasons[view->manager.brake]);
+}
+
 // Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
 // though their machines do.
 static json_t *warnings_json(struct api_call *call, const json_t *members,
@@ -342,6 +362,8 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
                          "and no host is fenced (docs/guide/etcd.md, \"After etcd has lost "
                          "changes\")",
                          lost));
+    if (call->view.manager.brake != BRAKE_NONE)
+        json_array_append_new(list, api_cluster_describe_brake(call));
     if (call->api->unprotected)
         json_array_append_new(list, json_string(API_UNPROTECTED));
     for (size_t i = 0; i < call->view.host_count; i++) {

@@ -136,11 +136,10 @@ static int declare_host(const struct subcommand *command, void *values, struct e
     json_auto_t *host = request_host(o, name, err);
     const char *state = output_text_of(host, "state");
     int r = host ? 0 : -err->code;
-    if (!r && (strcmp(state, "dead") == 0 || strcmp(state, "unreported") == 0)) {
+    if (!r)
         r = print_stakes(o, name, state, err);
-        if (!r)
-            r = declare_dead_make_sure(o, name, err);
-    }
+    if (!r)
+        r = declare_dead_make_sure(o, name, err);
     if (!r)
         r = daemon_call(&o->common, "cluster.declare_dead",
                         json_pack("{s:s, s:I}", "host", name, "incarnation",
@@ -156,12 +155,12 @@ const struct subcommand cluster_declare_dead = {
     .arguments = "HOST",
     .summary = "confirms that a host is lost, with all its machines",
     .details = "`ferry cluster hosts` must show the host as dead, or `ferry cluster status` as "
-               "missing after a\n"
-               "restore. Check that it has no power, or can never reach its disks again. Then its "
-               "machines made with\n"
-               "--no-ha can start elsewhere, and a restored cluster no longer waits for it. If the "
-               "host comes back\n"
-               "after all, it ends the machines that other hosts have taken over.",
+               "silent, or as missing\n"
+               "after a restore. Check that it has no power, or can never reach its disks again. "
+               "Then its machines\n"
+               "without a deadline can start elsewhere, and a restored cluster no longer waits for "
+               "it. If the host\n"
+               "comes back after all, it ends the machines that other hosts have taken over.",
     .options = options,
     OPTION_VALUES(struct declare_options),
     .act = declare_host,

@@ -64,12 +64,13 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
 }
 
 // With the failsafe mode, a silent host may be one that no other may fence, because it doesn't know
-// them yet. Then only an operator can.
+// them yet. Then only an operator can. The same holds while a brake delays fences.
 static bool only_operator_can_fence(const struct record_view *view, const struct host_entry *host)
 {
-    uint64_t lease_ms = view->settings.lease_ns / 1000000;
-    if (!host->renewal.time_ms || view->time_ms <= host->renewal.time_ms + lease_ms)
+    if (!record_view_renewal_is_old(view, host))
         return false;
+    if (view->manager.brake != BRAKE_NONE)
+        return true;
     for (size_t i = 0; i < view->host_count; i++)
         if (!view->hosts[i].host.client && record_view_may_fence(view, &view->hosts[i], host))
             return false;

@@ -16,7 +16,7 @@ void manager_init(struct manager *manager,
                                 char reason[RECORD_TEXT_SIZE]),
                   void *opaque)
 {
-    *manager = (struct manager){.place = place, .opaque = opaque};
+    *manager = (struct manager){.place = place, .opaque = opaque, .brakes.leases = BRAKE_LEASES};
 }
 
 void manager_free(struct manager *manager)
@@ -53,6 +53,22 @@ static bool is_short(const struct settings_record *settings, uint64_t gap)
     return gap <= 2 * settings_pace_ns(settings) || gap <= settings->lease_ns / 4;
 }
 
+static uint64_t manager_silence(const struct manager_watch *watch, uint64_t now)
+{
+    return now > watch->observed_at ? now - watch->observed_at : 0;
+}
+
+static void manager_apply_brakes(struct manager *manager, const struct settings_record *settings,
+                                 uint64_t now)
+{
+    brakes_end_view(&manager->brakes, settings, now);
+    for (size_t i = 0; i < manager->count; i++) {
+        struct manager_watch *watch = &manager->watches[i];
+        watch->is_one_of_many |=
+            brakes_is_one_of_many(&manager->brakes, settings, manager_silence(watch, now));
+    }
+}
+
 int manager_observe(struct manager *manager, const struct record_view *view, uint64_t now)
 {
     uint64_t gap = now - manager->seen_at, unseen = 0;
@@ -64,6 +80,7 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
     bool first = !manager->seen_at || gap > view->settings.lease_ns;
     if (!first && !is_short(&view->settings, gap))
         unseen = gap - settings_pace_ns(&view->settings);
+    brakes_begin_view(&manager->brakes, view, manager->seen_at ? gap : 0, now);
     manager->seen_at = now;
     manager->revision = view->revision;
     for (size_t i = 0; i < view->host_count; i++) {
@@ -84,7 +101,11 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
             since = now;
         if (since > watch->observed_at)
             watch->observed_at = since;
+        watch->is_one_of_many &= same;
+        if (host->status.mod && !host->status.fenced)
+            brakes_count_host(&manager->brakes, &view->settings, manager_silence(watch, now));
     }
+    manager_apply_brakes(manager, &view->settings, now);
     return 0;
 }
 
@@ -108,6 +129,15 @@ static bool is_silent(struct manager *manager, const struct record_view *view,
            !host->status.fenced && watch && watch->observed_at &&
            watch->status_mod == host->status.mod && watch->renewal_mod == host->renewal.mod &&
            now >= watch->observed_at + view->settings.lease_ns;
+}
+
+// Whether a brake delays the fence of a silent host.
+static bool manager_delays_fence(struct manager *manager, const struct record_view *view,
+                                 const struct host_entry *host, uint64_t now)
+{
+    const struct manager_watch *watch = find_watch(manager, host->name);
+    return watch && brakes_delay_fence(&manager->brakes, &view->settings,
+                                       manager_silence(watch, now), watch->is_one_of_many, now);
 }
 
 // Whether only other hosts may fence a silent host.
@@ -151,6 +181,11 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
     snprintf(new->instance, sizeof(new->instance), "%s", instance);
     new->count = own ? old->count + 1 : 1;
     new->time_ms = view->time_ms;
+    unsigned delayed = 0;
+    for (size_t i = 0; i < view->host_count; i++)
+        delayed += is_silent(manager, view, &view->hosts[i], now) &&
+                   manager_delays_fence(manager, view, &view->hosts[i], now);
+    brakes_publish(&manager->brakes, delayed, now, new);
     return true;
 }
 
@@ -171,6 +206,8 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
         if (!is_silent(manager, view, host, now) || !record_view_may_fence(view, self, host))
+            continue;
+        if (manager_delays_fence(manager, view, host, now))
             continue;
         struct change *change = next_change(changes, view);
         if (!change)

@@ -19,6 +19,7 @@
 //     process had a deadline, or if an operator has declared the host dead.
 #pragma once
 
+#include "cluster/manager/brakes.h"
 #include "cluster/manager/lease_upkeep.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/records/view.h"
@@ -35,11 +36,13 @@ struct manager_watch {
     // Since when the host is silent, on this manager's CLOCK_BOOTTIME: when it saw the last change
     // of these, or later. It never moves back. 0: never seen.
     uint64_t observed_at;
+    bool is_one_of_many; // see brakes_is_one_of_many()
 };
 
 struct manager {
     struct manager_watch *watches;
     size_t count, capacity;
+    struct brakes brakes;
     uint64_t seen_at;  // time of the first view with `revision`; 0: no view yet
     uint64_t revision; // of the last view
     uint64_t held_at;  // time of the first view of a cluster that is held; 0: none

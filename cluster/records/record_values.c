@@ -13,6 +13,7 @@ static const char *const desired_states[] = {"stopped", "running", NULL};
 static const char *const policies[] = {"always", "on-failure", "never", NULL};
 static const char *const operation_states[] = {"running", "done", "failed", "cancelled", NULL};
 static const char *const image_copy_states[] = {"preparing", "receiving", "complete", NULL};
+static const char *const brakes[] = {"none", "outage", "many", "majority", NULL};
 static const char *const failsafe_modes[] = {"never", "on", "off", NULL};
 
 const char *owner_stage_name(enum owner_stage stage)
@@ -104,6 +105,10 @@ static const struct field manager_fields[] = {
     FIELD("instance", manager_record, instance, FIELD_TEXT, false),
     FIELD("count", manager_record, count, FIELD_NUMBER, true),
     FIELD("time_ms", manager_record, time_ms, FIELD_NUMBER, true),
+    {"brake", FIELD_NAME, offsetof(struct manager_record, brake), sizeof(enum brake),
+     .optional = true, .names = brakes},
+    FIELD("brake_ms", manager_record, brake_ms, FIELD_SMALL, true),
+    FIELD("overdue", manager_record, overdue, FIELD_SMALL, true),
     {0},
 };
 

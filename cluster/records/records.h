@@ -96,12 +96,18 @@ static inline uint64_t generation_first_epoch(uint32_t generation)
     return (uint64_t)generation << 32;
 }
 
+// Why the manager delays fences (cluster/manager/brakes.h).
+enum brake { BRAKE_NONE, BRAKE_OUTAGE, BRAKE_MANY, BRAKE_MAJORITY };
+
 struct manager_record {
     uint64_t mod;
     char host[NAME_LIMIT + 1];
     char instance[UUID_TEXT_SIZE]; // one for each start of ferryd
     uint64_t count;                // grows with each renewal
     uint64_t time_ms;              // the common time (common_clock.h); 0: not known
+    enum brake brake;
+    uint32_t brake_ms; // for how much longer no host at all is fenced
+    uint32_t overdue;  // hosts whose fence is delayed
 };
 
 enum { HEARTBEAT_KEY_SIZE = 64 };

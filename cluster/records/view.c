@@ -312,6 +312,12 @@ bool record_view_owner_has_stopped(const struct record_view *view, const struct 
     return !owner->unbounded || record_view_host(view, owner->host)->status.declared_dead;
 }
 
+bool record_view_renewal_is_old(const struct record_view *view, const struct host_entry *host)
+{
+    uint64_t time_ms = host->renewal.common_ms ? host->renewal.common_ms : host->renewal.time_ms;
+    return time_ms && view->time_ms > time_ms + view->settings.lease_ns / 1000000;
+}
+
 bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,
                            const struct host_entry *host)
 {

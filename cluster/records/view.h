@@ -83,6 +83,10 @@ bool record_view_owner_is_over(const struct record_view *view, const struct owne
 bool record_view_owner_has_stopped(const struct record_view *view,
                                    const struct owner_record *owner);
 
+// Whether the host's last renewal is older than a lease, by `time_ms` of the view. Clocks can be
+// wrong, so this is a hint for people, and no proof.
+bool record_view_renewal_is_old(const struct record_view *view, const struct host_entry *host);
+
 // Whether `by` may fence `host` if that is silent. With the failsafe mode only those hosts may that
 // `host` would ask for a confirmation (docs/internals/failsafe.md). The change must compare the
 // settings, the renewal and both status records of the view.
