@@ -98,6 +98,8 @@ enum { OPTIONAL = true };
         {"memory", API_INTEGER, "bytes", OPTIONAL},                                                \
         {"restart", API_STRING, "what happens when it ends by itself", OPTIONAL,                   \
          .values = "always|on-failure|never"},                                                     \
+        {"deadline", API_BOOLEAN,                                                                  \
+         "it is paused when its host is cut off, so that another host can take over", OPTIONAL},   \
         {"ha", API_BOOLEAN, "it starts elsewhere when its host is lost", OPTIONAL},                \
         {"restarts", API_INTEGER, "after failures", OPTIONAL},                                     \
         {"queue_position", API_INTEGER, "of its migration, from 1 on; 0: none waits", OPTIONAL},   \

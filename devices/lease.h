@@ -1,7 +1,7 @@
 // A machine's permission to run and to do I/O. It ends by itself at a deadline.
 //
 // The whole state is one word: an absolute time of CLOCK_BOOTTIME, which also counts while the host
-// is suspended; LEASE_UNBOUNDED for an unmanaged machine; or LEASE_LOST. Each thread compares the
+// is suspended; LEASE_UNBOUNDED if there is no deadline; or LEASE_LOST. Each thread compares the
 // deadline before it acts. The first thread that finds it passed stores LEASE_LOST. After that,
 // only lease_reinstate() restores the lease, and renewals fail. A deadline never becomes earlier.
 //
@@ -59,6 +59,13 @@ static inline int lease_renew(struct lease *lease, uint64_t deadline_ns, uint64_
             return 0;
     } while (!atomic_compare_exchange_weak(&lease->deadline_ns, &before, deadline_ns));
     return 0;
+}
+
+// Gives a deadline to a lease that has none. Returns false if it has one, or is lost.
+static inline bool lease_limit(struct lease *lease, uint64_t deadline_ns)
+{
+    uint64_t unbounded = LEASE_UNBOUNDED;
+    return atomic_compare_exchange_strong(&lease->deadline_ns, &unbounded, deadline_ns);
 }
 
 // Restores a lost lease with a new deadline. Returns 0, -ETIMEDOUT if the new deadline has passed

@@ -20,6 +20,7 @@ struct machine_lease {
     uv_poll_t timer;
     bool was_running;     // before the lease was lost
     uint64_t deadline_ns; // the latest one, also when the lease is lost
+    uint64_t revision;    // of the last call that has lifted or limited the lease in this epoch
     struct execution_trace *trace;
 };
 
@@ -241,6 +242,46 @@ int machine_lease_renew(struct machine *m, const struct machine_lease_name *name
     return 0;
 }
 
+bool machine_lease_can_lift(const struct machine *m, uint64_t *revision)
+{
+    *revision = m->managed->revision;
+    return m->managed->params.deadline_ns != LEASE_UNBOUNDED; // else its vCPUs have no timers
+}
+
+// Gives a lease whose deadline was lifted a deadline again. The timers come last: a vCPU that one
+// of them interrupts must find the deadline.
+static void machine_lease_restore_deadline(struct machine *m, uint64_t deadline_ns)
+{
+    if (m->managed->params.deadline_ns == LEASE_UNBOUNDED || !lease_limit(&m->lease, deadline_ns))
+        return;
+    vcpus_set_deadline(&m->vcpus, deadline_ns);
+    machine_lease_arm(m->managed, deadline_ns);
+}
+
+int machine_lease_change(struct machine *m, const struct machine_lease_name *name,
+                         uint64_t revision, uint64_t deadline_ns, struct error *err)
+{
+    bool lifts = deadline_ns == LEASE_UNBOUNDED;
+    uint64_t last;
+    int r = machine_lease_check_name(m, name, err);
+    if (r < 0)
+        return r;
+    if (!machine_lease_can_lift(m, &last) || m->state == MACHINE_CREATED)
+        return error_set(err, EBUSY, "the machine hasn't started yet, or has never had a deadline");
+    if (revision < last || (lifts && revision == last))
+        return error_set(err, EBUSY, "the call is outdated: the lease has the revision %" PRIu64,
+                         last);
+    if (clock_boottime_ns() >= deadline_ns)
+        return error_set(err, EINVAL, "the new deadline has passed");
+    r = machine_lease_renew(m, name, deadline_ns, err);
+    if (r < 0)
+        return r;
+    if (!lifts)
+        machine_lease_restore_deadline(m, deadline_ns);
+    m->managed->revision = revision;
+    return 0;
+}
+
 static int check_reinstatement(const struct machine *m, const struct machine_lease_name *name,
                                uint64_t deadline_ns, struct error *err)
 {
@@ -275,6 +316,8 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     // The disks have this epoch now. A later attempt must find that it is this process's own, even
     // if this one comes too late.
     l->params.epoch = name->epoch;
+    l->revision = 0;
+    machine_lease_restore_deadline(m, deadline_ns);
     bool run = m->state == MACHINE_LEASE_LOST ? l->was_running : m->frozen_running;
     vcpus_set_deadline(&m->vcpus, deadline_ns);
     uint64_t now = clock_boottime_ns();

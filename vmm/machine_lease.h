@@ -73,6 +73,15 @@ int machine_lease_check_epoch(const struct machine *machine, bool given, uint64_
 // call names another lease; -ETIMEDOUT if this lease is lost.
 int machine_lease_renew(struct machine *machine, const struct machine_lease_name *name,
                         uint64_t deadline_ns, struct error *err);
+// Whether a managed machine was started with a deadline, so that machine_lease_change() works.
+// *revision is that of the last such call in this epoch, or 0.
+bool machine_lease_can_lift(const struct machine *machine, uint64_t *revision);
+// Lifts the deadline if `deadline_ns` is LEASE_UNBOUNDED, and else restores it. Calls can overtake
+// each other, so the one with the larger `revision` wins, and among equal ones the deadline. Errors
+// as above; -EBUSY if the call is outdated or the deadline can't be lifted; -EINVAL if the new one
+// has passed.
+int machine_lease_change(struct machine *machine, const struct machine_lease_name *name,
+                         uint64_t revision, uint64_t deadline_ns, struct error *err);
 // Lets this process run the machine again under a larger epoch, if it is lease-lost, or in doubt
 // after a migration. Locks the disks first, and checks that no other epoch has used them.
 // `not_started` is an epoch that the caller knows never ran (0 for none), so its mark on the disks

@@ -107,6 +107,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"memory", json_integer(machine->memory)},
         {"restart", json_string(cluster_restart_name(machine->restart))},
         {"ha", json_boolean(!machine->no_ha)},
+        {"deadline", json_boolean(owner->stage == OWNER_STARTED && !owner->unbounded)},
         {"reason", json_string(machine_reason(entry, now))},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},

@@ -74,8 +74,8 @@ const struct subcommand vm_declare_dead = {
     .name = "vm declare-dead",
     .arguments = "NAME",
     .summary =
-        "confirms that a machine made with --no-ha has ended, so that it can start elsewhere",
-    .details = "A machine that was made with --no-ha continues to run when its host is cut off. "
+        "confirms that a machine without a deadline has ended, so that it can start elsewhere",
+    .details = "A machine with --no-ha, --host or a local disk runs on when its host is cut off. "
                "The cluster can't\n"
                "know when it has ended: only you can. Check that its host has no power, or that "
                "the machine's process\n"
@@ -120,7 +120,7 @@ static int print_stakes(const struct declare_options *o, const char *name, const
                 name);
     json_array_foreach (json_object_get(result, "machines"), i, machine) {
         if (strcmp(output_text_of(machine, "host"), name) == 0 &&
-            json_is_false(json_object_get(machine, "ha")))
+            json_is_false(json_object_get(machine, "deadline")))
             fprintf(stderr,
                     "'%s' ran there without a deadline: if it still does, it will run twice.\n",
                     output_text_of(machine, "name"));

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/agent/deadline.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
@@ -82,10 +83,16 @@ static bool is_unbounded_from_before(const struct agent_self *self, const struct
            strcmp(owner->host, self->host) == 0 && owner->incarnation < self->incarnation;
 }
 
+bool agent_machine_starts_unbounded(const struct machine_entry *entry)
+{
+    return entry->owner.unbounded && entry->machine.no_ha;
+}
+
+// A process ignores renewals while its deadline is lifted, but needs them as soon as that ends.
 bool agent_machine_is_renewed(const struct agent_self *self, const struct machine_entry *entry,
                               const struct local_view *local)
 {
-    if (!entry || !entry->owner.mod || entry->owner.unbounded)
+    if (!entry || !entry->owner.mod || agent_machine_starts_unbounded(entry))
         return false;
     const struct owner_record *owner = &entry->owner;
     // The target of a migration needs a valid deadline at the moment of its COMMIT.
@@ -186,7 +193,9 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     owner->stage = OWNER_STARTED;
     owner->epoch++;
     owner->kept_epoch = continues ? continues : owner->epoch;
-    owner->unbounded = s->entry->machine.no_ha && !owner->offline;
+    // The deadline of a process that continues may be lifted until it gets the new epoch.
+    owner->unbounded =
+        (s->entry->machine.no_ha && !owner->offline) || (continues && owner->unbounded);
     snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
     owner->unseen = false;
     if (!owner->offline)
@@ -295,7 +304,7 @@ static bool has_another_holder(const struct step *s)
 {
     const struct owner_record *owner = s->owner;
     if (!s->local->has_own_disks)
-        return owner->holder.host[0];
+        return owner->holder.host[0] || (owner->copied && owner->migration.stage == MIGRATION_NONE);
     return strcmp(owner->holder.host, s->self->host) != 0 ||
            own_disks_holder_is_replaced(s->view, owner);
 }
@@ -319,6 +328,7 @@ static enum agent_action commit_ran(struct step *s)
     owner->disks.epoch = owner->epoch;
     owner->disks.is_forced = false;
     owner->disks.list = s->local->identities;
+    owner->copied &= s->local->has_own_disks; // else old copies would bind it to this host
     own_disks_set_holder(owner,
                          s->local->has_own_disks ? record_view_host(s->view, s->self->host) : NULL);
     snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
@@ -489,6 +499,19 @@ static enum agent_action step_source(struct step *s)
     }
 }
 
+static enum agent_action step_deadline(struct step *s)
+{
+    enum deadline_action action = deadline_step(s->view, s->owner, s->local);
+    if (action == DEADLINE_KEEP)
+        return AGENT_WAIT;
+    if (action == DEADLINE_LIFT)
+        return AGENT_LIFT;
+    if (action == DEADLINE_LIMIT)
+        return AGENT_LIMIT;
+    agent_change_owner(s)->unbounded = action == DEADLINE_FORBID_TAKEOVER;
+    return agent_commit(s);
+}
+
 static enum agent_action step_started(struct step *s)
 {
     bool same = s->local->epoch == s->owner->epoch;
@@ -522,7 +545,7 @@ static enum agent_action step_started(struct step *s)
         if (s->local->ran && (s->entry->machine.restore[0] || disks_have_another_size(s) ||
                               s->owner->unseen || strcmp(s->owner->place, s->self->place) != 0))
             return commit_ran(s);
-        return should_run(s->entry) && !host_is_stopping(s) ? AGENT_WAIT : AGENT_SHUT_DOWN;
+        return should_run(s->entry) && !host_is_stopping(s) ? step_deadline(s) : AGENT_SHUT_DOWN;
     case LOCAL_LOST:
         break;
     }

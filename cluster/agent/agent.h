@@ -69,6 +69,10 @@ struct local_view {
     char disks[DISK_SIZES_SIZE];      // of each; "": its process has an older version
     bool writes_disks;                // with `ran`: it has claimed writable disks
     struct recorded_disks identities; // of these
+    // See deadline.h.
+    bool is_bound;            // no other host could start the machine
+    bool can_lift, is_lifted; // the deadline of its process
+    uint64_t lease_revision;  // of the last AGENT_LIFT or AGENT_LIMIT that it has accepted
 };
 
 // What the agent remembers about a machine between two steps.
@@ -98,6 +102,8 @@ enum agent_action {
     AGENT_SPAWN_INCOMING,   // start a process that receives a migration, with epoch owner.epoch + 1
     AGENT_MIGRATE,          // start the process's migration to migration.address
     AGENT_CANCEL_MIGRATION, // cancel that, if it is still possible
+    AGENT_LIFT,             // lift the process's deadline, with the owner record's revision
+    AGENT_LIMIT,            // give it this host's deadline again, with that revision
     AGENT_SHUT_DOWN,        // press the power button, and kill the process after a time
     AGENT_DESTROY,          // kill the process
     AGENT_ORPHAN,           // the process has no record: warn the operator
@@ -117,6 +123,8 @@ void agent_machine_started(struct agent_machine *machine, uint64_t now);
 // Reports that a start, or the preparation for it, has failed. The next one waits, up to a minute.
 void agent_machine_failed(struct agent_machine *machine, uint64_t now);
 
+// Whether a new process of the machine, or a receiver, starts without a deadline.
+bool agent_machine_starts_unbounded(const struct machine_entry *entry);
 // Whether the process here gets this host's deadlines.
 bool agent_machine_is_renewed(const struct agent_self *self, const struct machine_entry *entry,
                               const struct local_view *local);

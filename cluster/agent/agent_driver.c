@@ -1,5 +1,6 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/agent_slot.h"
+#include "cluster/agent/deadline.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
@@ -98,7 +99,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         .networks = networks,
         .epoch = slot->machine.to_start,
         .deadline_ns = self->deadline,
-        .unbounded = entry->owner.unbounded,
+        .unbounded = agent_machine_starts_unbounded(entry),
         .offline = entry->owner.offline,
         .restore = machine->restore,
         .force = machine->restore_force,
@@ -135,6 +136,20 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
     if (r && error_is(&err, "wrong-epoch"))
         local_kill(&driver->local, slot->uuid, &err);
     agent_machine_started(&slot->machine, clock_boottime_ns());
+}
+
+static void agent_change_deadline(struct agent_driver *driver, struct agent_slot *slot,
+                                  const struct owner_record *owner, uint64_t deadline_ns)
+{
+    struct error err = {0};
+    if (local_change_deadline(&driver->local, slot->uuid, owner, deadline_ns, &err)) {
+        log_debug("machine %s: changing its deadline: %s", slot->uuid, err.message);
+        return;
+    }
+    log_info("machine %s: %s", slot->uuid,
+             deadline_ns == LEASE_UNBOUNDED
+                 ? "no other host can take it over, so it has no deadline"
+                 : "it has a deadline again");
 }
 
 // Starts the thread that answers the questions of a migrating machine.
@@ -179,7 +194,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .origins = entry->machine.origins,
         .epoch = owner->epoch + 1,
         .deadline_ns = self->deadline,
-        .unbounded = owner->unbounded,
+        .unbounded = agent_machine_starts_unbounded(entry),
         .offline = owner->offline,
         .expected = own_disks_expect(&driver->view, entry, driver->host),
         .from_cluster = owner_is_arriving(owner),
@@ -266,6 +281,11 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         break;
     case AGENT_CONTINUE:
         reinstate(driver, slot, self);
+        break;
+    case AGENT_LIFT:
+    case AGENT_LIMIT:
+        agent_change_deadline(driver, slot, &entry->owner,
+                              action == AGENT_LIFT ? LEASE_UNBOUNDED : self->deadline);
         break;
     case AGENT_SHUT_DOWN:
         agent_shut_down(driver, slot);
@@ -442,12 +462,16 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     uint64_t records = entry ? entry->machine.mod + entry->owner.mod + entry->tombstone.mod : 0;
     // What is to be done now needs a process that still answers.
     slot->report.settled = slot->report.settled && records == slot->records;
-    if (entry && records != slot->records)
+    if (entry && records != slot->records) {
         slot->has_own_disks = own_disks_exist(driver->local.facts, entry->machine.description);
+        slot->is_bound =
+            deadline_machine_is_bound(&entry->machine, driver->host, driver->local.facts);
+    }
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
     leftovers_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
+    slot->report.view.is_bound = slot->is_bound;
     slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].pid;
     if (departure_follow(&slot->departure, driver, entry)) {
         // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): true only with an entry
@@ -592,6 +616,8 @@ static void take_options(struct agent_driver *driver)
     driver->options = next;
     driver->facts_at = 0;
     driver->local.facts = next->facts;
+    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
+        slot->records = 0; // a pool may have become local, or shared
 }
 
 // A client host has only a part of the records. If a machine is missing there, it may still exist.

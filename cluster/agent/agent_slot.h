@@ -30,7 +30,7 @@ struct agent_slot {
     struct departure_slot departure;
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
-    bool orphan_logged, has_own_disks;
+    bool orphan_logged, has_own_disks, is_bound;
     bool out_of_sight; // agent_machine_is_out_of_sight()
 };
 

@@ -266,6 +266,9 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
+    report->view.can_lift = json_object_get(lease, "revision") != NULL;
+    report->view.is_lifted = !json_object_get(lease, "deadline_ns");
+    report->view.lease_revision = json_field_number(lease, "revision");
     uint64_t disks = (uint64_t)json_integer_value(json_object_get(query, "disk_bytes"));
     report->view.disk_mib = (disks + (1 << 20) - 1) >> 20;
     report->view.writes_disks = disks;
@@ -605,6 +608,19 @@ int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t 
                                "epoch", (json_int_t)epoch, "deadline_ns", (json_int_t)deadline_ns);
     json_object_set_new(params, "not_started", json_integer((json_int_t)not_started));
     return local_call(machines, uuid, "lease.reinstate", params, KILL_TIMEOUT_MS, NULL, err);
+}
+
+int local_change_deadline(struct local_machines *machines, const char *uuid,
+                          const struct owner_record *owner, uint64_t deadline_ns, struct error *err)
+{
+    bool lifts = deadline_ns == LEASE_UNBOUNDED;
+    json_t *params =
+        json_pack("{s:s, s:s, s:I, s:I}", "uuid", uuid, "boot_id", machines->boot_id, "epoch",
+                  (json_int_t)owner->epoch, "revision", (json_int_t)owner->mod);
+    if (!lifts)
+        json_object_set_new(params, "deadline_ns", json_integer((json_int_t)deadline_ns));
+    return local_call(machines, uuid, lifts ? "lease.lift" : "lease.limit", params, CALL_TIMEOUT_MS,
+                      NULL, err);
 }
 
 int local_departure_path(const struct local_machines *machines, const char *uuid,

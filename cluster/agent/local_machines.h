@@ -15,6 +15,7 @@
 
 #include "cluster/agent/agent.h"
 #include "cluster/agent/process_search.h"
+#include "devices/lease.h"
 #include "host/disks/disk_evidence.h"
 #include "vmm/runtime_dir.h"
 
@@ -117,6 +118,10 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
 // that may have claimed its disks but has never run, or 0.
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                     uint64_t deadline_ns, uint64_t not_started, struct error *err);
+// Lifts a machine's deadline with LEASE_UNBOUNDED, or restores it (deadline.h).
+int local_change_deadline(struct local_machines *machines, const char *uuid,
+                          const struct owner_record *owner, uint64_t deadline_ns,
+                          struct error *err);
 int local_press_power(struct local_machines *machines, const char *uuid, struct error *err);
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
 // Removes the files of a machine that has ended for good.

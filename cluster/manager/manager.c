@@ -382,6 +382,18 @@ static void manager_report_state(struct record_view *view, struct machine_entry 
     snprintf(state->reason, sizeof(state->reason), "%s", reason);
 }
 
+// Takes the owner from a machine whose process has certainly ended.
+static void release_machine(struct record_view *view, struct machine_entry *entry,
+                            struct manager_changes *changes)
+{
+    struct change *change = next_change(changes, view);
+    if (!change)
+        return;
+    struct owner_record *owner = manager_change_owner(view, entry, change);
+    owner->kept_epoch = 0;
+    show_owner(changes, entry, owner);
+}
+
 static void place_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, struct manager_changes *changes)
 {
@@ -390,7 +402,11 @@ static void place_machine(struct manager *manager, struct record_view *view,
     if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
     if (!manager->place(manager->opaque, view, entry, host, reason)) {
-        manager_report_state(view, entry, "pending", reason, changes);
+        // The declaration that its host is dead ends when a new host takes that name.
+        if (entry->owner.unbounded)
+            release_machine(view, entry, changes);
+        else
+            manager_report_state(view, entry, "pending", reason, changes);
         return;
     }
     const struct host_entry *target = record_view_host(view, host);
@@ -414,18 +430,6 @@ static void begin_usage(struct record_view *view, struct machine_entry *entry,
         return;
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
-}
-
-// The machine should be stopped, and its process has certainly ended.
-static void release_machine(struct record_view *view, struct machine_entry *entry,
-                            struct manager_changes *changes)
-{
-    struct change *change = next_change(changes, view);
-    if (!change)
-        return;
-    struct owner_record *owner = manager_change_owner(view, entry, change);
-    owner->kept_epoch = 0;
-    show_owner(changes, entry, owner);
 }
 
 // The host is fenced, but the machine has no deadline, so it may still run. An operator has to

@@ -133,21 +133,6 @@ static bool name_by_uuid(const struct record_view *view, const char *tenant,
     return named;
 }
 
-// Whether the machine has files in a pool that only the host with these facts has.
-static bool is_bound_by(const json_t *facts, const struct constraints *constraints)
-{
-    bool bound = false;
-    json_t *local = facts_pool_names(facts, true);
-    const json_t *name;
-    size_t i;
-    json_array_foreach (local, i, name) {
-        for (const char **pool = constraints->pools.list; pool && *pool; pool++)
-            bound = bound || strcmp(json_string_value(name), *pool) == 0;
-    }
-    json_decref(local);
-    return bound;
-}
-
 static struct placement_space *add_copy(struct placement_machine *machine,
                                         struct placement_space copies[COPIES_LIMIT],
                                         const char *pool)
@@ -210,7 +195,7 @@ static void placer_find_disks(struct placement_machine *machine,
     bool gone =
         !host || !host->status.mod || host->status.declared_dead || owner->restored || replaced;
     if (!owner->ran || !home[0] ||
-        (!owner->copied && !replaced && !is_bound_by(facts, constraints)) ||
+        (!owner->copied && !replaced && !constraints_need_local_pool(constraints, facts)) ||
         (gone && machine->only_on))
         return;
     machine->disks_on = home;

@@ -273,3 +273,17 @@ void constraints_free(struct constraints *constraints)
     json_decref(constraints->own_words);
     *constraints = (struct constraints){0};
 }
+
+bool constraints_need_local_pool(const struct constraints *constraints, const json_t *facts)
+{
+    bool bound = false;
+    json_t *local = facts_pool_names(facts, true);
+    const json_t *name;
+    size_t i;
+    json_array_foreach (local, i, name) {
+        for (const char **pool = constraints->pools.list; pool && *pool; pool++)
+            bound = bound || strcmp(json_string_value(name), *pool) == 0;
+    }
+    json_decref(local);
+    return bound;
+}

@@ -34,3 +34,5 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
 void constraints_free(struct constraints *constraints);
 // The properties of the processor of a host with these facts, which may be NULL.
 struct placement_processor constraints_host_processor(const json_t *facts);
+// Whether the machine has files in a pool that only the host with these facts has.
+bool constraints_need_local_pool(const struct constraints *constraints, const json_t *facts);

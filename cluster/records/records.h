@@ -300,8 +300,9 @@ struct owner_record {
     // The last epoch under which the machine ran, if its memory may be used again. Only a process
     // of this or of the present epoch may continue; older memory is stale. 0: none may.
     uint64_t kept_epoch;
-    // The process of this epoch has no deadline, so that a fence doesn't mean that it has stopped.
-    // Only with OWNER_STARTED.
+    // The process of this epoch may have no deadline, so that a fence doesn't mean that it has
+    // stopped: the machine has `no_ha`, or its deadline is lifted (cluster/agent/deadline.h). Only
+    // with OWNER_STARTED.
     bool unbounded;
     bool ran; // it has run before, so its disks have epoch files
     // Except these: one bit for each disk, in the order of the description, that was added since.
@@ -533,7 +534,8 @@ enum {
     FORMAT_FAILSAFE = 4,
     FORMAT_COPIES = 5,
     FORMAT_IMAGES = 6, // no record has it either: the host follows orders for images
-    FORMAT_NEWEST = FORMAT_IMAGES
+    FORMAT_LIFTS = 7,  // no record has it: the host can restore a deadline that was lifted
+    FORMAT_NEWEST = FORMAT_LIFTS
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it

@@ -309,7 +309,9 @@ bool record_view_owner_has_stopped(const struct record_view *view, const struct 
 {
     if (!record_view_owner_is_over(view, owner))
         return false;
-    return !owner->unbounded || record_view_host(view, owner->host)->status.declared_dead;
+    // A declaration says nothing about an earlier host with the same name.
+    const struct host_status_record *status = &record_view_host(view, owner->host)->status;
+    return !owner->unbounded || (status->declared_dead && owner->incarnation >= status->first);
 }
 
 bool record_view_renewal_is_old(const struct record_view *view, const struct host_entry *host)

@@ -279,6 +279,15 @@ int machine_lease_renew(struct machine *machine, const struct machine_lease_name
 {
     return keep_lease(name, deadline_ns, why);
 }
+bool machine_lease_can_lift(const struct machine *machine, uint64_t *revision)
+{
+    return false;
+}
+int machine_lease_change(struct machine *machine, const struct machine_lease_name *name,
+                         uint64_t revision, uint64_t deadline_ns, struct error *why)
+{
+    return keep_lease(name, deadline_ns, why);
+}
 int machine_lease_reinstate(struct machine *machine, const struct machine_lease_name *name,
                             uint64_t deadline_ns, uint64_t not_started, struct error *why)
 {

@@ -66,6 +66,9 @@ static json_t *lease_summary(const struct machine *machine)
         json_object_set_new(lease, "name", json_string(name));
     if (lease && deadline != LEASE_LOST && deadline != LEASE_UNBOUNDED)
         json_object_set_new(lease, "deadline_ns", json_integer((json_int_t)deadline));
+    uint64_t revision;
+    if (lease && machine_lease_can_lift(machine, &revision))
+        json_object_set_new(lease, "revision", json_integer((json_int_t)revision));
     if (lease && deadline == LEASE_LOST)
         json_object_set_new(lease, "stopped_ns",
                             json_integer((json_int_t)machine_lease_stopped_at(machine)));
@@ -150,7 +153,7 @@ static int control_read_lease(const json_t *params, struct machine_lease_name *n
     if (!uuid || uuid_parse(uuid, &name->uuid) < 0 || !name->boot_id)
         return error_set(err, EINVAL, "\"uuid\" and \"boot_id\" say whose lease it is");
     int r = read_count(params, "epoch", &name->epoch, err);
-    return r < 0 ? r : read_count(params, "deadline_ns", deadline_ns, err);
+    return r < 0 || !deadline_ns ? r : read_count(params, "deadline_ns", deadline_ns, err);
 }
 
 static void answer_lease(struct control *control, struct control_request *request, int result,
@@ -194,6 +197,30 @@ static void lease_renew_machine(void *opaque, struct control_request *request, j
         control_request_drop(request);
     else
         answer_lease(control, request, r, &err);
+}
+
+static void lease_change_machine(struct control *control, struct control_request *request,
+                                 const json_t *params, bool lifts)
+{
+    struct machine_lease_name name;
+    struct error err = {0};
+    uint64_t deadline = LEASE_UNBOUNDED, revision = 0;
+    int r = control_read_lease(params, &name, lifts ? NULL : &deadline, &err);
+    if (r == 0)
+        r = read_count(params, "revision", &revision, &err);
+    if (r == 0)
+        r = machine_lease_change(control->machine, &name, revision, deadline, &err);
+    answer_lease(control, request, r, &err);
+}
+
+static void lease_lift_machine(void *opaque, struct control_request *request, json_t *params)
+{
+    lease_change_machine(opaque, request, params, true);
+}
+
+static void lease_limit_machine(void *opaque, struct control_request *request, json_t *params)
+{
+    lease_change_machine(opaque, request, params, false);
 }
 
 static void lease_reinstate_machine(void *opaque, struct control_request *request, json_t *params)
@@ -359,6 +386,8 @@ static const struct control_method machine_methods[] = {
     {"cpu", cpu},
     {"memory.read", control_memory_read},
     {"lease.renew", lease_renew_machine},
+    {"lease.lift", lease_lift_machine},
+    {"lease.limit", lease_limit_machine},
     {"lease.reinstate", lease_reinstate_machine},
     {NULL, NULL},
 };

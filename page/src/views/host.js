@@ -72,7 +72,7 @@ const remove = (host) => ({
 const declareDead = (host, items) => ({
     title: `Declare ${host.name} dead?`,
     text: `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${
-        host.state === 'unreported' ? 'The restored cluster no longer waits for it.' : `This lets ${many(items.filter(({ ha }) => !ha).length, 'waiting machine')} start elsewhere.`
+        host.state === 'unreported' ? 'The restored cluster no longer waits for it.' : `This lets ${many(items.filter(({ ha, deadline = ha }) => !deadline).length, 'waiting machine')} start elsewhere.`
     }`,
     verb: 'Declare dead',
     danger: true,

@@ -1,0 +1,52 @@
+#include "cluster/agent/deadline.h"
+
+#include "cluster/records/constraints.h"
+
+bool deadline_machine_is_bound(const struct machine_record *machine, const char *host,
+                               const json_t *facts)
+{
+    struct machine_record next = *machine;
+    struct constraints constraints;
+    if (strcmp(machine->host, host) == 0)
+        return true;
+    machine_record_advance(&next); // a takeover is a new start
+    if (constraints_read(&constraints, next.tenant, next.placement, next.description))
+        return false;
+    bool bound = constraints_need_local_pool(&constraints, facts);
+    for (unsigned i = 0; i < constraints.rule_count; i++) {
+        const struct placement_rule *rule = &constraints.rules[i];
+        bound |= rule->scope == PLACEMENT_HOST && rule->strict && !rule->away &&
+                 strcmp(rule->value, host) == 0;
+    }
+    constraints_free(&constraints);
+    return bound;
+}
+
+// After a migration to a host of an older version, the deadline could never be restored.
+static bool deadline_all_hosts_can_lift(const struct record_view *view)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        if (host->host.mod && host->host.format < FORMAT_LIFTS && !host->status.fenced)
+            return false;
+    }
+    return true;
+}
+
+enum deadline_action deadline_step(const struct record_view *view, const struct owner_record *owner,
+                                   const struct local_view *local)
+{
+    if (!local->ran || !local->can_lift || local->lease_revision > owner->mod)
+        return DEADLINE_KEEP;
+    bool lifts = local->is_bound && deadline_all_hosts_can_lift(view);
+    if (!owner->unbounded)
+        return lifts ? DEADLINE_FORBID_TAKEOVER : DEADLINE_KEEP;
+    // Such a process refuses all calls to lift its deadline that may still be under way.
+    bool is_limited = !local->is_lifted && local->lease_revision == owner->mod;
+    if (!lifts)
+        return is_limited ? DEADLINE_ALLOW_TAKEOVER : DEADLINE_LIMIT;
+    // A change that allows the takeover may be under way. A new revision makes it fail.
+    if (is_limited)
+        return DEADLINE_FORBID_TAKEOVER;
+    return local->is_lifted ? DEADLINE_KEEP : DEADLINE_LIFT;
+}

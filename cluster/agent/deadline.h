@@ -1,0 +1,29 @@
+// A machine has a deadline only if another host could take it over. Its process starts with one.
+// The agent lifts it and restores it as the machine's disks and rules change:
+//
+//   lift:     1. commit `unbounded`, which forbids a takeover   2. tell the process
+//   restore:  1. tell the process, and see its confirmation     2. commit the end of `unbounded`
+//
+// So a process never runs without a deadline unless its owner record says so. Each call to the
+// process carries the revision of that record, so that a late call can't undo a later one.
+// docs/internals/leases.md has the argument. This code is pure.
+#pragma once
+
+#include "cluster/agent/agent.h"
+
+// Whether the machine's disks or rules keep it from starting on any other host than `host`, which
+// has these facts. Returns false without memory.
+bool deadline_machine_is_bound(const struct machine_record *machine, const char *host,
+                               const json_t *facts);
+
+enum deadline_action {
+    DEADLINE_KEEP,
+    DEADLINE_FORBID_TAKEOVER, // commit the owner record with `unbounded`
+    DEADLINE_LIFT,
+    DEADLINE_LIMIT,
+    DEADLINE_ALLOW_TAKEOVER, // commit the owner record without `unbounded`
+};
+
+// Returns the next step for a live process with the epoch of `owner`, outside of migrations.
+enum deadline_action deadline_step(const struct record_view *view, const struct owner_record *owner,
+                                   const struct local_view *local);
