@@ -26,7 +26,7 @@ const struct api_method_entry api_methods[] = {
          {"voters_alive", API_INTEGER, "how many of them can be reached"},
          {"may_fail", API_INTEGER, "voters that can be lost now without stopping the store"},
          {"hosts", API_INTEGER, "number"}, {"hosts_alive", API_INTEGER, ""},
-         {"unreported", API_STRINGS, "hosts of a backup that haven't joined"},
+         {"unreported", API_STRINGS, "hosts of a restored cluster that haven't reported"},
          {"copies", API_OBJECTS,
           "computers that were refused during the last day, because they have a copy of a host's "
           "disk",

@@ -6,8 +6,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/member/host_files.h"
-#include "cluster/records/own_disks.h"
-#include "cluster/records/pending_cleanup.h"
+#include "cluster/records/restored.h"
 #include "store/net/certificates.h"
 #include "store/state/backup.h"
 #include "store/state/state_machine.h"
@@ -15,7 +14,9 @@
 struct restoring {
     const struct member_options *options;
     uint64_t member; // id of the new cluster's member
-    uint32_t generation;
+    struct state_machine *machine;
+    union record_value settings; // of the new cluster
+    bool was_held;
     struct error *err;
 };
 
@@ -48,65 +49,58 @@ static uint32_t next_generation(uint32_t old)
     return now > old && now <= UINT32_MAX ? (uint32_t)now : old + 1;
 }
 
-static int change_settings(struct restoring *restoring, struct state_machine *machine)
+// Reads a record of the backup. Returns -ENOENT without a message if there is none.
+static int restore_get(const struct restoring *restoring, enum record_kind kind, const char *name,
+                       union record_value *value)
 {
-    struct record_key key = record_key_of(RECORD_SETTINGS, "");
-    union record_value value;
-    char name[RECORD_KEY_SIZE];
-    record_key_format(&key, name);
-    const struct mvcc_version *version = mvcc_newest(mvcc_find(&machine->mvcc, store_string(name)));
-    if (!version)
+    struct record_key key = record_key_of(kind, name);
+    char text[RECORD_KEY_SIZE];
+    record_key_format(&key, text);
+    const struct mvcc_version *version =
+        mvcc_newest(mvcc_find(&restoring->machine->mvcc, store_string(text)));
+    memset(value, 0, sizeof(*value));
+    return version ? record_decode(kind, mvcc_value(version), value, restoring->err) : -ENOENT;
+}
+
+static int restore_read_settings(struct restoring *restoring)
+{
+    struct settings_record *settings = &restoring->settings.settings;
+    int r = restore_get(restoring, RECORD_SETTINGS, "", &restoring->settings);
+    if (r == -ENOENT)
         return error_set(restoring->err, ENOENT, "the backup is of no cluster that was set up");
-    int r = record_decode(RECORD_SETTINGS, mvcc_value(version), &value, restoring->err);
-    if (r)
-        return r;
-    restoring->generation = next_generation(value.settings.generation);
-    value.settings.generation = restoring->generation;
-    value.settings.held = true;
-    return restore_put(machine, &key, &value);
+    restoring->was_held = settings->held;
+    settings->generation = next_generation(settings->generation);
+    settings->held = true;
+    return r;
 }
 
-// Removes the owner of a machine. The new epoch is larger than any that may be on a host's disk.
-// Saved memory isn't used any more, because it may be outdated.
-static void free_owner(const struct restoring *restoring, union record_value *value)
+static void free_owner(struct restoring *restoring, union record_value *value)
 {
-    const struct record_view none = {0}; // all its hosts are lost
-    // Another cluster may run the machine, so it still owns it (cluster/records/handover.h).
-    if (host_is_cluster(value->owner.host)) {
-        value->owner.epoch = generation_first_epoch(restoring->generation);
-        value->owner.restored = true;
-        return;
+    union record_value host; // a damaged record makes the restore fail later
+    restore_get(restoring, RECORD_HOST_STATUS, value->owner.host, &host);
+    restored_edit_owner(&value->owner, &host.host_status, restoring->settings.settings.generation,
+                        clock_realtime_ns() / NSEC_PER_MSEC);
+}
+
+static void note_old_host(struct restoring *restoring, union record_value *value)
+{
+    restored_edit_host(&value->host_status, restoring->was_held);
+}
+
+static void note_other_clusters(struct restoring *restoring, union record_value *value)
+{
+    json_auto_t *facts = value->host.facts ? json_loads(value->host.facts, 0, NULL) : NULL;
+    const json_t *name;
+    size_t i;
+    json_array_foreach (json_object_get(facts, "clusters"), i, name) {
+        if (json_is_string(name) && name_is_valid(json_string_value(name)))
+            restored_set_unasked(&restoring->settings.settings, json_string_value(name), true);
     }
-    union record_value after = {0};
-    after.owner.epoch = generation_first_epoch(restoring->generation);
-    after.owner.ran = value->owner.ran;
-    after.owner.new_disks = value->owner.new_disks;
-    after.owner.holder = value->owner.holder;
-    after.owner.disks = own_disks_restore_record(&value->owner.disks);
-    after.owner.copied = value->owner.copied;
-    after.owner.restored = true;
-    // Only there are the disks that it has in a host's own pool.
-    const struct owner_record *old = &value->owner;
-    memcpy(after.owner.home, old->stage == OWNER_STARTED ? old->host : old->home,
-           sizeof(after.owner.home));
-    // The machine ran on after the backup. How long isn't known, so its use ends now.
-    after.owner.usage = value->owner.usage;
-    if (after.owner.usage.since_ms && !after.owner.usage.stopped_ms)
-        after.owner.usage.stopped_ms = clock_realtime_ns() / NSEC_PER_MSEC;
-    cleanup_hosts_add_owner(&none, &after.owner.pending_cleanup, &value->owner);
-    *value = after;
 }
 
-// Marks an old host as unreported. It must then join again or be declared dead.
-static void note_old_host(const struct restoring *restoring, union record_value *value)
-{
-    value->host_status.fenced = value->host_status.unreported = true;
-    value->host_status.declared_dead = false;
-}
-
-static int change_all(const struct restoring *restoring, struct state_machine *machine,
+static int change_all(struct restoring *restoring, struct state_machine *machine,
                       enum record_kind kind,
-                      void (*edit)(const struct restoring *restoring, union record_value *value))
+                      void (*edit)(struct restoring *restoring, union record_value *value))
 {
     struct store_bytes prefix = store_string(record_kind_prefix(kind));
     struct mvcc_key *key = NULL;
@@ -120,6 +114,7 @@ static int change_all(const struct restoring *restoring, struct state_machine *m
             return r;
         edit(restoring, &value);
         r = restore_put(machine, &name, &value);
+        record_free(kind, &value);
         if (r)
             return r;
     }
@@ -171,7 +166,13 @@ static int restore_change(void *context, struct state_machine *machine)
     static const enum record_kind forgotten[] = {RECORD_HOST, RECORD_RENEWAL, RECORD_MANAGER,
                                                  RECORD_TOKEN};
     struct restoring *restoring = context;
-    int r = change_settings(restoring, machine);
+    const struct record_key settings = record_key_of(RECORD_SETTINGS, "");
+    restoring->machine = machine;
+    int r = restore_read_settings(restoring);
+    if (!r)
+        r = change_all(restoring, machine, RECORD_HOST, note_other_clusters);
+    if (!r)
+        r = restore_put(machine, &settings, &restoring->settings);
     if (r)
         return r;
     r = change_all(restoring, machine, RECORD_OWNER, free_owner);

@@ -15,6 +15,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/restored.h"
 #include "cluster/records/shared_view.h"
 #include "store/client/store_admin.h"
 
@@ -101,12 +102,12 @@ static const char *host_state(const struct host_entry *host)
     return host->host.draining ? "drained" : "alive";
 }
 
-// Hosts of the time before a restore that haven't joined again.
+// Hosts of the time before a restore that haven't reported.
 static json_t *unreported_json(const struct record_view *view)
 {
     json_t *list = json_array();
     for (size_t i = 0; i < view->host_count; i++)
-        if (strcmp(host_state(&view->hosts[i]), "unreported") == 0)
+        if (restored_host_is_missing(view, &view->hosts[i]))
             json_array_append_new(list, json_string(view->hosts[i].name));
     return list;
 }
@@ -328,6 +329,26 @@ static void api_cluster_warn_of_disks(const struct record_view *view, json_t *en
                                    view->hosts[i].name, names[i]));
 }
 
+static void api_cluster_warn_of_hold(const struct record_view *view, json_t *list)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        if (host->status.awaited && !host->status.fenced)
+            json_array_append_new(
+                list, json_sprintf("'%s' has joined, but still ends old processes, or isn't the "
+                                   "computer that had this name (its log says which). If that "
+                                   "computer runs no machines: `ferry cluster declare-dead %s`",
+                                   host->name, host->name));
+    }
+    if (view->settings.unasked[0])
+        json_array_append_new(
+            list,
+            json_sprintf("machines may have migrated to clusters that haven't answered yet (%s): "
+                         "copy clusters/ from the old data directory into the new one. Or delete "
+                         "the machines that have left, and run `ferry cluster release`",
+                         view->settings.unasked));
+}
+
 static json_t *api_cluster_describe_brake(struct api_call *call)
 {
     static const char *const reasons[] = {
@@ -364,6 +385,8 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
                          lost));
     if (call->view.manager.brake != BRAKE_NONE)
         json_array_append_new(list, api_cluster_describe_brake(call));
+    if (settings->held)
+        api_cluster_warn_of_hold(&call->view, list);
     if (call->api->unprotected)
         json_array_append_new(list, json_string(API_UNPROTECTED));
     for (size_t i = 0; i < call->view.host_count; i++) {
@@ -443,6 +466,7 @@ static int fill_release(struct api_call *call, struct change *change)
     struct settings_record *new = &change_put(change, RECORD_SETTINGS, "")->settings;
     *new = *old;
     new->held = false;
+    new->unasked[0] = 0;
     return 0;
 }
 
@@ -616,7 +640,7 @@ static int fill_removal(struct api_call *call, struct change *change)
     const struct host_entry *host = record_view_host(&call->view, name);
     if (!host || (!host->host.mod && !host->status.mod))
         return 1;
-    if (host->status.unreported && !host->status.declared_dead)
+    if (restored_host_is_missing(&call->view, host))
         return error_set(&call->err, EBUSY,
                          "host '%s' hasn't joined since the restore: `ferry cluster declare-dead "
                          "%s` says that it never will",

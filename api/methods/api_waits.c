@@ -111,6 +111,11 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
 static bool describe_handover(const struct owner_record *owner, char text[RECORD_TEXT_SIZE])
 {
     bool failed = owner->migration.stage == MIGRATION_ABORTED;
+    if (owner_is_handed_over(owner) && !owner->migration.id[0]) {
+        snprintf(text, RECORD_TEXT_SIZE,
+                 "for `ferry vm delete`: it has migrated to '%s' after the backup", owner->host);
+        return true;
+    }
     snprintf(text, RECORD_TEXT_SIZE,
              owner_is_handed_over(owner) ? "for '%s' to say whether it has taken the machine"
              : failed ? "for '%s' to withdraw it, because it hasn't arrived (or `ferry vm delete`)"

@@ -1,6 +1,7 @@
 // The data directory contains what belongs to machines beyond one run:
 //
 //   DIR/images/         the image store (host/images/image_store.h)
+//   DIR/identities/     which hosts of clusters this computer was (cluster/agent/identity_note.h)
 //   DIR/machines/NAME/  a machine's description, disk and seed, until `ferry rm`
 //   DIR/ssh/            ferry's own SSH key (host/machines/login.h)
 //

@@ -76,7 +76,7 @@ static void print_hold(const json_t *status)
     const json_t *name;
     size_t i;
     printf("held      restored from a backup: machines start when each host of the old cluster has "
-           "joined or is declared dead\n");
+           "reported or is declared dead\n");
     json_array_foreach (json_object_get(status, "unreported"), i, name)
         printf("          %s: not yet\n", output_text(name));
 }

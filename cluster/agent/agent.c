@@ -612,6 +612,9 @@ static enum agent_action step_foreign(struct step *s)
     // may still continue here.
     if (s->owner->epoch <= s->local->epoch)
         return AGENT_WAIT;
+    // A guest without a deadline has outlived the cluster from before a restore.
+    if (s->view->settings.held && s->local->process == LOCAL_LIVE && s->local->ran)
+        return AGENT_SHUT_DOWN;
     // The host that has got the machine may be lost before it starts a process.
     if (s->owner->stage == OWNER_ASSIGNED && memory_is_current(s))
         return AGENT_WAIT;

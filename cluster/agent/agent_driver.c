@@ -715,6 +715,8 @@ static void agent_poll(struct agent_driver *driver)
     }
     host_lease_self(driver->lease, &self, trouble);
     publish_targets(driver, &self);
+    if (!atomic_load(&driver->thread.stop)) // else some machines have had no step
+        restore_report_poll(driver);
     forget_unseen(driver);
 }
 

@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/text/hex.h"
 #include "cluster/agent/host_networks.h"
+#include "cluster/agent/other_cluster.h"
 
 static bool same_about(const struct host_record *a, const struct host_record *b)
 {
@@ -70,6 +71,9 @@ void host_report_prepare(struct agent_driver *driver)
         return;
     driver->facts_at = now;
     json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
+    json_auto_t *clusters = other_cluster_names(driver->clusters);
+    if (json_array_size(clusters)) // for a restore, which has to ask them
+        json_object_set(with_pools, "clusters", clusters);
     char *facts = host_networks_add(with_pools);
     json_decref(with_pools);
     if (facts) {

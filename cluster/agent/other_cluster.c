@@ -1,14 +1,27 @@
 #include "cluster/agent/other_cluster.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/stream_request.h"
+#include "base/files/directory_names.h"
 #include "store/client/protocol.h"
 
 enum { TIMEOUT_MS = 5000 };
+
+json_t *other_cluster_names(const char *clusters)
+{
+    auto_free char **names = directory_names(AT_FDCWD, clusters);
+    json_t *list = json_array();
+    for (char **name = names; name && *name; name++)
+        if (name_is_valid(*name))
+            json_array_append_new(list, json_string(*name));
+    return list;
+}
 
 static void other_cluster_disconnect(struct other_cluster *other)
 {

@@ -15,6 +15,8 @@ struct other_cluster {
     struct control_client *client; // or NULL
 };
 
+// Returns the names of the clusters in the directory `clusters`, as a new array.
+json_t *other_cluster_names(const char *clusters);
 // Loads the certificates of the cluster `host`, such as "paris:". Returns 0 or -errno.
 int other_cluster_open(struct other_cluster *other, const char *host, struct error *err);
 void other_cluster_close(struct other_cluster *other);

@@ -120,7 +120,7 @@ static bool proc_is_ours(void)
     return atoi(self) == (int)getpid();
 }
 
-static int process_search_read_all(struct process_search *search)
+int process_search_read_all(struct process_search *search)
 {
     char uuid[UUID_TEXT_SIZE];
     const struct dirent *entry;

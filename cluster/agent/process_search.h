@@ -28,6 +28,8 @@ struct process_search {
     bool fresh; // `found` is of this poll of the agent
 };
 
+// Fills `found` from /proc. Returns 0, or -errno if not all processes can be seen.
+int process_search_read_all(struct process_search *search);
 // Returns the process that is or becomes the machine, 0 if there is none, or -errno if not all
 // processes can be seen. Reads /proc at most once until `fresh` is reset.
 pid_t process_search_find(struct process_search *search, const char *uuid);

@@ -186,8 +186,7 @@ int renewal_register(struct registration *registration, const struct host_status
                      uint64_t now, struct change *change, struct error *err)
 {
     const char *host = registration->host, *boot_id = registration->boot_id;
-    // A host of the time before a restore is known by its name only. The host that joins under this
-    // name reports for it.
+    // Any host may take a name from before a restore. That doesn't count as the old host's report.
     bool known = status->mod && !status->unreported;
     bool same_boot = strcmp(status->boot_id, boot_id) == 0;
     bool replaces = status->mod && strcmp(status->identity, registration->identity) != 0;
@@ -212,6 +211,8 @@ int renewal_register(struct registration *registration, const struct host_status
     struct host_status_record *new = &change_put(change, RECORD_HOST_STATUS, host)->host_status;
     new->incarnation = (status->mod ? status->incarnation : 0) + 1;
     new->stopped_ms = status->stopped_ms;
+    new->awaited = status->awaited;
+    memcpy(new->former, status->former, sizeof(new->former));
     new->first = replaces ? new->incarnation : status->first;
     if (!status->fenced) { // a fence has compared the last renewal, too
         change_compare(change, RECORD_RENEWAL, host, last->mod);

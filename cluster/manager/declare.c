@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/restored.h"
 #include "cluster/records/usage.h"
 
 static int check_machine(const struct record_view *view, const struct owner_record *owner,
@@ -85,6 +86,12 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
         return error_refuse(err, "not-found", ENOENT,
                             "there is no host '%s' (`ferry cluster hosts`)", seen->host);
     const struct host_status_record *old = &host->status;
+    // The declaration is about the host that had this name before the restore.
+    if (!old->fenced && restored_host_is_missing(view, host) &&
+        old->incarnation == seen->incarnation) {
+        restored_report(host, change);
+        return 0;
+    }
     if (!old->fenced && !only_operator_can_fence(view, host))
         return error_set(err, EBUSY,
                          "host '%s' is alive, or not yet silent for long enough to count as dead: "
@@ -94,7 +101,7 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
         return error_refuse(err, "wrong-state", ESTALE,
                             "host '%s' was back since you have checked it: check it again",
                             seen->host);
-    if (old->declared_dead)
+    if (old->declared_dead && !old->awaited)
         return 1;
     change_clear(change);
     change_compare(change, RECORD_HOST_STATUS, seen->host, host->status.mod);
@@ -104,5 +111,6 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
         &change_put(change, RECORD_HOST_STATUS, seen->host)->host_status;
     *new = *old;
     new->fenced = new->declared_dead = true;
+    new->awaited = false;
     return 0;
 }

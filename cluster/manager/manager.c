@@ -8,6 +8,7 @@
 #include "base/text/text_list.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/restored.h"
 #include "cluster/records/usage.h"
 
 void manager_init(struct manager *manager,
@@ -593,21 +594,7 @@ static void manager_migrate_stopped(struct manager *manager, struct record_view 
 
 // ---- after a restore ----
 
-static bool is_accounted_for(const struct host_entry *host)
-{
-    const struct host_status_record *status = &host->status;
-    return host->status.mod && (!status->unreported || status->declared_dead);
-}
-
-static bool all_are_accounted_for(const struct record_view *view)
-{
-    for (size_t i = 0; i < view->host_count; i++)
-        if (view->hosts[i].status.mod && !is_accounted_for(&view->hosts[i]))
-            return false;
-    return true;
-}
-
-// No host can become unreported again, so it is enough to compare the settings.
+// Only a missing host names further hosts, so it is enough to compare the settings.
 static void end_hold(const struct record_view *view, struct manager_changes *changes)
 {
     struct change *change = next_change(changes, view);
@@ -627,33 +614,6 @@ static bool old_leases_are_over(struct manager *manager, const struct record_vie
     if (!manager->held_at)
         manager->held_at = now;
     return now - manager->held_at >= view->settings.lease_ns;
-}
-
-// A machine that is bound to one host only waits for that host.
-static void place_pinned(struct manager *manager, struct record_view *view,
-                         struct manager_changes *changes)
-{
-    for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
-        struct machine_entry *entry = manager_entry(manager, view, i);
-        const struct machine_record *machine = &entry->machine;
-        const struct host_entry *host =
-            entry->machine.mod && machine->host[0] ? record_view_host(view, machine->host) : NULL;
-        if (entry->owner.mod && entry->owner.stage == OWNER_NONE && !entry->tombstone.mod &&
-            machine->desired == DESIRED_RUNNING && host && is_accounted_for(host))
-            place_machine(manager, view, entry, changes);
-    }
-}
-
-static void step_held(struct manager *manager, struct record_view *view, uint64_t now,
-                      struct manager_changes *changes)
-{
-    if (!old_leases_are_over(manager, view, now))
-        return;
-    if (all_are_accounted_for(view))
-        end_hold(view, changes);
-    else
-        place_pinned(manager, view, changes);
-    complete_changes(view, changes);
 }
 
 void manager_step_hosts(struct manager *manager, const struct record_view *view, uint64_t now,
@@ -679,7 +639,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
     if (migration_queue_read(&manager->queue, view, manager->unsettled))
         return; // out of memory: try again in the next step
     if (view->settings.held) {
-        step_held(manager, view, now, changes);
+        if (old_leases_are_over(manager, view, now) && restored_is_complete(view))
+            end_hold(view, changes);
         return;
     }
     for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {

@@ -5,10 +5,8 @@
 // record. So a manager that was replaced can't change anything. The owner records themselves are
 // the reservations of a host's resources, so a view shows everything that is promised.
 //
-// A cluster that was restored from a backup is held at first. A machine then starts only after L
-// (the lease time) has passed, and after all hosts that may still run it have registered or were
-// declared dead. If the machine is bound to one host, only that host counts. The hold ends when no
-// host is missing.
+// A cluster that was restored from a backup is held at first. Machines start only after L (the
+// lease time) has passed, and when nothing is missing (cluster/records/restored.h).
 //
 // Two rules always hold:
 //   - The manager fences a host only after its own clock has advanced by L since it saw the host's

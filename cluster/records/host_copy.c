@@ -104,6 +104,14 @@ int host_copy_check(const char *directory, struct error *err)
     return 0;
 }
 
+bool host_copy_is_own(const char *directory)
+{
+    struct computer own = {.dmi = ""}, last = {.dmi = ""};
+    char copy[PATH_MAX];
+    computer_find(&own);
+    return computer_read(directory, &last, copy) && computer_is_same(&own, &last);
+}
+
 void host_copy_found(const char *directory, const char *what, struct error *err)
 {
     char text[PATH_MAX];

@@ -22,6 +22,8 @@
 // Returns 0 if this computer may use the directory, and notes that it does. The directory must
 // exist.
 int host_copy_check(const char *directory, struct error *err);
+// Whether host_copy_check() has noted this computer in the directory. Changes nothing.
+bool host_copy_is_own(const char *directory);
 // Notes that the directory is a copy, because another computer runs with the same data. From now on
 // host_copy_check() fails. `what` says what was found. Writes the message for people to `err`.
 void host_copy_found(const char *directory, const char *what, struct error *err);

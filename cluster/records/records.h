@@ -83,8 +83,11 @@ struct settings_record {
     uint64_t renew_ns, stop_ns;     // between renewals; for a machine to stop
     uint32_t drift_ppm;             // how much clocks may differ
     // The cluster was restored from a backup. Machines start only when each host of the old cluster
-    // has joined again, or an operator has declared it dead.
+    // has reported, or an operator has declared it dead (restored.h).
     bool held;
+    // With `held`: other clusters to which machines may have migrated after the backup, and that
+    // haven't been asked yet. The names are separated by spaces.
+    char unasked[RECORD_TEXT_SIZE];
     enum failsafe_mode failsafe;
     // The times after the second step of their change (cluster/manager/lease_upkeep.h), or 0.
     uint64_t next_lease_ns, next_deadline_ns, next_renew_ns;
@@ -152,6 +155,10 @@ struct host_status_record {
     // The host is known from a backup, and hasn't joined since the cluster was restored. It is also
     // fenced, but may still run machines.
     bool unreported;
+    // The identity of the host that had this name before the restore, and whether a held cluster
+    // still waits for its report. Registrations keep both, because a name proves nothing.
+    char former[UUID_TEXT_SIZE];
+    bool awaited;
     // The revision since which the host has been registered without a fence. 0: that of this
     // record.
     uint64_t since;

@@ -719,7 +719,8 @@ static bool place_at_home(void *opaque, const struct record_view *view,
     return true;
 }
 
-// After a restore: "a" has reported, "b" hasn't; "p" may run on "a" only, "q" anywhere.
+// After a restore: "a" has reported, "b" hasn't; "p" may run on "a" only, by a record that may be
+// old.
 START_TEST(test_manager_after_restore)
 {
     struct manager manager;
@@ -741,29 +742,20 @@ START_TEST(test_manager_after_restore)
         (struct machine_record){.desired = DESIRED_RUNNING, .host = "a"};
     change_put(&change, RECORD_OWNER, "p");
     ck_assert_int_eq(record_view_apply(&view, &change, 1), 0);
-    change_clear(&change);
-    change_put(&change, RECORD_MACHINE, "q")->machine.desired = DESIRED_RUNNING;
-    change_put(&change, RECORD_OWNER, "q");
-    ck_assert_int_eq(record_view_apply(&view, &change, 2), 0);
     ck_assert_ptr_null(step_of(&manager, &view, begin));
     ck_assert_ptr_null(step_of(&manager, &view, begin + lease - 1));
-    const struct change *made = step_of(&manager, &view, begin + lease);
-    ck_assert_ptr_nonnull(made);
-    ck_assert_int_eq(made->puts[0].key.kind, RECORD_OWNER);
-    ck_assert_str_eq(made->puts[0].key.name, "p");
-    ck_assert_int_eq(record_view_apply(&view, made, 3), 0);
     ck_assert_ptr_null(step_of(&manager, &view, begin + 2 * lease));
-    // A person says that "b" is gone; then the others may start as well.
+    // A person says that "b" is gone; then machines start.
     ck_assert_int_eq(declare_host_dead(&view, &seen, &change, &err), 0);
     ck_assert_int_eq(record_view_apply(&view, &change, 4), 0);
-    made = step_of(&manager, &view, begin + 2 * lease);
+    const struct change *made = step_of(&manager, &view, begin + 2 * lease);
     ck_assert_ptr_nonnull(made);
     ck_assert_int_eq(made->puts[0].key.kind, RECORD_SETTINGS);
     ck_assert(!made->puts[0].value.settings.held);
     ck_assert_int_eq(record_view_apply(&view, made, 5), 0);
     made = step_of(&manager, &view, begin + 2 * lease);
     ck_assert_ptr_nonnull(made);
-    ck_assert_str_eq(made->puts[0].key.name, "q");
+    ck_assert_str_eq(made->puts[0].key.name, "p");
     // It may come back all the same, with another identity.
     const struct host_status_record *status = &record_view_host(&view, "b")->status;
     const struct renewal_record last = {0};

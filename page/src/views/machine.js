@@ -95,7 +95,7 @@ function About({ machine }) {
             ['Disks', devices(description.disks?.length)],
             ['Network cards', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
             ['When it ends', RESTARTS[machine.restart]],
-            ['If its host is lost', machine.ha ? 'starts elsewhere' : 'waits for an operator'],
+            ['If its host is lost', machine.ha && (machine.state !== 'running' || machine.deadline !== false) ? 'starts elsewhere' : 'waits for an operator'],
             ['Restarts', machine.restarts || undefined],
             ['Tenant', machine.tenant],
             ['UUID', html`<code>${machine.uuid}</code>`],
