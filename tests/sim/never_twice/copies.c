@@ -20,7 +20,7 @@ static void copy_disk(void *owner, uint64_t argument)
 
 void copies_begin(struct world *world, uint64_t seed)
 {
-    if (seed % 4 != 1 || world->machines[0].no_ha || world->host_count == HOSTS)
+    if (seed % 4 != 1 || world->machines[0].no_ha || world->lifts || world->host_count == HOSTS)
         return;
     uint64_t host = sim_random_below(&world->faults, (uint64_t)world->host_count);
     sim_time when = sim_random_between(&world->faults, 10 * SIM_SECOND, 60 * SIM_SECOND);

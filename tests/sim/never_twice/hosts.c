@@ -271,12 +271,21 @@ static void act(struct host *host, int machine, enum agent_action action, int in
     case AGENT_MIGRATE:
         process_migrate(process, &entry->owner.migration);
         break;
+    case AGENT_CANCEL_MIGRATION:
+        process->migrating = false;
+        break;
+    case AGENT_LIFT:
+    case AGENT_LIMIT:
+        deadlines_call(process, entry->owner.mod, action == AGENT_LIFT);
+        break;
     case AGENT_SHUT_DOWN:
+        harm_judge_end(process, entry);
         sim_events_add(&world->events, sim_random_between(&world->random, 1000, 200000),
                        end_politely, world,
                        (uint64_t)process->number * PROCESSES + (uint64_t)index);
         break;
     case AGENT_DESTROY:
+        harm_judge_end(process, entry);
         process_end(process, process->phase == PROCESS_INCOMING ? END_NOT_STARTED : END_UNKNOWN);
         break;
     case AGENT_ORPHAN:
@@ -304,6 +313,8 @@ static void step_machines(struct host *host)
         if (!entry && index < 0)
             continue;
         own_disks_tidy(host, m, entry, &local);
+        local.is_bound =
+            local.has_own_disks || (entry && strcmp(entry->machine.host, host->name) == 0);
         agent->view.time_ms = host_time_ms(host);
         enum agent_action action =
             agent_machine_step(&agent->self, &agent->view, entry, &local, &agent->machines[m],
@@ -554,6 +565,8 @@ void manager_begin(struct host *host)
     manager->takes_over_at =
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
     manager_init(&manager->core, place, host->world);
+    if (!host->world->brakes)
+        manager->core.brakes.leases = 0;
     later(host, &manager->part, 3000, manage);
 }
 

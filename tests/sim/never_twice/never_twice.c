@@ -41,7 +41,7 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
     struct tap tap = {0};
     uint64_t starts = 0, migrations = 0, continued = 0, fences = 0, declared = 0, counted = 0,
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
-             excused = 0, moved = 0;
+             excused = 0, moved = 0, limited = 0, restored = 0;
     uint64_t copies_deleted = 0, copies_kept = 0;
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
@@ -59,6 +59,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         moved += world->moved;
         copies_deleted += world->copies_deleted;
         copies_kept += world->copies_kept;
+        limited += world->limited;
+        restored += world->store.settings.generation > 1;
         events += world->events.done;
         if (world->failure[0]) {
             failed++;
@@ -86,6 +88,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
     tap_ok(&tap, step > 1 || (copies_deleted >= seeds / 50 && copies_kept >= seeds / 50),
            "%lu old copies of disks were deleted, and %lu times a file with other data was kept",
            copies_deleted, copies_kept);
+    tap_ok(&tap, limited > seeds / 2 && (restored > seeds / 40 || world->old_reads),
+           "%lu deadlines were lifted and came back, %lu restores", limited, restored);
     tap_ok(
         &tap,
         starts > 5 * seeds && migrations > seeds / 4 && continued > seeds / 4 && fences > seeds &&

@@ -73,6 +73,8 @@ void process_judge(struct world *world)
         struct process *process = &world->processes[i];
         if (process->phase == PROCESS_FREE)
             continue;
+        if (process->in_guest)
+            deadlines_judge(process);
         running[process->machine] += process->in_guest && !is_paused(process);
         writing[process->machine] +=
             world->machines[process->machine].has_disk && process->writes_end > world->events.now;
@@ -209,6 +211,7 @@ static void expire(struct process *process)
     if (process->phase != PROCESS_RUNNING && process->phase != PROCESS_IN_DOUBT)
         return;
     trace(process, "deadline passed");
+    harm_judge_pause(process);
     process->phase = PROCESS_LOST;
     if (process->in_guest)
         later(process, sim_random_between(&world->random, 0, world->settings.stop_ns / 1000),
@@ -263,7 +266,7 @@ static void enter_guest(struct process *process)
     own_disks_run(process);
     machine_of(process)->last_ran = process->epoch;
     process->phase = PROCESS_RUNNING;
-    process->in_guest = true;
+    process->in_guest = process->has_memory = true;
     if (machine_of(process)->has_disk)
         writes_go_on(world, argument_of(process));
     process_rearm(process);
@@ -453,6 +456,8 @@ int process_begin(struct host *host, int machine, uint64_t epoch, const char *mi
 void process_continue(struct process *process, uint64_t epoch)
 {
     process->deadline = host_of(process)->agent.self.deadline;
+    process->unbounded = machine_of(process)->no_ha;
+    process->lease_revision = 0;
     if (!has_expired(process)) // else only the record says that it continues
         judge_memory(process);
     process->epoch = epoch;
@@ -627,6 +632,7 @@ void process_local_view(struct world *world, int host, int machine, struct local
     *local = (struct local_view){.end = world->machines[machine].end[host],
                                  .epoch = world->machines[machine].end_epoch[host]};
     strcpy(local->migration_id, world->machines[machine].not_received[host]);
+    local->has_own_disks = world->machines[machine].own_disks;
     *index = -1;
     uint32_t generation = world->hosts[host].agent.part.generation;
     for (int i = 0; i < PROCESSES; i++) {
@@ -648,6 +654,9 @@ void process_local_view(struct world *world, int host, int machine, struct local
         local->migrating = process->migrating;
         local->ran = process->phase == PROCESS_RUNNING;
         own_disks_report(process, local);
+        local->can_lift = world->lifts && !world->machines[machine].no_ha;
+        local->is_lifted = process->unbounded;
+        local->lease_revision = process->lease_revision;
         // The disk grows now and then.
         local->disk_mib = world->machines[machine].has_disk ? 1000 + process->epoch / 3 : 0;
         local->stopped_at = process->phase == PROCESS_LOST ? process->deadline : 0;

@@ -177,7 +177,7 @@ static bool is_harmless_leftover(const struct process *process)
 // computers confirms that nothing is left.
 static void judge_forgotten(struct world *world, const char *uuid)
 {
-    if (losses_happened(world))
+    if (losses_happened(world) || world->restores)
         return; // the store doesn't know all hosts that have run it
     int machine = machine_index(world, uuid);
     for (int i = 0; i < PROCESSES; i++) {
@@ -213,7 +213,7 @@ static enum change_outcome commit(struct world *world, const struct change *chan
         return CHANGE_REFUSED;
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct change_put *put = &change->puts[i];
-        if (put->key.kind != RECORD_HOST_STATUS)
+        if (put->key.kind != RECORD_HOST_STATUS || world->store.settings.held)
             continue;
         world->fences += put->value.host_status.fenced;
         judge_fence(world, put->key.name); // a registration ends the last incarnation, too

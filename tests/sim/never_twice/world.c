@@ -264,6 +264,8 @@ static void change_desired_state(struct world *world, const struct machine_entry
     if (world->tenant_cpus && entry->machine.desired == DESIRED_STOPPED)
         machine->desired = DESIRED_STOPPED; // only the tenant's clients start it
     machine->desired_version++;
+    if (world->lifts && sim_random_chance(&world->plans, 200000))
+        strcpy(machine->cancel_migration, entry->owner.migration.id);
     if (sim_random_chance(&world->faults, world->focus == FOCUS_SWITCH ? 900000 : 600000))
         snprintf(machine->migrate_to, sizeof(machine->migrate_to), "%s", any_host(world)->name);
     store_client_change(world, &change);
@@ -360,6 +362,22 @@ static void choose_settings(struct world *world)
         world_fail(world, "settings: %s", err.message);
 }
 
+// Chooses what a run has besides its random faults, or instead of them.
+static void choose_plans(struct world *world, uint64_t seed)
+{
+    sim_random_seed(&world->plans, seed, 21);
+    if (world->loses)
+        return;
+    if (seed % 18 == 17) {
+        world->mishap = (enum mishap)sim_random_between(&world->plans, 1, MISHAP_COUNT - 1);
+        world->faulty = false;
+        world->faults_end = 0;
+    }
+    world->restores = seed % 18 == 3 && !world->old_reads;
+    world->lifts = seed % 3 == 0 || world->mishap;
+    world->brakes = seed % 11 == 0 || world->mishap;
+}
+
 static void set_up(struct world *world, uint64_t seed, bool trace)
 {
     world->trace = trace;
@@ -378,7 +396,9 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     world->faulty = true;
     world->focus = seed % 2 ? FOCUS_MIXED : (enum focus)(seed / 2 % FOCUS_COUNT);
     world->faults_end = 100 * SIM_SECOND;
-    if (seed % 7 == 3 && world->machine_count > 1 && !world->loses)
+    choose_plans(world, seed);
+    if (seed % 7 == 3 && world->machine_count > 1 && !world->loses && !world->mishap &&
+        !world->restores)
         world->tenant_cpus = (uint32_t)world->machine_count; // enough for any, but not for all
     usage_begin(world, seed);
     for (int i = 0; i < world->host_count; i++) {
@@ -393,6 +413,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         // No mutant concerns these, and they would only change the seeds that find one.
         machine->own_disks =
             !active_mutant && !machine->has_disk && !world->loses && seed % 4 == 2 && i == 0;
+        machine->own_disks |= world->mishap && !machine->has_disk && i % 2;
         machine->lock_holder = -1;
         machine->no_ha = seed % (world->loses ? 2 : 5) == 0 && i % 2 == 0;
         create(world, i);
@@ -408,9 +429,11 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     sim_events_add(&world->events, 3 * SIM_SECOND, change_machines, world, 0);
     if (world->tenant_cpus)
         tenants_begin(world);
-    if (world->machines[0].no_ha)
+    if ((world->machines[0].no_ha || world->lifts) && !world->restores)
         sim_events_add(&world->events, 4 * SIM_SECOND, operators_act, world, 0);
     copies_begin(world, seed);
+    deadlines_begin(world);
+    restores_begin(world);
 }
 
 static bool step(struct world *world)
@@ -510,18 +533,21 @@ void world_run(struct world *world, uint64_t seed, bool trace)
     world->old_reads = old_reads;
     world->loses = loses;
     set_up(world, seed, trace);
-    while (world->events.now < world->faults_end && step(world))
+    sim_time end = world->mishap ? harm_begin(world) : world->faults_end;
+    while (world->events.now < end && step(world))
         ;
     if (world->failure[0] || world->loses)
         return; // the hosts wait for a person
     heal(world);
     await_desired_states(world);
-    usage_judge(world);
+    if (!world->restores) // a backup lacks what was counted later
+        usage_judge(world);
 }
 
 void world_free(struct world *world)
 {
     record_view_free(&world->store);
+    record_view_free(&world->backup);
     store_free(world);
     losses_free(world);
     free(world->failsafe);

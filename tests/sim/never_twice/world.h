@@ -56,7 +56,8 @@ struct host {
     int index;
     char name[8];
     bool up, cut_to_store, cut_from_store;
-    bool retired;               // it has noticed that the store lost changes
+    bool retired; // it has noticed that the store lost changes, or hasn't joined after a restore
+    bool is_hit;  // by the mishap of a calm run
     bool renewals_lost;         // but other requests of this host reach the store
     bool lagging, answers_lag;  // answers_lag: only the answers are slow
     sim_time switch_lags_until; // the arbiter is slow until then
@@ -86,6 +87,11 @@ enum process_phase {
     PROCESS_ENDING, // being ended, or dead with writes under way
 };
 
+enum { DEADLINE_CALLS = 8 };
+struct deadline_call {
+    uint64_t epoch, revision, deadline;
+};
+
 struct process {
     enum process_phase phase;
     struct world *world;
@@ -95,6 +101,8 @@ struct process {
     bool unbounded;            // without a deadline, whatever is in `deadline`
     uint32_t agent_generation; // of the agent that started it
     unsigned place;            // of that agent
+    uint64_t lease_revision;   // of the last call that has lifted or restored its deadline
+    bool has_memory;           // its guest has run
     bool overlooked;           // a later agent couldn't see it, and took it for ended
     bool paused;
     sim_time paused_until; // when `paused` ends
@@ -104,9 +112,11 @@ struct process {
     bool on_host;        // its runtime lock is held; false: only its last writes are left
     bool migrating, asked_commit, answer_awaited, committed, loaded;
     char migration_id[UUID_TEXT_SIZE];
-    uint64_t seen;      // a revision that has the migration
-    int peer;           // process index of the other side of a migration
-    enum local_end end; // that it reports when its last write has ended
+    uint64_t seen;                              // a revision that has the migration
+    int peer;                                   // process index of the other side of a migration
+    enum local_end end;                         // that it reports when its last write has ended
+    struct deadline_call calls[DEADLINE_CALLS]; // a ring of those that are under way
+    unsigned call_count;
 };
 
 // The file at the path of a machine's own disk on one host (own_disks.c).
@@ -208,6 +218,16 @@ struct sim_usage {
 // The main kind of fault in a run. Runs with odd seeds have all kinds.
 enum focus { FOCUS_MIXED, FOCUS_SWITCH, FOCUS_START, FOCUS_FENCE, FOCUS_COUNT };
 
+// The only fault of a calm run (harm.c).
+enum mishap {
+    MISHAP_NONE,
+    MISHAP_ELECTIONS,
+    MISHAP_ONE_LINK,
+    MISHAP_MOST_LINKS,
+    MISHAP_ALL_LINKS,
+    MISHAP_COUNT
+};
+
 struct tenant_client;       // starts machines of the tenant
 struct waiting;             // an answer whose receiver was paused
 struct pending_declaration; // what an operator has seen and will declare
@@ -223,6 +243,12 @@ struct world {
     bool loses;                    // the same
     struct sim_losses *losses;     // NULL: the store loses nothing
     struct past *past;             // the states that reads may show; NULL: only the present one
+    bool lifts;                    // machines are bound to hosts, and their deadlines are lifted
+    bool brakes;   // most runs have none, because brakes would hide most faults of fences
+    bool restores; // the cluster is restored from `backup`
+    struct record_view backup;
+    enum mishap mishap;
+    struct sim_random plans; // for these
     struct sim_events events;
     struct sim_random random, faults, places, disks;
     struct record_view store;
@@ -250,6 +276,7 @@ struct world {
         retired, excused;
     uint64_t copies_deleted, copies_kept; // of own disks
     uint64_t moved;                       // agents to another place
+    uint64_t limited;                     // deadlines that have come back
 };
 
 // world.c
@@ -290,6 +317,24 @@ void manager_begin(struct host *host);
 void manager_kill(struct host *host);
 void host_answered(struct host *host, struct request *request);
 int machine_index(const struct world *world, const char *uuid);
+
+// deadlines.c
+void deadlines_begin(struct world *world);
+// The agent calls lease.lift or lease.limit.
+void deadlines_call(struct process *process, uint64_t revision, bool lifts);
+// Checks a process that is in its guest.
+void deadlines_judge(const struct process *process);
+
+// restores.c
+void restores_begin(struct world *world);
+
+// harm.c
+// Plans the mishap of a calm run, and returns when its consequences are over.
+sim_time harm_begin(struct world *world);
+// The deadline of a process has passed.
+void harm_judge_pause(const struct process *process);
+// An agent ends a process because of these records.
+void harm_judge_end(const struct process *process, const struct machine_entry *entry);
 
 // own_disks.c
 // The only host where the machine may start, or NULL.

@@ -1,0 +1,70 @@
+// The other half of the promise: no machine stops unless the argument requires it.
+//
+// In all runs, an agent may only drop a guest's memory if an operator wants that, or if the store
+// has allowed a later start. Calm runs have a single mishap and no other fault, so it is known
+// which machines may be paused or rebooted (docs/guide/mishaps.md).
+#include <string.h>
+
+#include "world.h"
+
+enum { MISHAP_AT_SECONDS = 25 }; // all machines run by then
+
+static void harm_set_link(void *owner, uint64_t is_cut)
+{
+    struct host *host = owner;
+    world_trace(host->world, "the link of %s is %s", host->name, is_cut ? "gone" : "back");
+    host->cut_to_store = host->cut_from_store = is_cut;
+}
+
+static void harm_elect(void *owner, uint64_t argument)
+{
+    struct world *world = owner;
+    world->store_stalled_until = world->events.now + SIM_SECOND;
+}
+
+sim_time harm_begin(struct world *world)
+{
+    const sim_time begin = MISHAP_AT_SECONDS * SIM_SECOND, lease = world->settings.lease_ns / 1000;
+    const sim_time end = begin + sim_random_between(&world->plans, 2 * lease, 15 * lease);
+    const int hit[MISHAP_COUNT] = {[MISHAP_ONE_LINK] = 1,
+                                   [MISHAP_MOST_LINKS] = world->host_count / 2 + 1,
+                                   [MISHAP_ALL_LINKS] = world->host_count};
+    for (int i = 0; i < hit[world->mishap]; i++) {
+        sim_time late = i ? 0 : sim_random_between(&world->plans, 0, 5 * lease);
+        world->hosts[i].is_hit = true;
+        sim_events_add(&world->events, begin, harm_set_link, &world->hosts[i], true);
+        sim_events_add(&world->events, end + late, harm_set_link, &world->hosts[i], false);
+    }
+    for (sim_time at = begin; world->mishap == MISHAP_ELECTIONS && at < end; at += lease)
+        sim_events_add(&world->events, at, harm_elect, world, 0);
+    return end + 7 * lease;
+}
+
+static bool harm_could_be_taken_over(const struct process *process)
+{
+    const struct machine *machine = &process->world->machines[process->machine];
+    return process->world->hosts[process->host].is_hit && !machine->own_disks && !machine->no_ha;
+}
+
+void harm_judge_pause(const struct process *process)
+{
+    if (process->world->mishap && !harm_could_be_taken_over(process))
+        world_fail(process->world, "machine %d is paused without need", process->machine);
+}
+
+void harm_judge_end(const struct process *process, const struct machine_entry *entry)
+{
+    struct world *world = process->world;
+    const struct machine *machine = &world->machines[process->machine];
+    if (!process->has_memory || losses_happened(world))
+        return;
+    // After a stop, a declaration or a restore, the record keeps no epoch.
+    bool is_needed = entry->tombstone.mod || entry->machine.desired != DESIRED_RUNNING ||
+                     !entry->owner.kept_epoch;
+    for (unsigned i = 0; i < machine->given_count; i++)
+        is_needed |= machine->given_epochs[i] > process->epoch;
+    if (world->mishap)
+        is_needed &= world->mishap == MISHAP_ONE_LINK && harm_could_be_taken_over(process);
+    if (!is_needed)
+        world_fail(world, "machine %d loses its memory without need", process->machine);
+}
