@@ -163,7 +163,7 @@ int api_check_disks(struct api_call *call, const struct host_entry *host);
 // Checks that this host can leave its cluster, and adds a comparison to *change. Returns 0, or
 // -EBUSY with a message.
 int api_leave_check(struct api_call *call, struct change *change);
-// Removes the records of a host that is fenced and has no machines.
+// Removes the records of a host that is fenced or leaves, and has no machines.
 int api_remove_host(struct api_call *call, const char *name);
 // Whether the caller may know what belongs to this tenant ("": to none).
 bool api_sees(const struct api_call *call, const char *tenant);

@@ -142,7 +142,8 @@ static void agent_change_deadline(struct agent_driver *driver, struct agent_slot
                                   const struct owner_record *owner, uint64_t deadline_ns)
 {
     struct error err = {0};
-    if (local_change_deadline(&driver->local, slot->uuid, owner, deadline_ns, &err)) {
+    if (local_change_deadline(&driver->local, slot->uuid, slot->report.view.epoch, owner->mod,
+                              deadline_ns, &err)) {
         log_debug("machine %s: changing its deadline: %s", slot->uuid, err.message);
         return;
     }
@@ -344,6 +345,11 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     return true;
 }
 
+static bool agent_phase_is_open(const char *phase)
+{
+    return strcmp(phase, "failed") != 0 && strcmp(phase, "none") != 0;
+}
+
 // Recognises a process that waits for the outcome of a migration which this agent doesn't remember,
 // for example after a restart of ferryd.
 static void agent_find_undecided(struct agent_driver *driver, struct agent_slot *slot,
@@ -356,8 +362,13 @@ static void agent_find_undecided(struct agent_driver *driver, struct agent_slot 
     if (strcmp(slot->report.state, "paused") == 0 &&
         (owner->migration.stage != MIGRATION_NONE || view->epoch != owner->epoch))
         local_migration(&driver->local, slot->uuid, phase, reason);
-    if (strcmp(phase, "in-doubt") == 0)
+    if (strcmp(phase, "in-doubt") == 0) {
         view->process = LOCAL_IN_DOUBT;
+    } else if (phase[0] && agent_phase_is_open(phase) &&
+               owner->migration.stage == MIGRATION_ABORTED) { // it still asks
+        memcpy(slot->migrating_id, owner->migration.id, sizeof(slot->migrating_id));
+        start_listener(driver, slot);
+    }
 }
 
 // Completes the report of a machine that migrates.
@@ -379,7 +390,7 @@ static void agent_check_migration(struct agent_driver *driver, struct agent_slot
     snprintf(view->migration_id, sizeof(view->migration_id), "%s", slot->migrating_id);
     if (strcmp(phase, "in-doubt") == 0)
         view->process = LOCAL_IN_DOUBT;
-    else if (strcmp(phase, "failed") != 0 && strcmp(phase, "none") != 0)
+    else if (agent_phase_is_open(phase))
         view->migrating = true;
     else if (reason[0] && entry)
         agent_slot_note_failure(slot, &entry->owner, reason);

@@ -610,13 +610,12 @@ int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t 
     return local_call(machines, uuid, "lease.reinstate", params, KILL_TIMEOUT_MS, NULL, err);
 }
 
-int local_change_deadline(struct local_machines *machines, const char *uuid,
-                          const struct owner_record *owner, uint64_t deadline_ns, struct error *err)
+int local_change_deadline(struct local_machines *machines, const char *uuid, uint64_t epoch,
+                          uint64_t revision, uint64_t deadline_ns, struct error *err)
 {
     bool lifts = deadline_ns == LEASE_UNBOUNDED;
-    json_t *params =
-        json_pack("{s:s, s:s, s:I, s:I}", "uuid", uuid, "boot_id", machines->boot_id, "epoch",
-                  (json_int_t)owner->epoch, "revision", (json_int_t)owner->mod);
+    json_t *params = json_pack("{s:s, s:s, s:I, s:I}", "uuid", uuid, "boot_id", machines->boot_id,
+                               "epoch", (json_int_t)epoch, "revision", (json_int_t)revision);
     if (!lifts)
         json_object_set_new(params, "deadline_ns", json_integer((json_int_t)deadline_ns));
     return local_call(machines, uuid, lifts ? "lease.lift" : "lease.limit", params, CALL_TIMEOUT_MS,
@@ -753,6 +752,14 @@ int local_press_power(struct local_machines *machines, const char *uuid, struct 
 
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err)
 {
+    // A receiver has no control socket until its source has connected.
+    const struct local_spawn *spawn = find_spawn(machines, uuid);
+    if (spawn && spawn->address[0] && !lost_machine_has_directory(machines, uuid) &&
+        !lost_machine_find(machines, uuid)) {
+        pid_t pid = process_search_find(&machines->search, uuid);
+        if (pid > 0 && kill(pid, SIGKILL) == 0)
+            return 0;
+    }
     return local_call(machines, uuid, "kill", NULL, KILL_TIMEOUT_MS, NULL, err);
 }
 

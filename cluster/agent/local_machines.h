@@ -119,9 +119,8 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                     uint64_t deadline_ns, uint64_t not_started, struct error *err);
 // Lifts a machine's deadline with LEASE_UNBOUNDED, or restores it (deadline.h).
-int local_change_deadline(struct local_machines *machines, const char *uuid,
-                          const struct owner_record *owner, uint64_t deadline_ns,
-                          struct error *err);
+int local_change_deadline(struct local_machines *machines, const char *uuid, uint64_t epoch,
+                          uint64_t revision, uint64_t deadline_ns, struct error *err);
 int local_press_power(struct local_machines *machines, const char *uuid, struct error *err);
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
 // Removes the files of a machine that has ended for good.

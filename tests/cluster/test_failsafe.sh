@@ -27,6 +27,8 @@ shows_mode() {
 }
 check "the status shows the mode" shows_mode
 on 1 vm create web --wait --host h2 --kernel "$guest" --append "test=idle" --memory 16M --restart always >/dev/null
+on 1 vm set web --any-host >/dev/null
+await machine_runs_with web .deadline
 check "a machine runs" await machine_is web running
 
 # Without the store its host answers for the machine.

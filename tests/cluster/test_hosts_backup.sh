@@ -43,10 +43,9 @@ check "the host of the old cluster isn't let in" test "$(on 1 cluster hosts --fo
 check "it is missing, and the status shows that" test "$(on 1 cluster status --format json | jq -c .unreported)" = '["h2"]'
 check "a client that followed events learns that it missed some" refuses "has no events since that revision" on 1 vm events --once --since "$((since + 5))"
 check "a missing host isn't removed" refuses "hasn't joined since the restore" on 1 cluster remove h2
-check "what could run on the present host only starts by itself" await machine_is p running
-check "the other machine waits for a person's word" test "$(machine_field a host)" = ""
+check "machines wait for a person's word" test "$(machine_field a host)$(machine_field p host)" = ""
 check "its last host is known, because its disks may be there" test "$(last_host a)" = "$home"
-check "which can be given now" on 1 cluster release
+check "which can be given after a lease" await on 1 cluster release
 check "then it runs" await machine_is a running
 check "under an epoch of the new generation" test "$(machine_field a epoch)" -gt $((old + 4294967296))
 power_off 2

@@ -60,15 +60,18 @@ check "a machine that runs isn't changed into one that no host can start" says_s
 check "nor by its rules" says_set "1 lacks a label" --host-label nowhere
 check "nor by a rule against its own host" says_set "1 is excluded by a rule" --away "host:h$lost"
 check "nor against a machine there" says_set "1 is excluded by a rule" --away machine:unwanted
+await machine_runs_with bound ".deadline == false"
 began=$(date +%s%N)
 power_off "$lost"
 unwanted_stops() { on "$other" vm stop unwanted >/dev/null 2>&1; }
 await unwanted_stops
 check "a lost host's machine runs elsewhere" await machine_runs_off "$name" "h$lost" "$other"
 echo "# after $((($(date +%s%N) - began) / 1000000)) ms, with a lease of 3 s"
+check "a lost host that may run machines without a deadline isn't removed" refuses "has no deadline" on "$other" cluster remove "h$lost"
+on "$other" cluster declare-dead "h$lost" --yes >/dev/null 2>&1
 check "one that isn't wanted any more is shown as stopped" await machine_is unwanted stopped "$other"
 on "$other" vm delete unwanted >/dev/null
-check "a lost host with a machine that is bound to it isn't removed" refuses "vm set bound --any-host" on "$other" cluster remove "h$lost"
+check "one that is bound to the host waits" await machine_is bound pending "$other"
 on "$other" vm set bound --any-host >/dev/null
 check "once it is free, it runs elsewhere" await machine_runs_off bound "h$lost" "$other"
 on "$other" vm delete bound >/dev/null

@@ -18,7 +18,6 @@ require "three hosts form a cluster" await hosts_alive 3
 
 runs_on() { machine_runs_with web ".host == \"$1\""; }
 why() { machine_field web reason | grep -q "$1"; }
-warns() { on 1 cluster status --format json | jq -r '.warnings[]' | grep -q "$1"; }
 declare_dead() { await on 1 cluster declare-dead "$1" --yes >/dev/null 2>&1; }
 has_no_copy() { [ ! -e "$work/near$1/web.img" ] && [ ! -e "$work/near$1/web.img.epoch" ]; }
 # Stops the ferryd of the source there. Both copies are complete by then.
@@ -42,7 +41,7 @@ on 1 vm set web --any-host >/dev/null
 
 check "a migration comes up to its switch" migrate_until arbiter-before-done 2 3
 power_off 2
-check "the source is lost, and the status warns of its disks" await warns "'h2' is dead, and has the only disks of 'web'"
+check "the source is lost, and the status warns of its disks" await status_warns "'h2' is dead, and has the only disks of 'web'"
 declare_dead h2
 check "the target doesn't use the copy that was given up" is_refused_on h3
 check "but keeps it, since there may be no other" test -e "$work/near3/web.img"
@@ -62,18 +61,19 @@ check "the machine runs when the target is back" await runs_on h3
 check "and the source removes its copy" await has_no_copy 2
 
 power_off 3
+declare_dead h3
 mv "$work/near3" "$work/backup"
 rm -rf "$work/data3"
 mkdir "$work/near3"
 join 3 member
-check "the status warns of a host that was installed anew" await warns "'h3' was installed anew, and had the only disks of 'web'"
+check "the status warns of a host that was installed anew" await status_warns "'h3' was installed anew, and had the only disks of 'web'"
 check "the machine doesn't start with an empty disk" await why "web.img' can't be opened"
 cp "$work/backup"/* "$work/near2"
 on 1 vm stop web --wait >/dev/null 2>&1
 on 1 vm set web --host h2 >/dev/null
 on 1 vm start web >/dev/null
 check "an operator starts it from a backup, on another host" await runs_on h2
-is_quiet() { ! warns "only disks"; }
+is_quiet() { ! status_warns "only disks"; }
 check "which ends the warning" await is_quiet
 
 # An offline migration is cut. The guest doesn't run in it, so the machine can have UEFI on each host.

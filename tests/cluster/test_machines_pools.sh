@@ -65,11 +65,15 @@ check "and says how much there is to copy" grep -q "disks along: up to 16 MiB, w
 on 1 cluster undrain h1
 invariant "to one where an old copy was" works_on h2
 check "and the other host still has one, too" test "$(copies | wc -w)" = 2
+await machine_runs_with roams ".deadline == false"
 power_off 2
-waits_for_disks() { on 1 vm ls | grep -q "^roams .*lost .*no host fits" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
+await on 1 vm declare-dead roams --yes
+waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*no host fits" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
 check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
 check "nor is that host removed, although the machine is stopped" refuses "has the only disks of 'roams'" on 1 cluster remove h2
+check "nor does its drain succeed" refuses "roams: its only disks can't leave 'h2'" on 1 cluster drain h2 --wait
+on 1 cluster undrain h2 >/dev/null
 on 1 vm start roams >"$work/output" 2>&1
 host_boot 2
 check "it continues with its own disk" await machine_is roams running

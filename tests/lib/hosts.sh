@@ -247,6 +247,19 @@ machine_runs_off() { # NAME HOST-NAME ASKED-HOST
     machine_runs_with "$1" ".host != \"$2\"" "$3"
 }
 
+# What the machine's own process on a host says.
+process_field() { # UUID HOST FIELD
+    on "$2" ps --format json | jq -r ".[] | select(.uuid == \"$1\") | .$3"
+}
+
+status_warns() { # WORDS [ASKED-HOST]
+    on "${2:-1}" cluster status --format json | jq -r '.warnings[]' | grep -q "$1"
+}
+
+leading_host() { # ASKED-HOST
+    on "$1" cluster hosts --format json | jq -er '.[] | select(.role == "leader") | .name[1:]'
+}
+
 # Whether no machine ran twice, and no disk had two writers.
 check_traces() {
     "$build/tests/cluster/trace_check" "$work"/traces/*.trace >"$work/trace_report" 2>&1 && return

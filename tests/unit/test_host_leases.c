@@ -278,6 +278,7 @@ START_TEST(test_manager_waits)
     uint64_t now = 1000 * NSEC_PER_SEC, since;
     record_view_init(&view);
     manager_init(&manager, place_nowhere, NULL);
+    manager.brakes.leases = 0; // most hosts are silent here
     change_clear(&change);
     settings_default(&change_put(&change, RECORD_SETTINGS, "")->settings);
     change_put(&change, RECORD_MANAGER, "");
@@ -314,6 +315,7 @@ static void watch_one_host(struct manager *manager, struct record_view *view, ui
     struct change change;
     record_view_init(view);
     manager_init(manager, place_nowhere, NULL);
+    manager->brakes.leases = 0; // most hosts are silent here
     change_clear(&change);
     settings_default(&change_put(&change, RECORD_SETTINGS, "")->settings);
     change_put(&change, RECORD_MANAGER, "");
@@ -421,6 +423,7 @@ START_TEST(test_a_fence_knows_when_the_machines_stopped)
     uint64_t now = 1000 * NSEC_PER_SEC, revision = 1;
     record_view_init(&view);
     manager_init(&manager, place_nowhere, NULL);
+    manager.brakes.leases = 0; // most hosts are silent here
     change_clear(&change);
     settings_default(&change_put(&change, RECORD_SETTINGS, "")->settings);
     change_put(&change, RECORD_MANAGER, "");
@@ -519,6 +522,7 @@ START_TEST(test_failsafe)
     uint64_t now = 1000 * second;
     record_view_init(&view);
     manager_init(&manager, place_nowhere, NULL);
+    manager.brakes.leases = 0; // most hosts are silent here
     change_clear(&change);
     struct settings_record *settings = &change_put(&change, RECORD_SETTINGS, "")->settings;
     settings_default(settings);

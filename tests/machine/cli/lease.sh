@@ -142,6 +142,22 @@ FERRY_RUNTIME_DIR=$work/run
 answers "after which the old memory is worth nothing" '*"wrong-epoch"*later owner*' reinstate m 12 "$(in_ms 60000)"
 ferry kill m >/dev/null
 
+# ---- a deadline that is lifted, and comes back ----
+FERRY_RUNTIME_DIR=$work/lifted
+change() { call "$1" m 15 "$(in_ms 2000),\"revision\":$2"; }
+check "a machine with a deadline" run m "pattern size=1M" --lease "$(lease 15 4000)"
+deadline=$(in_ms 4000)
+answers "has it lifted" '*"state":"running"*' change lift 10
+renew m 15 "$deadline" >/dev/null
+answers "an earlier call doesn't restore it" '*outdated*' change limit 9
+await past "$deadline"
+check "so the machine runs on, whatever renewals say" is_state m running
+answers "a later call restores it" '*"state":"running"*' change limit 11
+answers "a late call doesn't lift it again" '*outdated*' change lift 11
+check "so the machine is paused" await is_state m lease-lost
+answers "and stays so" '*"lease-lost"*' change lift 12
+ferry kill m >/dev/null
+
 # ---- a deadline that passes while the disks are taken ----
 FERRY_RUNTIME_DIR=$work/late
 PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=lease-disks-taken:stop check "a machine that stops itself when it has its disks again" \

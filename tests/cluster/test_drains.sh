@@ -1,0 +1,59 @@
+#!/bin/sh
+# test: check namespaces leases
+# The target of a migration leaves, is drained, can't start the machine, or can't be reached.
+failure_points=yes
+. tests/lib/hosts.sh
+lease_times="--lease 12s --deadline 10s --stop 500ms --renew 1s"
+
+for i in 1 2 3; do
+    mkdir "$work/near$i"
+    facts "$i" --host-pool "near=$work/near$i,local"
+done
+hosts_start 1 && network_add 2 && network_add 3 || exit 1
+members=3
+for i in 2 3; do
+    host_boot "$i" --role learner --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+done
+require "three hosts form a cluster" await hosts_alive 3
+
+create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle pulse=500"; }
+migrate_until() { # FAILURE-POINT of the source
+    echo "$1:stop" >"$work/point2"
+    quiet on 1 vm migrate web --to h3 && await grep -q '^State:.T' "/proc/$(ferryd_pid 2)/status"
+}
+uuid=$(create web --memory 32M --host h2 --disk near:web.img,size=1M)
+on 1 vm set web --any-host >/dev/null
+pid=$(process_field "$uuid" 2 pid)
+epoch=$(machine_field web epoch)
+
+require "a migration comes up to its switch" migrate_until arbiter-before-done
+check "its target can't leave the cluster" refuses "still has machines" on 3 cluster leave
+echo damaged >"$work/near3/web.img.epoch"
+echo arbiter-after-done:kill >"$work/point2"
+ferryd_continue 2
+is_returned() { [ "$(machine_field web "epoch > $epoch and .host == \"h2\"")" = true ]; }
+check "a target that can't start the machine returns it" await is_returned
+ferryd_kill 2
+ferryd_start 2
+is_resumed() { [ "$(process_field "$uuid" 2 "state + \" \" + (.pid | tostring)")" = "running $pid" ]; }
+check "the source resumes it, also after a restart of ferryd" await is_resumed
+rm -f "$work"/near3/web.img*
+
+require "another migration is under way" migrate_until agent-before-switching
+check "a drain of its target waits for it" refuses "isn't known to be empty" on 1 cluster drain h3 --wait --timeout 1s
+ferryd_continue 2
+check "and cancels it" quiet on 1 cluster drain h3 --wait
+check "so the machine stays where it was" await is_resumed
+on 1 cluster undrain h3 >/dev/null
+
+create large --memory 200M --host h1 >/dev/null
+ip netns exec "$net-3" nft add rule inet cut in tcp dport 7100-7163 reject with tcp reset
+check "a drain whose best target can't be reached" quiet on 1 cluster drain h2 --wait
+check "takes another one" await machine_runs_with web '.host == "h1"'
+check "the unused receiver was ended" test "$(grep -c "can't be killed" "$work/log3")" -lt 5
+check "the empty host leaves" quiet on 2 cluster leave
+has_no_fence() { on 1 vm events --once --since 1h --format json >"$work/events" && ! grep host-dead "$work/events"; }
+check "without a fence" has_no_fence
+
+check "no machine ran twice" check_traces
+finish
