@@ -385,7 +385,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
                          lost));
     if (call->view.manager.brake != BRAKE_NONE)
         json_array_append_new(list, api_cluster_describe_brake(call));
-    if (settings->held)
+    if (call->view.settings.held)
         api_cluster_warn_of_hold(&call->view, list);
     if (call->api->unprotected)
         json_array_append_new(list, json_string(API_UNPROTECTED));

@@ -59,7 +59,10 @@ static int api_leave_fill_drain(struct api_call *call, struct change *change)
         return 1;
     change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
     change_compare(change, RECORD_HOST, host->name, host->host.mod);
-    change_put(change, RECORD_HOST_STATUS, host->name)->host_status = host->status;
+    struct host_status_record *status =
+        &change_put(change, RECORD_HOST_STATUS, host->name)->host_status;
+    *status = host->status;
+    status->since = host_status_since(&host->status);
     struct host_record *drained = &change_put(change, RECORD_HOST, host->name)->host;
     *drained = host->host;
     drained->draining = true;

@@ -83,6 +83,7 @@ static struct host_status_record *restored_change_status(const char *name,
     change_compare(change, RECORD_HOST_STATUS, name, old->mod);
     struct host_status_record *status = &change_put(change, RECORD_HOST_STATUS, name)->host_status;
     *status = *old;
+    status->since = host_status_since(old);
     return status;
 }
 
