@@ -1,7 +1,7 @@
 #include <poll.h>
+#include <stdio.h>
 #include <string.h>
 
-#include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -88,21 +88,4 @@ json_t *transfer_read_notes(int snapshots)
 bool transfer_is_noted(const json_t *notes, const char *list, const json_t *snapshot)
 {
     return json_list_has_value(json_object_get(notes, list), transfer_id_of(snapshot));
-}
-
-bool snapshot_transfer_all_sent(const struct snapshot_home *home)
-{
-    struct error ignored = {0};
-    auto_close int snapshots = snapshots_open(home, false, &ignored);
-    if (snapshots < 0)
-        return snapshots == -ENOENT;
-    json_auto_t *names = snapshot_list_names(home, &ignored);
-    json_auto_t *notes = transfer_read_notes(snapshots);
-    for (size_t i = 0; i < json_array_size(names); i++) {
-        json_auto_t *record =
-            snapshot_tree_read(snapshots, json_string_value(json_array_get(names, i)), NULL);
-        if (!transfer_is_noted(notes, "sent", record) && !transfer_is_noted(notes, "stale", record))
-            return false;
-    }
-    return names != NULL;
 }

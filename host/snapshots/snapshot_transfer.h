@@ -16,6 +16,3 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home);
 // are stored. If the migration fails, the snapshots are as before when this returns.
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,
                             const struct machine_config *config, uint64_t limit);
-// Whether completed migrations have taken each of these snapshots to another host. Also true if
-// there are none, but not if that can't be found out.
-bool snapshot_transfer_all_sent(const struct snapshot_home *home);
