@@ -26,9 +26,9 @@ RAM = 2048 * MIB
 START_INFO, IMAGE = 8 * MIB, 128 * MIB  # addresses
 CYLINDERS = 2000
 
-# With Bochs' APICv, a guest that was saved in HLT never wakes, under QEMU too. The rest saves instructions.
+# Most of these save instructions.
 KERNEL_ARGUMENTS = (
-    "kvm-intel.enable_apicv=0 panic=0 idle=halt nmi_watchdog=0 clocksource=tsc init_on_alloc=0"
+    "panic=0 idle=halt nmi_watchdog=0 clocksource=tsc init_on_alloc=0"
     " rootfstype=tmpfs initcall_blacklist=ftrace_check_for_weak_functions,tracer_init_tracefs,trace_eval_init"
 )
 

@@ -1,7 +1,7 @@
 # shellcheck shell=dash
 # For tests in the lab's Intel host. Its clock counts instructions: waiting is free there, and starting programs is not.
 . tests/lib/migration.sh
-await_seconds=40
+await_seconds=30
 
 console() { tr -d '\r' <"$work/$1/$2/console.log"; } # HOST NAME
 shows() { grep -qE -- "$3" "$work/$1/$2/console.log"; } # HOST NAME PATTERN

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak lab limit=1200 -- tigerlake
+# test: check lab limit=1200 -- tigerlake
 # test[haswell-debian12]: soak lab limit=1200 -- haswell bookworm,bookworm-security
 # test[haswell-debian13]: soak lab limit=1200 -- haswell trixie
 # test[skylake-debian12]: soak lab limit=1200 -- skylake bookworm,bookworm-security
@@ -30,7 +30,7 @@ for feature in 'PV spinlocks enabled' 'pv remote TLB flush' 'PV IPIs' 'PV sched 
 done
 receive b
 says "it migrates" 0 "*linux migrated to*" at a ferry migrate linux "$place" --downtime 5s
-check "and runs on" await shows b linux '^alive'
+check "and runs on" await shows b linux '^alive' || console b linux | sed 's/^/# /'
 at b ferry kill linux >/dev/null
 
 # The host's TSC and a scaled one drift apart by 30 s while the host sleeps. Haswell cannot scale.

@@ -13,7 +13,7 @@ if [ -z "$LAB_HOST" ]; then
         ! passing || subtests scripts/lab "$@" --file "$shared" --collect "$shared" \
             --file "$(command -v tar):/usr/bin/gnu-tar" -- "$0" "$step" "$shared"
     }
-    turn describe --vendor intel --model "$1" --tsc-mhz 190
+    turn describe --vendor intel --model "$1" --tsc-mhz 190 --file "$(scripts/previous-release):/previous"
     turn start --vendor intel --model "$2"
     turn there --vendor intel --model "$1" --tsc-mhz 190
     turn back --vendor intel --model "$2"
@@ -50,6 +50,12 @@ continues() {
 case $1 in
 describe)
     check "the older host has a model" sh -c 'ferry cpu-model >"$0"' "$shared/model"
+    check "a machine of the previous release" at a /previous/ferry run "$GUEST" --name old -d -m 16M --append test=idle
+    check "its snapshot" at a /previous/ferry snapshot old "$work/old"
+    receive b
+    check "it migrates to this release" at a /previous/ferry migrate old "$place" --downtime 5s
+    at b ferry kill old >/dev/null
+    check "which restores the snapshot, too" at c ferry restore --detach "$work/old"
     ;;
 start)
     common=$(ferry cpu-model "$(cat "$shared/model")")
