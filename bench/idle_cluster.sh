@@ -35,13 +35,13 @@ for i in $(seq "$hosts"); do
     ip netns exec "$net-$i" sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1
 done
 
-# Powers the simulated hosts on, 1,000 in a process, and waits until all are at work.
+# Powers the simulated hosts on, 500 in a process, and waits until all are at work.
 simulators=
 simulated_boot() { # BOOT-ID
     : >"$work/simulated"
-    for first in $(seq 0 1000 $((simulated - 1))); do
+    for first in $(seq 0 500 $((simulated - 1))); do
         ip netns exec "$net-hub" "$build/bench/simulated_hosts" "$work/simulated-data" "$first" \
-            $((simulated - first < 1000 ? simulated - first : 1000)) "$1" "$store_addresses" "$work/data1/tls" \
+            $((simulated - first < 500 ? simulated - first : 500)) "$1" "$store_addresses" "$work/data1/tls" \
             >>"$work/simulated" 2>>"$work/simulated-log" &
         simulators="$simulators $!"
         [ "$1" != first ] || simulated_await_lines # a join isn't repeated, so it must not wait behind all others

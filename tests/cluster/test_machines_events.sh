@@ -60,7 +60,7 @@ check "there is nothing left to stop" on 1 vm stop broken --wait --timeout 30s
 # ---- on the machine's host ----
 check "ferry ps has the name of the cluster" sh -c "'$ferry' ps --runtime-dir '$work/run1' | grep -q '^web  *running'"
 check "ferry ps --quiet leaves it out" test -z "$("$ferry" ps --quiet --all --runtime-dir "$work/run1")"
-strace -f -qq -e trace=connect,sendto -s 300 -o "$work/calls" -p "$(ferryd_pid 1)" &
+strace -f -qq -e trace=connect,sendto -s 300 -o "$work/calls" -p "$(heartbeat_pid 1)" &
 tracer=$!
 renewed() { [ "$(grep -c lease.renew "$work/calls")" -ge 10 ]; }
 check "a machine gets its deadlines" await renewed

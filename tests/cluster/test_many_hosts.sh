@@ -4,7 +4,7 @@
 # They all start at once, and don't flood a leader that is slow.
 security=
 . tests/lib/hosts.sh
-[ "$(ulimit -H -n)" = unlimited ] || [ "$(ulimit -H -n)" -ge 8192 ] || skip_all "the whole script" "too few open files are allowed"
+[ "$(ulimit -H -n)" = unlimited ] || [ "$(ulimit -H -n)" -ge 10000 ] || skip_all "the whole script" "too few open files are allowed"
 lease_times="--lease 120s --deadline 100s --stop 1s --renew 10s"
 election_times=
 await_seconds=240 # for a thousand TLS handshakes

@@ -47,6 +47,21 @@ START_TEST(test_settings)
 }
 END_TEST
 
+// A proposal is valid, and the status is content with it.
+START_TEST(test_proposed_times)
+{
+    struct settings_record s, proposed, again;
+    const uint64_t ms = 1000000, answer = _i ? 900 * ms : ms;
+    const size_t hosts = _i ? 3 : 1000;
+    settings_default(&s);
+    ck_assert(!settings_propose(&s, 1000, false, ms, &proposed));
+    ck_assert(!settings_propose(&s, 100, true, ms, &proposed));
+    ck_assert(settings_propose(&s, hosts, true, answer, &proposed));
+    ck_assert_int_eq(settings_check_new(&proposed, 2000 * ms, NULL), 0);
+    ck_assert(!settings_propose(&proposed, hosts, true, answer, &again));
+}
+END_TEST
+
 START_TEST(test_renewal)
 {
     struct renewal renewal;
@@ -780,6 +795,7 @@ int main(void)
     TCase *tc = tcase_create("host leases");
     tcase_add_test(tc, test_settings);
     tcase_add_test(tc, test_renewal);
+    tcase_add_loop_test(tc, test_proposed_times, 0, 2);
     tcase_add_test(tc, test_renewals_of_hosts_come_together);
     tcase_add_test(tc, test_register);
     tcase_add_test(tc, test_register_after_a_boot);

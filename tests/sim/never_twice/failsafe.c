@@ -10,8 +10,8 @@ enum { QUESTIONS = 512 };
 struct question {
     uint32_t number; // 0: free
     int from, to;
-    uint32_t generation; // of the agent that asks
-    uint64_t asked_at;
+    uint32_t generation; // of the heartbeat that asks
+    uint64_t incarnation, asked_at;
 };
 
 struct sim_failsafe {
@@ -53,21 +53,22 @@ static void answer_arrives(void *owner, uint64_t argument)
     if (!question)
         return;
     struct host *host = &world->hosts[question->from];
-    struct sim_agent *agent = &host->agent;
-    if (agent->part.up && agent->part.paused_until > world->events.now) {
-        sim_events_add(&world->events, agent->part.paused_until - world->events.now + 1,
+    struct sim_heartbeat *heartbeat = &host->heartbeat;
+    if (heartbeat->part.up && heartbeat->part.paused_until > world->events.now) {
+        sim_events_add(&world->events, heartbeat->part.paused_until - world->events.now + 1,
                        answer_arrives, world, argument);
         return;
     }
     question->number = 0;
-    if (!agent->part.up || agent->part.generation != question->generation)
+    if (!heartbeat->part.up || heartbeat->part.generation != question->generation)
         return;
     uint64_t now = host_clock(host);
-    failsafe_confirmed(&agent->failsafe, world->hosts[question->to].name,
+    failsafe_confirmed(&heartbeat->failsafe, world->hosts[question->to].name,
                        IS_MUTANT(CONFIRMED_FROM_REPLY) ? now : question->asked_at);
-    if (renewal_confirmed(&agent->renewal, failsafe_since(&agent->failsafe, now), now)) {
+    if (failsafe_covers(&heartbeat->failsafe, &heartbeat->renewal) &&
+        renewal_confirmed(&heartbeat->renewal, failsafe_since(&heartbeat->failsafe, now), now)) {
         world->confirmed++;
-        host_forward_deadline(host);
+        heartbeat_send_deadline(host);
     }
 }
 
@@ -78,15 +79,17 @@ static void question_arrives(void *owner, uint64_t argument)
     if (!question)
         return;
     struct host *host = &world->hosts[question->to];
-    struct sim_manager *manager = &host->manager;
-    if (manager->part.up && manager->part.paused_until > world->events.now) {
-        sim_events_add(&world->events, manager->part.paused_until - world->events.now + 1,
+    struct sim_heartbeat *heartbeat = &host->heartbeat;
+    if (heartbeat->part.up && heartbeat->part.paused_until > world->events.now) {
+        sim_events_add(&world->events, heartbeat->part.paused_until - world->events.now + 1,
                        question_arrives, world, argument);
         return;
     }
-    if (manager->part.up)
-        manager_confirm(&manager->core, world->hosts[question->from].name, host_clock(host));
-    if (!manager->part.up || is_lost(world, question->to, question->from))
+    bool confirms = heartbeat->part.up &&
+                    question->incarnation >= heartbeat->least_incarnations[question->from];
+    if (confirms)
+        heartbeat->promises[question->from] = host_clock(host);
+    if (!confirms || is_lost(world, question->to, question->from))
         question->number = 0;
     else
         sim_events_add(&world->events, delay(world), answer_arrives, world, argument);
@@ -103,7 +106,8 @@ static void ask(struct host *host, int to, uint64_t now)
     *question = (struct question){.number = ++world->next_number,
                                   .from = host->index,
                                   .to = to,
-                                  .generation = host->agent.part.generation,
+                                  .generation = host->heartbeat.part.generation,
+                                  .incarnation = host->heartbeat.renewal.incarnation,
                                   .asked_at = now};
     sim_events_add(&world->events, delay(world), question_arrives, world,
                    (uint64_t)question->number * QUESTIONS +
@@ -112,15 +116,15 @@ static void ask(struct host *host, int to, uint64_t now)
 
 void failsafe_ask(struct host *host)
 {
-    struct sim_agent *agent = &host->agent;
+    struct sim_heartbeat *heartbeat = &host->heartbeat;
     uint64_t now = host_clock(host);
-    if (!agent->failsafe.on ||
-        !renewal_needs_confirmation(&agent->renewal, now, host->world->settings.renew_ns))
+    if (!failsafe_covers(&heartbeat->failsafe, &heartbeat->renewal) ||
+        !renewal_needs_confirmation(&heartbeat->renewal, now, host->world->settings.renew_ns))
         return;
-    for (size_t i = 0; i < agent->failsafe.count; i++)
-        ask(host, agent->failsafe.peers[i].host[1] - '0', now);
-    if (!agent->failsafe.count && renewal_confirmed(&agent->renewal, now, now))
-        host_forward_deadline(host);
+    for (size_t i = 0; i < heartbeat->failsafe.count; i++)
+        ask(host, heartbeat->failsafe.peers[i].host[1] - '0', now);
+    if (!heartbeat->failsafe.count && renewal_confirmed(&heartbeat->renewal, now, now))
+        heartbeat_send_deadline(host);
 }
 
 // ---- faults ----

@@ -22,6 +22,12 @@ static void harm_elect(void *owner, uint64_t argument)
     world->store_stalled_until = world->events.now + SIM_SECOND;
 }
 
+static void harm_kill_ferryd(void *owner, uint64_t argument)
+{
+    agent_kill(owner);
+    manager_kill(owner);
+}
+
 sim_time harm_begin(struct world *world)
 {
     const sim_time begin = MISHAP_AT_SECONDS * SIM_SECOND, lease = world->settings.lease_ns / 1000;
@@ -37,6 +43,8 @@ sim_time harm_begin(struct world *world)
     }
     for (sim_time at = begin; world->mishap == MISHAP_ELECTIONS && at < end; at += lease)
         sim_events_add(&world->events, at, harm_elect, world, 0);
+    if (world->mishap == MISHAP_DEAD_FERRYD)
+        sim_events_add(&world->events, begin, harm_kill_ferryd, &world->hosts[0], 0);
     return end + 7 * lease;
 }
 

@@ -57,45 +57,38 @@ static void send_change(struct host *host, enum request_kind kind, const struct 
                                        .change = *change});
 }
 
-// ---- renewals ----
+// ---- registration ----
 
 static void boot_id_of(const struct host *host, char out[UUID_TEXT_SIZE])
 {
     snprintf(out, UUID_TEXT_SIZE, "%d-boot-%lu", host->index, host->boots);
 }
 
-static void renew(void *owner, uint64_t argument)
+static void keep_lease(void *owner, uint64_t argument)
 {
     struct host *host = find(owner, argument, false);
-    if (!host || waits(host, &host->agent.part, renew))
+    if (!host || waits(host, &host->agent.part, keep_lease))
         return;
     struct sim_agent *agent = &host->agent;
-    later(host, &agent->part, host->world->settings.renew_ns / 1000, renew);
-    failsafe_ask(host);
+    later(host, &agent->part, host->world->settings.renew_ns / 1000, keep_lease);
     if (host->refused)
         return;
-    if (!agent->registered) {
+    heartbeat_supervise(host);
+    if (!agent->registered)
         send_read(host, REQUEST_READ_REGISTER, &agent->part);
-        return;
-    }
-    if (agent->renewing || agent->renewal.over)
-        return;
-    struct change change;
-    agent->renewing = true;
-    renewal_attempt(&agent->renewal, host_clock(host), host_time_ms(host), host_time_ms(host),
-                    agent->failsafe.seen, &change);
-    send_change(host, REQUEST_RENEWAL, &agent->part, &change, 0);
 }
 
 static void registered(struct host *host, const struct host_status_record *status)
 {
     struct sim_agent *agent = &host->agent;
-    renewal_init(&agent->renewal, &agent->registration, status, &host->world->settings);
+    renewal_init(&agent->renewal, &agent->registration, status, &agent->settings);
+    agent->renewal.seen = agent->last_seen;
     agent->self = (struct agent_self){.host = host->name,
                                       .incarnation = status->incarnation,
                                       .status_mod = status->mod,
                                       .place = host->place_text};
     agent->registered = true;
+    heartbeat_grant(host);
 }
 
 // What host_starts_begin() does.
@@ -128,13 +121,16 @@ static void take_registration(struct host *host, const struct record_view *view)
     registration->boot_id = boot_id;
     registration->starts = host->starts;
     registration->start_count = STARTS;
-    registration->sent = agent->renewal.count;
-    int r = renewal_register(registration, status, last, &host->world->settings, host_clock(host),
-                             &change, &err);
+    registration->sent = host->heartbeat.sent;
+    agent->settings = view->settings;
+    agent->last_seen = last->seen < last->mod ? last->seen : 0;
+    int r = renewal_register(registration, status, last, &view->settings, host_clock(host), &change,
+                             &err);
     if (r == -ENOTUNIQ && host->world->copy) {
         world_trace(host->world, "%s is refused: %s", host->name, err.message);
         host->world->copies_refused++;
         host->refused = true;
+        heartbeat_end(host);
     } else if (r < 0 && r != -EAGAIN) {
         world_fail(host->world, "host %s can't register: %s", host->name, err.message);
     }
@@ -148,71 +144,6 @@ static void take_registration(struct host *host, const struct record_view *view)
     }
     agent->committing_status = true;
     send_change(host, REQUEST_REGISTER, &agent->part, &change, 0);
-}
-
-static void deadline_arrives(void *owner, uint64_t argument)
-{
-    struct world *world = owner;
-    struct process *process = &world->processes[argument % PROCESSES];
-    uint64_t number = argument / PROCESSES % (1u << 24);
-    if (process->phase == PROCESS_FREE || process->number % (1u << 24) != number)
-        return;
-    if (process->paused) {
-        sim_events_add(&world->events, process->paused_until - world->events.now + 2,
-                       deadline_arrives, owner, argument);
-        return;
-    }
-    struct host *host = &world->hosts[process->host];
-    // The argument has the time between sending the message and the deadline, in units of 10 ms.
-    uint64_t sent = (argument / PROCESSES >> 24) * 10 * UINT64_C(1000000);
-    process_renew(process, IS_MUTANT(DEADLINE_RELATIVE)
-                               ? host_clock(host) + world->settings.deadline_ns
-                               : sent);
-}
-
-// Sends the deadline to the processes that may have it. The messages take some time.
-static void forward(struct host *host)
-{
-    struct world *world = host->world;
-    struct sim_agent *agent = &host->agent;
-    for (int m = 0; m < world->machine_count; m++) {
-        struct local_view local;
-        int index;
-        process_local_view(world, host->index, m, &local, &index);
-        const struct machine_entry *entry =
-            record_view_machine(&agent->view, world->machines[m].uuid);
-        if (index < 0 || !agent_machine_is_renewed(&agent->self, entry, &local))
-            continue;
-        if (world->faulty && sim_random_chance(&world->faults, 50000))
-            continue;
-        bool slow = world->faulty && sim_random_chance(&world->faults, 50000);
-        sim_time delay = sim_random_between(&world->random, 50, slow ? 5 * SIM_SECOND : 1000);
-        uint64_t units = agent->self.deadline / (10 * UINT64_C(1000000));
-        uint64_t number = world->processes[index].number % (1u << 24);
-        sim_events_add(&world->events, delay, deadline_arrives, world,
-                       ((units << 24) | number) * PROCESSES + (uint64_t)index);
-    }
-}
-
-void host_forward_deadline(struct host *host)
-{
-    host->agent.self.deadline = host->agent.renewal.deadline;
-    forward(host);
-}
-
-static void renewal_answered(struct host *host, const struct request *request)
-{
-    struct sim_agent *agent = &host->agent;
-    agent->renewing = false;
-    if (IS_MUTANT(DEADLINE_FROM_REPLY))
-        agent->renewal.began = host_clock(host);
-    renewal_outcome(&agent->renewal, request->outcome, request->revision);
-    agent->self.deadline = agent->renewal.deadline;
-    agent->self.over = agent->renewal.over;
-    if (agent->renewal.over)
-        agent->registered = false;
-    else
-        forward(host);
 }
 
 // ---- the agent ----
@@ -324,6 +255,7 @@ static void step_machines(struct host *host)
         else if (action != AGENT_WAIT)
             act(host, m, action, index, entry);
     }
+    heartbeat_set_targets(host);
 }
 
 static void report(void *owner, uint64_t argument)
@@ -336,6 +268,7 @@ static void report(void *owner, uint64_t argument)
     if (!agent->registered || agent->reading)
         return;
     agent->reading = true;
+    agent->read_at = host_clock(host);
     send_read(host, REQUEST_READ_AGENT, &agent->part);
 }
 
@@ -347,8 +280,9 @@ static void agent_sees(struct host *host, const struct request *request)
     if (request->outcome != CHANGE_COMMITTED || request->view.revision < agent->view.revision)
         return;
     store_view_copy(&agent->view, &request->view);
-    if (failsafe_learn(&agent->failsafe, &agent->view, host->name, agent->renewal.incarnation))
-        abort();
+    agent->branch = request->branch;
+    agent->starts_until = agent->read_at + agent->view.settings.deadline_ns;
+    heartbeat_set_view(host);
     if (agent->registered)
         step_machines(host);
 }
@@ -378,9 +312,8 @@ void agent_begin(struct host *host)
     if (host->retired)
         return;
     record_view_free(&agent->view);
-    failsafe_free(&agent->failsafe);
     *agent = (struct sim_agent){.part = {.up = true, .generation = generation}};
-    later(host, &agent->part, 1000, renew);
+    later(host, &agent->part, 1000, keep_lease);
     later(host, &agent->part, 2000, report);
 }
 
@@ -535,6 +468,8 @@ static void manager_sees(struct host *host, const struct request *request)
     store_view_copy(&manager->view, &request->view);
     if (manager_observe(&manager->core, &manager->view, host_clock(host)))
         abort();
+    for (int i = 0; world->failsafe && i < world->host_count; i++)
+        manager_confirm(&manager->core, world->hosts[i].name, host->heartbeat.promises[i]);
     if (strcmp(manager->view.manager.instance, manager->instance) != 0) {
         if (world->events.now >= manager->takes_over_at)
             take_over(host);
@@ -600,6 +535,8 @@ void host_power_off(struct host *host)
 {
     struct world *world = host->world;
     host->up = false;
+    heartbeat_end(host);
+    memset(host->heartbeat.promises, 0, sizeof(host->heartbeat.promises));
     agent_kill(host);
     manager_kill(host);
     for (int i = 0; i < PROCESSES; i++)
@@ -611,6 +548,8 @@ void host_power_off(struct host *host)
 
 static struct part *part_of(struct host *host, enum request_kind kind)
 {
+    if (kind == REQUEST_RENEWAL)
+        return &host->heartbeat.part;
     return kind == REQUEST_READ_MANAGER || kind == REQUEST_MANAGER || kind == REQUEST_MANAGER_TAKE
                ? &host->manager.part
                : &host->agent.part;
@@ -633,7 +572,7 @@ static void deliver(struct host *host, struct request *request)
         arbiter_sees(host, request);
         break;
     case REQUEST_RENEWAL:
-        renewal_answered(host, request);
+        heartbeat_answered(host, request);
         break;
     case REQUEST_REGISTER:
         host->agent.committing_status = false;

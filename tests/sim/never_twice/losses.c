@@ -58,6 +58,12 @@ static void go_back(void *owner, uint64_t argument)
     losses->last_kept = state->revision;
     store_view_copy(&world->store, state);
     world->revision = state->revision;
+    // One host's ferryd hangs, so only its heartbeat could notice the loss. Others saw nothing of
+    // it.
+    if (world->failsafe || world->machines[0].no_ha || !sim_random_chance(&losses->random, 500000))
+        return;
+    world->hosts[0].agent.part.paused_until = world->events.now + 20 * SIM_SECOND;
+    manager_kill(&world->hosts[0]);
 }
 
 void losses_begin(struct world *world, uint64_t seed)
@@ -206,11 +212,19 @@ bool losses_excuse(const struct world *world, int machine)
     return world->machines[machine].no_ha && world->losses && world->losses->taken_before[machine];
 }
 
+bool losses_have_taken(const struct host *host, const struct request *renewal,
+                       const struct sim_target *target)
+{
+    return target->number && renewal->branch > target->branch &&
+           target->owner_mod > host->world->losses->last_kept;
+}
+
 bool losses_accept(struct host *host, struct request *request)
 {
     struct world *world = host->world;
     struct sim_losses *losses = world->losses;
-    if (!losses)
+    // Without ferryd the heartbeat renews at another member, which may notice nothing.
+    if (!losses || (request->kind == REQUEST_RENEWAL && heartbeat_is_alone(host)))
         return true;
     struct memory *memory = &losses->hosts[host->index];
     if (request->branch < memory->branch)
@@ -219,6 +233,7 @@ bool losses_accept(struct host *host, struct request *request)
         world_trace(world, "%s notices that the store has lost changes", host->name);
         host->retired = true;
         agent_kill(host);
+        heartbeat_end(host);
         manager_kill(host);
         world->retired++;
         note_loss(host, host->boots);

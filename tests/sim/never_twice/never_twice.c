@@ -43,8 +43,12 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
              excused = 0, moved = 0, limited = 0, restored = 0;
     uint64_t copies_deleted = 0, copies_kept = 0;
+    uint64_t without_ferryd = 0, revoked = 0, new_times = 0;
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
+        without_ferryd += world->without_ferryd;
+        revoked += world->revoked;
+        new_times += world->new_times;
         starts += world->starts;
         migrations += world->migrations;
         continued += world->continued;
@@ -88,6 +92,9 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
     tap_ok(&tap, step > 1 || (copies_deleted >= seeds / 50 && copies_kept >= seeds / 50),
            "%lu old copies of disks were deleted, and %lu times a file with other data was kept",
            copies_deleted, copies_kept);
+    tap_ok(&tap, without_ferryd > seeds && revoked > seeds / 20 && new_times > seeds / 4,
+           "%lu deadlines without ferryd, %lu revoked leases, %lu changes of the times",
+           without_ferryd, revoked, new_times);
     tap_ok(&tap, limited > seeds / 2 && (restored > seeds / 40 || world->old_reads),
            "%lu deadlines were lifted and came back, %lu restores", limited, restored);
     tap_ok(

@@ -108,6 +108,7 @@ static void restores_restore(void *owner, uint64_t argument)
         struct host *host = &world->hosts[i];
         host->retired = true;
         agent_kill(host);
+        heartbeat_end(host);
         manager_kill(host);
         sim_events_add(&world->events,
                        sim_random_between(&world->plans, 1, i ? 3 * SIM_SECOND : 40 * SIM_SECOND),

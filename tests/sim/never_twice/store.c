@@ -215,6 +215,10 @@ static enum change_outcome commit(struct world *world, const struct change *chan
         const struct change_put *put = &change->puts[i];
         if (put->key.kind != RECORD_HOST_STATUS || world->store.settings.held)
             continue;
+        const struct host_entry *host = record_view_host(&world->store, put->key.name);
+        if (host && !put->value.host_status.fenced &&
+            put->value.host_status.incarnation == host->status.incarnation)
+            continue; // a revocation, or its end
         world->fences += put->value.host_status.fenced;
         judge_fence(world, put->key.name); // a registration ends the last incarnation, too
     }

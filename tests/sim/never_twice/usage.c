@@ -266,7 +266,9 @@ void usage_judge(struct world *world)
         judge_order(world, m);
         // An operator may declare a machine without a deadline dead long after it was last seen. If
         // a host is lost while its machines run on confirmations, the store knows nothing of these.
-        if (world->usage.exact && !world->machines[m].no_ha && !world->lifts && !world->failsafe)
+        // Nor does it know which deadline a host had while the times changed.
+        if (world->usage.exact && !world->machines[m].no_ha && !world->lifts && !world->failsafe &&
+            !world->new_times)
             judge_times(world, m);
         world->counted += world->usage.machines[m].count;
     }

@@ -213,6 +213,7 @@ static void one_fault(struct world *world)
         world_trace(world, "%s is suspended for %lu ms", host->name, pause / 1000);
         pause_part(world, &host->agent.part, pause);
         pause_part(world, &host->manager.part, pause);
+        pause_part(world, &host->heartbeat.part, pause);
         pause_processes(world, host->index, pause, true);
         break;
     case 8:
@@ -419,6 +420,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         create(world, i);
     }
     store_begin(world, seed);
+    heartbeat_begin(world, seed);
     losses_begin(world, seed);
     for (int i = 0; i < world->host_count; i++) {
         struct host *host = &world->hosts[i];
@@ -557,7 +559,7 @@ void world_free(struct world *world)
     tenants_free(world);
     for (int i = 0; i < HOSTS; i++) {
         record_view_free(&world->hosts[i].agent.view);
-        failsafe_free(&world->hosts[i].agent.failsafe);
+        failsafe_free(&world->hosts[i].heartbeat.failsafe);
         record_view_free(&world->hosts[i].manager.view);
         manager_free(&world->hosts[i].manager.core);
     }

@@ -34,11 +34,30 @@ struct sim_agent {
     bool registered, reading, committing_status;
     struct agent_self self;
     struct registration registration;
-    struct renewal renewal;
-    struct failsafe failsafe;
-    bool renewing;
-    uint32_t renewal_number;
+    struct renewal renewal;          // as the heartbeat has reported it
+    struct settings_record settings; // of its registration
+    uint64_t last_seen;              // of the renewal before that
+    uint64_t read_at, starts_until;  // see host_lease_learn()
+    unsigned branch;                 // of the store, for `view`
     struct agent_machine machines[MACHINES];
+};
+
+struct sim_heartbeat {
+    struct part part;
+    unsigned place; // of the agent that has started it
+    struct renewal renewal;
+    bool renewing, drops_outcome;
+    uint64_t sent, promises[HOSTS]; // the shared page
+    // From the agent.
+    struct failsafe failsafe;
+    struct lease_times times;
+    uint64_t least_incarnations[HOSTS];
+    struct sim_target {
+        int process;
+        uint32_t number; // of that process; 0: none
+        uint64_t epoch, owner_mod;
+        unsigned branch;
+    } targets[MACHINES];
 };
 
 struct sim_manager {
@@ -73,6 +92,7 @@ struct host {
     uint64_t clock_offset;
     int64_t ppm;
     struct sim_agent agent;
+    struct sim_heartbeat heartbeat;
     struct sim_manager manager;
 };
 
@@ -222,6 +242,7 @@ enum focus { FOCUS_MIXED, FOCUS_SWITCH, FOCUS_START, FOCUS_FENCE, FOCUS_COUNT };
 enum mishap {
     MISHAP_NONE,
     MISHAP_ELECTIONS,
+    MISHAP_DEAD_FERRYD,
     MISHAP_ONE_LINK,
     MISHAP_MOST_LINKS,
     MISHAP_ALL_LINKS,
@@ -248,7 +269,9 @@ struct world {
     bool restores; // the cluster is restored from `backup`
     struct record_view backup;
     enum mishap mishap;
-    struct sim_random plans; // for these
+    struct sim_random plans;                     // for these
+    struct sim_random beats;                     // for heartbeat.c
+    uint64_t without_ferryd, revoked, new_times; // how often these have happened
     struct sim_events events;
     struct sim_random random, faults, places, disks;
     struct record_view store;
@@ -305,8 +328,6 @@ void store_client_change(struct world *world, const struct change *change);
 // hosts.c
 void host_boot(struct host *host);
 void host_power_off(struct host *host);
-// Sends the present deadline to the host's processes.
-void host_forward_deadline(struct host *host);
 // Called after the run.
 void hosts_forget_answers(struct world *world);
 void agent_begin(struct host *host);
@@ -335,6 +356,20 @@ sim_time harm_begin(struct world *world);
 void harm_judge_pause(const struct process *process);
 // An agent ends a process because of these records.
 void harm_judge_end(const struct process *process, const struct machine_entry *entry);
+
+// heartbeat.c
+void heartbeat_begin(struct world *world, uint64_t seed);
+// The agent starts the heartbeat if necessary, and reads its report.
+void heartbeat_supervise(struct host *host);
+// These pass on what the agent knows now.
+void heartbeat_grant(struct host *host);
+void heartbeat_set_view(struct host *host);
+void heartbeat_set_targets(struct host *host);
+void heartbeat_end(struct host *host);
+// Whether ferryd is dead or hangs.
+bool heartbeat_is_alone(const struct host *host);
+void heartbeat_answered(struct host *host, const struct request *request);
+void heartbeat_send_deadline(struct host *host);
 
 // own_disks.c
 // The only host where the machine may start, or NULL.
@@ -377,6 +412,9 @@ void losses_committed(struct world *world);
 void losses_restart(struct host *host);
 // The store gets a request. Returns false if the host doesn't send it, because it takes no machine.
 bool losses_send(struct host *host, struct request *request);
+// Whether the store that has carried out a renewal has lost the target's owner record.
+bool losses_have_taken(const struct host *host, const struct request *renewal,
+                       const struct sim_target *target);
 // Whether hosts refuse an operator's fence, because it could rest on a lost change.
 bool losses_refuse_fence(const struct world *world);
 // An answer has arrived. Returns false if the host doesn't take it.
