@@ -278,6 +278,9 @@ static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err
         heartbeat_link_end(&lease->link);
         return error_set(err, ENOMEM, "out of memory");
     }
+    // The heartbeat can connect meanwhile. The next exchange notices if it has ended.
+    host_lease_send_certificates(lease);
+    heartbeat_link_exchange(&lease->link);
     // A successor goes on with the last deadline, so it needs no store for that.
     if (host_lease_is_granted(lease))
         host_lease_send_grant(lease);

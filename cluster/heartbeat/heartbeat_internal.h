@@ -37,6 +37,7 @@ struct heartbeat {
     // Only for the renewer.
     struct record_client records;
     char tls_paths[HEARTBEAT_TLS_FILES][32];
+    bool has_connected;      // before its first grant
     uint64_t left_relay_for; // the last deadline for which a silent relay was given up
 };
 

@@ -146,7 +146,7 @@ static void renewer_renew(struct heartbeat *heartbeat)
              outcome == CHANGE_COMMITTED ? "" : err.message);
     if (outcome == CHANGE_COMMITTED && unverified.owner_mod)
         heartbeat->verified = unverified.owner_mod;
-    if (outcome == CHANGE_REFUSED)
+    if (outcome == CHANGE_REFUSED && !state->setup.client_host)
         record_client_close(records);
     if (outcome == CHANGE_UNKNOWN)
         renewer_leave_silent_relay(heartbeat);
@@ -176,11 +176,26 @@ static void renewer_await_fence(struct heartbeat *heartbeat)
         heartbeat->state.renewal.over = true;
 }
 
+// When many client hosts start at once, a handshake can take longer than a lease. So the heartbeat
+// connects while ferryd registers the host, and not afterwards.
+static void renewer_connect_early(struct heartbeat *heartbeat)
+{
+    struct error err;
+    uint64_t revision;
+    heartbeat->state.renewal.times.timeout_ns = NSEC_PER_SEC; // until the grant
+    renewer_update_client(heartbeat);
+    pthread_mutex_unlock(&heartbeat->lock);
+    heartbeat->has_connected = record_client_revision(&heartbeat->records, &revision, &err) == 0;
+    pthread_mutex_lock(&heartbeat->lock);
+}
+
 // Returns the time for the next step.
 static uint64_t renewer_step(struct heartbeat *heartbeat)
 {
     const uint64_t time_of_day = clock_realtime_ns(), began = clock_boottime_ns();
     struct renewal *renewal = &heartbeat->state.renewal;
+    if (!renewal->incarnation && heartbeat->state.setup.client_host && !heartbeat->has_connected)
+        renewer_connect_early(heartbeat);
     if (!renewal->incarnation || renewal->over)
         return began + NSEC_PER_SEC;
     // One renewal reports that ferryd is gone, so that the host gets no machines until its fence.

@@ -333,6 +333,8 @@ bool record_view_may_fence(const struct record_view *view, const struct host_ent
         return false;
     if (by == host)
         return false; // a host doesn't ask itself
+    if (!host->renewal.mod)
+        return true; // confirmations only extend the deadline of a renewal
     // Each view in which a host finds itself registered has the hosts that were there before it.
     const uint64_t since = host_status_since(&by->status);
     return since <= seen || since < host_status_since(&host->status);
