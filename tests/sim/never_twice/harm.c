@@ -64,7 +64,8 @@ void harm_judge_end(const struct process *process, const struct machine_entry *e
 {
     struct world *world = process->world;
     const struct machine *machine = &world->machines[process->machine];
-    if (!process->has_memory || losses_happened(world))
+    // An agent that couldn't see the process has given it up.
+    if (!process->has_memory || process->overlooked || losses_happened(world))
         return;
     // After a stop, a declaration or a restore, the record keeps no epoch.
     bool is_needed = entry->tombstone.mod || entry->machine.desired != DESIRED_RUNNING ||

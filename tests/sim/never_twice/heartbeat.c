@@ -84,6 +84,8 @@ static void heartbeat_beat(void *owner, uint64_t generation)
         return;
     sim_events_add(&host->world->events, host->world->settings.renew_ns / 1000, heartbeat_beat,
                    host, generation);
+    if (renewal->deadline > host_clock(host) + host->world->store.settings.lease_ns)
+        world_fail(host->world, "%s has a deadline after the end of its lease", host->name);
     if (!part_runs(host, &heartbeat->part))
         return;
     if (!host->agent.part.up &&
@@ -114,7 +116,7 @@ void heartbeat_answered(struct host *host, const struct request *request)
     if (heartbeat->drops_outcome)
         return;
     for (int m = 0; m < MACHINES && outcome == CHANGE_COMMITTED; m++)
-        if (losses_have_taken(host, request, &heartbeat->targets[m]) && !IS_MUTANT(LOSS_RENEWED))
+        if (losses_have_taken(host, request, &heartbeat->targets[m]))
             outcome = CHANGE_REFUSED;
     if (IS_MUTANT(DEADLINE_FROM_REPLY))
         heartbeat->renewal.began = host_clock(host);
