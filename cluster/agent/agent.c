@@ -466,10 +466,12 @@ static bool target_is_over(const struct step *s)
            incarnation_is_over(&target->status, migration->target_incarnation);
 }
 
-static bool target_is_drained(const struct step *s)
+// A target without its ferryd starts no receiver, and no fence would end the wait for one.
+static bool target_takes_no_machines(const struct step *s)
 {
     const struct host_entry *target = record_view_host(s->view, s->owner->migration.target);
-    return target && target->host.draining;
+    return target && (target->host.draining ||
+                      (target->host.unattended && s->owner->migration.stage == MIGRATION_RESERVED));
 }
 
 // This host is the source of a migration, and the process is alive.
@@ -479,7 +481,8 @@ static enum agent_action step_source(struct step *s)
     bool started = strcmp(s->local->migration_id, migration->id) == 0;
     bool cancelled = strcmp(s->entry->machine.cancel_migration, migration->id) == 0;
     // Disks can take hours, and the guest has to shut down before its host does.
-    cancelled = cancelled || (migration->copies && host_is_stopping(s)) || target_is_drained(s);
+    cancelled =
+        cancelled || (migration->copies && host_is_stopping(s)) || target_takes_no_machines(s);
     switch (migration->stage) {
     case MIGRATION_RESERVED:
     case MIGRATION_INCOMING:

@@ -46,6 +46,16 @@ check "and cancels it" quiet on 1 cluster drain h3 --wait
 check "so the machine stays where it was" await is_resumed
 on 1 cluster undrain h3 >/dev/null
 
+echo agent-receives:kill >"$work/point3"
+create other --memory 16M --host h3 >/dev/null # so that the heartbeat keeps the lease
+on 1 vm migrate web --to h3 >/dev/null
+migration_is() { [ "$(machine_field web migration.stage)" = "$1" ]; }
+require "the target's ferryd crashes before it starts a receiver" await test ! -e "$work/point3"
+check "the migration doesn't wait for it" await migration_is aborted
+ferryd_kill 3
+ferryd_start 3
+await hosts_alive 3
+
 create large --memory 200M --host h1 >/dev/null
 ip netns exec "$net-3" nft add rule inet cut in tcp dport 7100-7163 reject with tcp reset
 check "a drain whose best target can't be reached" quiet on 1 cluster drain h2 --wait
