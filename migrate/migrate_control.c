@@ -198,10 +198,13 @@ static void ask_arbiter(struct migrate_control *mc, const char *role, const uint
                             arbiter_question_name(question)));
 }
 
-static void on_ask(void *opaque, enum arbiter_question question)
+static bool on_ask(void *opaque, enum arbiter_question question)
 {
     struct migrate_control *mc = opaque;
+    if (!control_has_subscribers(mc->control))
+        return false;
     ask_arbiter(mc, "source", migration_source_id(mc->source), question);
+    return true;
 }
 
 void migrate_control_ask(struct migrate_control *mc, enum arbiter_question question)

@@ -58,8 +58,8 @@ struct migration_listener {
     // The migration has ended, and migration_source_free() may be called.
     void (*done)(void *opaque, int result, const struct error *err);
     // For a managed machine: asks the arbiter. Called again until migration_source_decide()
-    // answers. On the main thread.
-    void (*ask)(void *opaque, enum arbiter_question question);
+    // answers. On the main thread. Returns false if the question has certainly reached nobody.
+    bool (*ask)(void *opaque, enum arbiter_question question);
     void *opaque;
 };
 

@@ -8,6 +8,8 @@
 #include "migrate/source_internal.h"
 #include "vmm/machine_lease.h"
 
+#define UNHEARD_LIMIT (3 * NSEC_PER_SEC) // how long a paused guest waits for a restart of ferryd
+
 // Reads the outcome from the target: 1 started, 0 not started (with its reason), or -errno.
 static int read_outcome(struct channel *channel, char *reason, size_t size)
 {
@@ -90,7 +92,7 @@ static int enter_phase(struct migration_source *s, enum phase phase, struct erro
 static void source_commit_ask_on_main(void *opaque)
 {
     struct migration_source *s = opaque;
-    s->listener.ask(s->listener.opaque, s->arbiter.question);
+    s->was_heard |= s->listener.ask(s->listener.opaque, s->arbiter.question);
 }
 
 // Repeats a question and waits a little longer for the answer than the last time.
@@ -138,6 +140,7 @@ static int ask_to_commit(struct migration_source *s, struct error *err)
     if (rc < 0)
         return rc; // the arbiter was not asked yet
     log_info("migration: asking the arbiter");
+    const uint64_t give_up = clock_monotonic_ns() + UNHEARD_LIMIT;
     uint64_t wait_ns = 0;
     while (may_go_on_asking(s)) {
         enum arbiter_decision decision = source_commit_ask(s, ARBITER_COMMIT, &wait_ns);
@@ -145,9 +148,12 @@ static int ask_to_commit(struct migration_source *s, struct error *err)
             return 0;
         if (decision == ARBITER_SOURCE)
             error_set(err, ECANCELED, "the cluster has cancelled the migration");
+        else if (!s->was_heard && clock_monotonic_ns() >= give_up)
+            error_set(err, ENOTCONN, "ferryd on the source's host wasn't running at the switch");
         else if (source_interruption(s, err) == 0 && check_target(s, err) == 0)
             continue;
-        return ask_to_abort(s, err);
+        // Only this question makes the arbiter give the machine to the target.
+        return s->was_heard ? ask_to_abort(s, err) : -err->code;
     }
     error_set(
         err, EOWNERDEAD,

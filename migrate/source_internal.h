@@ -75,6 +75,7 @@ struct migration_source {
     struct disk_sender *disk_sender;     // NULL without such disks
     bool was_running, frozen, disks_released, held;
     struct arbiter arbiter;
+    bool was_heard; // a question may have reached the arbiter
     atomic_bool abandoned;
     struct byte_writer state;
 

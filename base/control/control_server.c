@@ -1,5 +1,6 @@
 #include "base/control/control_server.h"
 
+#include <poll.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -8,6 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/control/control_subscribers.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -583,6 +585,16 @@ static json_t *time_now(void)
     size_t used = utc_format((uint64_t)now.tv_sec, "%Y-%m-%dT%H:%M:%S", text, sizeof(text));
     snprintf(text + used, sizeof(text) - used, ".%06ldZ", now.tv_nsec / 1000);
     return json_string(text);
+}
+
+bool control_server_has_subscribers(const struct control_server *server)
+{
+    for (const struct connection *c = server->connections; c; c = c->next) {
+        struct pollfd peer = {.fd = c->fd}; // `dead` is only set when a write fails
+        if (c->subscribed && !c->dead && !(poll(&peer, 1, 0) == 1 && (peer.revents & POLLHUP)))
+            return true;
+    }
+    return false;
 }
 
 void control_server_event(struct control_server *server, const char *event, json_t *data)

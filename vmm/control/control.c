@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/control/control_server.h"
+#include "base/control/control_subscribers.h"
 #include "base/text/hex.h"
 #include "devices/pvpanic.h"
 #include "vmm/control/console_hub.h"
@@ -509,6 +510,11 @@ void control_set_waiting(struct control *control, const char *reason)
 void control_event(struct control *control, const char *event, json_t *data)
 {
     control_server_event(control->server, event, data);
+}
+
+bool control_has_subscribers(const struct control *control)
+{
+    return control_server_has_subscribers(control->server);
 }
 
 void control_drain(struct control *control, void (*done)(void *opaque), void *opaque)

@@ -23,6 +23,8 @@ void control_add_service(struct control *control, struct control_service *servic
 void control_set_waiting(struct control *control, const char *reason);
 // Sends an event of another module. Takes ownership of `data`.
 void control_event(struct control *control, const char *event, json_t *data);
+// Whether an event that is sent now may reach a client.
+bool control_has_subscribers(const struct control *control);
 // NULL is allowed.
 void control_destroy(struct control *control);
 

@@ -19,7 +19,8 @@ begin() {
     dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
     mkdir -p "$trace"
     tests/machine/migrate/arbiter.py "$record" "$record.log" "$1" "$work/a/$name/control.sock" "$work/b/$name/control.sock" &
-    echo $! >>"$work/receivers"
+    arbiter=$!
+    echo "$arbiter" >>"$work/receivers"
     [ -z "$2" ] || export FERRY_FAILURE_POINT="$2"
     at a run "$name" "pattern size=256K" --disk "$disk" \
         --lease "uuid=$uuid,epoch=5,deadline=$(in_ms "${4:-60000}"),new-disks,trace=$trace" >/dev/null || return
@@ -89,6 +90,10 @@ silence() {
     [ "$(grep -c commit "$record.log")" -gt 2 ] || { echo "it didn't ask again"; return 1; }
     reinstate a 7 6 >"$work/output.$name" && runs a 7
 }
+# Nobody can have given the machine away, so it doesn't wait.
+arbiter_dies_before() {
+    begin plain "" "" && kill "$arbiter" && await gone "$arbiter" && migrate && await phase_is a "$name" failed && runs a 5
+}
 killed_while_asking() {
     begin deaf "" "" && migrate && await grep -q "source 5 commit" "$record.log" && at a ferry kill "$name" >/dev/null &&
         await [ -e "$work/a/$name/exit.json" ] || { echo "a kill waits for the arbiter"; return 1; }
@@ -115,6 +120,7 @@ start target_dies target-loaded
 start target_dies target-locked
 start silence # takes the minute of its leases
 start killed_while_asking
+start arbiter_dies_before
 start moved
 start called_off
 start cut_before_asking

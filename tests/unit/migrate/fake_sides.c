@@ -423,10 +423,11 @@ static void on_done(void *opaque, int result, const struct error *err)
 
 void (*on_source_ask)(struct source_side *side, enum arbiter_question question);
 
-static void source_asks(void *opaque, enum arbiter_question question)
+static bool source_asks(void *opaque, enum arbiter_question question)
 {
     ck_assert_ptr_nonnull(on_source_ask);
     on_source_ask(opaque, question);
+    return true;
 }
 
 void start_source(struct source_side *side, const struct channel_address *address, unsigned streams)
