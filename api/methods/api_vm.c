@@ -79,8 +79,9 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 
 static const char *machine_reason(const struct machine_entry *entry, const char *state)
 {
-    // The reason why it was pending is outdated once it is stopped.
-    bool stale = strcmp(state, "stopped") == 0 && strcmp(entry->state.state, "pending") == 0;
+    // The reason why it was pending or lost is outdated once it is stopped.
+    bool stale = strcmp(state, "stopped") == 0 && (strcmp(entry->state.state, "pending") == 0 ||
+                                                   strcmp(entry->state.state, "lost") == 0);
     return stale ? "" : entry->state.reason;
 }
 
