@@ -1,7 +1,9 @@
 #include "cluster/heartbeat/heartbeat.h"
 
+#include <linux/sockios.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -15,12 +17,21 @@
 
 enum { INPUT_LIMIT = 64 << 20 };
 
+bool heartbeat_has_unread_reports(const struct heartbeat *heartbeat)
+{
+    int unread = 0;
+    return ioctl(heartbeat->link, SIOCOUTQ, &unread) == 0 && unread;
+}
+
 // A report that doesn't fit into the socket is dropped. The next one has the whole state again.
 void heartbeat_send_report(struct heartbeat *heartbeat)
 {
-    if (heartbeat->link >= 0)
-        send(heartbeat->link, &heartbeat->state, sizeof(heartbeat->state),
-             MSG_DONTWAIT | MSG_NOSIGNAL);
+    if (heartbeat->link < 0)
+        return;
+    // Renewals that follow each other at once would each find a report that is still unread.
+    if (!heartbeat_has_unread_reports(heartbeat))
+        heartbeat->unread_since = 0;
+    send(heartbeat->link, &heartbeat->state, sizeof(heartbeat->state), MSG_DONTWAIT | MSG_NOSIGNAL);
 }
 
 void heartbeat_forward(struct heartbeat *heartbeat)

@@ -41,7 +41,8 @@ struct heartbeat {
     uint64_t left_relay_for; // the last deadline for which a silent relay was given up
 };
 
-// The caller of these two holds the lock.
+// The caller of these three holds the lock.
+bool heartbeat_has_unread_reports(const struct heartbeat *heartbeat);
 void heartbeat_send_report(struct heartbeat *heartbeat);
 // Sends the present deadline to the machines.
 void heartbeat_forward(struct heartbeat *heartbeat);

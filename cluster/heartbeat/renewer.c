@@ -1,9 +1,7 @@
 // The heartbeat's thread that renews the lease. Its functions are called with the lock, and release
 // it while they wait for the store.
-#include <linux/sockios.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/ioctl.h>
 
 #include "base/clock.h"
 #include "cluster/heartbeat/heartbeat_internal.h"
@@ -13,10 +11,9 @@
 static bool renewer_is_unattended(struct heartbeat *heartbeat)
 {
     const uint64_t now = clock_boottime_ns();
-    int unread = 0;
     if (heartbeat->link < 0)
         return true;
-    if (ioctl(heartbeat->link, SIOCOUTQ, &unread) || !unread)
+    if (!heartbeat_has_unread_reports(heartbeat))
         heartbeat->unread_since = 0;
     else if (!heartbeat->unread_since)
         heartbeat->unread_since = now;
