@@ -140,11 +140,16 @@ host_boot "$home"
 check "the host comes back" await host_state_is "$home" alive
 
 find_home "$ask"
+on "$ask" vm create pinned --host "h$home" --no-ha --kernel "$guest" --append test=idle --memory 16M --wait >/dev/null
 power_off "$home"
 check "its next host is lost as well" await machine_is n lost "$ask"
+on "$ask" vm stop pinned >/dev/null
 since=$(on "$ask" cluster status --format json | jq .revision)
 check "a person declares that host dead" quietly on "$ask" cluster declare-dead "h$home" --yes
 check "and it runs elsewhere" await is_elsewhere "$home"
+check "a machine that should stop is stopped now" await machine_is pinned stopped "$ask"
+check "and isn't said to run any more" test -z "$(machine_field pinned reason "$ask")"
+on "$ask" vm delete pinned >/dev/null
 check "that event is kept too" sh -c \
     "'$ferry' vm events --once --since $since --format json --runtime-dir '$work/run$ask' | grep -q declared-dead"
 host_boot "$home"
