@@ -51,7 +51,9 @@ def is_within(number, span):
 def explained_bits(register, number, subleaf):
     bits = 0
     for line in pathlib.Path(__file__).with_name("differences").read_text().splitlines():
-        if line and not line.startswith("#"):
+        if "intel" in sys.argv:
+            line = line.removeprefix("intel:")
+        if line and not line.startswith(("#", "intel:")):
             registers, where, mask, _reason = line.split(maxsplit=3)
             numbers, _, subleaves = where.partition(".")
             named = register in registers.replace("cpuid", "eax,ebx,ecx,edx").split(",")
