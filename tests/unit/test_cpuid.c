@@ -130,6 +130,9 @@ START_TEST(never_features_are_off)
     ck_assert_uint_eq(leaf(t, 0x40000001, 0)->eax,
                       1u << 0 | 1u << 1 | 1u << 3 | 1u << 5 | 1u << 6 | 1u << 24);
     ck_assert_uint_eq(leaf(t, 0x40000000, 0)->ebx, 0x4b4d564b);
+    ck_assert_uint_ne(leaf(t, 7, 0)->edx & 1u << 4, 0); // FSRM, which needs ERMS
+    ck_assert_int_eq(build(host, "host,-erms", 2, t, &err), 0);
+    ck_assert_uint_eq(leaf(t, 7, 0)->edx & 1u << 4, 0);
     free(host);
     free(t);
 }

@@ -321,6 +321,9 @@ static int cpuid_choose_features(const struct cpu_feature_set *offered,
         cpu_feature_put(f, chosen,
                         required || cpu_feature_is_in(f, &model->added) || (inherited && present));
     }
+    // Linux 6.1 hangs at boot if it finds FSRM without ERMS.
+    if (!cpuid_has(chosen, "erms"))
+        cpu_feature_put(cpu_feature_find("fsrm", strlen("fsrm")), chosen, false);
     if (!cpuid_has(chosen, "xsave"))
         chosen->words[CPU_D_1_EAX] = 0;
     if (!cpuid_has(chosen, "arch_capabilities"))
