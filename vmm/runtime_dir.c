@@ -44,7 +44,7 @@ static bool runtime_dir_is_in_use(const char *path)
 
 // logind deletes $XDG_RUNTIME_DIR at the user's logout, so that directory is the second choice. It
 // serves while machines run there, as those of version 0.2.0 do, and if another user has taken the
-// name in /tmp.
+// name in /tmp or /tmp is closed to this user.
 static int runtime_dir_path_of_user(char *out, size_t size)
 {
     char session[PATH_MAX];
@@ -53,8 +53,8 @@ static int runtime_dir_path_of_user(char *out, size_t size)
     int n = snprintf(out, size, "/tmp/ferry-%u", (unsigned)geteuid());
     if (!xdg || *xdg != '/' || snprintf(session, sizeof(session), "%s/ferry", xdg) >= PATH_MAX)
         return n;
-    bool is_taken = lstat(out, &st) == 0 && st.st_uid != geteuid();
-    return is_taken || runtime_dir_is_in_use(session) ? snprintf(out, size, "%s", session) : n;
+    bool unusable = lstat(out, &st) == 0 ? st.st_uid != geteuid() : access("/tmp", W_OK) != 0;
+    return unusable || runtime_dir_is_in_use(session) ? snprintf(out, size, "%s", session) : n;
 }
 
 static int runtime_dir_default_path(char *out, size_t size)

@@ -70,4 +70,7 @@ says "then the old host no longer has it" 1 "*no machine named*" on a ferry star
 chown 0 "$work/b/ferry-$user"
 check "a machine starts although another user has taken the name in /tmp" start b db
 says "and is found" 0 db=running list b
+check "the third host's machine ends" on c ferry kill web
+rm -r "$work/c/ferry-$user" && chmod 555 "$work/c"
+check "and starts although the user may not write to /tmp" on c ferry start web
 finish
