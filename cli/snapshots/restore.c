@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cli/access/daemon_access.h"
@@ -91,13 +92,22 @@ static int restore_in_cluster(const struct subcommand *command, const struct vm_
 
 // ---- ferry restore ----
 
+// Whether the argument has the form TENANT/NAME, and is no path in an existing directory.
+static bool restore_names_tenant(const char *argument)
+{
+    const char *slash = strchr(argument, '/');
+    auto_free char *tenant = slash ? strndup(argument, (size_t)(slash - argument)) : NULL;
+    return tenant && name_is_valid(tenant) && name_is_valid(slash + 1) && access(tenant, F_OK) != 0;
+}
+
 // Returns OPTIONS_GO if the first argument is no machine.
 static int restore_machine(const struct subcommand *command, struct restore_options *o,
                            char **arguments)
 {
     struct common_options *common = &o->granted.common;
     struct error err = {0};
-    if (access(arguments[0], F_OK) == 0 || !name_is_valid(arguments[0]))
+    if (access(arguments[0], F_OK) == 0 ||
+        !(name_is_valid(arguments[0]) || (arguments[1] && restore_names_tenant(arguments[0]))))
         return OPTIONS_GO;
     if (machine_access_find(command, common, arguments[0], &err))
         return command_fail(command, &err);
