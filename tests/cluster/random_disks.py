@@ -55,10 +55,12 @@ def wait_until(what, condition):
 
 
 class World:
-    def __init__(self, _options):
+    def __init__(self, options):
         self.log, self.machines = [], []
         self.detached, self.old = {}, {}  # {file: Disk}
-        self.hosts = Hosts(1, "--lease 8s --deadline 7s --stop 300ms --renew 1s", environment={"security": ""},
+        self.abandoned = set()  # the volumes and snapshots that h2 had when it left
+        lease = 50 if {"reboot", "leave", "restore_cluster"} <= set(options.without) else 8  # only these wait for its end
+        self.hosts = Hosts(1, f"--lease {lease}s --deadline {lease - 1}s --stop 300ms --renew 1s", environment={"security": ""},
                            options='$(mkdir "$work/all" "$work/own1" "$work/own2")' + self.pools(1))
         self.work = pathlib.Path(self.hosts.work)
         self.hosts.count = 2
@@ -299,6 +301,7 @@ class World:
         self.hosts.ferry(2, "cluster", "leave")
         wait_until("h2 has left", lambda: not self.hosts.ferryd(2))
         self.hosts.sh("power_off 2")
+        self.abandoned.update(self.work.glob("own2/*-????????*"))
         self.join()
 
     @operation(1)
@@ -345,11 +348,21 @@ class World:
         self.verify()
         self.erase(late)
 
+    def delete_abandoned(self):
+        """A host that has joined again may be deleting them, too."""
+        for file in filter(pathlib.Path.exists, self.abandoned):
+            if file.is_dir():
+                shutil.rmtree(file)
+            elif not file.suffix:
+                self.hosts.ferry(1, "disk", "rm", f"own:{file.name}", "--host", "h2")
+        return not any(file.exists() for file in self.abandoned)
+
     def finish(self):
         for machine in list(self.machines):
             self.erase(machine)
         self.verify()
-        wait_until("the machines' volumes are gone", lambda: not list(self.work.glob("own?/*-????????*")))
+        wait_until("the machines' volumes are gone", lambda: set(self.work.glob("own?/*-????????*")) <= self.abandoned)
+        wait_until("the abandoned files are deleted", self.delete_abandoned)
         for file in {*self.detached, *self.old}:
             if file.exists():
                 self.delete_file(file)
