@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/early_start.h"
 #include "host/pools/pools.h"
@@ -169,8 +170,10 @@ int preparation_remove(struct preparation *preparation, struct local_machines *m
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
                      const struct machine_entry *entry, struct error *err)
 {
-    return preparation_remove(preparation, machines, entry->uuid,
-                              describe_removal(machines, entry->tombstone.files), err);
+    json_t *removal = describe_removal(machines, entry->tombstone.files);
+    if (strncmp(entry->tombstone.reason, TOMBSTONE_DEPARTED, strlen(TOMBSTONE_DEPARTED)) == 0)
+        json_object_set_new(removal, "departed", json_true());
+    return preparation_remove(preparation, machines, entry->uuid, removal, err);
 }
 
 // It has ended.

@@ -106,7 +106,7 @@ bool departure_settle(const struct machine_entry *entry, enum handover_decision 
         return false;
     if (decision == HANDOVER_TO_TARGET) {
         struct tombstone_record *tombstone = change_add_tombstone(change, entry, false);
-        snprintf(tombstone->reason, sizeof(tombstone->reason), "it has migrated to '%s'",
+        snprintf(tombstone->reason, sizeof(tombstone->reason), TOMBSTONE_DEPARTED "'%s'",
                  migration->target);
         return true;
     }

@@ -282,6 +282,21 @@ int cluster_disk_make(json_t *description, cluster_image_source *source, struct 
 
 // ---- after the machine's deletion ----
 
+// The other cluster has only what a migration has copied, and so no detached or diverged disk.
+static int cluster_disk_may_remove_departed(const char *path, const struct uuid *machine,
+                                            struct error *err)
+{
+    struct disk_evidence found;
+    if (managed_disk_is_file(&(struct disk_config){.path = (char *)path})) {
+        disk_epoch_examine(path, &found);
+        bool is_copy = found.copy == DISK_COPY_INCOMPLETE || (found.copy && !found.has_changed);
+        if (found.status != DISK_EVIDENCE_UNCLAIMED && !is_copy)
+            return error_set(err, EPERM, "'%s' has data that hasn't migrated with the machine",
+                             path);
+    }
+    return volumes_may_remove(path, machine, err);
+}
+
 int cluster_disk_remove(json_t *made, struct error *err)
 {
     struct uuid uuid;
@@ -291,11 +306,14 @@ int cluster_disk_remove(json_t *made, struct error *err)
         return error_set(err, EINVAL, "'%s' is not a UUID", machine ? machine : "");
     struct disk_expectation expected;
     disk_expectation_from_json(&expected, json_object_get(made, "expected"));
+    pool_may_remove *may_remove = json_is_true(json_object_get(made, "departed"))
+                                      ? cluster_disk_may_remove_departed
+                                      : volumes_may_remove;
     int r = cluster_snapshots_remove_all(json_object_get(made, "disks"), &uuid, err);
     if (!r && directory)
-        r = pool_remove_directory(directory, &uuid, volumes_may_remove, err);
+        r = pool_remove_directory(directory, &uuid, may_remove, err);
     if (!r)
-        r = volumes_remove(json_object_get(made, "pools"), &uuid, err);
+        r = volumes_remove(json_object_get(made, "pools"), &uuid, may_remove, err);
     if (!r)
         r = volumes_remove_leftovers(json_object_get(made, "copies"), &expected, err);
     // whatever can't be removed

@@ -202,7 +202,8 @@ int volumes_clear_for_arrival(const struct disk_config *disk,
     return r ? r : disk_files_delete_managed(disk->path, &facts, err);
 }
 
-int volumes_remove(const json_t *pools, const struct uuid *machine, struct error *err)
+int volumes_remove(const json_t *pools, const struct uuid *machine, pool_may_remove *may_remove,
+                   struct error *err)
 {
     const json_t *object;
     size_t i;
@@ -211,7 +212,7 @@ int volumes_remove(const json_t *pools, const struct uuid *machine, struct error
         struct pool pool = {0};
         int r = pool_from_json(object, &pool, err);
         if (!r)
-            r = pool.type->remove(&pool, machine, volumes_may_remove, err);
+            r = pool.type->remove(&pool, machine, may_remove, err);
         result = r ? r : result; // the other pools all the same
     }
     return result;

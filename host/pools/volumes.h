@@ -6,6 +6,7 @@
 
 #include "base/error.h"
 #include "host/disks/disk_evidence.h"
+#include "host/pools/pools.h"
 #include "vmm/config/machine_config.h"
 
 // Gives each disk "POOL:SIZE" a new volume's name, POOL:NAME-1f2e3d4c. `name` is the machine's.
@@ -17,7 +18,8 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
 int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
                  struct error *err);
 // Removes those whose names ferry has chosen for this machine, from a list of pools.
-int volumes_remove(const json_t *pools, const struct uuid *machine, struct error *err);
+int volumes_remove(const json_t *pools, const struct uuid *machine, pool_may_remove *may_remove,
+                   struct error *err);
 // Prints a line for each pool of a host's facts, as soon as it is known:
 // {"name", "size", "free"} or {"name", "error"}.
 void volumes_print_space(const json_t *facts);

@@ -97,9 +97,13 @@ agree 2 berlin far
 
 # ---- there and back ----
 
+on 1 snapshot shop first --disks-only >/dev/null
+on 1 disk export shop/disk0 "$work/before" --snapshot first >/dev/null
 check "the machine migrates to paris" migrates shop 1 paris:
 check "where it finds all that it has written" await works berlin/shop 2
 check "and its read-only disk" cmp -s "$work/seed" "$work"/pool2/shop-*/seed.iso
+on 2 disk export berlin/shop/disk0 "$work/after" --snapshot first >/dev/null
+check "and its snapshot" cmp -s "$work/before" "$work/after"
 check "berlin has nothing of it any more" await is_empty 1
 introduce 1 berlin 2 paris
 agree 1 paris near
@@ -109,6 +113,7 @@ check "paris has nothing of it any more" await is_empty 2
 check "it was started only once" test "$(starts)" = 1
 on 1 vm restart paris/shop --wait >"$work/output" 2>&1
 check "it can start again, from its copied disks" await works paris/shop 1
+check "and from its snapshot" quiet on 1 restore paris/shop first --yes
 on 1 vm delete paris/shop --wait >"$work/output" 2>&1
 check "and its deletion removes them" await is_empty 1
 
@@ -147,7 +152,20 @@ on 1 vm delete forced >/dev/null
 has_only() { [ "$(on "$1" vm ls --all --format json | jq -r '.[].name')" = "$2" ] && [ "$(ls "$work/pool$1" | grep -vc "^$2-")" = 0 ]; }
 check "berlin has only that one" await has_only 1 stays
 check "and paris only the other" await has_only 2 goes
-check "all have kept their memory" test "$(starts)" = 5
+check "all have kept their memory" test "$(starts)" = 6
+
+# ---- what doesn't migrate ----
+
+create lean --disk near:1M
+detached=$(on 1 vm show lean --format json | jq -r '.description.disks[1].path')
+on 1 kill lean >/dev/null
+on 1 vm stop lean --wait >/dev/null
+on 1 vm set lean --remove disk1 >/dev/null
+on 1 vm start lean --wait >/dev/null
+check "a machine with a detached disk migrates" migrates lean 1 paris:
+check "berlin deletes the machine" await not quiet on 1 vm show lean
+check "and keeps that disk until an operator deletes it" quiet on 1 disk rm "$detached" --host h1
+check "then nothing is left" await has_only 1 stays
 
 check "no machine ran twice" check_traces
 passing || sed 's/^/# /' "$work/output" "$work/trace_report"
