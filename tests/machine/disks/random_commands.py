@@ -1,0 +1,775 @@
+#!/usr/bin/env python3
+# test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure
+# test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 1000 --runs 100 --file-system ext4
+# test[xfs]: soak kvm namespaces cpu limit=3600 -- --seed 2000 --runs 100 --file-system xfs
+"""The model of disks: every command that touches a disk, in random order, on hosts without a cluster. The rules:
+
+- Each disk and each snapshot has the model's contents, until the user deletes it.
+- A command that fails has changed nothing.
+- No file of the user changes, except by the guest, or by a restore, a resize or a return of that disk.
+- When all is removed, nothing is left.
+- A refusal needs a reason that the model knows.
+
+A new feature that touches disks adds its operations here (docs/internals/testing.md).
+"""
+
+import collections
+import contextlib
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
+# pylint: disable=wrong-import-position
+import model
+from disk_guest import SECTOR, Guest, fill, read_disk, summary
+from model import Inapplicable, Wrong, operation
+from single_hosts import ROOT, WAIT_SECONDS, Host, wait_until
+
+MACHINES = ("m1", "m2", "m3")
+SNAPSHOTS = ("s1", "s2", "s3")
+FILES = ("f1", "f2", "f3", "f4", "f5")
+IMAGES = ("i1", "i2")
+DISK_LIMIT = 4
+IMAGE_DISK_SIZE = 192 << 10
+OWNER = 4321
+
+
+class Disk:
+    """One copy of a disk. Copies that migrations have made share their `lineage`."""
+
+    def __init__(self, data, image=None, lineage=None):
+        self.data, self.image, self.lineage = bytearray(data), image, lineage or object()
+        self.path = self.base = None  # as `ferry inspect` has them
+        self.former_files = {}  # {Host: UserFile}
+
+    def __str__(self):
+        return "/".join(self.path.split("/")[-2:])
+
+
+class UserFile(Disk):
+    """A file that the user has made or named."""
+
+    def __init__(self, path, data):
+        super().__init__(data)
+        self.path, self.links, self.owner = path, [], None
+        self.away = None  # the machine that has taken the disk to another host
+        self.diverged = False
+
+
+Attachment = collections.namedtuple("Attachment", "disk read_only")
+# `disks` is {ID: Attachment}, and `contents` is {ID: bytes} of the writable ones.
+Snapshot = collections.namedtuple("Snapshot", "disks contents has_memory")
+
+
+class Machine:
+    """A machine, or what it has left on a former host."""
+
+    def __init__(self, name, host, identity=None):
+        self.name, self.host, self.identity = name, host, identity or object()
+        self.saved, self.live = {}, None  # {ID: Attachment}, for the next start and while it runs
+        self.snapshots, self.detached, self.has_left = {}, [], False
+
+    def __str__(self):
+        return f"{self.host}/{self.name}"
+
+    @property
+    def runs(self):
+        return self.live is not None
+
+    @property
+    def disks(self):
+        return self.live if self.runs else self.saved
+
+    @property
+    def guest(self):
+        return Guest(self.host.runtime / self.name)
+
+    def writable(self):
+        return [disk_id for disk_id, (_, read_only) in self.disks.items() if not read_only]
+
+    def attached(self):
+        return {disk for disks in (self.saved, self.disks) for disk, _ in disks.values()}
+
+    def known_disks(self):
+        in_snapshots = {disk for snapshot in self.snapshots.values() for disk, _ in snapshot.disks.values()}
+        return self.attached() | set(self.detached) | in_snapshots
+
+    @contextlib.contextmanager
+    def changing_disks(self):
+        """A disk that drops out of the machine meanwhile is detached, and has to stay."""
+        before = self.attached() | set(self.detached)
+        yield
+        self.detached = [disk for disk in before - self.attached() if not isinstance(disk, UserFile)]
+
+    def end(self):
+        with self.changing_disks():
+            self.live = None
+
+
+def random_contents(dice):
+    """Data, a hole and data again, of a size that is seldom a multiple of a block. The first sector is a boot sector."""
+    hole = bytes(dice.choice([0, 8, 136]) * SECTOR)
+    return bytes(510) + b"\x55\xaa" + dice.randbytes(dice.randrange(8, 40) * SECTOR) + hole + dice.randbytes(9 * SECTOR)
+
+
+def lineages(disks):
+    return {disk_id: (disk.lineage, read_only) for disk_id, (disk, read_only) in disks.items()}
+
+
+def compare(what, found, wanted):
+    if found != wanted:
+        sectors = [at // SECTOR for at in range(0, len(wanted), SECTOR) if found[at:at + SECTOR] != wanted[at:at + SECTOR]]
+        raise Wrong(f"{what} has wrong contents\n{len(found)} bytes for {len(wanted)}, wrong sectors: {sectors[:8]}")
+
+
+class Hosts:
+    """The hosts, what the model knows of them, and the comparison of both."""
+
+    def __init__(self, options):
+        self.work = pathlib.Path(tempfile.mkdtemp(prefix="model."))
+        self.hosts = [Host(f"h{n}", self.work, options.programs.resolve(), options.file_system) for n in (1, 2, 3)]
+        self.machines, self.log, self.touched = [], [], set()
+        self.files = {host: {} for host in self.hosts}
+        self.images = {host: set() for host in self.hosts}
+        self.kernel = shutil.copy(ROOT / "build/guest/testguest.elf", self.work / "guest")
+        for name in IMAGES:
+            (self.work / name).write_bytes(random_contents(model.Dice(name)))
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        for host in self.hosts:
+            host.power_off()
+        shutil.rmtree(self.work)
+
+    def note(self, host, text):
+        self.log.append(f"{host}$ {text}".replace(f"{host.home}/", "").replace(f"{self.work}/", ""))
+
+    def call(self, host, *words):
+        process = host.spawn("ferry", *words)
+        try:
+            output, errors = process.communicate(timeout=WAIT_SECONDS)
+        except subprocess.TimeoutExpired as error:
+            raise Wrong(f"ferry {words[0]} hangs") from error
+        return process.returncode, output, errors.strip().replace(f"{host.home}/", "")
+
+    def query(self, host, *words):
+        status, output, errors = self.call(host, *words, "--format", "json")
+        if status:
+            raise Wrong(f"ferry {' '.join(words)} fails: {errors}")
+        return json.loads(output)
+
+    def ferry(self, host, *words, must_refuse=None, may_refuse=None):
+        """Returns whether the command has succeeded. The keywords have the reason for a refusal, if there is one."""
+        self.note(host, " ".join(["ferry", *map(str, words)]))
+        before = self.stored_data() if must_refuse or may_refuse else None
+        status, _, errors = self.call(host, *words)
+        if not status and must_refuse:
+            raise Wrong(f"ferry {words[0]} succeeds, although {must_refuse}")
+        if not status:
+            return True
+        message = errors[max(0, errors.find("ferry")):]
+        if before is None or status not in (1, 2):
+            raise Wrong(f"refused without a reason, with status {status}: {message}")
+        self.log.append(f"    refused, because {must_refuse or may_refuse}: {message}")
+        if changed := before ^ self.stored_data():
+            raise Wrong(f"ferry {words[0]} has failed, but has changed files\n{sorted(changed)}")
+        return False
+
+    def stored_data(self):
+        """The hosts' files that are large enough to hold a disk's data. verify() compares their contents."""
+        return {(host.name, str(path.relative_to(host.outside(host.home)))) for host in self.hosts
+                for path in host.outside(host.home).rglob("*")
+                if path.suffix != ".json" and path.is_file() and path.stat().st_size >= 4096}
+
+    def machines_of(self, host):
+        return [machine for machine in self.machines if machine.host is host]
+
+    def pick_machine(self, dice, condition=lambda machine: True):
+        machine = dice.pick(machine for machine in self.machines if not machine.has_left and condition(machine))
+        self.touched.add(machine)
+        return machine
+
+    def others_with(self, disk, machine):
+        return [other for other in self.machines_of(machine.host) if other is not machine and disk in other.known_disks()]
+
+    def obstacles(self, machine, attachments, opens=True):
+        """The keywords of ferry() for a command that gives these disks to a machine."""
+        must = may = None
+        for disk, read_only in attachments:
+            if getattr(disk, "away", None):
+                may = "the disk has migrated to another host"
+                must = must if read_only or disk.away is machine else may
+            if any(held is disk and not (read_only and shared) for other in self.machines
+                   if other is not machine and other.runs for held, shared in other.live.values()):
+                must = may = "another machine has the disk open"
+        return {"must_refuse": opens and must, "may_refuse": may}
+
+    def described_disks(self, machine):
+        return {entry["id"]: entry for entry in self.query(machine.host, "inspect", machine.name)["disks"]}
+
+    def compare_files(self, what, host, disk):
+        try:
+            compare(what, read_disk(host.outside(disk.path), disk.base and host.outside(disk.base)), disk.data)
+        except FileNotFoundError as error:
+            raise Wrong(f"{what} has lost the file {error.filename.partition('/home/')[2]}") from error
+
+    def verify_description(self, machine):
+        described = self.described_disks(machine)
+        if {key: entry["read_only"] for key, entry in described.items()} != {key: a.read_only for key, a in machine.disks.items()}:
+            raise Wrong(f"{machine} has other disks than it should\n{list(described.values())}")
+        for disk_id, (disk, _) in machine.disks.items():
+            if not isinstance(disk, UserFile):
+                disk.path = described[disk_id]["path"]
+            elif described[disk_id]["path"] not in (disk.path, *disk.links):
+                raise Wrong(f"{machine} uses {described[disk_id]['path']} instead of the user's file {disk}")
+            disk.base = described[disk_id].get("base")
+
+    def listed_snapshots(self, machine):
+        return {entry["name"] for entry in self.query(machine.host, "snapshot", "ls", machine.name)}
+
+    def verify_machine(self, machine):
+        self.verify_description(machine)
+        wanted = {disk_id: summary(disk.data, read_only) for disk_id, (disk, read_only) in machine.disks.items()}
+        if machine.runs and (found := machine.guest.disks()) != wanted:
+            raise Wrong(f"the guest of {machine} reads something else\n{found} instead of {wanted}")
+        if machine.snapshots and (listed := self.listed_snapshots(machine)) != set(machine.snapshots):
+            raise Wrong(f"{machine} has other snapshots than it should\n{listed} instead of {set(machine.snapshots)}")
+
+    def verify_user_file(self, host, file):
+        self.compare_files(f"the user's file {file} on {host}", host, file)
+        status = host.outside(file.path).stat()
+        if file.owner and file.owner != (status.st_uid, status.st_mode):
+            raise Wrong(f"the user's file {file} has another owner or mode")
+        for link in map(host.outside, file.links):
+            if not link.exists() or not link.samefile(host.outside(file.path)):
+                raise Wrong(f"{link.name} is no longer a link to the user's file {file}")
+
+    def verify(self):
+        for machine in self.machines:
+            if machine in self.touched and not machine.has_left:
+                self.verify_machine(machine)
+            for disk in machine.detached:
+                self.compare_files(f"the detached disk {disk} of {machine}", machine.host, disk)
+            for disk in () if machine.has_left else machine.attached():
+                self.compare_files(f"the disk {disk} of {machine}", machine.host, disk)
+        self.touched.clear()
+        for host, files in self.files.items():
+            for file in files.values():
+                self.verify_user_file(host, file)
+
+
+class MachineOperations(Hosts):
+    def pick_host(self, dice):
+        """Prefers two of the hosts, so that machines meet each other and their old copies."""
+        return dice.choices(self.hosts, (6, 3, 1))[0]
+
+    def new_machine(self, dice, host):
+        if sum(not machine.has_left for machine in self.machines) >= len(MACHINES):
+            raise Inapplicable
+        return Machine(dice.pick(set(MACHINES) - {machine.name for machine in self.machines_of(host)}), host)
+
+    def make_file(self, dice, host, name):
+        file = self.files[host][name] = UserFile(f"{host.home}/{name}", random_contents(dice))
+        path, link = host.outside(file.path), dice.choice([None, None, "symlink", "hardlink"])
+        self.note(host, f"make {name}" + f" with a {link}" * bool(link))
+        path.write_bytes(file.data)
+        path.chmod(0o660)
+        with contextlib.suppress(OSError):  # a user namespace has only one user
+            os.chown(path, OWNER, OWNER)
+        file.owner = path.stat().st_uid, path.stat().st_mode
+        if link:
+            file.links.append(f"{file.path}.{link}")
+            getattr(host.outside(file.links[0]), f"{link}_to")(name if link == "symlink" else path)
+        host.sync()
+        return file
+
+    def choose_disk(self, dice, machine):
+        """Returns an Attachment of a file of the user, and the value for --disk. ferry creates some of the files."""
+        host, files = machine.host, self.files[machine.host]
+        name = dice.pick(set(FILES) - {os.path.basename(disk.path or "") for disk in machine.attached()})
+        read_only, create, overlay = dice.chance(0.8 if name == FILES[0] else 0.1), dice.chance(0.4), dice.chance(0.5)
+        if name not in files and create and not read_only:
+            base = overlay and (files.get("base") or self.make_file(dice, host, "base"))
+            file = UserFile(f"{host.home}/{name}", (base.data if base else b"").ljust(128 << 10, b"\0"))
+            return Attachment(file, False), f"{file.path},size=128K" + (f",base={base.path}" if base else "")
+        file = files.get(name) or self.make_file(dice, host, name)
+        path = dice.choice([file.path, *file.links])
+        return Attachment(file, read_only), path + ",ro" * read_only + f",base={file.base}" * bool(file.base)
+
+    def record_files(self, machine):
+        for disk in machine.attached():
+            if isinstance(disk, UserFile):
+                self.files[machine.host][os.path.basename(disk.path)] = disk
+
+    def booted(self, machine):
+        machine.live = dict(machine.saved)
+        self.touched.add(machine)
+        wait_until(machine.guest.has_booted, f"the boot of {machine}")
+
+    def created(self, machine):
+        """The contents of a seed are ferry's choice, but they have to stay."""
+        for disk_id, entry in self.described_disks(machine).items():
+            if entry["path"].endswith(f"/{machine.name}/seed.iso"):
+                machine.saved[disk_id] = Attachment(Disk(read_disk(machine.host.outside(entry["path"]))), True)
+        self.machines.append(machine)
+        self.record_files(machine)
+        self.booted(machine)
+
+    def run_options(self, machine):
+        return "--name", machine.name, "-d", "-k", self.kernel, "-a", "test=disks", "-m", "16M"
+
+    @operation(8, essential=True)
+    def run(self, dice):
+        machine, words = self.new_machine(dice, self.pick_host(dice)), []
+        if dice.chance(0.4):
+            image = dice.pick(IMAGES)
+            self.import_image(machine.host, image)
+            machine.saved["disk0"] = Attachment(Disk(read_disk(self.work / image).ljust(IMAGE_DISK_SIZE, b"\0"), image), False)
+            words = [image, "--no-wait", "--net", "none", "--disk-size", f"{IMAGE_DISK_SIZE >> 10}K"]
+        for number in range(len(machine.saved), dice.choice([1, 2])):
+            machine.saved[f"disk{number}"], value = self.choose_disk(dice, machine)
+            words += ["--disk", value]
+        if self.ferry(machine.host, "run", *words, *self.run_options(machine), **self.obstacles(machine, machine.saved.values())):
+            self.created(machine)
+
+    @operation(8, essential=True)
+    def start(self, dice):
+        machine = dice.pick(machine for machine in self.machines if not machine.runs)
+        if machine.has_left:
+            self.ferry(machine.host, "start", machine.name, must_refuse="the machine has migrated to another host")
+        elif self.ferry(machine.host, "start", machine.name, **self.obstacles(machine, machine.saved.values())):
+            self.booted(machine)
+
+    def kill(self, machine):
+        if machine.runs:
+            self.ferry(machine.host, "kill", machine.name)
+            machine.end()
+
+    @operation(5, essential=True)
+    def stop(self, dice):
+        self.kill(self.pick_machine(dice, lambda machine: machine.runs))
+
+    @operation(20, essential=True)
+    def write(self, dice):
+        machine = dice.pick(machine for machine in self.machines if machine.runs and machine.writable())
+        self.note(machine.host, f"the guest of {machine.name} writes")
+        for disk_id in machine.writable():
+            machine.guest.write(disk_id, machine.disks[disk_id].disk.data, dice)
+
+    @operation(5)
+    def add_disk(self, dice):
+        machine = self.pick_machine(dice, lambda machine: len(machine.attached()) < DISK_LIMIT)
+        lasts = (dice.chance(0.6) and machine.saved == machine.disks) or not machine.runs
+        attachment, value = self.choose_disk(dice, machine)
+        if not self.ferry(machine.host, *(["set"] if lasts else ["device", "add"]), machine.name, "--disk", value,
+                          **self.obstacles(machine, [attachment], opens=machine.runs)):
+            return
+        if len(new := set(self.described_disks(machine)) - set(machine.disks)) != 1:
+            raise Wrong(f"{machine} has {len(new)} new disks")
+        for disks in (machine.disks, machine.saved)[:1 + lasts]:
+            disks[min(new)] = attachment
+        if attachment.disk.away is machine:  # the machine has come back without that disk, and now takes the old copy
+            attachment.disk.away, attachment.disk.diverged = None, False
+        self.record_files(machine)
+
+    @operation(4)
+    def remove_disk(self, dice):
+        machine = self.pick_machine(dice)
+        disk_id, lasts = dice.pick(machine.disks), (dice.chance(0.6) and machine.saved == machine.disks) or not machine.runs
+        self.ferry(machine.host, *(["set", machine.name, "--remove"] if lasts else ["device", "remove", machine.name]), disk_id)
+        with machine.changing_disks():
+            for disks in (machine.disks, machine.saved)[:1 + lasts]:
+                disks.pop(disk_id, None)
+
+    @operation(2)
+    def resize(self, dice):
+        machine = self.pick_machine(dice, lambda machine: machine.runs)
+        disk_id = dice.pick(machine.writable())
+        data = machine.disks[disk_id].disk.data
+        data.extend(bytes(-len(data) % 4096 + 4096 * dice.randrange(1, 20)))
+        self.ferry(machine.host, "device", "resize", machine.name, disk_id, f"{len(data) >> 10}K")
+
+    def remove(self, machine):
+        self.kill(machine)
+        self.touched.add(machine)
+        if not self.ferry(machine.host, "rm", machine.name, must_refuse=machine.detached and "a detached disk would be lost",
+                          may_refuse=machine.has_left and "an old copy may have changed"):
+            self.ferry(machine.host, "rm", machine.name, "--yes")
+        self.machines.remove(machine)
+        for file in self.files[machine.host].values():
+            if file.away is machine:
+                file.away, file.diverged = None, False
+
+    @operation(2)
+    def rm(self, dice):
+        self.remove(dice.pick(self.machines))
+
+    @operation(2)
+    def edit_file(self, dice):
+        """Another program changes a file that no machine has open, and may put the file's time back."""
+        host = self.pick_host(dice)
+        open_disks = {disk for machine in self.machines if machine.runs for disk, _ in machine.live.values()}
+        file = dice.pick(file for name, file in self.files[host].items() if name in FILES and not file.base and file not in open_disks)
+        path, hidden = host.outside(file.path), dice.chance(0.5)
+        self.note(host, f"edit {file.path}" + ", and keep its time" * hidden)
+        before = path.stat()
+        fill(file.data, dice.randrange(1, 16), 1, dice.getrandbits(48))
+        with open(path, "r+b") as opened:
+            opened.write(file.data)
+        if hidden:
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        host.sync()
+        file.diverged = bool(file.away)
+
+    def import_image(self, host, image):
+        if image not in self.images[host]:
+            self.ferry(host, "image", "import", "-q", self.work / image, "--name", image)
+            self.images[host].add(image)
+
+    @operation(2)
+    def image_import(self, dice):
+        host = dice.pick(self.hosts)
+        self.import_image(host, dice.pick(set(IMAGES) - self.images[host]))
+
+    @operation(3)
+    def image_rm(self, dice):
+        host = self.pick_host(dice)
+        image = dice.pick(self.images[host])
+        used = {disk.image for machine in self.machines_of(host) for disk in machine.known_disks()}
+        if dice.chance(0.5):
+            self.ferry(host, "image", "prune")
+        else:
+            self.ferry(host, "image", "rm", image, may_refuse=image in used and "a disk was made from the image")
+        self.images[host] &= {entry.get("name") for entry in self.query(host, "image", "ls")}
+
+    @operation(2)
+    def disk_prune(self, dice):
+        self.ferry(self.pick_host(dice), "disk", "prune", *["--old"] * dice.chance(0.5))
+
+    @operation(2)
+    def disk_rm(self, dice):
+        machine = self.pick_machine(dice)
+        disk = dice.pick(machine.attached() | set(machine.detached))
+        in_snapshot = any(disk is kept for snapshot in machine.snapshots.values() for kept, _ in snapshot.disks.values())
+        if self.ferry(machine.host, "disk", "rm", disk.path, must_refuse=disk in machine.attached() and "a machine has the disk",
+                      may_refuse=in_snapshot and "a snapshot has the disk"):
+            machine.detached.remove(disk)
+
+    @operation(2)
+    def disk_ls(self, dice):
+        host = self.pick_host(dice)
+        self.note(host, "ferry disk ls")
+        listed = {(entry["machine"], entry["path"]): entry["state"] for entry in self.query(host, "disk", "ls")}
+        for machine in self.machines_of(host):
+            current = [] if machine.has_left else [disk for disk in machine.attached() if not isinstance(disk, UserFile)]
+            for state, disk in [("current", disk) for disk in current] + [("detached", disk) for disk in machine.detached]:
+                if (found := listed.get((machine.name, disk.path))) != state:
+                    raise Wrong(f"the {state} disk {disk} of {machine} is listed as {found}")
+
+
+class SnapshotOperations(MachineOperations):
+    def pick_snapshot(self, dice):
+        machine = self.pick_machine(dice, lambda machine: machine.snapshots)
+        name = dice.pick(machine.snapshots)
+        return machine, name, machine.snapshots[name]
+
+    @staticmethod
+    def present_state(machine, has_memory):
+        contents = {disk_id: bytes(machine.disks[disk_id].disk.data) for disk_id in machine.writable()}
+        return Snapshot(dict(machine.disks), contents, has_memory)
+
+    @operation(10)
+    def snapshot(self, dice):
+        machine = self.pick_machine(dice, Machine.writable)
+        name, has_memory = dice.pick(set(SNAPSHOTS) - set(machine.snapshots)), dice.chance(0.5) and machine.runs
+        if self.ferry(machine.host, "snapshot", machine.name, name, *["--disks-only"] * (not has_memory),
+                      **self.obstacles(machine, machine.disks.values(), opens=False)):
+            machine.snapshots[name] = self.present_state(machine, has_memory)
+
+    @operation(4)
+    def snapshot_rm(self, dice):
+        machine, name, _ = self.pick_snapshot(dice)
+        self.ferry(machine.host, "snapshot", "rm", machine.name, name, "--wait")
+        del machine.snapshots[name]
+
+    def restore_obstacle(self, machine, snapshot):
+        if not lineages(snapshot.disks) == lineages(machine.saved) == lineages(machine.disks):
+            return "the machine has other disks by now"
+        if any(self.others_with(disk, machine) for disk, read_only in machine.saved.values() if not read_only):
+            return "another machine has the disk, too"
+        return self.obstacles(machine, machine.saved.values())["may_refuse"]
+
+    def restored(self, machine, snapshot):
+        """ferry may keep or detach disks that were added since. All writable disks of the snapshot must be back."""
+        candidates = [*machine.detached, *machine.attached(), *self.files[machine.host].values()]
+        by_path = {path: disk for disk in candidates for path in (disk.path, *getattr(disk, "links", ()))}
+        was_writable = {disk for disks in (machine.saved, machine.disks) for disk, read_only in disks.values() if not read_only}
+        with machine.changing_disks():
+            machine.saved = {}
+            for disk_id, entry in self.described_disks(machine).items():
+                disk, read_only = by_path.get(entry["path"]), entry["read_only"]
+                if not disk and disk_id in snapshot.contents:  # a removed disk comes back in a new file
+                    disk = Disk(b"", snapshot.disks[disk_id].disk.image, snapshot.disks[disk_id].disk.lineage)
+                elif not disk:
+                    raise Wrong(f"after the restore, {machine} has the unknown disk {entry['path']}")
+                elif not read_only and disk not in was_writable:
+                    raise Wrong(f"the restore has made {disk} writable")
+                if disk_id in snapshot.contents:
+                    if disk.lineage is not snapshot.disks[disk_id].disk.lineage:
+                        raise Wrong(f"the restore has taken {disk} for another disk")
+                    disk.data[:] = snapshot.contents[disk_id]
+                machine.saved[disk_id] = Attachment(disk, read_only)
+            machine.live = dict(machine.saved) if snapshot.has_memory else None
+        if set(snapshot.contents) - set(machine.writable()):
+            raise Wrong(f"after the restore, {machine} lacks a disk of the snapshot")
+
+    def try_restore(self, machine, name, reason=None):
+        snapshot = machine.snapshots[name]
+        if self.ferry(machine.host, "restore", machine.name, name, "--yes",
+                      may_refuse=reason or self.restore_obstacle(machine, snapshot)):
+            self.restored(machine, snapshot)
+
+    @operation(8)
+    def restore(self, dice):
+        self.try_restore(*self.pick_snapshot(dice)[:2])
+
+    @operation(2)
+    def restore_without_a_file(self, dice):
+        machine, name, _ = self.pick_snapshot(dice)
+        needed = {disk.path if read_only else disk.base for disk, read_only in machine.disks.values()} - {None}
+        path = dice.pick(os.path.relpath(path, machine.host.home) for path in needed)
+        self.note(machine.host, f"hide {path} during the next command")
+        path = machine.host.outside(machine.host.home / path)
+        hidden = path.rename(f"{path}.hidden")
+        self.try_restore(machine, name, "a file is missing")
+        hidden.rename(path)
+        machine.host.sync()
+
+    @operation(2)
+    def restore_damaged(self, dice):
+        """The restore may only succeed if the damaged byte doesn't matter."""
+        machine, name, _ = self.pick_snapshot(dice)
+        directory = machine.host.outside(machine.host.data / "machines" / machine.name / "snapshots" / name)
+        path = directory / dice.pick(path.name for path in directory.glob("[0-9]*") if path.stat().st_size)
+        at = int(dice.random() * path.stat().st_size)
+        self.note(machine.host, f"change byte {at} of {name}/{path.name} during the next command")
+        with open(path, "r+b", buffering=0) as file:
+            byte = os.pread(file.fileno(), 1, at)
+            os.pwrite(file.fileno(), bytes([byte[0] ^ 1]), at)
+            self.try_restore(machine, name, "the snapshot is damaged")
+            os.pwrite(file.fileno(), byte, at)
+        machine.host.sync()
+
+    def copy_machine(self, machine, name, copy):
+        snapshot = machine.snapshots[name]
+        present = {disk.lineage: disk for disk in [*machine.detached, *machine.attached()]}
+        shared = [Attachment(present.get(disk.lineage, disk), True) for disk, read_only in snapshot.disks.values() if read_only]
+        lacks_one = any(disk not in machine.attached() for disk, _ in shared) and "the machine no longer has a read-only disk"
+        if not self.ferry(machine.host, "restore", machine.name, name, "--name", copy.name,
+                          may_refuse=lacks_one or self.obstacles(copy, shared)["may_refuse"]):
+            return
+        described = self.described_disks(copy)
+        for disk_id, (disk, read_only) in snapshot.disks.items():
+            disk = present.get(disk.lineage, disk)
+            if not read_only:
+                disk = Disk(snapshot.contents[disk_id], disk.image)
+            elif described.get(disk_id, {}).get("path") not in (disk.path, *getattr(disk, "links", ())):
+                disk = Disk(disk.data, disk.image)
+            copy.saved[disk_id] = Attachment(disk, read_only)
+        self.created(copy)
+
+    @operation(4)
+    def copy(self, dice):
+        machine, name, _ = self.pick_snapshot(dice)
+        self.copy_machine(machine, name, self.new_machine(dice, machine.host))
+
+    def read_exported(self, name):
+        subprocess.run(["qemu-img", "convert", "-O", "raw", name, "exported"], cwd=self.work, check=True)
+        (self.work / name).unlink()
+        return read_disk(self.work / "exported")
+
+    @operation(3)
+    def export_and_import(self, dice):
+        machine, name, snapshot = self.pick_snapshot(dice)
+        copy, archive = self.new_machine(dice, self.pick_host(dice)), self.work / "export.ova"
+        self.ferry(machine.host, "snapshot", "export", machine.name, name, archive)
+        contents = list(snapshot.contents.values())
+        size = len(contents[0]) + -len(contents[0]) % 4096
+        self.ferry(copy.host, "snapshot", "import", archive, "--no-wait", "--net", "none", "--disk-size", f"{size >> 10}K",
+                   *self.run_options(copy))
+        archive.unlink()
+        for number, data in enumerate([contents[0].ljust(size, b"\0"), *contents[1:]]):
+            copy.saved[f"disk{number}"] = Attachment(Disk(data), False)
+        self.created(copy)
+
+    @operation(2)
+    def disk_export(self, dice):
+        machine = self.pick_machine(dice)
+        name = dice.pick([*machine.snapshots] + [None] * (not machine.runs))
+        state = machine.snapshots[name] if name else self.present_state(machine, False)
+        disk_id = dice.pick(key for key, (_, read_only) in state.disks.items() if not read_only)
+        if self.ferry(machine.host, "disk", "export", f"{machine.name}/{disk_id}", self.work / "export.qcow2",
+                      *["--snapshot", name] * bool(name), **self.obstacles(machine, [state.disks[disk_id]] * (not name), False)):
+            compare(f"the export of {machine}/{disk_id}", self.read_exported("export.qcow2"), state.contents[disk_id])
+
+    @operation(1)
+    def snapshot_verify(self, dice):
+        machine, name, _ = self.pick_snapshot(dice)
+        self.ferry(machine.host, "snapshot", "verify", machine.name, name)
+
+
+class World(SnapshotOperations):
+    def waiting_files(self, machine, old):
+        """{ID: UserFile}: the files on the target that the machine's disks return to."""
+        files = {disk_id: disk.former_files.get(old.host) for disk_id, (disk, _) in machine.disks.items()}
+        return {disk_id: file for disk_id, file in files.items() if file and file.away is old}
+
+    def migration_obstacles(self, machine, old):
+        if old.identity is not machine.identity:
+            return {"must_refuse": "the target has another machine of that name"}
+        files = self.waiting_files(machine, old).values()
+        if any(file.diverged for file in files):
+            return {"must_refuse": "the copies of a disk have diverged"}
+        if any(self.others_with(file, old) for file in files):
+            return {"may_refuse": "another machine has the file that the disk returns to"}
+        return {} if machine.runs else self.obstacles(machine, machine.saved.values())
+
+    def migrated(self, machine, arrived):
+        files, described, disks = self.waiting_files(machine, arrived), self.described_disks(arrived), {}
+        by_path = {path: file for file in self.files[arrived.host].values() for path in (file.path, *file.links)}
+        for disk_id, (disk, read_only) in machine.disks.items():
+            same = read_only and by_path.get(described.get(disk_id, {}).get("path"))
+            copy = files.get(disk_id) or same or Disk(disk.data, disk.image, disk.lineage)
+            if disk_id in files:
+                copy.data[:], copy.away = disk.data, None
+            compare(f"the file {copy.path} that {arrived} uses", copy.data, disk.data)
+            copy.former_files = dict(disk.former_files)
+            if isinstance(disk, UserFile) and not read_only:
+                disk.away, copy.former_files[machine.host] = machine, disk
+            disks[disk_id] = Attachment(copy, read_only)
+        arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
+        removed = {f"{name}-old" for name, kept in arrived.snapshots.items() if machine.snapshots.get(name) is not kept}
+        arrived.snapshots = dict(machine.snapshots)
+        if removed:  # the user has removed them elsewhere, but a source can't make the target delete anything
+            self.ferry(arrived.host, "snapshot", "rm", "--wait", arrived.name, *sorted(removed))
+        with machine.changing_disks():
+            machine.saved, machine.live, machine.has_left = machine.disks, None, True
+        if arrived not in self.machines:
+            self.machines.append(arrived)
+        self.touched.add(arrived)
+
+    @operation(10)
+    def migrate(self, dice):
+        machine, target = self.pick_machine(dice), self.pick_host(dice)
+        if target is machine.host:
+            target = self.hosts[target is self.hosts[0]]
+        there = next((old for old in self.machines_of(target) if old.name == machine.name),
+                     Machine(machine.name, target, machine.identity))
+        obstacles = self.migration_obstacles(machine, there)
+        busy = dice.chance(0.5) and machine.runs and not obstacles and dice.pick(machine.writable() or [None])
+        if busy:
+            self.note(machine.host, f"the guest of {machine.name} keeps writing to {busy}")
+            machine.guest.begin_churn(busy)
+        if not self.ferry(machine.host, "migrate", machine.name, target.name,
+                          *(["--downtime", "10s"] if machine.runs else ["--offline"]), **obstacles):
+            return
+        left = machine.disks.get(busy)
+        self.migrated(machine, there)
+        if busy:
+            there.guest.end_churn(there.disks[busy].disk.data)
+        if busy and isinstance(left.disk, UserFile):  # only the file knows when the guest stopped writing to it
+            left.disk.data[:] = read_disk(machine.host.outside(left.disk.path), left.disk.base and machine.host.outside(left.disk.base))
+
+    def reboot_host(self, host):
+        self.note(host, "lose power, and boot")
+        host.power_off()
+        host.boot()
+        for machine in self.machines_of(host):
+            machine.end()
+            self.touched.add(machine)
+
+    @operation(2)
+    def reboot(self, dice):
+        self.reboot_host(self.pick_host(dice))
+
+    def interrupt(self, dice, host, *words):
+        self.note(host, f"ferry {' '.join(words)} &")
+        process = host.spawn("ferry", *words)
+        time.sleep(dice.choice([0.01, 0.03, 0.1]) * dice.random())
+        self.reboot_host(host)
+        process.communicate()
+
+    @operation(3)
+    def power_failure(self, dice):
+        """A snapshot, its removal or a restore is interrupted. Afterwards it has happened either wholly or not at all."""
+        machine = self.pick_machine(dice, Machine.writable)
+        name, present = dice.pick(SNAPSHOTS), self.present_state(machine, machine.runs)
+        snapshot = machine.snapshots.get(name)
+        if not snapshot or dice.chance(0.5) or self.restore_obstacle(machine, snapshot):
+            self.interrupt(dice, machine.host, "snapshot", *["rm", "--wait"] * bool(snapshot), machine.name, name)
+            self.ferry(machine.host, "snapshot", "rm", "--wait", machine.name)  # completes a merge
+            machine.snapshots[name] = snapshot or present
+            if name not in self.listed_snapshots(machine):
+                del machine.snapshots[name]
+            return
+        self.interrupt(dice, machine.host, "restore", machine.name, name, "--yes")
+        self.ferry(machine.host, "start", machine.name)
+        self.booted(machine)
+        if machine.guest.disks() != {key: summary(disk.data, read_only) for key, (disk, read_only) in machine.disks.items()}:
+            self.restored(machine, snapshot._replace(has_memory=True))
+
+    @operation(2)
+    def move_data_directory(self, dice):
+        """Renames the data directory, or brings it back from a backup that tar has made, or both."""
+        host = self.pick_host(dice)
+        if not self.machines_of(host):
+            raise Inapplicable
+        for machine in self.machines_of(host):
+            self.kill(machine)
+            self.touched.add(machine)
+        wait_until(lambda: not host.processes(), f"the end of all processes of {host}")
+        old, new = host.data, host.home / dice.choice(["data", "moved"])
+        if old == new or dice.chance(0.5):
+            command = f"tar -C {old} -cSf {old}.tar . && rm -rf {old} && mkdir -m 700 {new} && tar -C {new} -xf {old}.tar && rm {old}.tar"
+        else:
+            command = f"mv {old} {new}"
+        self.note(host, command)
+        subprocess.run(command.replace(str(host.home), "."), shell=True, check=True, cwd=host.outside(host.home))
+        host.sync()
+        host.set_data_directory(new)
+        for disk in {disk for machine in self.machines_of(host) for disk in [*machine.attached(), *machine.detached]}:
+            disk.path, disk.base = (path and path.replace(f"{old}/", f"{new}/") for path in (disk.path, disk.base))
+
+    def finish(self):
+        self.log.append("(the end: a copy of each snapshot is compared, and everything is removed)")
+        for machine in list(self.machines):
+            for name in () if machine.has_left else machine.snapshots:
+                self.copy_machine(machine, name, copy := Machine("m0", machine.host))
+                self.verify()
+                if copy in self.machines:
+                    self.remove(copy)
+            self.remove(machine)
+            self.verify()
+        for host in self.hosts:
+            self.ferry(host, "image", "prune")
+        self.verify()
+        own = {(host.name, os.path.basename(path) + suffix) for host, files in self.files.items() for file in files.values()
+               for path in (file.path, *file.links) for suffix in ("", ".map", ".qcow2")}
+        machines = [(host.name, path.name) for host in self.hosts for path in host.outside(host.data).glob("machines/[!.]*")]
+        if left := sorted(self.stored_data() - own) + machines:
+            raise Wrong(f"all is removed, but files are left\n{left}")
+
+
+if __name__ == "__main__":
+    PARSER = model.arguments(__doc__)
+    PARSER.add_argument("--file-system", choices=("ext4", "xfs", "btrfs"), help="on loop devices, which need root")
+    PARSER.add_argument("--programs", type=pathlib.Path, default=ROOT / "build", help="the directory that has ferry")
+    sys.exit(model.main(World, PARSER.parse_args()))
