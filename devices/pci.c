@@ -359,20 +359,23 @@ uint32_t pci_bus_present(struct pci_bus *bus)
     return present;
 }
 
-// The BAR whose assigned place overlaps [address, address + size), or NULL.
-static const struct pci_bar *find_assigned(const struct pci_bus *bus, uint64_t address,
-                                           uint64_t size)
+// The end of a BAR that overlaps [address, address + size), or 0 if the range is free. A BAR takes
+// both its assigned address and its present one. They differ if the guest has moved the BAR, or if
+// another process has assigned the present address before a migration.
+static uint64_t pci_overlap_end(const struct pci_bus *bus, uint64_t address, uint64_t size)
 {
     for (unsigned slot = 0; slot < PCI_SLOTS; slot++) {
         const struct pci_function *function = bus->slots[slot];
         for (unsigned i = 0; function && i < PCI_BARS; i++) {
             const struct pci_bar *bar = &function->bars[i];
-            if (bar->assigned && address < (uint64_t)bar->assigned + bar->size &&
-                bar->assigned < address + size)
-                return bar;
+            uint32_t present = bytes_get_u32(function->config + bar_register(i)) & ~(bar->size - 1);
+            const uint64_t starts[] = {bar->assigned, present};
+            for (unsigned j = 0; j < 2; j++)
+                if (starts[j] && address < starts[j] + bar->size && starts[j] < address + size)
+                    return starts[j] + bar->size;
         }
     }
-    return NULL;
+    return 0;
 }
 
 // The lowest free place in the window; 0 if there is none.
@@ -381,10 +384,10 @@ static uint32_t pci_find_place(const struct pci_bus *bus, uint32_t size)
     uint64_t mask = size - 1;
     uint64_t address = (bus->window_start + mask) & ~mask;
     while (address + mask <= bus->window_end) {
-        const struct pci_bar *taken = find_assigned(bus, address, size);
-        if (!taken)
+        uint64_t end = pci_overlap_end(bus, address, size);
+        if (!end)
             return (uint32_t)address;
-        address = ((uint64_t)taken->assigned + taken->size + mask) & ~mask;
+        address = (end + mask) & ~mask;
     }
     return 0;
 }

@@ -368,6 +368,21 @@ START_TEST(reset_returns_to_the_assigned_places)
 }
 END_TEST
 
+// As after a migration, where the source has assigned other addresses than the target would.
+START_TEST(a_new_device_avoids_the_present_addresses)
+{
+    struct fixture f;
+    open_fixture(&f);
+    uint32_t free_address = (uint32_t)config(&f, 2, 0x10, 4);
+    pci_bus_unplug(&f.pci, &f.b.function);
+    set_config(&f, 1, 0x10, 4, free_address);
+    make_function(&f, &f.b, "b");
+    ck_assert_int_eq(pci_bus_assign(&f.pci, &(struct error){0}), 0);
+    ck_assert_uint_ne(config(&f, 2, 0x10, 4), free_address);
+    close_fixture(&f);
+}
+END_TEST
+
 START_TEST(state_round_trip)
 {
     struct fixture f, g;
@@ -432,6 +447,7 @@ int main(void)
     tcase_add_test(tests, slots_and_window_run_out);
     tcase_add_test(tests, capabilities_are_a_list);
     tcase_add_test(tests, reset_returns_to_the_assigned_places);
+    tcase_add_test(tests, a_new_device_avoids_the_present_addresses);
     tcase_add_test(tests, state_round_trip);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
