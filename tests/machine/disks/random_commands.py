@@ -74,6 +74,7 @@ class Machine:
         self.name, self.host, self.identity = name, host, identity or object()
         self.saved, self.live = {}, None  # {ID: Attachment}, for the next start and while it runs
         self.snapshots, self.detached, self.has_left = {}, [], False
+        self.has_migrated = self.has_doubtful_copies = False
 
     def __str__(self):
         return f"{self.host}/{self.name}"
@@ -401,7 +402,7 @@ class MachineOperations(Hosts):
         self.kill(machine)
         self.touched.add(machine)
         if not self.ferry(machine.host, "rm", machine.name, must_refuse=machine.detached and "a detached disk would be lost",
-                          may_refuse=machine.has_left and "an old copy may have changed"):
+                          may_refuse=machine.has_doubtful_copies and "ferry can't prove that an old copy is unchanged"):
             self.ferry(machine.host, "rm", machine.name, "--yes")
         self.machines.remove(machine)
         for file in self.files[machine.host].values():
@@ -662,6 +663,7 @@ class World(SnapshotOperations):
             self.ferry(arrived.host, "snapshot", "rm", "--wait", arrived.name, *sorted(removed))
         with machine.changing_disks():
             machine.saved, machine.live, machine.has_left = machine.disks, None, True
+        machine.has_migrated = True
         if arrived not in self.machines:
             self.machines.append(arrived)
         self.touched.add(arrived)
@@ -686,6 +688,7 @@ class World(SnapshotOperations):
         if busy:
             there.guest.end_churn(there.disks[busy].disk.data)
         if busy and isinstance(left.disk, UserFile):  # only the file knows when the guest stopped writing to it
+            machine.host.sync()
             left.disk.data[:] = read_disk(machine.host.outside(left.disk.path), left.disk.base and machine.host.outside(left.disk.base))
 
     def reboot_host(self, host):
@@ -735,6 +738,7 @@ class World(SnapshotOperations):
         for machine in self.machines_of(host):
             self.kill(machine)
             self.touched.add(machine)
+            machine.has_doubtful_copies |= machine.has_migrated
         wait_until(lambda: not host.processes(), f"the end of all processes of {host}")
         old, new = host.data, host.home / dice.choice(["data", "moved"])
         if old == new or dice.chance(0.5):
