@@ -193,6 +193,8 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
     if (fd < 0)
         return error_set_errno(err, -fd, "making the seed '%s'", path);
     int r = file_stream_write(fd, image, length);
+    if (!r && fsync(fd) != 0)
+        r = -errno;
     if (close(fd) != 0 && !r)
         r = -errno;
     if (!r)

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/whole_file.h"
 #include "base/process/run_program.h"
 #include "host/images/seed.h"
@@ -170,6 +171,22 @@ static int login_read_file(const char *directory, const char *name, char **text,
     return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
 }
 
+// ssh-keygen doesn't sync its files. Without the keys, no user could log in after a power failure.
+static int login_sync_keys(const char *directory, struct error *err)
+{
+    static const char *const names[] = {"ssh_key", "ssh_key.pub", "ssh_host_key.pub"};
+    char path[PATH_MAX];
+    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+        int r = file_path(directory, names[i], path, err);
+        if (r)
+            return r;
+        auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+        if (fd < 0 || fsync(fd) != 0)
+            return error_set_errno(err, errno, "writing '%s'", path);
+    }
+    return 0;
+}
+
 // Makes the guest's key and ferry's own, which may log in.
 static int make_keys(struct login_files *files, struct login_keys *keys, struct error *err)
 {
@@ -191,7 +208,7 @@ static int make_keys(struct login_files *files, struct login_keys *keys, struct 
     files->public_host_key[strcspn(files->public_host_key, "\n")] = 0;
     if (file_path(directory, "ssh_host_key", path, err) == 0)
         unlink(path); // only the guest needs it
-    return 0;
+    return login_sync_keys(directory, err);
 }
 
 static int login_write_file(const char *directory, const char *name, const char *text,
