@@ -45,8 +45,8 @@ runs_and_moves() {
 }
 no_runs() {
     ! is_at a "$name" running && ! is_at b "$name" running || { echo "it runs"; return 1; }
-    # Its disk is free, so it can be started again from it.
-    at a run "again$name" "idle" --disk "$disk" >/dev/null && at a ferry kill "again$name" >/dev/null
+    # Its disk is free, so it can be started again from it. The host doesn't know how the migration ended, and needs --force.
+    at a run "again$name" "idle" --force --disk "$disk" >/dev/null && at a ferry kill "again$name" >/dev/null
 }
 # Paused at a until a person decides.
 in_doubt() {
