@@ -1,6 +1,7 @@
 #include "migrate/disk_sender.h"
 
 #include <errno.h>
+#include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,8 +20,10 @@ struct disk_sender {
     struct machine *machine;
     struct copy copies[MACHINE_DISKS_LIMIT];
     unsigned count;
-    uint64_t words;        // of all disks' marks
-    _Atomic uint64_t next; // the first word that no thread has taken in this round
+    // The first word of marks that no thread has taken in this round.
+    pthread_mutex_t next_lock;
+    unsigned next_copy;
+    uint64_t next_word;
 };
 
 int disk_sender_create(struct disk_sender **sender, struct machine *machine, unsigned disks,
@@ -34,7 +37,6 @@ int disk_sender_create(struct disk_sender **sender, struct machine *machine, uns
         struct copy *copy = &s->copies[s->count];
         *copy = (struct copy){.index = i, .size = machine_disk_size(machine, i)};
         rc = block_changes_init(&copy->changes, copy->size);
-        s->words += copy->changes.word_count;
         s->count += rc == 0;
     }
     if (rc < 0) {
@@ -42,6 +44,7 @@ int disk_sender_create(struct disk_sender **sender, struct machine *machine, uns
         return error_set_errno(err, -rc, "preparing to copy the machine's disks");
     }
     s->machine = machine;
+    s->next_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     disk_sender_limit(s, 0);
     *sender = s;
     return 0;
@@ -70,7 +73,10 @@ struct block_changes *disk_sender_changes(struct disk_sender *s, unsigned disk)
 
 void disk_sender_begin_round(struct disk_sender *s)
 {
-    atomic_store(&s->next, 0);
+    pthread_mutex_lock(&s->next_lock);
+    s->next_copy = 0;
+    s->next_word = 0;
+    pthread_mutex_unlock(&s->next_lock);
 }
 
 // ---- one run of clusters ----
@@ -143,23 +149,32 @@ static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t off
 
 // ---- rounds ----
 
-// Returns the disk of a word, which becomes the word's number in that disk.
-static struct copy *find_copy(struct disk_sender *s, uint64_t *word)
+// Finds the next word with marks. Returns its disk, or NULL at the end of the round.
+static struct copy *disk_sender_next(struct disk_sender *s, uint64_t *word)
 {
-    struct copy *copy = s->copies;
-    for (; *word >= copy->changes.word_count; copy++)
-        *word -= copy->changes.word_count;
-    return copy;
+    struct copy *found = NULL;
+    pthread_mutex_lock(&s->next_lock);
+    for (; s->next_copy < s->count; s->next_copy++, s->next_word = 0) {
+        struct copy *copy = &s->copies[s->next_copy];
+        *word = block_changes_next(&copy->changes, s->next_word);
+        if (*word < copy->changes.word_count) {
+            s->next_word = *word + 1;
+            found = copy;
+            break;
+        }
+    }
+    pthread_mutex_unlock(&s->next_lock);
+    return found;
 }
 
 int disk_sender_run(struct disk_sender *s, struct channel *channel, struct send_rate *rate,
                     uint8_t *buffer, struct error *err)
 {
     for (;;) {
-        uint64_t word = atomic_fetch_add(&s->next, 1);
-        if (word >= s->words)
+        uint64_t word = 0;
+        struct copy *copy = disk_sender_next(s, &word);
+        if (!copy)
             return 0;
-        struct copy *copy = find_copy(s, &word);
         uint64_t marks = block_changes_take(&copy->changes, word);
         while (marks) {
             unsigned first = (unsigned)__builtin_ctzll(marks), count = 0;
