@@ -83,6 +83,13 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
 {
     const struct block_file_config read_only = {.read_only = true};
     char map[PATH_MAX];
+    struct stat st;
+    if (block_overlay_map_path(path, map) == 0 && stat(map, &st) == 0 && st.st_size &&
+        block_overlay_find_kind(path, NULL) < 0)
+        return error_set(err, EEXIST,
+                         "disk image '%s' can't be created, because another file has the name of "
+                         "its map: move '%s' away",
+                         path, map);
     if (!base) { // after a crash, there may be a map without an image
         if (block_overlay_map_path(path, map) == 0 && unlink(map) < 0 && errno != ENOENT)
             return error_set_errno(err, errno, "'%s'", map);
@@ -124,7 +131,7 @@ static int block_create_finish(int fd, const char *unfinished, const char *path,
 static int create(const char *path, const char *base, uint64_t size, struct error *err)
 {
     char unfinished[PATH_MAX];
-    if (snprintf(unfinished, sizeof(unfinished), "%s.new", path) >= (int)sizeof(unfinished))
+    if (snprintf(unfinished, sizeof(unfinished), "%s.ferry-new", path) >= (int)sizeof(unfinished))
         return error_set(err, ENAMETOOLONG, "disk image '%s'", path);
     int fd = path_open(unfinished, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)

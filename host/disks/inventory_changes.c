@@ -1,7 +1,10 @@
 // Changes the inventory: machines take, get and lose disks, and disks are deleted.
+#include <fcntl.h>
+#include <fnmatch.h>
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/directory_names.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
@@ -273,6 +276,37 @@ static struct disk_facts inventory_facts_of_removal(const struct inventory_disk 
         .state = disk->state, .made_by_ferry = disk->made_by_ferry, .is_requested = true};
 }
 
+// Whether ferry gives this name to a file in a machine's directory, if only while it is written.
+// NFS renames deleted files that are still open.
+static bool inventory_is_own_name(const char *name)
+{
+    static const char pattern[] =
+        "@(description.json|description.next|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
+        "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_key|ssh_config|"
+        "known_hosts?(.old)|disk*([0-9])*(.+([0-9]))|.nfs*)"
+        "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.incoming-+([0-9a-f]))";
+    return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
+}
+
+// Without a description, there is only what an interrupted command has left.
+static int inventory_check_strays(const struct inventory_machine *machine, struct error *err)
+{
+    auto_free char **names = directory_names(AT_FDCWD, machine->directory);
+    const char *stray = NULL;
+    bool is_described = false;
+    for (char **name = names; name && *name; name++) {
+        is_described |= strcmp(*name, "description.json") == 0;
+        if (!inventory_is_own_name(*name))
+            stray = *name;
+    }
+    if (!stray || !is_described)
+        return 0;
+    return error_set(
+        err, EPERM,
+        "ferry has not made '%s/%s': move it out of the machine's directory, or delete it",
+        machine->directory, stray);
+}
+
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err)
 {
@@ -288,7 +322,7 @@ int inventory_check_removal(const struct inventory *inventory,
                           "directory, or delete it",
                           disk->path);
     }
-    return r;
+    return r ? r : inventory_check_strays(machine, err);
 }
 
 int inventory_remove_machine(const struct inventory *inventory,

@@ -179,6 +179,13 @@ check "a snapshot from before is restored" at a ferry restore back early --yes
 check "the machine still replaces its old copies" eval 'move a back && move b back'
 ends a back
 
+# ---- other files of the user ----
+echo mine | tee "$work/fresh.img.new" "$work/fresh.img.map" >"$a/back/disk.bak"
+says "a new disk doesn't replace a file with the name of its map" 1 "*move*fresh.img.map*" \
+    at a ferry set back --disk "$work/fresh.img,size=1M"
+check "nor one with a similar name" grep -q mine "$work/fresh.img.new"
+says "a file in the machine's directory isn't deleted" 1 "*has not made*disk.bak*" at a ferry rm back --yes
+
 # ---- the target loses its power ----
 lose_power() { # FROM NAME
     local pid pids=
