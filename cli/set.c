@@ -11,6 +11,7 @@
 #include "cli/start.h"
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
+#include "host/disks/disk_files.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
@@ -31,6 +32,7 @@ struct change {
     struct control_client *client; // NULL: the machine doesn't run
     unsigned removed, plugged;     // how many devices the running machine has lost and got so far
     unsigned new_disks;            // one bit for each of `added` whose image was created
+    uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // of those that get enlarged; else 0
     json_t *report;
     const char *name;
 };
@@ -293,6 +295,26 @@ static int set_check(struct change *change, struct error *err)
     return r ? error_prefix(err, "'%s'", change->name) : 0;
 }
 
+// A guest that has seen the new size may rely on it.
+static void set_undo_growth(const struct change *change)
+{
+    for (unsigned i = change->plugged; i < change->set->added.disk_count; i++)
+        if (change->old_sizes[i])
+            disk_files_undo_growth(change->set->added.disks[i].path, change->old_sizes[i]);
+}
+
+static int set_create_disks(struct change *change, struct machine_config *added, struct error *err)
+{
+    for (unsigned i = 0; i < added->disk_count; i++) {
+        uint64_t size = disk_stamp_read(added->disks[i].path).size;
+        change->old_sizes[i] = size < added->disks[i].size ? size : 0;
+    }
+    int created = device_create_disks(change->set->common.runtime_dir, added, err);
+    if (created < 0)
+        set_undo_growth(change);
+    return created;
+}
+
 // The description is saved only if the running machine has taken the new devices.
 static int set_edit_with_devices(struct machine_config *config, void *opaque, struct error *err)
 {
@@ -308,12 +330,12 @@ static int set_change_machine(struct change *change, struct error *err)
     const struct snapshot_home *home = SNAPSHOTS_OF(change->set->common.runtime_dir, change->name);
     // Completing an interrupted restore later would undo this change.
     if (snapshot_restore_recover(home, err) != 0 ||
-        (change->set->added.disk_count && snapshot_identify_removed_disks(home, err) != 0))
-        return error_prefix(err, "'%s'", change->name);
-    if (saved_machine_edit(change->set->common.runtime_dir, change->name, &change->config,
+        (change->set->added.disk_count && snapshot_identify_removed_disks(home, err) != 0) ||
+        saved_machine_edit(change->set->common.runtime_dir, change->name, &change->config,
                            set_edit_with_devices, change, err) != 0) {
         bool is_undone = set_undo_devices(change);
         machine_files_undo_disks(&change->set->added, change->new_disks);
+        set_undo_growth(change);
         return error_prefix(
             err, "'%s'%s", change->name,
             is_undone ? "" : " has other devices until it ends (see `ferry device list`)");
@@ -341,7 +363,7 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
     if (!r)
         r = set_check(&change, err);
     snprintf(o->added.name, sizeof(o->added.name), "%s", name);
-    int created = r ? r : device_create_disks(o->common.runtime_dir, &o->added, err);
+    int created = r ? r : set_create_disks(&change, &o->added, err);
     r = created < 0 ? created : 0;
     if (!r) {
         change.new_disks = (unsigned)created;

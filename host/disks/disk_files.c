@@ -72,6 +72,17 @@ void disk_files_undo_creation(const char *path)
     disk_files_delete(path, &facts, NULL);
 }
 
+void disk_files_undo_growth(const char *path, uint64_t size)
+{
+    struct stat st;
+    auto_close int fd = path_open(path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (fd < 0 || block_image_lock(fd, path, false, NULL) != 0 || fstat(fd, &st) != 0 ||
+        (uint64_t)st.st_size <= size)
+        return;
+    if (lseek(fd, (off_t)size, SEEK_DATA) < 0 && errno == ENXIO && ftruncate(fd, (off_t)size) == 0)
+        fsync(fd);
+}
+
 // The description goes first. If this is interrupted, the rest can't start: the record of a
 // migration may be gone already.
 int disk_files_delete_machine_directory(const char *path, struct error *err)

@@ -15,6 +15,9 @@ int disk_files_delete(const char *path, const struct disk_facts *facts, struct e
 // Deletes an image that the caller has just created, and to which no guest has written, unless
 // another process uses it.
 void disk_files_undo_creation(const char *path);
+// Gives an image that the caller has just enlarged its earlier size in bytes, unless a process uses
+// it or has written to the new part.
+void disk_files_undo_growth(const char *path, uint64_t size);
 // Deletes a machine's data directory with its snapshots, after the inventory has dealt with the
 // disks. Returns 0 or -errno with a message.
 int disk_files_delete_machine_directory(const char *path, struct error *err);

@@ -185,6 +185,9 @@ says "a new disk doesn't replace a file with the name of its map" 1 "*move*fresh
     at a ferry set back --disk "$work/fresh.img,size=1M"
 check "nor one with a similar name" grep -q mine "$work/fresh.img.new"
 says "a file in the machine's directory isn't deleted" 1 "*has not made*disk.bak*" at a ferry rm back --yes
+random "$work/small.img"
+says "a change that fails" 1 "*nowhere*" at a ferry set back --disk "$work/small.img,size=2M" --disk "$work/nowhere/x,size=1M"
+says "enlarges no file" 0 1048576 stat -c %s "$work/small.img"
 
 # ---- the target loses its power ----
 lose_power() { # FROM NAME
