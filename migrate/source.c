@@ -347,7 +347,7 @@ static void settle_on_main(void *opaque)
     struct migration_source *s = opaque;
     struct error err = {0};
     if (s->result == 0) {
-        machine_disks_disown(s->machine, s->new_disks);
+        machine_disks_disown(s->machine, s->new_disks | s->equal_disks);
         machine_migrated(s->machine);
     } else if (s->phase == PHASE_IN_DOUBT) {
         machine_set_doubt(s->machine, true);

@@ -157,11 +157,13 @@ static int compare_whole(struct migration_source *s, struct disk_call *call, str
 static int check_unmarked(struct migration_source *s, struct disk_call *call, struct error *err)
 {
     const struct disk_config *disk = &machine_config(s->machine)->disks[call->index];
+    loop_call(s->main, ask_regular_on_main, call);
     if (disk->read_only && !disk->base) {
+        if (call->flag && s->params.disks != MIGRATE_DISKS_SHARED)
+            s->equal_disks |= 1u << call->index;
         s->same_disk[call->index] = true; // otherwise the attempt ends below
         return compare_whole(s, call, err);
     }
-    loop_call(s->main, ask_regular_on_main, call);
     if (!call->flag)
         return 0; // compared when the guest is frozen
     return error_set(

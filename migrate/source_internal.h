@@ -70,9 +70,10 @@ struct migration_source {
     uint64_t marks[MACHINE_DISKS_LIMIT]; // on the disks, for the target to find
     bool same_disk[MACHINE_DISKS_LIMIT]; // the target has proved that it has this disk
     unsigned offered_disks;              // one bit for each disk that may be copied
-    unsigned new_disks;                  // one bit for each disk of which the target wants a copy
-    unsigned similar_disks;              // those of them that it may have in part
-    struct disk_sender *disk_sender;     // NULL without such disks
+    unsigned equal_disks;   // one bit for each read-only file of which it has a copy already
+    unsigned new_disks;     // one bit for each disk of which the target wants a copy
+    unsigned similar_disks; // those of them that it may have in part
+    struct disk_sender *disk_sender; // NULL without such disks
     bool was_running, frozen, disks_released, held;
     struct arbiter arbiter;
     bool was_heard; // a question may have reached the arbiter

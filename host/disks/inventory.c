@@ -28,6 +28,11 @@ bool inventory_is_same_file(const char *path, const char *other)
                                          one.st_dev == two.st_dev && one.st_ino == two.st_ino));
 }
 
+bool inventory_is_disk_name(const char *name)
+{
+    return strncmp(name, "disk", 4) == 0 && !name[4 + strspn(name + 4, "0123456789.")];
+}
+
 static bool inventory_is_directly_in(const char *directory, const char *path)
 {
     auto_free char *parent = strndup(path, (size_t)(basename(path) - path));
@@ -330,8 +335,7 @@ static int inventory_read_unlisted(struct inventory_machine *machine, int dir)
     for (char **name = names; name && *name; name++) {
         const char *staging = strstr(*name, STAGING);
         bool is_disk = staging ? strlen(staging) == strlen(STAGING) + STATE_DIGITS
-                               : strncmp(*name, "disk", 4) == 0 &&
-                                     !(*name)[4 + strspn(*name + 4, "0123456789.")];
+                               : inventory_is_disk_name(*name);
         if (!is_disk ||
             snprintf(path, sizeof(path), "%s/%s", machine->directory, *name) >= PATH_MAX ||
             inventory_find_file(machine, path))

@@ -89,6 +89,8 @@ int inventory_save(const struct inventory *inventory, const struct inventory_mac
 
 // Whether two paths lead to one file. `other` may be NULL.
 bool inventory_is_same_file(const char *path, const char *other);
+// Whether ferry gives this file name to disks in the directories of machines.
+bool inventory_is_disk_name(const char *name);
 // Whether a path leads into the machine's directory, or names a link there.
 bool inventory_is_inside(const struct inventory_machine *machine, const char *path);
 // Writes the path at which the copy with this identity arrives before it replaces `path`. Returns

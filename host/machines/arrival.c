@@ -170,6 +170,22 @@ static int arrival_choose_base(const struct choice *c, unsigned index, const cha
     return 0;
 }
 
+// Whether a file of the user waits for the disk's contents. It gets them even if this host could
+// use the source's file.
+static bool arrival_is_awaited(const struct inventory_disk *copy, const struct disk_config *disk)
+{
+    return copy && !copy->made_by_ferry && !copy->read_only && !copy->is_missing &&
+           (copy->state == DISK_STATE_OLD || copy->state == DISK_STATE_DIVERGED ||
+            copy->state == DISK_STATE_INCOMPLETE || copy->is_touched) &&
+           !inventory_is_same_file(copy->path, disk->path);
+}
+
+// Whether the source has the disk in a machine's data directory.
+static bool arrival_is_own_disk(const struct disk_config *disk)
+{
+    return strstr(disk->path, "machines/") && inventory_is_disk_name(basename(disk->path));
+}
+
 static int arrival_choose_disk(const struct choice *c, unsigned index, struct error *err)
 {
     struct arrival *arrival = c->arrival;
@@ -179,15 +195,20 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
     char path[PATH_MAX];
     if (is_granted(c->grants, disk->number))
         return 0;
-    if (!disk->base && find_marked(disk, offered->mark, path)) {
+    const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
+    bool can_copy = arrival->may_bring_disks && offered->size;
+    if (!disk->base && !(can_copy && arrival_is_awaited(copy, disk)) &&
+        find_marked(disk, offered->mark, path)) {
         arrival->marked_disks |= 1u << index;
         return grant_marked(c->grants, disk, path, find_old_disk(c->old, disk->number), err);
     }
-    if (!arrival->may_bring_disks || !offered->size)
+    if (!can_copy)
         return 0;
-    const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
     if (arrival_can_reuse(copy, disk, offered))
         return grant(c->grants, disk, copy->path, NULL, err);
+    // The end of a temporary machine would delete the only current copy of a user's file.
+    if (!disk->read_only && !arrival_is_own_disk(disk))
+        config->temporary = false;
     // ferry 0.2.0 sends no UUID. Then nothing proves that a file here is an old copy of the disk.
     int r = disk_identity_is_set(&disk->identity) ? 0 : disk_identity_create(&disk->identity, err);
     if (!r)

@@ -189,6 +189,22 @@ random "$work/small.img"
 says "a change that fails" 1 "*nowhere*" at a ferry set back --disk "$work/small.img,size=2M" --disk "$work/nowhere/x,size=1M"
 says "enlarges no file" 0 1048576 stat -c %s "$work/small.img"
 
+# ---- a temporary machine with files of the user ----
+random "$work/brief.iso"
+new brief --rm --disk "$work/brief.iso,ro"
+require "a temporary machine migrates" move a brief
+write "$b/brief/disk" "on b"
+ends b brief
+require "and keeps the copy of a user's file at its end" at b ferry start brief
+iso=$(field b brief/disk1 path)
+cp "$iso" "$work/hidden" && mv "$work/hidden" "$iso" # now host a only reaches the open file of disk0
+take a
+require "it comes back without being told to copy" send b brief --disks auto
+await is_at b brief ended
+check "to the user's file" grep -q "on b" "$work/brief.img"
+says "a read-only disk that needed no copy doesn't count as shared" 1 "" test "$(field b brief/disk1 state)" = shared
+ends a brief
+
 # ---- the target loses its power ----
 lose_power() { # FROM NAME
     local pid pids=
