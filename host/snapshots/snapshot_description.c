@@ -12,6 +12,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/restore_check.h"
+#include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
@@ -114,6 +115,18 @@ int snapshot_describe_running(struct machine_config *config, struct control_clie
 
 // ---- the disks after a restore ----
 
+// Whether the inventory confirms that the machine has had this file.
+static bool describe_was_attached(const struct snapshot_home *home, const struct disk_config *then)
+{
+    auto_inventory struct inventory inventory = {0};
+    if (home->config || then->base ||
+        saved_machine_inventory(home->runtime_dir, home->machine, 0, &inventory, NULL) != 0)
+        return false;
+    const struct inventory_disk *disk =
+        inventory_find_file(inventory_find_machine(&inventory, home->machine), then->path);
+    return disk && disk->read_only && strcmp(disk->path, then->path) == 0;
+}
+
 // Returns NULL if the disk is gone. The caller checks its contents.
 static const struct disk_config *describe_find_read_only(const struct snapshot_source *source,
                                                          const struct disk_config *then)
@@ -121,7 +134,9 @@ static const struct disk_config *describe_find_read_only(const struct snapshot_s
     const struct disk_config *now = snapshot_source_find_disk(source, then);
     if (!now)
         now = describe_disk_at(&source->present, then->path);
-    return now ? now : source->has_own_paths && access(then->path, R_OK) == 0 ? then : NULL;
+    if (now || access(then->path, R_OK) != 0)
+        return now;
+    return source->has_own_paths || describe_was_attached(&source->home, then) ? then : NULL;
 }
 
 // The file of a disk that the machine has given up may have other uses by now. So the snapshot's
@@ -207,6 +222,25 @@ static int describe_check_read_only(const struct snapshot_source *source,
         r = error_set(err, ESTALE, "the read-only disk '%s' has changed", disk->path);
     block_files_close(&files);
     return r;
+}
+
+json_t *snapshot_describe_read_only(const struct snapshot_source *source,
+                                    const struct disk_config *then)
+{
+    char path[PATH_MAX];
+    struct snapshot_file *state;
+    struct error ignored = {0};
+    const struct disk_config *disk = describe_find_read_only(source, then);
+    if (!disk || !disk->read_only ||
+        snapshot_file_path(&source->home, source->name, "state", path, &ignored) ||
+        snapshot_open(&state, path, &ignored))
+        return NULL;
+    const struct machine_config *config = snapshot_config(state);
+    const struct disk_config *seen = describe_disk_numbered(config, then->number);
+    bool fits = seen && describe_check_read_only(source, state, (unsigned)(seen - config->disks),
+                                                 disk, &ignored) == 0;
+    snapshot_close(state);
+    return fits ? snapshot_seal_read_only_disk(disk->path, NULL) : NULL;
 }
 
 static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_source *source,

@@ -27,3 +27,8 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
 // Appends a copy of `disk` with this number and without a fixed PCI slot.
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err);
+// Snapshots of ferry 0.2.0 know a read-only disk only by its time, which a migration changes.
+// Returns what snapshot_seal_read_only_disk() returns, if the disk is still as the guest has seen
+// it.
+json_t *snapshot_describe_read_only(const struct snapshot_source *source,
+                                    const struct disk_config *then);

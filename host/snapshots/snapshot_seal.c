@@ -111,8 +111,7 @@ static json_t *seal_crc_of(int fd)
                : json_integer(snapshot_sums_crc(&file.sums));
 }
 
-// Returns {"file", "sums"}, or NULL. `before` is the same of the parent.
-static json_t *seal_describe_read_only(const char *path, json_t *before)
+json_t *snapshot_seal_read_only_disk(const char *path, json_t *before)
 {
     char stamp[80];
     struct stat st;
@@ -136,8 +135,8 @@ void snapshot_seal_read_only_disks(json_t *record, const json_t *parent)
         const char *id = json_field_text(disk, "id");
         if (json_is_true(json_object_get(disk, "read_only")))
             json_object_set_new(all, id,
-                                seal_describe_read_only(json_field_text(disk, "path"),
-                                                        json_object_get(before, id)));
+                                snapshot_seal_read_only_disk(json_field_text(disk, "path"),
+                                                             json_object_get(before, id)));
     }
     json_object_set_new(record, "read_only_sums", all);
 }

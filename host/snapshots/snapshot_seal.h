@@ -15,5 +15,8 @@ int snapshot_seal(int snapshots, const char *directory, json_t *record, struct e
 // a migration changes their times. So this function adds their checksums to `record`, except for
 // very large ones. It reads only disks that have changed since `parent`, which may be NULL.
 void snapshot_seal_read_only_disks(json_t *record, const json_t *parent);
+// Returns one such entry as a new object {"file", "sums"}, or NULL. `before` is the parent's, or
+// NULL.
+json_t *snapshot_seal_read_only_disk(const char *path, json_t *before);
 // Whether the file `fd` has the recorded contents of the read-only disk with this number.
 bool snapshot_seal_fits_read_only_disk(const json_t *record, unsigned number, int fd);

@@ -4,6 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"
@@ -153,8 +154,10 @@ static json_t *send_describe_disk(const struct snapshot_source *source,
     char id[24];
     snprintf(id, sizeof(id), "disk%u", then->number);
     const struct disk_config *now = snapshot_source_find_disk(source, then);
-    const json_t *read_only =
-        json_object_get(json_object_get(source->record, "read_only_sums"), id);
+    const json_t *sums = json_object_get(source->record, "read_only_sums");
+    json_auto_t *read_only = !sums && then->read_only && source->has_memory
+                                 ? snapshot_describe_read_only(source, then)
+                                 : json_incref(json_object_get(sums, id));
     json_t *disk = json_pack("{s:i, s:b, s:i, s:O*}", "number", (int)then->number, "read_only",
                              then->read_only, "sector_size", (int)then->sector_size, "sums",
                              json_object_get(read_only, "sums"));

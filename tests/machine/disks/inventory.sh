@@ -266,11 +266,19 @@ says "the next start gives its disk a UUID" 0 "*-*-*-*-*" field a stopped/disk0 
 check "it migrates to the previous release" eval 'PATH=$old:$PATH take b && send a stopped'
 await is_at a stopped ended
 says "which refuses the new description" 1 "*not a key*" at a "$old/ferry" start --force stopped
-PATH=$old:$PATH new running
+for name in seeded running; do
+    PATH=$old:$PATH new $name --disk "$work/brief.iso,ro"
+    at a "$old/ferry" snapshot $name early >/dev/null
+done
+ends a seeded
+at a ferry start seeded >/dev/null
+require "its snapshot migrates" move a seeded
+check "and fits the copy of a read-only disk" at b ferry restore seeded early --yes
 require "a running machine migrates" move a running
 write "$b/running/disk" "on b"
 require "and comes back" move b running
 says "nothing proves that the user's file is its old copy" 0 unknown field a "$work/running.img" state
 ends a running
 says "so the newer data aren't deleted unasked" 1 "*running.img*--yes*" at a ferry rm running
+check "a snapshot that has stayed finds its read-only disk" at a ferry restore running early --yes
 finish
