@@ -30,7 +30,12 @@ bool inventory_is_same_file(const char *path, const char *other)
 
 bool inventory_is_disk_name(const char *name)
 {
-    return strncmp(name, "disk", 4) == 0 && !name[4 + strspn(name + 4, "0123456789.")];
+    if (strncmp(name, "disk", 4) != 0)
+        return false;
+    name += 4 + strspn(name + 4, "0123456789");
+    if (strncmp(name, "-ro", 3) == 0)
+        name += 3;
+    return !name[strspn(name, "0123456789.")];
 }
 
 static bool inventory_is_directly_in(const char *directory, const char *path)

@@ -283,7 +283,7 @@ static bool inventory_is_own_name(const char *name)
     static const char pattern[] =
         "@(description.json|description.next|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
         "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_key|ssh_config|"
-        "known_hosts?(.old)|disk*([0-9])*(.+([0-9]))|.nfs*)"
+        "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|.nfs*)"
         "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.incoming-+([0-9a-f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }

@@ -96,11 +96,11 @@ static bool find_image(const struct disk_config *disk, uint64_t size, struct ima
 
 // The name doesn't come from the source: the directory also has files that ssh reads.
 static int choose_path(const struct arrival *arrival, const char *runtime_dir, const char *name,
-                       unsigned number, char path[PATH_MAX], struct error *err)
+                       const struct disk_config *disk, char path[PATH_MAX], struct error *err)
 {
-    char file[32] = "disk";
-    if (number)
-        snprintf(file, sizeof(file), "disk%u", number);
+    char file[32];
+    snprintf(file, sizeof(file), "disk%.0u%s", disk->number,
+             disk->read_only && !arrival->directory ? "-ro" : "");
     if (!arrival->directory)
         return saved_machine_path(runtime_dir, name, file, path, err);
     int n = snprintf(path, PATH_MAX, "%s/%s-%s.img", arrival->directory, name, file);
@@ -212,7 +212,7 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
     // ferry 0.2.0 sends no UUID. Then nothing proves that a file here is an old copy of the disk.
     int r = disk_identity_is_set(&disk->identity) ? 0 : disk_identity_create(&disk->identity, err);
     if (!r)
-        r = choose_path(arrival, c->runtime_dir, config->name, disk->number, path, err);
+        r = choose_path(arrival, c->runtime_dir, config->name, disk, path, err);
     if (!r)
         r = incoming_disks_choose(&arrival->disks, c->inventory, c->machine, config, index,
                                   arrival->directory != NULL, path, err);
