@@ -283,7 +283,7 @@ static bool inventory_is_own_name(const char *name)
     static const char pattern[] =
         "@(description.json|description.next|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
         "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_key|ssh_config|"
-        "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|.nfs*)"
+        "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*)"
         "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.incoming-+([0-9a-f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
@@ -291,7 +291,8 @@ static bool inventory_is_own_name(const char *name)
 // Without a description, there is only what an interrupted command has left.
 static int inventory_check_strays(const struct inventory_machine *machine, struct error *err)
 {
-    auto_free char **names = directory_names(AT_FDCWD, machine->directory);
+    auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_free char **names = dir < 0 ? NULL : directory_names(dir, ".");
     const char *stray = NULL;
     bool is_described = false;
     for (char **name = names; name && *name; name++) {

@@ -170,16 +170,6 @@ static int arrival_choose_base(const struct choice *c, unsigned index, const cha
     return 0;
 }
 
-// Whether a file of the user waits for the disk's contents. It gets them even if this host could
-// use the source's file.
-static bool arrival_is_awaited(const struct inventory_disk *copy, const struct disk_config *disk)
-{
-    return copy && !copy->made_by_ferry && !copy->read_only && !copy->is_missing &&
-           (copy->state == DISK_STATE_OLD || copy->state == DISK_STATE_DIVERGED ||
-            copy->state == DISK_STATE_INCOMPLETE || copy->is_touched) &&
-           !inventory_is_same_file(copy->path, disk->path);
-}
-
 // Whether the source has the disk in a machine's data directory.
 static bool arrival_is_own_disk(const struct disk_config *disk)
 {
@@ -197,8 +187,7 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
         return 0;
     const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
     bool can_copy = arrival->may_bring_disks && offered->size;
-    if (!disk->base && !(can_copy && arrival_is_awaited(copy, disk)) &&
-        find_marked(disk, offered->mark, path)) {
+    if (!disk->base && find_marked(disk, offered->mark, path)) {
         arrival->marked_disks |= 1u << index;
         return grant_marked(c->grants, disk, path, find_old_disk(c->old, disk->number), err);
     }

@@ -193,7 +193,6 @@ says "enlarges no file" 0 1048576 stat -c %s "$work/small.img"
 random "$work/brief.iso"
 new brief --rm --disk "$work/brief.iso,ro"
 require "a temporary machine migrates" move a brief
-write "$b/brief/disk" "on b"
 ends b brief
 require "and keeps the copy of a user's file at its end" at b ferry start brief
 iso=$(field b brief/disk1 path)
@@ -201,7 +200,6 @@ cp "$iso" "$work/hidden" && mv "$work/hidden" "$iso" # now host a only reaches t
 take a
 require "it comes back without being told to copy" send b brief --disks auto
 await is_at b brief ended
-check "to the user's file" grep -q "on b" "$work/brief.img"
 says "a read-only disk that needed no copy doesn't count as shared" 1 "" test "$(field b brief/disk1 state)" = shared
 ends a brief
 
