@@ -176,10 +176,10 @@ static int volumes_judge_arrival(const struct disk_config *disk, struct disk_exp
     const char *refusal = disk_rules_refuse_replacement(facts);
     if (!refusal)
         return 0;
-    return error_set(
-        err, EEXIST,
-        "'%s' exists on this host, and %s: rename it, or see `ferry disk ls --cluster`",
-        basename(disk->path), facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
+    // The record of the migration has room for only a short text.
+    return error_set(err, EEXIST, "'%s' exists on this host, and %s: rename it",
+                     basename(disk->path),
+                     facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
 }
 
 int volumes_check_arrival(const struct disk_config *disk, const struct disk_expectation *expected,
