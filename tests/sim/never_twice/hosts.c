@@ -41,10 +41,11 @@ int machine_index(const struct world *world, const char *uuid)
 
 static void send_read(struct host *host, enum request_kind kind, const struct part *part)
 {
-    store_send(host, &(struct request){.kind = kind,
-                                       .reads = true,
-                                       .host = host->index,
-                                       .generation = part->generation});
+    static struct request request = {.reads = true}; // too large to be cleared each time
+    request.kind = kind;
+    request.host = host->index;
+    request.generation = part->generation;
+    store_send(host, &request);
 }
 
 static void send_change(struct host *host, enum request_kind kind, const struct part *part,

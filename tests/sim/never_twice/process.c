@@ -69,7 +69,7 @@ bool process_is_seen(const struct process *process)
 void process_judge(struct world *world)
 {
     int running[MACHINES] = {0}, writing[MACHINES] = {0};
-    for (int i = 0; i < PROCESSES; i++) {
+    for (int i = 0; i < world->processes_used; i++) {
         struct process *process = &world->processes[i];
         if (process->phase == PROCESS_FREE)
             continue;
@@ -423,6 +423,8 @@ int process_begin(struct host *host, int machine, uint64_t epoch, const char *mi
         struct process *process = &world->processes[i];
         if (process->phase != PROCESS_FREE)
             continue;
+        if (i == world->processes_used)
+            world->processes_used++;
         *process = (struct process){.phase = PROCESS_BEGUN,
                                     .world = world,
                                     .host = host->index,
@@ -635,7 +637,7 @@ void process_local_view(struct world *world, int host, int machine, struct local
     local->has_own_disks = world->machines[machine].own_disks;
     *index = -1;
     uint32_t generation = world->hosts[host].agent.part.generation;
-    for (int i = 0; i < PROCESSES; i++) {
+    for (int i = 0; i < world->processes_used; i++) {
         const struct process *process = &world->processes[i];
         if (process->phase == PROCESS_FREE || process->host != host ||
             process->machine != machine || !process_is_seen(process))

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/array.h"
 #include "world.h"
 
 enum { TIMEOUT_MS = 1500, PAST_STATES = 32, PAST_STEP_MS = 200 };
@@ -14,36 +15,28 @@ struct past {
     unsigned count;
 };
 
-// These records of the simulation own no strings, so a plain copy will do.
-static void copy_record(struct record_view *to, enum record_kind kind, const char *name,
-                        const void *from, size_t size)
-{
-    struct record record = {.key = {.kind = kind}};
-    memcpy(&record.value, from, size);
-    strcpy(record.key.name, name);
-    if (record.value.mod && record_view_add(to, &record))
-        abort();
-}
-
+// Most of a run's time is spent here. The simulation's hosts and machines own no strings, so plain
+// copies will do.
 void store_view_copy(struct record_view *to, const struct record_view *from)
 {
+    to->host_count = to->machine_count = 0;
     record_view_clear(to);
     to->revision = from->revision;
     to->settings = from->settings;
     to->manager = from->manager;
     for (size_t i = 0; i < from->host_count; i++) {
-        const struct host_entry *host = &from->hosts[i];
-        copy_record(to, RECORD_HOST, host->name, &host->host, sizeof(host->host));
-        copy_record(to, RECORD_HOST_STATUS, host->name, &host->status, sizeof(host->status));
-        copy_record(to, RECORD_RENEWAL, host->name, &host->renewal, sizeof(host->renewal));
+        if (array_reserve_sized((void **)&to->hosts, i, &to->host_capacity, sizeof(*to->hosts)))
+            abort();
+        to->hosts[to->host_count++] = from->hosts[i];
     }
     for (size_t i = 0; i < from->machine_count; i++) {
-        const struct machine_entry *machine = &from->machines[i];
-        const char *uuid = machine->uuid;
-        copy_record(to, RECORD_MACHINE, uuid, &machine->machine, sizeof(machine->machine));
-        copy_record(to, RECORD_OWNER, uuid, &machine->owner, sizeof(machine->owner));
-        copy_record(to, RECORD_STATE, uuid, &machine->state, sizeof(machine->state));
-        copy_record(to, RECORD_TOMBSTONE, uuid, &machine->tombstone, sizeof(machine->tombstone));
+        const struct machine_entry *entry = &from->machines[i];
+        if (!entry->machine.mod && !entry->owner.mod && !entry->state.mod && !entry->tombstone.mod)
+            continue; // it was deleted
+        if (array_reserve_sized((void **)&to->machines, to->machine_count, &to->machine_capacity,
+                                sizeof(*entry)))
+            abort();
+        to->machines[to->machine_count++] = *entry;
     }
     for (size_t i = 0; i < from->tenant_count; i++) {
         const union record_value value = {.tenant = from->tenants[i].tenant};
@@ -347,7 +340,9 @@ void store_send(struct host *host, const struct request *what)
             request = &world->requests[i];
     if (!request)
         abort(); // the table is much larger than the number of requests under way
-    *request = *what;
+    memcpy(request, what,
+           offsetof(struct request, change.puts) +
+               what->change.put_count * sizeof(struct change_put));
     request->used = true;
     request->number = ++world->next_number;
     uint64_t argument = argument_of(world, request);

@@ -530,7 +530,7 @@ void world_run(struct world *world, uint64_t seed, bool trace)
     world_free(world);
     struct sim_events events = world->events;
     bool old_reads = world->old_reads, loses = world->loses;
-    memset(world, 0, sizeof(*world));
+    memset(world, 0, offsetof(struct world, requests));
     world->events = events;
     world->old_reads = old_reads;
     world->loses = loses;
@@ -563,7 +563,8 @@ void world_free(struct world *world)
         record_view_free(&world->hosts[i].manager.view);
         manager_free(&world->hosts[i].manager.core);
     }
-    for (int i = 0; i < REQUESTS; i++)
-        if (world->requests[i].used)
-            record_view_free(&world->requests[i].view);
+    for (int i = 0; i < REQUESTS; i++) {
+        record_view_free(&world->requests[i].view);
+        world->requests[i].used = false;
+    }
 }

@@ -195,10 +195,10 @@ struct request {
     bool reads;
     bool takes;      // it starts a machine or fences a host
     unsigned branch; // of the store, when it was carried out
-    struct change change;
     enum change_outcome outcome;
     struct record_view view;
     uint64_t revision;
+    struct change change; // the last member, because only its used part is copied
 };
 
 enum { USAGE_INTERVALS = 1024, USAGE_SUMS = 4 * MACHINES, USAGE_FOLDS = 8 };
@@ -283,7 +283,7 @@ struct world {
     struct machine machines[MACHINES];
     int machine_count;
     struct process processes[PROCESSES];
-    struct request requests[REQUESTS];
+    int processes_used; // the later slots have always been free
     uint32_t next_number;
     bool faulty, trace;
     uint32_t slow_rate, loss_rate; // of messages to and from the store, in a million
@@ -300,6 +300,8 @@ struct world {
     uint64_t copies_deleted, copies_kept; // of own disks
     uint64_t moved;                       // agents to another place
     uint64_t limited;                     // deadlines that have come back
+    // The last member, because it is too large to be cleared for each run.
+    struct request requests[REQUESTS];
 };
 
 // world.c
