@@ -626,6 +626,10 @@ static enum agent_action step_foreign(struct step *s)
     // The host that has got the machine may be lost before it starts a process.
     if (s->owner->stage == OWNER_ASSIGNED && memory_is_current(s))
         return AGENT_WAIT;
+    // The same holds for a process that hangs, and hasn't reported its passed deadline yet.
+    if (s->owner->stage == OWNER_ASSIGNED && s->local->ran && !s->local->is_lifted &&
+        s->local->epoch == s->owner->kept_epoch)
+        return AGENT_WAIT;
     return AGENT_DESTROY;
 }
 
@@ -660,6 +664,14 @@ static enum agent_action step_deleted(struct step *s)
     return s->local->has_files ? AGENT_REMOVE_FILES : commit_cleanup(s);
 }
 
+// The first view of a restarted agent can be older than the start of a process, and says nothing
+// about that process then. Only the target of a migration is one epoch ahead of the record.
+static bool view_is_behind_process(const struct step *s, bool mine)
+{
+    return s->local->process != LOCAL_NONE && s->local->process != LOCAL_INCOMING &&
+           s->local->epoch > s->owner->epoch + !mine;
+}
+
 static enum agent_action agent_step_machine(struct step *s)
 {
     const struct machine_entry *entry = s->entry;
@@ -677,6 +689,8 @@ static enum agent_action agent_step_machine(struct step *s)
         return s->owner->unbounded && !s->owner->unseen ? commit_unseen(s) : AGENT_WAIT;
     if (entry->tombstone.mod)
         return step_tombstone(s, mine);
+    if (view_is_behind_process(s, mine) && !owner_is_arriving(s->owner))
+        return AGENT_WAIT;
     if (!mine)
         return step_foreign(s);
     return s->owner->stage == OWNER_ASSIGNED ? step_assigned(s) : step_started(s);
