@@ -189,7 +189,7 @@ static void faults(void *owner, uint64_t argument)
 
 void failsafe_begin(struct world *world, uint64_t seed)
 {
-    if (seed % 4 != 2)
+    if (!seed_has_failsafe(seed))
         return;
     world->failsafe = sim_allocate(sizeof(*world->failsafe));
     memset(world->failsafe, 0, sizeof(*world->failsafe));

@@ -15,6 +15,26 @@
 #include "tests/sim/tap.h"
 #include "world.h"
 
+// Some rules matter only in runs of one kind, and other seeds would be played in vain.
+static bool seed_suits_mutant(uint64_t seed, enum mutant mutant)
+{
+    if (mutant >= MUTANT_CONFIRMED_BY_MAJORITY && mutant <= MUTANT_RETURNS_AS_KNOWN)
+        return seed_has_failsafe(seed);
+    if (mutant >= MUTANT_NAME_REPORTS && mutant <= MUTANT_LATER_HOST_FORGOTTEN)
+        return seed_has_restore(seed);
+    return true;
+}
+
+// Returns whether the mutant fails with this seed.
+static bool play_mutant(struct world *world, enum mutant mutant, uint64_t seed)
+{
+    if (!seed_suits_mutant(seed, mutant))
+        return false;
+    active_mutant = mutant;
+    world_run(world, seed, false);
+    return world->failure[0];
+}
+
 // Each must be caught within `seeds`, or the one that FERRY_MUTANT has chosen.
 static int play_mutants(struct world *world, uint64_t from, uint64_t step, uint64_t seeds)
 {
@@ -24,14 +44,15 @@ static int play_mutants(struct world *world, uint64_t from, uint64_t step, uint6
         uint64_t tried = 0;
         if (strcmp(mutant_texts[i].part, "cluster") != 0 || (only && i != (int)only))
             continue;
-        active_mutant = (enum mutant)i;
         world->loses = i >= MUTANT_LOSS_FORGOTTEN;
-        do
-            world_run(world, from + step * tried, false);
-        while (!world->failure[0] && ++tried < seeds);
-        if (tap_ok(&tap, world->failure[0], "%s (%s) is caught after %lu seeds",
-                   mutant_texts[i].name, mutant_texts[i].what, tried + 1))
-            printf("# %s\n", world->failure);
+        while (tried < seeds && !play_mutant(world, (enum mutant)i, from + step * tried))
+            tried++;
+        if (!tap_ok(&tap, tried < seeds, "%s (%s) is caught after %lu seeds", mutant_texts[i].name,
+                    mutant_texts[i].what, tried + 1))
+            continue;
+        printf("# %s\n", world->failure);
+        if (play_mutant(world, (enum mutant)0, from + step * tried))
+            tap_ok(&tap, false, "that seed also fails without a mutant: %s", world->failure);
     }
     return tap_end(&tap);
 }

@@ -374,7 +374,7 @@ static void choose_plans(struct world *world, uint64_t seed)
         world->faulty = false;
         world->faults_end = 0;
     }
-    world->restores = seed % 18 == 3 && !world->old_reads;
+    world->restores = seed_has_restore(seed) && !world->old_reads;
     world->lifts = seed % 3 == 0 || world->mishap;
     world->brakes = seed % 11 == 0 || world->mishap;
 }

@@ -304,6 +304,16 @@ struct world {
     struct request requests[REQUESTS];
 };
 
+static inline bool seed_has_failsafe(uint64_t seed)
+{
+    return seed % 4 == 2;
+}
+
+static inline bool seed_has_restore(uint64_t seed)
+{
+    return seed % 18 == 3;
+}
+
 // world.c
 void world_run(struct world *world, uint64_t seed, bool trace);
 void world_free(struct world *world);
