@@ -738,7 +738,8 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
         machine->not_started = 0;
     if (local->process != LOCAL_NONE || self->over)
         machine->unseen_at = 0;
-    if (local->process != LOCAL_NONE && local->process != LOCAL_LOST)
+    if ((local->process != LOCAL_NONE && local->process != LOCAL_LOST) ||
+        (entry && agent_machine_is_out_of_sight(self, entry, local)))
         machine->ended_at = 0;
     else if (!machine->ended_at)
         machine->ended_at = now;
