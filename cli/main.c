@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/files/standard_files.h"
+#include "base/sandbox/helper_process.h"
 #include "base/text/wrapped_text.h"
 #include "cli/command.h"
 #include "cli/command_group.h"
@@ -126,6 +127,7 @@ static int main_run_command(int argc, char **argv)
 
 int main(int argc, char **argv)
 {
+    helper_main(argc, argv);
     standard_files_occupy();
     return standard_output_end("ferry", main_run_command(argc, argv));
 }

@@ -25,7 +25,6 @@
 #include "migrate/channel.h"
 #include "migrate/source.h"
 #include "vmm/control/migration_sockets.h"
-#include "vmm/helpers/helper.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
 #define NOT_GIVEN UINT64_MAX
@@ -198,11 +197,6 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
                     : ": the target takes no new disks, or one side runs an older ferry");
 }
 
-static void migrate_serve_snapshots(int socket, const void *home)
-{
-    snapshot_send_serve(socket, home);
-}
-
 // Where the target is, and how the machine gets there.
 struct migrate_way {
     char to[sizeof(((struct channel_address *)0)->text)]; // its numeric address
@@ -249,8 +243,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
                                   fds, &fd_count, err);
     int helper = -1;
     if (r == 0 && !o->no_snapshots && saved_machine_exists(o->vm.common.runtime_dir, name))
-        r = helper_start("ferry-snapshots", migrate_serve_snapshots,
-                         SNAPSHOTS_OF(o->vm.common.runtime_dir, name), -1, &helper, err);
+        r = snapshot_send_start(o->vm.common.runtime_dir, name, &helper, err);
     if (helper >= 0)
         migration_snapshots_add(client, params, helper, fds, &fd_count);
     if (r == 0)

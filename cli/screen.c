@@ -7,13 +7,14 @@
 #include <poll.h>
 #include <signal.h>
 #include <string.h>
-#include <sys/prctl.h>
 #include <sys/signalfd.h>
 #include <sys/wait.h>
 
 #include "base/cleanup.h"
+#include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
 #include "base/net/byte_relay.h"
+#include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "cli/access/screen_link.h"
 #include "cli/access/vnc_login.h"
@@ -32,14 +33,20 @@ struct screen_options {
 
 enum { LOGINS_LIMIT = 32 };
 
+// A TCP connection.
+struct screen_login {
+    struct helper_child helper;
+    struct channel_address peer;
+};
+
 struct screen_server {
     const struct subcommand *command;
     struct screen_options *options;
-    const char *path;
     int listener, tcp_listener; // the second is -1 without --listen
     struct channel_address address;
-    pid_t viewer;               // that the command has started; 0 for none
-    pid_t logins[LOGINS_LIMIT]; // the processes of TCP connections; 0 for none
+    pid_t viewer; // that the command has started; 0 for none
+    struct screen_login logins[LOGINS_LIMIT];
+    int admitted[2]; // the helpers of logins send connections to the second socket
 };
 
 // Opens the screen once, so that the user learns at once why it isn't possible.
@@ -63,56 +70,69 @@ static void screen_serve_viewer(const struct subcommand *command, struct common_
     _exit(STATUS_OK);
 }
 
-// Starts a process that ends with this one.
-static pid_t screen_fork(const struct screen_server *s)
+// Continues this command for one viewer, in a process that ends with this one. Closes `viewer`.
+static void screen_add_viewer(struct screen_server *s, int viewer)
 {
-    pid_t parent = getpid(), child = fork();
-    if (child != 0)
-        return child;
-    close(s->listener);
-    if (s->tcp_listener >= 0)
-        close(s->tcp_listener);
-    prctl(PR_SET_PDEATHSIG, SIGKILL);
-    if (getppid() != parent)
-        _exit(STATUS_OK);
-    return 0;
-}
-
-static void screen_accept(struct screen_server *s)
-{
-    auto_close int viewer = local_socket_accept(s->listener);
-    if (viewer < 0 || screen_fork(s) != 0)
+    if (viewer < 0)
         return;
-    // The VNC server will be a copy of this process.
-    explicit_bzero(s->options->login.password, sizeof(s->options->login.password));
-    screen_serve_viewer(s->command, &s->options->common, viewer);
+    const struct process_spawn child = {
+        .fds = {-1, -1, STDERR_FILENO, viewer}, .fd_count = 4, .death_signal = SIGKILL};
+    if (process_fork(&child) == 0)
+        screen_serve_viewer(s->command, &s->options->common, STDERR_FILENO + 1);
+    close(viewer);
 }
 
-static pid_t *screen_find_login(struct screen_server *s, pid_t process)
+static void screen_accept_admitted(struct screen_server *s)
+{
+    char byte;
+    int viewer = -1;
+    descriptor_message_receive(s->admitted[0], &byte, 1, &viewer, MSG_DONTWAIT);
+    screen_add_viewer(s, viewer);
+}
+
+static struct screen_login *screen_find_login(struct screen_server *s, pid_t process)
 {
     for (unsigned i = 0; i < LOGINS_LIMIT; i++)
-        if (s->logins[i] == process)
+        if (s->logins[i].helper.pid == process)
             return &s->logins[i];
     return NULL;
+}
+
+static void screen_report_login(const struct screen_login *login, const struct error *err)
+{
+    char text[sizeof(login->peer.text)];
+    channel_address_format(&login->peer, text, sizeof(text));
+    fprintf(stderr, "ferry: screen: the viewer at %s: %s\n", text, err->message);
 }
 
 static void screen_accept_tcp(struct screen_server *s)
 {
     struct channel_address peer = {.length = sizeof(peer.address), .tls = s->address.tls};
     struct error err = {0};
-    char text[sizeof(peer.text)];
     auto_close int viewer =
         accept4(s->tcp_listener, (struct sockaddr *)&peer.address, &peer.length, SOCK_CLOEXEC);
-    pid_t *place = screen_find_login(s, 0);
-    pid_t child = viewer < 0 || !place ? -1 : screen_fork(s);
-    if (child > 0)
-        *place = child;
-    if (child != 0)
+    struct screen_login *login = screen_find_login(s, 0);
+    if (viewer < 0 || !login)
         return;
-    channel_address_format(&peer, text, sizeof(text));
-    if (vnc_login_serve(&s->options->login, viewer, s->path, &err) < 0)
-        fprintf(stderr, "ferry: screen: the viewer at %s: %s\n", text, err.message);
-    _exit(STATUS_OK);
+    login->peer = peer;
+    if (vnc_login_start(&s->options->login, viewer, s->admitted[1], &login->helper, &err) != 0)
+        screen_report_login(login, &err);
+}
+
+// Reaps a child that has ended. Returns its ID, or 0 if there is none.
+static pid_t screen_reap(struct screen_server *s)
+{
+    siginfo_t ended = {0};
+    struct error err = {0};
+    if (waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) != 0 || !ended.si_pid)
+        return 0;
+    struct screen_login *login = screen_find_login(s, ended.si_pid);
+    if (!login)
+        return waitpid(ended.si_pid, NULL, 0);
+    if (helper_child_wait(&login->helper, &err) != 0)
+        screen_report_login(login, &err);
+    helper_child_close(&login->helper);
+    return ended.si_pid;
 }
 
 // Serves viewers until a signal arrives, or until the command's own viewer has ended.
@@ -127,41 +147,40 @@ static int screen_serve(struct screen_server *s, struct error *err)
     sigaddset(&signals, SIGCHLD);
     sigprocmask(SIG_BLOCK, &signals, NULL);
     auto_close int fd = signalfd(-1, &signals, SFD_CLOEXEC);
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, s->admitted) < 0)
+        return error_set_errno(err, errno, "waiting for viewers");
     struct pollfd states[] = {{.fd = s->listener, .events = POLLIN},
                               {.fd = fd, .events = POLLIN},
-                              {.fd = s->tcp_listener, .events = POLLIN}};
+                              {.fd = s->tcp_listener, .events = POLLIN},
+                              {.fd = s->admitted[0], .events = POLLIN}};
     for (;;) {
-        for (pid_t child, *login; (child = waitpid(-1, NULL, WNOHANG)) > 0;) {
+        for (pid_t child; (child = screen_reap(s)) > 0;)
             if (child == s->viewer)
                 return 0;
-            if ((login = screen_find_login(s, child)))
-                *login = 0;
-        }
-        if (fd < 0 || poll(states, 3, -1) < 0)
+        if (fd < 0 || poll(states, 4, -1) < 0)
             return error_set_errno(err, errno, "waiting for viewers");
         if (states[1].revents && read(fd, &info, sizeof(info)) > 0 && info.ssi_signo != SIGCHLD)
             return 0;
         if (states[0].revents)
-            screen_accept(s);
+            screen_add_viewer(s, local_socket_accept(s->listener));
         if (states[2].revents)
             screen_accept_tcp(s);
+        if (states[3].revents)
+            screen_accept_admitted(s);
     }
 }
 
 // ---- where viewers connect ----
 
-// The password stays out of the buffer of standard output, which VNC servers would inherit.
 static void screen_print_tcp(const struct screen_server *s)
 {
     const struct screen_options *o = s->options;
     char text[sizeof(s->address.text)];
     channel_address_format(&s->address, text, sizeof(text));
-    printf("The screen of '%s' is at %s%s, until you press Ctrl-C.\n%s", o->common.arguments[0],
-           strstr(text, "//") + 2, s->address.tls ? " with TLS" : "",
-           o->password_file ? "" : "Its password is ");
-    fflush(stdout);
-    if (!o->password_file && write(STDOUT_FILENO, o->login.password, VNC_PASSWORD_LENGTH) > 0)
-        putchar('\n');
+    printf("The screen of '%s' is at %s%s, until you press Ctrl-C.\n", o->common.arguments[0],
+           strstr(text, "//") + 2, s->address.tls ? " with TLS" : "");
+    if (!o->password_file)
+        printf("Its password is %s\n", o->login.password);
 }
 
 static int screen_listen(struct screen_server *s, const char *path, struct error *err)
@@ -173,7 +192,6 @@ static int screen_listen(struct screen_server *s, const char *path, struct error
     if (listener < 0)
         return listener;
     s->listener = listener;
-    s->path = path;
     if (o->listen)
         screen_print_tcp(s);
     else if (o->socket || !getenv("DISPLAY") ||

@@ -15,16 +15,15 @@
 #include "base/sandbox/sandbox_user.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "devices/block/block_image.h"
+#include "ferry-machine/snapshot_receiver.h"
 #include "host/disks/disk_guard.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
 #include "host/machines/keeper.h"
 #include "host/machines/machine_files.h"
 #include "host/pools/pools.h"
-#include "host/snapshots/snapshot_transfer.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/doctor/doctor.h"
-#include "vmm/helpers/helper.h"
 #include "vmm/machine_lock.h"
 #include "vmm/machine_migration.h"
 #include "vmm/sched/cpu_cgroup.h"
@@ -214,19 +213,14 @@ static int machine_creation_keep_variables(const struct process *p, struct error
 }
 
 // Snapshots may take what the new disks leave of the receiver's limit.
-static void machine_creation_serve_snapshots(int socket, const void *opaque)
+static uint64_t machine_creation_snapshot_limit(const struct process *p)
 {
-    const struct process *p = opaque;
     const struct arrival *arrival = &p->request->arrival;
     uint64_t limit = arrival->size_limit ? arrival->size_limit : UINT64_MAX;
     for (unsigned i = 0; arrival->size_limit && i < p->config->disk_count; i++)
         if (arrival->new_disks & 1u << i)
             limit -= migration_target_disk(p->request->incoming, i)->size;
-    if (p->request->lease)
-        cluster_snapshots_receive(socket, p->config);
-    else
-        snapshot_receive_serve(socket, SNAPSHOTS_OF(p->request->runtime_dir, p->config->name),
-                               p->config, limit);
+    return limit;
 }
 
 // A source that may bring disks may also bring snapshots.
@@ -237,7 +231,8 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
     if (p->request->lease ? !cluster_snapshots_need_copy(p->config, arrival->new_disks)
                           : !arrival->may_bring_disks || p->saving.migration_fd < 0)
         return 0;
-    int r = helper_start("ferry-snapshots", machine_creation_serve_snapshots, p, -1, &helper, err);
+    int r = snapshot_receiver_start(p->request, p->config, machine_creation_snapshot_limit(p),
+                                    &helper, err);
     if (!r)
         migration_target_receive_snapshots(p->request->incoming, helper);
     return r;

@@ -6,12 +6,14 @@
 
 #include "base/files/standard_files.h"
 #include "base/options.h"
+#include "base/sandbox/helper_process.h"
 #include "base/units.h"
 #include "host/machines/machine_program.h"
 
 int main(int argc, char **argv)
 {
     uint64_t fd = STDIN_FILENO;
+    helper_main(argc, argv);
     // ferryd finds machines by this name (cluster/agent/process_search.h).
     prctl(PR_SET_NAME, "ferry");
     standard_files_occupy();

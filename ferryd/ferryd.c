@@ -19,6 +19,7 @@
 #include "base/log.h"
 #include "base/net/host_port.h"
 #include "base/process/fatal_signal.h"
+#include "base/sandbox/helper_process.h"
 #include "base/tls/tls.h"
 #include "cluster/images/image_tasks.h"
 #include "cluster/member/client_host_file.h"
@@ -628,6 +629,7 @@ static int ferryd_run_worker(const char *task, const char *file)
 
 int ferryd_run(int argc, char **argv, const struct ferryd_test *test)
 {
+    helper_main(argc, argv);
     if (argc > 2 && strcmp(argv[1], WORKER_PROGRAM) == 0)
         return ferryd_run_worker(argv[2], argv[3]);
     if (argc == 5 && strcmp(argv[1], STREAM_PROGRAM) == 0)

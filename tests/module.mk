@@ -32,14 +32,14 @@ $(B)/tests/unit/test_start_phases: $(addprefix $(B)/obj/cli/text/,start_phases.o
 $(B)/tests/unit/test_event_text: $(addprefix $(B)/obj/cli/text/,event_text.o output.o table.o style.o)
 $(B)/tests/unit/test_guest_text: $(addprefix $(B)/obj/cli/text/,guest_text.o style.o)
 
-$(UNIT_BINS): $(B)/%: $(B)/obj/%.o $(B)/libunit.a $(B)/libferry.a
+$(UNIT_BINS): $(B)/%: $(B)/obj/%.o $(B)/obj/tests/lib/helper_entry.o $(B)/libunit.a $(B)/libferry.a
 	@mkdir -p $(@D)
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^) $(CHECK_LIBS) $(LDLIBS)
 
 unit: $(UNIT_BINS)
 
 ifeq ($(FLAVOUR),asan)
-$(FUZZ_BINS): $(B)/%: $(B)/obj/%.o $(B)/libunit.a $(B)/libferry.a
+$(FUZZ_BINS): $(B)/%: $(B)/obj/%.o $(B)/obj/tests/lib/helper_entry.o $(B)/libunit.a $(B)/libferry.a
 	@mkdir -p $(@D)
 	$(Q)$(CC) $(LDFLAGS_asan) -fsanitize=fuzzer -o $@ $^ $(LDLIBS)
 fuzz: $(FUZZ_BINS)
@@ -63,7 +63,7 @@ $(B)/tests/machine/migrate/find_in_memory: tests/machine/migrate/find_in_memory.
 	$(Q)$(CC) $(STD) $(WARN) -O2 -g -o $@ $<
 # Programs that use ferry's library.
 LIBRARY_TEST_PROGRAMS := $(B)/tests/machine/migrate/registers $(B)/tests/machine/devices/user_wire
-$(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/libferry.a
+$(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/obj/tests/lib/helper_entry.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)

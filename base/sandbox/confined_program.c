@@ -90,7 +90,7 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != caller)
         _exit(127);
-    if (!r && (r = refused_calls_enter(false)) != 0)
+    if (!r && (r = refused_calls_enter(CALLS_FILES | CALLS_EXEC)) != 0)
         error_set_errno(&err, -r, "filtering its system calls");
     // Also what the caller's caller left open. The failure's pipe closes when the program starts.
     close_range(STDERR_FILENO + 1, ~0U, CLOSE_RANGE_CLOEXEC);

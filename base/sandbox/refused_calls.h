@@ -1,13 +1,20 @@
-// A system call filter for code that isn't ferry's: programs that read downloaded files, and
-// libraries that speak with a server. What they call changes with each version. So this filter only
-// refuses calls that they never need, and the machine's own threads have stricter ones
-// (base/filter/thread_filter.h).
+// The system call filter of helpers and of programs that read downloaded files. They run libraries
+// whose calls change with each version. So this filter refuses groups of calls, and a machine's own
+// threads have stricter filters (base/filter/thread_filter.h).
 #pragma once
 
-#include <stdbool.h>
+// What a process may do besides computing, starting threads and using its descriptors.
+enum allowed_calls {
+    CALLS_READ_FILES = 1 << 0,               // open files by name for reading
+    CALLS_FILES = 1 << 1 | CALLS_READ_FILES, // also write, create, remove and change them
+    CALLS_INTERNET = 1 << 2,                 // make sockets, except Unix sockets
+    CALLS_SOCKETS = 1 << 3 | CALLS_INTERNET, // Unix sockets, too
+    CALLS_EXEC = 1 << 4,                     // become another program
+    // Start and end programs, which inherit the filter and may build sandboxes of their own.
+    CALLS_PROGRAMS = 1 << 5 | CALLS_EXEC | CALLS_FILES | CALLS_SOCKETS,
+};
 
-// Refuses them from now on to this thread and the threads and programs that it starts: new
-// processes, signals, other processes' memory, privileges, and parts of the kernel that had many
-// defects. A refused call returns EPERM. Sockets are refused as well, unless the code
-// `keeps_network`. The process must have no_new_privs or be root's. Returns 0 or -errno.
-int refused_calls_enter(bool keeps_network);
+// Refuses all other groups from now on to this thread and what it starts. Always refused: other
+// processes' memory, administration of the host, and parts of the kernel that had many defects. A
+// refused call returns EPERM, or EACCES for opening files. Sets no_new_privs. Returns 0 or -errno.
+int refused_calls_enter(unsigned allowed);

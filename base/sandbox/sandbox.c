@@ -128,7 +128,7 @@ static int shut_paths(const struct sandbox_places *places, int version, struct e
 
 // ---- capabilities, limits ----
 
-static int drop_capabilities(uint64_t kept, struct error *err)
+int sandbox_drop_capabilities(uint64_t kept, struct error *err)
 {
     // Also drops them from the bounding set, which only root may do. Nothing executes programs
     // here, so a failure does no harm.
@@ -203,7 +203,7 @@ int sandbox_shut(const struct sandbox_places *places, struct error *err)
     if (has.landlock)
         r = shut_paths(places, has.landlock, err);
     if (r == 0)
-        r = drop_capabilities(places->capabilities, err);
+        r = sandbox_drop_capabilities(places->capabilities, err);
     if (r < 0)
         return r;
     limit();

@@ -51,3 +51,5 @@ void sandbox_find_abilities(struct sandbox_abilities *abilities);
 // fails that every supported kernel has. Logs a warning for each other part that is missing.
 int sandbox_shut(const struct sandbox_places *places, struct error *err);
 void sandbox_filter_main(void);
+// The part of sandbox_shut() that gives up all capabilities but `kept` (1 << CAP_...).
+int sandbox_drop_capabilities(uint64_t kept, struct error *err);

@@ -4,7 +4,6 @@
 #include <sched.h>
 #include <signal.h>
 #include <sys/mman.h>
-#include <sys/prctl.h>
 
 #include "base/process/run_program.h"
 #include "base/sandbox/refused_calls.h"
@@ -19,8 +18,7 @@ struct sandbox_loop_job {
 static int sandbox_loop_init_filtered(void *opaque)
 {
     struct sandbox_loop_job *job = opaque;
-    prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
-    int r = refused_calls_enter(true);
+    int r = refused_calls_enter(CALLS_PROGRAMS);
     // A kernel without filters only runs machines that have no sandbox.
     job->result = r && r != -ENOSYS && r != -EINVAL ? r : uv_loop_init(job->loop);
     return 0;

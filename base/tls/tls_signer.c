@@ -2,26 +2,25 @@
 
 #include <fcntl.h>
 #include <limits.h>
-#include <linux/close_range.h>
 #include <poll.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/sandbox/helper_process.h"
 
 enum {
     DATA_LIMIT = 256,       // a hash; or 64 spaces, a text and a hash (TLS 1.3)
     SIGNATURE_LIMIT = 2048, // RSA of 16384 bits
     ANSWER_MS = 10000,
     WAIT_MS = 3600 * 1000,
-    KEPT_FD = 3,
     // For the control connection, 16 data connections, and queries for half a minute after a lost
     // connection.
     CLIENT_SIGNATURES = 200,
@@ -111,67 +110,86 @@ static int tls_signer_load(struct tls_credentials **credentials, const struct tl
     return tls_credentials_load(credentials, files->certificate, files->key, files->ca, err);
 }
 
-// The signer's process. Of its parent's descriptors it keeps only its end of the socket. Its first
-// message reports whether the files could be loaded.
-static void be_signer(const struct tls_files *files, enum tls_signer_role role, int socket)
+enum { SIGNER_FILES = 3 }; // as in struct tls_files
+
+struct signer_process {
+    enum tls_signer_role role;
+    char names[SIGNER_FILES][256]; // for messages; empty if there is no such file
+};
+
+static int tls_signer_prepare(void *arguments, struct error *err)
 {
-    struct tls_credentials *credentials;
-    struct error err = {0};
-    for (int number = 1; number < NSIG; number++)
-        signal(number, SIG_DFL);
-    // The machine ignores or reports these signals. If they ended the signer, the machine could not
-    // finish its migration.
-    signal(SIGHUP, SIG_IGN);
-    signal(SIGUSR1, SIG_IGN);
-    signal(SIGUSR2, SIG_IGN);
-    setsid(); // Ctrl-C is for the parent, which decides when the signer ends
-    prctl(PR_SET_NAME, "ferry-key");
-    int r = tls_signer_load(&credentials, files, &err);
-    if (send(socket, &err, sizeof(err), MSG_NOSIGNAL) < 0 || r < 0)
-        _exit(1);
-    // Prevents core files, and keeps other processes of this user from reading the key. This comes
-    // after loading, because the key file may have a name like /dev/fd/63.
+    // Prevents core files, and keeps other processes of this user from reading the key.
     prctl(PR_SET_DUMPABLE, 0);
-    int nowhere = open("/dev/null", O_RDWR);
-    for (int fd = 0; fd < KEPT_FD; fd++)
-        dup2(nowhere, fd);
-    dup2(socket, KEPT_FD);
-    close_range(KEPT_FD + 1, ~0U, 0);
-    tls_signer_serve(credentials, KEPT_FD, role);
-    _exit(0);
+    return gnutls_library_load(err);
 }
 
+// Its first message reports whether the files could be loaded.
+static int tls_signer_run(void *arguments, struct error *err)
+{
+    const struct signer_process *signer = arguments;
+    const char *ca = signer->names[2];
+    const struct tls_files files = {{signer->names[0], HELPER_FIRST_FD},
+                                    {signer->names[1], HELPER_FIRST_FD + 1},
+                                    *ca ? (struct tls_source){ca, HELPER_FIRST_FD + 2}
+                                        : tls_source(NULL)};
+    struct tls_credentials *credentials;
+    int r = tls_signer_load(&credentials, &files, err);
+    for (int i = 0; i < SIGNER_FILES; i++)
+        close(HELPER_FIRST_FD + i);
+    if (helper_send(HELPER_SOCKET, err, sizeof(*err), -1) == 0 && r == 0)
+        tls_signer_serve(credentials, HELPER_SOCKET, signer->role);
+    return 0;
+}
+
+HELPER_KIND(signer_helper, .name = "ferry-key", .prepare = tls_signer_prepare,
+            .run = tls_signer_run);
+
+static int tls_signer_await_start(int socket, struct error *err)
+{
+    union {
+        struct error loaded;
+        char text[sizeof(struct error) + 1]; // if the helper has failed before
+    } sent = {.text = ""};
+    fcntl(socket, F_SETFL, 0); // it blocks, as the socket to a thread does
+    ssize_t n = TEMP_FAILURE_RETRY(recv(socket, &sent, sizeof(sent.loaded), 0));
+    if (n <= 0)
+        return error_set(err, EIO, "TLS: the process for the key ended at once");
+    if (n != (ssize_t)sizeof(sent.loaded))
+        return error_set(err, ENOSYS, "%s", sent.text);
+    return sent.loaded.code ? error_set(err, sent.loaded.code, "%s", sent.loaded.message) : 0;
+}
+
+// This process opens the files, because they may have names like /dev/fd/63.
 int tls_signer_start_process(const struct tls_files *files, enum tls_signer_role role, int *out,
                              struct error *err)
 {
-    int ends[2];
-    if (make_sockets(ends, err) < 0)
-        return -err->code;
-    // Uses _Fork() instead of fork(): after fork(), libuv's handler in the child would close
-    // descriptors that it takes for its own.
-    pid_t child = _Fork();
-    if (child == 0) {
-        // Forks a second time, so that init becomes the parent and reaps the process.
-        close(ends[0]);
-        if (_Fork() == 0)
-            be_signer(files, role, ends[1]);
-        _exit(0);
+    static const char *const what[] = {"certificate", "key", "CA file"};
+    const struct tls_source sources[] = {files->certificate, files->key, files->ca};
+    struct signer_process signer = {.role = role};
+    struct helper_request request = {.kind = &signer_helper,
+                                     .arguments = &signer,
+                                     .size = sizeof(signer),
+                                     .fds = {-1, -1, -1},
+                                     .fd_count = SIGNER_FILES};
+    int socket = -1, r = 0;
+    for (int i = 0; i < SIGNER_FILES && sources[i].name && !r; i++) {
+        snprintf(signer.names[i], sizeof(signer.names[i]), "%s", sources[i].name);
+        request.fds[i] = sources[i].fd >= 0 ? fcntl(sources[i].fd, F_DUPFD_CLOEXEC, 0)
+                                            : open(sources[i].name, O_RDONLY | O_CLOEXEC);
+        if (request.fds[i] < 0)
+            r = error_set_errno(err, errno, "TLS: %s '%s'", what[i], sources[i].name);
     }
-    int r = child < 0 ? error_set_errno(err, errno, "TLS: starting a process for the key") : 0;
-    close(ends[1]);
-    while (child > 0 && waitpid(child, NULL, 0) < 0 && errno == EINTR)
-        continue;
-    struct error sent = {0};
-    if (r == 0 && recv(ends[0], &sent, sizeof(sent), 0) != (ssize_t)sizeof(sent))
-        r = error_set(err, EIO, "TLS: the process for the key ended at once");
-    if (r == 0 && sent.code) {
-        sent.message[sizeof(sent.message) - 1] = 0;
-        r = error_set(err, sent.code, "%s", sent.message);
-    }
-    if (r < 0)
-        close(ends[0]);
+    if (!r)
+        r = helper_start(&request, &socket, err);
+    for (int i = 0; i < SIGNER_FILES; i++)
+        cleanup_close(&request.fds[i]);
+    if (!r)
+        r = tls_signer_await_start(socket, err);
+    if (r)
+        cleanup_close(&socket);
     else
-        *out = ends[0];
+        *out = socket;
     return r;
 }
 

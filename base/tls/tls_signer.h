@@ -23,8 +23,8 @@ struct tls_files {
 // of peers can connect.
 enum tls_signer_role { TLS_SIGNER_CLIENT, TLS_SIGNER_SERVER };
 
-// Starts a process that loads the files and signs for the owner of *socket. The caller must be
-// single-threaded, and never reads the key. Returns 0, or -errno with a message if the files are
+// Starts a process that loads the files and signs for the owner of *socket. The caller never
+// reads the key. Returns 0, or -errno with a message if the files are
 // invalid.
 int tls_signer_start_process(const struct tls_files *files, enum tls_signer_role role, int *socket,
                              struct error *err);

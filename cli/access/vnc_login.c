@@ -2,6 +2,7 @@
 
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
@@ -9,7 +10,6 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
-#include "base/control/local_socket.h"
 #include "base/ids.h"
 #include "base/net/byte_relay.h"
 #include "base/net/tcp.h"
@@ -31,6 +31,15 @@ enum { VERSION_LENGTH = sizeof(version) - 1 };
 struct vnc_peer {
     struct tls_stream stream; // without a session: no TLS, or not yet
     uint64_t deadline_ns;
+};
+
+enum { VIEWER_FD = HELPER_FIRST_FD, ADMITTED_FD };
+
+// The helper's arguments.
+struct vnc_session {
+    char certificate[PATH_MAX], key[PATH_MAX]; // empty: no TLS
+    char password[VNC_PASSWORD_LENGTH + 1];
+    struct tls_credentials *credentials; // only in the helper
 };
 
 // ---- bytes ----
@@ -115,7 +124,7 @@ int vnc_login_prepare(struct vnc_login *login, const char *password_file, struct
 
 // ---- the viewer ----
 
-static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *viewer,
+static int vnc_login_begin_tls(const struct vnc_session *login, struct vnc_peer *viewer,
                                struct error *err)
 {
     // Version 0.2, which is accepted. Its only kind is number 261, which is accepted, too.
@@ -123,11 +132,7 @@ static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *v
         !vnc_peer_write(viewer, "\0\1\0\0\1\5", 6) || !vnc_peer_expect(viewer, "\0\0\1\5", 4) ||
         !vnc_peer_write(viewer, "\1", 1))
         return error_set(err, EPROTO, "it doesn't know TLS with a password (X509Vnc)");
-    struct tls_credentials *credentials;
-    int r = vnc_login_load(login, &credentials, err);
-    if (r < 0)
-        return r;
-    r = tls_stream_begin(&viewer->stream, credentials, true, NULL);
+    int r = tls_stream_begin(&viewer->stream, login->credentials, true, NULL);
     if (r < 0)
         return error_set_errno(err, -r, "TLS");
     gnutls_certificate_server_set_request(viewer->stream.session, GNUTLS_CERT_IGNORE);
@@ -139,10 +144,10 @@ static int vnc_login_begin_tls(const struct vnc_login *login, struct vnc_peer *v
 
 // Agrees on the only kind of security. Viewers of version 3.3, such as that of macOS, get no
 // choice.
-static int vnc_login_greet(const struct vnc_login *login, struct vnc_peer *viewer,
+static int vnc_login_greet(const struct vnc_session *login, struct vnc_peer *viewer,
                            struct error *err)
 {
-    const uint8_t kind = login->certificate ? SECURITY_VENCRYPT : SECURITY_PASSWORD;
+    const uint8_t kind = login->credentials ? SECURITY_VENCRYPT : SECURITY_PASSWORD;
     char answer[VERSION_LENGTH];
     viewer->deadline_ns = clock_monotonic_ns() + GREETING_SECONDS * NSEC_PER_SEC;
     if (!vnc_peer_write(viewer, version, VERSION_LENGTH) ||
@@ -155,12 +160,13 @@ static int vnc_login_greet(const struct vnc_login *login, struct vnc_peer *viewe
             : vnc_peer_write(viewer, (uint8_t[]){1, kind}, 2) && vnc_peer_expect(viewer, &kind, 1);
     if (!agrees)
         return error_set(err, EPROTO, "it doesn't agree to %s",
-                         login->certificate ? "TLS (VeNCrypt)" : "a password");
-    return login->certificate ? vnc_login_begin_tls(login, viewer, err) : 0;
+                         login->credentials ? "TLS (VeNCrypt)" : "a password");
+    return login->credentials ? vnc_login_begin_tls(login, viewer, err) : 0;
 }
 
 // Each challenge is new, so the time of the comparison reveals nothing.
-static int vnc_login_ask(const struct vnc_login *login, struct vnc_peer *viewer, struct error *err)
+static int vnc_login_ask(const struct vnc_session *login, struct vnc_peer *viewer,
+                         struct error *err)
 {
     unsigned char challenge[CHALLENGE_SIZE], answer[CHALLENGE_SIZE];
     vnc_encrypt *cipher = vnc_login_find_cipher(err);
@@ -182,11 +188,16 @@ static int vnc_login_ask(const struct vnc_login *login, struct vnc_peer *viewer,
 // ---- the server ----
 
 // Returns a connection on which the viewer's next message is ClientInit.
-static int vnc_login_connect(const char *path, struct error *err)
+static int vnc_login_connect(struct error *err)
 {
-    struct vnc_peer server = {.stream.fd = local_socket_connect(path, err),
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0)
+        return error_set_errno(err, errno, "making a socket to the machine's screen");
+    int r = helper_send(ADMITTED_FD, "v", 1, ends[1]);
+    close(ends[1]);
+    struct vnc_peer server = {.stream.fd = ends[0],
                               .deadline_ns = clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC};
-    if (server.stream.fd >= 0 && vnc_peer_expect(&server, version, VERSION_LENGTH) &&
+    if (r == 0 && vnc_peer_expect(&server, version, VERSION_LENGTH) &&
         vnc_peer_write(&server, version, VERSION_LENGTH) &&
         vnc_peer_expect(&server, (uint8_t[]){1, SECURITY_NONE}, 2) &&
         vnc_peer_write(&server, (uint8_t[]){SECURITY_NONE}, 1) &&
@@ -195,8 +206,22 @@ static int vnc_login_connect(const char *path, struct error *err)
     return error_set(err, ENOTCONN, "the machine's screen can't be reached now");
 }
 
-int vnc_login_serve(const struct vnc_login *login, int fd, const char *path, struct error *err)
+// ---- the helper ----
+
+static int vnc_login_confine(void *arguments, struct error *err)
 {
+    struct vnc_session *session = arguments;
+    const struct vnc_login files = {.certificate = session->certificate, .key = session->key};
+    int r = vnc_login_find_cipher(err) ? 0 : -ENOSYS;
+    if (!r && *session->certificate)
+        r = vnc_login_load(&files, &session->credentials, err);
+    return r ? r : helper_enter_sandbox(NULL, err);
+}
+
+static int vnc_login_serve(void *arguments, struct error *err)
+{
+    const struct vnc_session *login = arguments;
+    const int fd = VIEWER_FD;
     struct vnc_peer viewer = {.stream.fd = fd};
     fcntl(fd, F_SETFL, O_NONBLOCK);
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
@@ -205,7 +230,7 @@ int vnc_login_serve(const struct vnc_login *login, int fd, const char *path, str
     if (r < 0)
         return r;
     r = vnc_login_ask(login, &viewer, err);
-    int server = r < 0 ? r : vnc_login_connect(path, err);
+    int server = r < 0 ? r : vnc_login_connect(err);
     if (server < 0) {
         const uint32_t result[2] = {htonl(1), htonl((uint32_t)strlen(err->message))};
         if (vnc_peer_write(&viewer, result, sizeof(result)))
@@ -220,4 +245,24 @@ int vnc_login_serve(const struct vnc_login *login, int fd, const char *path, str
                                            {.in = server, .out = server}};
     byte_relay_run(ends, -1);
     return 0;
+}
+
+HELPER_KIND(login_helper, .name = "ferry-vnc-login", .prepare = vnc_login_confine,
+            .run = vnc_login_serve);
+
+int vnc_login_start(const struct vnc_login *login, int viewer, int admitted,
+                    struct helper_child *child, struct error *err)
+{
+    struct vnc_session session = {0};
+    const struct helper_request request = {.kind = &login_helper,
+                                           .arguments = &session,
+                                           .size = sizeof(session),
+                                           .fds = {viewer, admitted},
+                                           .fd_count = 2};
+    memcpy(session.password, login->password, sizeof(session.password));
+    if (login->certificate) {
+        snprintf(session.certificate, sizeof(session.certificate), "%s", login->certificate);
+        snprintf(session.key, sizeof(session.key), "%s", login->key);
+    }
+    return helper_child_start(&request, child, err);
 }

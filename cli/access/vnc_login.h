@@ -3,6 +3,7 @@
 #pragma once
 
 #include "base/error.h"
+#include "base/sandbox/helper_process.h"
 
 enum { VNC_PASSWORD_LENGTH = 8 }; // the protocol has no longer ones
 
@@ -15,7 +16,8 @@ struct vnc_login {
 // certificate and the libraries can be used, and keeps no key in memory. Returns 0, or -errno with
 // a message.
 int vnc_login_prepare(struct vnc_login *login, const char *password_file, struct error *err);
-// Serves one viewer until it leaves, for a process that ends then. `server` is a Unix socket.
-// Returns 0, or -errno with a message if the viewer wasn't admitted.
-int vnc_login_serve(const struct vnc_login *login, int viewer, const char *server,
-                    struct error *err);
+// Starts a helper that serves one viewer until it leaves, and fails if the viewer isn't admitted.
+// After the login, the helper sends a connection to the socket `admitted`, on which it expects a
+// VNC server. Returns as helper_child_start() does.
+int vnc_login_start(const struct vnc_login *login, int viewer, int admitted,
+                    struct helper_child *child, struct error *err);

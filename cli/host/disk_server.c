@@ -8,12 +8,14 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/inotify.h>
-#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/filter/thread_filter.h"
+#include "base/process/process_spawn.h"
+#include "base/sandbox/refused_calls.h"
 #include "devices/block/block_image.h"
 #include "devices/block/disk_right.h"
 #include "host/pools/pools.h"
@@ -117,20 +119,18 @@ static int connect_disk(struct client *c, struct error *err)
     return c->writes ? lock_image(c, err) : 0;
 }
 
-static void execute_nbdkit(const struct client *c, int socket)
+static pid_t spawn_nbdkit(const struct client *c, int socket)
 {
     char file[DISK_RIGHT_NAME + 8];
     snprintf(file, sizeof(file), "file=%s", c->request.name);
-    prctl(PR_SET_PDEATHSIG, SIGKILL);
-    fcntl(c->image, F_SETFD, 0); // nbdkit has the lock, too
-    dup2(socket, STDIN_FILENO);
-    dup2(socket, STDOUT_FILENO);
-    if (c->writes)
-        execlp("nbdkit", "nbdkit", "--single", "file", file, NULL);
-    else
-        execlp("nbdkit", "nbdkit", "--single", "--readonly", "file", file, NULL);
-    fprintf(stderr, "ferry: serve-disks: nbdkit can't be started: %s\n", strerror(errno));
-    _exit(127);
+    const char *const writing[] = {"nbdkit", "--single", "file", file, NULL};
+    const char *const reading[] = {"nbdkit", "--single", "--readonly", "file", file, NULL};
+    // nbdkit has the image's lock, too.
+    return process_spawn(&(struct process_spawn){.program = "nbdkit",
+                                                 .arguments = c->writes ? writing : reading,
+                                                 .fds = {socket, socket, STDERR_FILENO, c->image},
+                                                 .fd_count = 4,
+                                                 .death_signal = SIGKILL});
 }
 
 static void serve_nbd(struct client *c)
@@ -138,9 +138,7 @@ static void serve_nbd(struct client *c)
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
         return;
-    pid_t child = fork();
-    if (child == 0)
-        execute_nbdkit(c, ends[1]);
+    pid_t child = spawn_nbdkit(c, ends[1]);
     close(ends[1]);
     if (child < 0)
         return;
@@ -203,6 +201,8 @@ void disk_server_connection(int fd, const struct tls_credentials *credentials)
     struct client c = {.image = -1, .owner = -1, .changes = -1};
     struct error err = {0};
     uint8_t answer[DISK_RIGHT_ANSWER];
+    if (thread_filter_is_available() && refused_calls_enter(CALLS_PROGRAMS) != 0)
+        return;
     if (tls_stream_accept(&c.stream, fd, credentials, DISK_RIGHT_PROTOCOL,
                           in_seconds(REQUEST_LIMIT_S)) < 0)
         return;

@@ -1,10 +1,7 @@
 #include "devices/block/block_base.h"
 
 #include <fcntl.h>
-#include <signal.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <sys/prctl.h>
 #include <sys/single_threaded.h>
 #include <sys/stat.h>
 
@@ -13,7 +10,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/digest_input.h"
 #include "base/files/file_range.h"
-#include "base/process/run_program.h"
+#include "base/sandbox/helper_process.h"
 #include "base/tls/gnutls_library.h"
 
 enum { CACHE_WORTH_BYTES = 64 << 20 }; // a base with less data is read in a moment
@@ -54,33 +51,34 @@ static int base_hash(int fd, struct block_digest *digest, struct error *err)
     return r ? error_set_errno(err, -r, "reading the file") : 0;
 }
 
-// A process that becomes a machine would keep GnuTLS in its memory for good.
-static int base_hash_in_child(int fd, struct block_digest *digest, struct error *err)
+static int base_helper_prepare(void *digest, struct error *err)
 {
-    struct {
-        struct block_digest digest;
-        struct error error;
-    } *shared =
-        mmap(NULL, sizeof(*shared), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    if (shared == MAP_FAILED)
-        return error_set(err, ENOMEM, "out of memory");
-    shared->digest = *digest;
-    int status, r = 0;
-    pid_t child = _Fork();
-    if (child == 0) {
-        prctl(PR_SET_PDEATHSIG, SIGKILL); // the child shares the locks of the machine's disks
-        _exit(base_hash(fd, &shared->digest, &shared->error) != 0);
-    }
-    if (child < 0)
-        error_set_errno(&shared->error, errno, "starting a process");
-    else
-        program_wait(child, &status);
-    *digest = shared->digest;
-    if (shared->error.code)
-        r = error_set(err, shared->error.code, "%s", shared->error.message);
-    else if (!digest->is_known)
-        r = error_set(err, ECANCELED, "the process that reads the file was killed");
-    munmap(shared, sizeof(*shared));
+    return gnutls_library_load(err);
+}
+
+static int base_helper_run(void *digest, struct error *err)
+{
+    return base_hash(HELPER_FIRST_FD, digest, err);
+}
+
+HELPER_KIND(base_helper, .name = "ferry-base-hash", .prepare = base_helper_prepare,
+            .run = base_helper_run);
+
+// A process that becomes a machine would keep GnuTLS in its memory for good.
+static int base_hash_in_helper(int fd, struct block_digest *digest, struct error *err)
+{
+    const struct helper_request request = {.kind = &base_helper,
+                                           .arguments = digest,
+                                           .size = sizeof(*digest),
+                                           .fds = {fd},
+                                           .fd_count = 1};
+    struct helper_child child;
+    int r = helper_child_start(&request, &child, err);
+    if (!r)
+        r = helper_child_wait(&child, err);
+    if (!r)
+        memcpy(digest, child.shared, sizeof(*digest));
+    helper_child_close(&child);
     return r;
 }
 
@@ -92,7 +90,8 @@ static int base_compute(int fd, const struct stat *st, struct block_digest *dige
                                     .size = (uint64_t)st->st_size,
                                     .mtime_ns = base_nanoseconds(&st->st_mtim),
                                     .ctime_ns = base_nanoseconds(&st->st_ctim)};
-    int r = (__libc_single_threaded ? base_hash_in_child : base_hash)(fd, digest, err);
+    bool may_become_machine = __libc_single_threaded && helper_can_start();
+    int r = (may_become_machine ? base_hash_in_helper : base_hash)(fd, digest, err);
     if (!r && (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after)))
         return error_set(err, EBUSY, "another program is changing the file: wait for its end");
     return r;

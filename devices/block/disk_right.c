@@ -60,13 +60,20 @@ void disk_right_encode_answer(const struct error *result, uint8_t bytes[DISK_RIG
              result->message);
 }
 
+static uint8_t own_key[DISK_RIGHT_KEY];
+static bool has_own_key;
+
 const uint8_t *disk_right_key(void)
 {
-    static uint8_t key[DISK_RIGHT_KEY];
-    static bool made;
-    while (!made)
-        made = random_bytes(key, sizeof(key)) == 0;
-    return key;
+    while (!has_own_key)
+        has_own_key = random_bytes(own_key, sizeof(own_key)) == 0;
+    return own_key;
+}
+
+void disk_right_set_key(const uint8_t key[DISK_RIGHT_KEY])
+{
+    memcpy(own_key, key, sizeof(own_key));
+    has_own_key = true;
 }
 
 // The directory has names as for other NBD servers, or is that of a cluster's host.

@@ -61,8 +61,10 @@ bool disk_right_decode(const uint8_t bytes[DISK_RIGHT_REQUEST], struct disk_righ
 // The message of `result` is the text, also without an error.
 void disk_right_encode_answer(const struct error *result, uint8_t bytes[DISK_RIGHT_ANSWER]);
 
-// The key of this process and of those that it starts. The first call makes it.
+// The key of this process. The first call makes it.
 const uint8_t *disk_right_key(void);
+// For a disk's helper and its guard, which both use the key of their parent.
+void disk_right_set_key(const uint8_t key[DISK_RIGHT_KEY]);
 
 struct disk_right_server {
     const struct host_port *address;

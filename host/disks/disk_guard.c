@@ -13,6 +13,7 @@
 #include "base/files/data_dir.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
+#include "devices/block/disk_right.h"
 #include "devices/block/rbd_address.h"
 #include "vmm/helpers/helper.h"
 
@@ -31,8 +32,9 @@ static const struct disk_guard_kind *disk_guard_find_kind(const struct disk_conf
 // ---- the guard's process ----
 
 struct task {
-    const struct disk_guard_kind *kind;
-    struct disk_guard guard;
+    unsigned kind;               // in kinds[]
+    uint8_t key[DISK_RIGHT_KEY]; // for disk_guard_nbd: the same as the disk's other helper has
+    char path[PATH_MAX];
 };
 
 // Returns whether the machine has the disk now.
@@ -40,11 +42,11 @@ static bool answer_claim(int socket, const struct task *task, struct disk_guard 
                          const struct disk_guard_request *request)
 {
     struct disk_guard_answer answer = {.id = request->id};
-    int r = task->kind->claim(guard, request, &answer.error);
+    int r = kinds[task->kind]->claim(guard, request, &answer.error);
     if (r < 0 && !answer.error.code)
         error_set_errno(&answer.error, -r, "claiming disk '%s'", guard->path);
     if (r < 0)
-        task->kind->release(guard);
+        kinds[task->kind]->release(guard);
     send(socket, &answer, sizeof(answer), MSG_NOSIGNAL);
     return r == 0;
 }
@@ -57,30 +59,31 @@ void disk_guard_await_last_io(const char *path)
         clock_sleep_ns(IO_CHECK_MS * NSEC_PER_MSEC);
 }
 
-static void disk_guard_serve(int socket, const void *opaque)
+int disk_guard_run(void *arguments, struct error *err)
 {
-    const struct task *task = opaque;
-    struct disk_guard guard = task->guard;
+    const struct task *task = arguments;
+    struct disk_guard guard = {.path = task->path, .fd = HELPER_FIRST_FD};
     struct disk_guard_request request;
     uint64_t claimed = 0; // the machine's last epoch for this disk
     bool has_disk = false;
-    guard.fd = guard.fd < 0 ? -1 : HELPER_EXTRA_FD;
-    while (disk_guard_receive(socket, &request)) {
+    disk_right_set_key(task->key);
+    while (disk_guard_receive(HELPER_SOCKET, &request)) {
         if (request.action == DISK_GUARD_CLAIM) {
             // The machine may not have waited for the answer to an earlier claim.
             request.most = disk_epoch_most(request.epoch, request.most, claimed);
-            has_disk = answer_claim(socket, task, &guard, &request);
+            has_disk = answer_claim(HELPER_SOCKET, task, &guard, &request);
             if (has_disk)
                 claimed = request.epoch;
         } else if (has_disk) {
-            task->kind->release(&guard);
+            kinds[task->kind]->release(&guard);
             has_disk = false;
         }
     }
     if (has_disk) {
         disk_guard_await_last_io(guard.path);
-        task->kind->release(&guard);
+        kinds[task->kind]->release(&guard);
     }
+    return 0;
 }
 
 // ---- the machine's process, before its sandbox ----
@@ -88,15 +91,24 @@ static void disk_guard_serve(int socket, const void *opaque)
 static int start_guard(const struct disk_guard_kind *kind, const struct disk_config *disk,
                        struct error *err)
 {
-    struct task task = {kind, {.path = disk->path, .fd = -1}};
-    char name[16];
-    int socket, r = kind->prepare ? kind->prepare(&task.guard, err) : 0;
+    struct disk_guard guard = {.path = disk->path, .fd = -1};
+    struct task task = {0};
+    if (snprintf(task.path, sizeof(task.path), "%s", disk->path) >= (int)sizeof(task.path))
+        return error_set_errno(err, ENAMETOOLONG, "disk '%s'", disk->path);
+    while (kinds[task.kind] != kind)
+        task.kind++;
+    if (kind == &disk_guard_nbd)
+        memcpy(task.key, disk_right_key(), sizeof(task.key));
+    int socket, r = kind->prepare ? kind->prepare(&guard, err) : 0;
     if (r < 0)
         return r;
-    snprintf(name, sizeof(name), "ferry-%s", kind->name);
-    r = helper_start(name, disk_guard_serve, &task, task.guard.fd, &socket, err);
-    if (task.guard.fd >= 0)
-        close(task.guard.fd);
+    const struct helper_request request = {.kind = kind->helper,
+                                           .arguments = &task,
+                                           .size = sizeof(task),
+                                           .fds = {guard.fd},
+                                           .fd_count = 1};
+    r = helper_start(&request, &socket, err);
+    cleanup_close(&guard.fd);
     return r < 0 ? r : socket;
 }
 

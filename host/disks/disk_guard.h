@@ -26,6 +26,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
+#include "base/sandbox/helper_process.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
@@ -39,13 +40,13 @@ struct disk_guard {
 };
 
 struct disk_guard_kind {
-    const char *name; // short; the process is called ferry-NAME
+    const struct helper_kind *helper; // with disk_guard_run() as its task
     // Whether this kind guards the disk.
     bool (*serves)(const struct disk_config *disk);
     // Only the process that becomes the machine can call prepare(), so such a disk can't be added
     // to a running machine.
     bool needs_start;
-    // Optional. Runs before the guard's process exists, and sets `state` and `fd` for it. Returns 0
+    // Optional. Runs before the guard's process exists, and sets `fd` for it. Returns 0
     // or -errno with a message, which prevents the machine's start.
     int (*prepare)(struct disk_guard *guard, struct error *err);
 
@@ -77,6 +78,8 @@ int disk_guards_open(const struct machine_config *config, unsigned new_disks,
 // Writes where the epoch of a block device is that only this host reaches: with this host's data,
 // as epochs/dev.group.volume.epoch. The path is without ".epoch".
 int disk_guard_name_local(const char *disk, char path[PATH_MAX], struct error *err);
+// For kinds: the task of the guard's process.
+int disk_guard_run(void *arguments, struct error *err);
 // For kinds: waits for the last I/O of a machine that has ended, or has removed the disk. The
 // kernel keeps the machine's lock on a file or device until then, also after SIGKILL.
 void disk_guard_await_last_io(const char *path);

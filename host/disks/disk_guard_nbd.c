@@ -30,14 +30,6 @@ int disk_guard_nbd_check_unmanaged(const struct machine_config *config, struct e
     return 0;
 }
 
-static int nbd_guard_prepare(struct disk_guard *guard, struct error *err)
-{
-    (void)guard;
-    (void)err;
-    disk_right_key(); // before the guard's process exists, so that the disk's other helper has it
-    return 0;
-}
-
 static int nbd_guard_ask(const struct disk_guard *guard, struct disk_right_request *request,
                          struct error *err)
 {
@@ -71,10 +63,12 @@ static void release(struct disk_guard *guard)
     nbd_guard_ask(guard, &release, NULL);
 }
 
+HELPER_KIND(nbd_guard_helper, .name = "ferry-nbd-guard", .calls = CALLS_READ_FILES | CALLS_SOCKETS,
+            .capabilities = HELPER_FILE_ACCESS, .run = disk_guard_run);
+
 const struct disk_guard_kind disk_guard_nbd = {
-    .name = "disk-guard",
+    .helper = &nbd_guard_helper,
     .serves = nbd_guard_serves,
-    .prepare = nbd_guard_prepare,
     .claim = claim,
     .release = release,
 };

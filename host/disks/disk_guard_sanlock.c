@@ -18,6 +18,7 @@
 #include <limits.h>
 #include <linux/fs.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -32,21 +33,33 @@ static bool sanlock_guard_serves(const struct disk_config *disk)
     return sanlock_guards(disk->path);
 }
 
-static void hold(int socket, const void *path)
+enum { HOLDER_START_MS = 30000 };
+
+static int sanlock_guard_hold(void *path, struct error *err)
 {
     char byte;
-    while (recv(socket, &byte, 1, 0) < 0 && errno == EINTR)
+    helper_send(HELPER_SOCKET, "c", 1, -1); // it has the connection to sanlock
+    while (recv(HELPER_SOCKET, &byte, 1, 0) < 0 && errno == EINTR)
         continue;
     disk_guard_await_last_io(path);
+    return 0;
 }
+
+HELPER_KIND(holder_helper, .name = "ferry-lease", .calls = CALLS_FILES,
+            .capabilities = HELPER_FILE_ACCESS, .run = sanlock_guard_hold);
 
 static int sanlock_guard_prepare(struct disk_guard *guard, struct error *err)
 {
     int holder, r = guard->fd = sanlock_lease_register(err);
+    const struct helper_request request = {.kind = &holder_helper,
+                                           .arguments = guard->path,
+                                           .size = strlen(guard->path) + 1,
+                                           .fds = {guard->fd},
+                                           .fd_count = 1};
     // The machine's end of the holder's socket stays open until the machine's process ends.
     if (r >= 0)
-        r = helper_start("ferry-lease", hold, guard->path, guard->fd, &holder, err);
-    return r < 0 ? r : 0;
+        r = helper_start(&request, &holder, err);
+    return r < 0 ? r : helper_await_connection(holder, HOLDER_START_MS, err);
 }
 
 static int name_file(const struct disk_guard *guard, char file[PATH_MAX], struct error *err)
@@ -90,8 +103,14 @@ static void sanlock_guard_release(struct disk_guard *guard)
         guard->state = NULL;
 }
 
+// BLKFLSBUF needs CAP_SYS_ADMIN.
+HELPER_KIND(sanlock_guard_helper, .name = "ferry-sanlock", .variables = "SANLOCK_RUN_DIR",
+            .calls = CALLS_FILES | CALLS_SOCKETS,
+            .capabilities = HELPER_FILE_ACCESS | UINT64_C(1) << CAP_SYS_ADMIN,
+            .run = disk_guard_run);
+
 const struct disk_guard_kind disk_guard_sanlock = {
-    .name = "sanlock",
+    .helper = &sanlock_guard_helper,
     .serves = sanlock_guard_serves,
     .needs_start = true,
     .prepare = sanlock_guard_prepare,

@@ -53,8 +53,12 @@ static void disk_guard_test_release(struct disk_guard *guard)
     block_image_unlock(guard->fd);
 }
 
+HELPER_KIND(test_guard_helper, .name = "ferry-testguard", .variables = "FERRY_TEST_DISK_GUARD PATH",
+            .calls = CALLS_PROGRAMS, .capabilities = HELPER_ALL_CAPABILITIES,
+            .run = disk_guard_run);
+
 const struct disk_guard_kind disk_guard_test = {
-    .name = "testguard",
+    .helper = &test_guard_helper,
     .serves = disk_guard_test_serves,
     .prepare = disk_guard_test_prepare,
     .claim = disk_guard_test_claim,

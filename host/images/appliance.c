@@ -6,13 +6,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/sandbox/sandbox.h"
-#include "base/sandbox/sandbox_user.h"
-#include "host/images/worker.h"
+#include "base/sandbox/helper_process.h"
 
 enum { ID_SIZE = 80, FILES_LIMIT = 16, DEPTH_LIMIT = 64 };
 
@@ -446,50 +442,49 @@ static int appliance_parse(const struct expat *expat, struct description *d, con
 
 // ---- the confined process ----
 
-// In shared memory (host/images/worker.h).
+// Shared with the helper.
 struct reading {
-    struct image_worker worker;
+    struct expat expat; // only in the helper
     struct appliance appliance;
     size_t length;
-    char text[APPLIANCE_TEXT_LIMIT];
+    char text[];
 };
 
-static int read_confined(struct image_worker *worker)
+static int appliance_prepare(void *arguments, struct error *err)
 {
-    struct reading *reading = (struct reading *)worker;
-    static const struct sandbox_readable nothing[] = {{0}};
-    struct sandbox_places places = {.readable = nothing, .keeps_network = true};
-    struct expat expat = {0};
-    struct error *err = &worker->error;
-    int lock, r = load_expat(&expat, err);
-    if (!r && geteuid() == 0 && sandbox_user_take("import", &places.user, &lock, NULL) != 0)
-        places.user = 0;
-    if (!r)
-        r = sandbox_shut(&places, err);
-    auto_free struct description *d = calloc(1, sizeof(*d));
-    if (!r && !d)
-        r = error_set(err, ENOMEM, "out of memory");
-    if (!r) {
-        image_worker_end_with_caller(worker);
-        d->appliance = &reading->appliance;
-        r = appliance_parse(&expat, d, reading->text, reading->length, err);
-    }
-    return r;
+    struct reading *reading = arguments;
+    int r = load_expat(&reading->expat, err);
+    return r ? r : helper_enter_sandbox(NULL, err);
 }
+
+static int appliance_run(void *arguments, struct error *err)
+{
+    struct reading *reading = arguments;
+    struct description d = {.appliance = &reading->appliance};
+    return appliance_parse(&reading->expat, &d, reading->text, reading->length, err);
+}
+
+HELPER_KIND(appliance_helper, .name = "ferry-ovf", .prepare = appliance_prepare,
+            .run = appliance_run);
 
 int appliance_read(const char *text, size_t length, struct appliance *appliance, struct error *err)
 {
-    struct image_report report = {0};
     if (length > APPLIANCE_TEXT_LIMIT)
         return error_set(err, EFBIG, "its description has more than 1 MiB");
-    struct reading *reading = image_worker_allocate(sizeof(*reading));
+    auto_free struct reading *reading = calloc(1, sizeof(*reading) + length);
     if (!reading)
         return error_set(err, ENOMEM, "out of memory");
     memcpy(reading->text, text, length);
     reading->length = length;
-    int r = image_worker_run(&reading->worker, read_confined, &report, err);
-    *appliance = reading->appliance;
-    munmap(reading, sizeof(*reading));
+    const struct helper_request request = {
+        .kind = &appliance_helper, .arguments = reading, .size = sizeof(*reading) + length};
+    struct helper_child child;
+    int r = helper_child_start(&request, &child, err);
+    if (r)
+        return r;
+    r = helper_child_wait(&child, err);
+    *appliance = ((const struct reading *)child.shared)->appliance;
+    helper_child_close(&child);
     // The process may have been taken over by what it has read.
     if (appliance->disk_count > APPLIANCE_DISKS_LIMIT)
         return error_set(err, EINVAL, "it has more than %d disks", APPLIANCE_DISKS_LIMIT);

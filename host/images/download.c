@@ -1,6 +1,7 @@
 #include "host/images/download.h"
 
 #include <linux/landlock.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -10,10 +11,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/file_range.h"
-#include "base/log.h"
 #include "base/net/curl_library.h"
-#include "base/sandbox/sandbox.h"
-#include "base/sandbox/sandbox_user.h"
 #include "host/images/worker.h"
 
 enum {
@@ -24,11 +22,12 @@ enum {
     REDIRECTIONS = 10,
 };
 
-// In shared memory (host/images/worker.h).
+// Shared with the helper.
 struct download_transfer {
     struct image_worker worker;
-    struct download download;
-    int fd;
+    char url[4 * ADDRESS_SIZE];
+    bool http;
+    uint64_t limit;
     uint64_t offset;
     int write_error; // a positive errno
 };
@@ -36,30 +35,35 @@ struct download_transfer {
 // ---- the process that downloads ----
 
 // It can read what TLS and the resolver need, and write nothing but the file.
-static int download_drop_rights(struct error *err)
+static int download_prepare(void *arguments, struct error *err)
 {
     const uint64_t file = LANDLOCK_ACCESS_FS_READ_FILE, read = file | LANDLOCK_ACCESS_FS_READ_DIR;
-    const char *certificates = getenv("SSL_CERT_FILE");
     const struct sandbox_readable readable[] = {
-        {"/etc", read},   {"/usr", read},       {"/lib", read},
-        {"/lib64", read}, {"/run", read},       {"/proc", read},
-        {"/dev", read},   {certificates, file}, {0}};
-    struct sandbox_places places = {.readable = readable, .keeps_network = true};
-    int lock;
-    if (geteuid() == 0 && sandbox_user_take("download", &places.user, &lock, NULL) != 0)
-        places.user = 0;
-    log_open(STDERR_FILENO, LOG_LEVEL_ERROR);
-    return sandbox_shut(&places, err);
+        {"/etc", read},
+        {"/usr", read},
+        {"/lib", read},
+        {"/lib64", read},
+        {"/etc/resolv.conf", file}, // may be a link to any place
+        {"/run/systemd/resolve", read},
+        {"/run/resolvconf", read},
+        {"/run/NetworkManager", read},
+        {"/proc/sys/crypto", read},
+        {"/dev/urandom", file},
+        {getenv("SSL_CERT_FILE"), file},
+        {0}};
+    const struct sandbox_places places = {.readable = readable, .keeps_network = true};
+    int r = curl_library_load(err);
+    return r ? r : helper_enter_sandbox(&places, err);
 }
 
 static size_t download_write_bytes(char *bytes, size_t one, size_t length, void *opaque)
 {
     struct download_transfer *t = opaque;
-    if (t->offset + length > t->download.limit) {
+    if (t->offset + length > t->limit) {
         t->write_error = EFBIG;
         return 0;
     }
-    t->write_error = -file_range_write(t->fd, bytes, length, t->offset);
+    t->write_error = -file_range_write(HELPER_FIRST_FD, bytes, length, t->offset);
     if (t->write_error)
         return 0;
     t->offset += length;
@@ -79,9 +83,9 @@ static int on_progress(void *opaque, curl_off_t total, curl_off_t now, curl_off_
 static void set_options(CURL *curl, struct download_transfer *t)
 {
     const char *certificates = getenv("SSL_CERT_FILE");
-    const char *protocols = t->download.http ? "https,http" : "https";
+    const char *protocols = t->http ? "https,http" : "https";
 #define SET(option, value) curl_library.curl_easy_setopt(curl, CURLOPT_##option, value)
-    SET(URL, t->download.url);
+    SET(URL, t->url);
     SET(PROTOCOLS_STR, protocols);
     SET(REDIR_PROTOCOLS_STR, protocols);
     SET(FOLLOWLOCATION, 1L);
@@ -146,10 +150,10 @@ static const char *download_advise(CURLcode code, long status)
 static int download_explain(const struct download_transfer *t, CURLcode code, long status,
                             struct error *err)
 {
-    const char *url = t->download.url;
+    const char *url = t->url;
     if (t->write_error == EFBIG)
         return error_set(err, EFBIG, "'%s' is larger than the limit of %llu MiB", url,
-                         (unsigned long long)t->download.limit >> 20);
+                         (unsigned long long)t->limit >> 20);
     if (t->write_error == ENOSPC || t->write_error == EDQUOT)
         return error_set(err, ENOSPC,
                          "downloading '%s': the disk is full after %llu MiB: free some space "
@@ -183,19 +187,15 @@ static int try_once(struct download_transfer *t, struct error *err)
     int r = download_explain(t, code, status, err);
     if (code == CURLE_RANGE_ERROR && t->offset) { // the server only sends whole files
         t->offset = 0;
-        return ftruncate(t->fd, 0) != 0 ? -errno : -EAGAIN;
+        return ftruncate(HELPER_FIRST_FD, 0) != 0 ? -errno : -EAGAIN;
     }
     return !t->write_error && download_is_temporary(code, status) ? -EAGAIN : r;
 }
 
-static int download_transfer(struct image_worker *worker)
+static int download_transfer(void *arguments, struct error *err)
 {
-    struct download_transfer *t = (struct download_transfer *)worker;
-    struct error *err = &worker->error;
-    int r = curl_library_load(err);
-    if (!r)
-        r = download_drop_rights(err);
-    image_worker_end_with_caller(worker);
+    struct download_transfer *t = arguments;
+    int r = 0;
     for (int tries = 0, connections = 0; !r; connections++) {
         uint64_t before = t->offset;
         r = try_once(t, err);
@@ -207,8 +207,16 @@ static int download_transfer(struct image_worker *worker)
         clock_sleep_ns(tries ? NSEC_PER_SEC << (tries - 1) : 0);
         r = 0;
     }
-    return r;
+    return r == -EAGAIN ? -err->code : r;
 }
+
+// Unix sockets lead to the host's name services, but also to ferryd and to the user's machines. So
+// the helper has them only with a user ID of its own, and otherwise asks DNS servers itself.
+HELPER_KIND(download_helper, .name = "ferry-download",
+            .variables = "SSL_CERT_FILE http_proxy https_proxy HTTPS_PROXY all_proxy ALL_PROXY "
+                         "no_proxy NO_PROXY",
+            .calls = CALLS_READ_FILES | CALLS_INTERNET, .calls_of_own_user = CALLS_SOCKETS,
+            .prepare = download_prepare, .run = download_transfer);
 
 // ---- the caller's process ----
 
@@ -218,16 +226,20 @@ int download_file(const struct download *download, int fd, struct image_report *
     struct stat st;
     if (fstat(fd, &st) != 0)
         return error_set_errno(err, errno, "downloading '%s'", download->url);
-    struct download_transfer *t = image_worker_allocate(sizeof(*t));
-    if (!t)
-        return error_set(err, ENOMEM, "out of memory");
-    t->download = *download;
-    t->fd = fd;
-    t->offset = (uint64_t)st.st_size;
-    atomic_store(&t->worker.resumed, t->offset);
-    atomic_store(&t->worker.done, t->offset);
-    int r = image_worker_run(&t->worker, download_transfer, report, err);
-    munmap(t, sizeof(*t));
+    const uint64_t size = (uint64_t)st.st_size;
+    struct download_transfer t = {.worker = {.done = size, .resumed = size},
+                                  .http = download->http,
+                                  .limit = download->limit,
+                                  .offset = size};
+    if (snprintf(t.url, sizeof(t.url), "%s", download->url) >= (int)sizeof(t.url))
+        return error_set(err, ENAMETOOLONG, "the address '%.80s...' is too long", download->url);
+    const struct helper_request request = {
+        .kind = &download_helper, .arguments = &t, .size = sizeof(t), .fds = {fd}, .fd_count = 1};
+    struct helper_child child;
+    int r = helper_child_start(&request, &child, err);
+    if (!r)
+        r = image_worker_wait(&child, report, err);
+    helper_child_close(&child);
     return r;
 }
 

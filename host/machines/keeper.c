@@ -7,6 +7,7 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <syslog.h>
@@ -17,13 +18,15 @@
 #include "base/clock.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "base/log.h"
+#include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
+#include "base/sandbox/helper_process.h"
 #include "base/units.h"
 #include "host/machines/arrival.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/saved_machine.h"
-#include "vmm/helpers/helper.h"
 #include "vmm/machine.h"
 #include "vmm/runtime_dir.h"
 
@@ -284,7 +287,7 @@ static void keeper_keep(int socket, const void *opaque)
     report = keeper_receive(socket);
     // The machine's process holds its locks until its end. It waits only for a removal.
     if (!report || !temporary)
-        poll(&(struct pollfd){.fd = HELPER_EXTRA_FD, .events = POLLIN}, 1, -1);
+        poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, -1);
     if (temporary && !report) {
         remove_dead(&task);
     } else if (temporary && report != KEEPER_ELSEWHERE) {
@@ -308,7 +311,26 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
     if (self < 0)
         return error_set_errno(err, errno, "ferry-keeper: no descriptor of this process");
-    return helper_start("ferry-keeper", keeper_keep, task, self, keeper, err);
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "ferry-keeper: no socket");
+    pid_t child =
+        process_fork(&(struct process_spawn){.fds = {-1, -1, -1, ends[1], self}, .fd_count = 5});
+    if (child == 0) {
+        prctl(PR_SET_NAME, "ferry-keeper");
+        helper_ignore_signals();
+        log_open(-1, LOG_LEVEL_ERROR);
+        keeper_keep(HELPER_SOCKET, task);
+        _exit(0);
+    }
+    close(ends[1]);
+    if (child < 0) {
+        close(ends[0]);
+        return error_set_errno(err, -child, "ferry-keeper: no process");
+    }
+    fcntl(ends[0], F_SETFL, O_NONBLOCK);
+    *keeper = ends[0];
+    return 0;
 }
 
 void keeper_tell(int keeper, enum keeper_report report)

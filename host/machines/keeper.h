@@ -6,6 +6,10 @@
 // - replace the old copy of a machine that comes back from another host.
 //
 // It ends with its last task. A machine that it starts again has a keeper of its own.
+//
+// It is the part of the machine's process that stays outside the sandbox, and no helper: a machine
+// that it starts needs the user's environment, and would inherit a filter. From the machine it
+// reads only single bytes.
 #pragma once
 
 #include <stdbool.h>

@@ -262,3 +262,32 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home)
     json_decref(s->notes);
     snapshot_tree_unlock(s->snapshots);
 }
+
+// ---- the helper ----
+
+struct send_arguments {
+    char machine[NAME_LIMIT + 1];
+    char runtime_dir[PATH_MAX]; // empty for the default
+};
+
+static int snapshot_send_run(void *arguments, struct error *err)
+{
+    const struct send_arguments *a = arguments;
+    snapshot_send_serve(HELPER_SOCKET,
+                        SNAPSHOTS_OF(*a->runtime_dir ? a->runtime_dir : NULL, a->machine));
+    return 0;
+}
+
+HELPER_KIND(send_helper, .name = "ferry-snap-send", SNAPSHOT_HELPER_RIGHTS,
+            .run = snapshot_send_run);
+
+int snapshot_send_start(const char *runtime_dir, const char *machine, int *socket,
+                        struct error *err)
+{
+    struct send_arguments a = {0};
+    const struct helper_request request = {
+        .kind = &send_helper, .arguments = &a, .size = sizeof(a)};
+    snprintf(a.machine, sizeof(a.machine), "%s", machine);
+    snprintf(a.runtime_dir, sizeof(a.runtime_dir), "%s", runtime_dir ? runtime_dir : "");
+    return helper_start(&request, socket, err);
+}

@@ -7,8 +7,17 @@
 // before.
 #pragma once
 
+#include "base/sandbox/helper_process.h"
 #include "host/snapshots/snapshots.h"
 
+// What the helpers of both sides need to find and change a machine's files.
+#define SNAPSHOT_HELPER_RIGHTS                                                                     \
+    .variables = "FERRY_DATA_DIR FERRY_IMAGE_DIR XDG_DATA_HOME XDG_RUNTIME_DIR HOME",              \
+    .calls = CALLS_FILES, .capabilities = HELPER_FILE_ACCESS | UINT64_C(1) << CAP_FOWNER
+
+// Starts a helper that is the source's side for a machine of this host. Returns as helper_start().
+int snapshot_send_start(const char *runtime_dir, const char *machine, int *socket,
+                        struct error *err);
 // The source's side. Returns when the migration has ended. `home` is NULL for a machine that can't
 // have snapshots.
 void snapshot_send_serve(int socket, const struct snapshot_home *home);

@@ -85,6 +85,30 @@ FINDS_OWN_PROGRAM = {
     "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
     "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
+# A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
+# places that copy a process: how many a file has, and why the copy is no helper.
+FORKS = {
+    "base/process/process_spawn.c": (3, "executes a program"),
+    "base/process/run_program.c": (1, "for program_fork_detached()"),
+    "base/sandbox/confined_program.c": (1, "enters a sandbox, and executes a program"),
+    "base/sandbox/sandbox_loop.c": (1, "makes an event loop, and ends"),
+    "base/sandbox/sandbox_namespaces.c": (1, "tries namespaces, and ends"),
+    "cli/host/serve_disks.c": (1, "the server itself, for one connection: it needs the only key that its parent has"),
+    "cli/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
+    "cli/snapshots/snapshots.c": (1, "the command continues in the background"),
+    "cluster/agent/local_machines.c": (1, "executes a program"),
+    "cluster/worker/cluster_snapshots.c": (2, "the worker continues in the background"),
+    "cluster/worker/early_start.c": (1, "the worker itself, which gets an image with the host's key"),
+    "ferry-machine/machine_launch.c": (1, "becomes the machine"),
+    "ferry-machine/machine_program.c": (1, "becomes the machine"),
+    "ferry-machine/receiver_command.c": (2, "becomes the machine"),
+    "ferry-machine/ssh_receiver.c": (1, "becomes the machine"),
+    "host/diagnose/self_test_guest.c": (1, "executes ferry-machine"),
+    "host/machines/keeper.c": (1, "the part of a machine that stays outside the sandbox"),
+    "host/provision/boot_reader.c": (2, "the command continues in the background, and executes ferry-machine"),
+}
+FORK = re.compile(r"(?<![\w>.])(?<!^pid_t )(?:v?fork|_Fork|forkpty|clone3?|daemon|process_fork|program_fork_detached)\("
+                  r"|syscall\(\s*(?:SYS|__NR)_(?:v?fork|clone)", re.M)
 # Only host/disks/disk_files*.c deletes, renames and replaces the files of disks. Each other file that removes or renames
 # anything is here, by the beginning of its path, with what that is.
 REMOVES_FILES = {
@@ -121,7 +145,7 @@ REMOVES_FILES = {
 }
 REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|image_remove_tree"
                      r"|uv_fs_unlink|uv_fs_rename)\(([^;{]*)")
-START = re.compile(r"\b(run_program\w*|program_start|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
+START = re.compile(r"\b(run_program\w*|program_start|process_spawn|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
 OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
 OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
@@ -175,7 +199,8 @@ def check_symbols():
 def program_faults(path, text):
     """What is wrong with the programs that a file starts."""
     code = re.sub(r"//.*", "", text)
-    if path.startswith(("base/process/run_program.", "base/sandbox/confined_program.")):  # they start what their callers say
+    if path.startswith(("base/process/run_program.", "base/process/process_spawn.", "base/sandbox/confined_program.",
+                        "base/sandbox/helper_process.")):  # they start what their callers say
         return []
     # ferry-machine is a program of its own, so its arguments are no command.
     code = OWN_MACHINE.sub("MACHINE_PROGRAM", code)
@@ -210,6 +235,21 @@ def check_removals():
         print(f"# {line}")
     return works and not faults
 
+def fork_faults(path, text):
+    found, allowed = len(FORK.findall(re.sub(r"//.*", "", text))), FORKS.get(path, (0,))[0]
+    return [] if found == allowed else [f"{path}: {found} forks, and FORKS has {allowed}: use helper_start() for helpers"]
+
+
+def check_forks():
+    works = (fork_faults("host/images/download.c", "child = _Fork();") and fork_faults("cli/screen.c", "fork(); fork();")
+             and not fork_faults("cli/screen.c", "fork(); // fork()"))
+    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
+              for path in sorted((ROOT / top).rglob("*.[ch]"))
+              for fault in fork_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    print(f"{'ok' if works and not faults else 'not ok'} - only the listed places copy a process", *faults, sep="\n# ")
+    return works and not faults
+
+
 def main():
     # The check itself: an include that points up is found, one that points down is not.
     works = (violations("base/log.c", '#include "vmm/machine.h"\n')
@@ -231,7 +271,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    return 1 if not check_removals() or not check_symbols() or wrong or runners or not works or not counts else 0
+    return 1 if not all([check_removals(), check_forks(), check_symbols()]) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -5,9 +5,9 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/sandbox/helper_process.h"
 #include "devices/block/block_nbd.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/helpers/helper.h"
 
 static struct error err;
 static int control[2]; // the disk's end, the helper's

@@ -109,9 +109,8 @@ END_TEST
 static bool spares_process(pid_t other)
 {
     struct rlimit limit;
-    return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && refused_calls_enter(false) == 0 &&
-           syscall(SYS_tgkill, other, other, 0) < 0 && errno == EPERM &&
-           prlimit(other, RLIMIT_CPU, NULL, &limit) < 0 && errno == EPERM &&
+    return refused_calls_enter(0) == 0 && syscall(SYS_tgkill, other, other, 0) < 0 &&
+           errno == EPERM && prlimit(other, RLIMIT_CPU, NULL, &limit) < 0 && errno == EPERM &&
            fcntl(directory, F_SETOWN, other) < 0 && errno == EPERM &&
            syscall(SYS_tgkill, getpid(), getpid(), 0) == 0 && getrlimit(RLIMIT_CPU, &limit) == 0 &&
            fcntl(directory, F_GETFD) >= 0;

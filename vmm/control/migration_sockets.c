@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "base/net/host_port.h"
-#include "vmm/helpers/helper.h"
+#include "base/sandbox/helper_process.h"
 
 // Parses "tcp://10.0.0.1:77", "tls://[fd00::1]:77" or the path of a Unix socket.
 static int parse_target(const char *to, struct sockaddr_storage *target, struct error *err)
@@ -64,10 +64,21 @@ int migration_tls_add(json_t *params, const struct tls_files *files, tls_signer_
     return json_object_set_new(params, "tls", tls) < 0 ? error_set_errno(err, ENOMEM, "TLS") : 0;
 }
 
+static int migration_connector_run(void *target, struct error *err)
+{
+    connector_serve(HELPER_SOCKET, target);
+    return 0;
+}
+
+HELPER_KIND(connector_helper, .name = "ferry-connect", .calls = CALLS_SOCKETS,
+            .run = migration_connector_run);
+
 int migration_connector_start_process(const struct sockaddr_storage *target, int *socket,
                                       struct error *err)
 {
-    return helper_start("ferry-connect", connector_serve, target, -1, socket, err);
+    const struct helper_request request = {
+        .kind = &connector_helper, .arguments = target, .size = sizeof(*target)};
+    return helper_start(&request, socket, err);
 }
 
 int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,

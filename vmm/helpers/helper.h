@@ -1,29 +1,12 @@
-// Helper processes do what a sandboxed machine can no longer do: open sockets and start programs by
-// name. A helper is forked before the machine enters its sandbox and knows only what it got then.
-// It ends when the machine's end of its socket closes. It inherits no other descriptor, because a
-// disk's lock would survive in it.
+// A machine's helpers (base/sandbox/helper_process.h) do what a sandboxed machine can no longer do:
+// open sockets and start programs by name. They are started before the machine enters its sandbox,
+// and end when the machine's end of their socket closes.
 #pragma once
 
 #include <stdbool.h>
-#include <stddef.h>
 
 #include "base/error.h"
-#include "base/sandbox/sandbox.h"
 
-enum { HELPER_EXTRA_FD = 4 };
-
-// Runs body(socket, opaque) in a new process, which ends when `body` returns. *socket is the
-// machine's end: SOCK_SEQPACKET, close-on-exec and non-blocking. Call this before the process
-// starts threads. The helper gets `extra_fd` (-1 for none) as HELPER_EXTRA_FD. The caller does not
-// wait for the process. Returns 0 or -errno with a message.
-int helper_start(const char *name, void (*body)(int socket, const void *opaque), const void *opaque,
-                 int extra_fd, int *socket, struct error *err);
-// Sends a message with a descriptor (-1 for none). Returns 0 or -errno.
-int helper_send(int socket, const void *message, size_t length, int fd);
-// Confines a helper that others could take over by what they send. It keeps its sockets and can
-// make new ones, can open files only at `places`, and can't start processes or touch others. Its
-// later threads inherit this.
-int helper_drop_rights(const struct sandbox_places *places, struct error *err);
 // Waits until a helper that provides connections has the first one, and leaves it in the socket.
 // Returns -ENOTCONN with the helper's message if there is none, or -ETIMEDOUT.
 int helper_await_connection(int socket, int limit_ms, struct error *err);

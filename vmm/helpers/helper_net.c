@@ -2,7 +2,6 @@
 // an NBD server.
 #include <errno.h>
 #include <fcntl.h>
-#include <linux/close_range.h>
 #include <linux/landlock.h>
 #include <netdb.h>
 #include <netinet/in.h>
@@ -12,17 +11,19 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/un.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/net/tcp.h"
+#include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
+#include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_user.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/disk_right.h"
@@ -54,9 +55,10 @@ struct net_helper {
     struct nbd_tls *tls;    // of the present connection to an NBD server; NULL for none
     int listen_fd;          // -1 if it connects
     struct net_reach reach; // with passt: what the guest may reach
-    pid_t passt, relay;     // 0 if none runs
-    int errors;             // passt's standard error
-    bool ready;             // passt has opened its ports
+    pid_t passt;            // 0 if none runs
+    struct helper_child relay;
+    int errors; // passt's standard error
+    bool ready; // passt has opened its ports
     char line[NET_STREAM_TEXT - 20],
         reason[NET_STREAM_TEXT - 20]; // the present reason, and the last one that was reported
     size_t line_length;
@@ -87,25 +89,21 @@ static void helper_net_report(int control, const char *text)
 // ---- passt ----
 
 // The process between the machine and passt, which refuses what the guest may not reach.
-struct relay {
-    int control, machine, passt; // sockets
-    const struct net_reach *reach;
-};
+enum { RELAY_CONTROL = HELPER_FIRST_FD, RELAY_MACHINE, RELAY_PASST }; // its sockets
 
 static void report_refused(void *opaque, const char *address)
 {
-    const struct relay *relay = opaque;
     char text[NET_STREAM_TEXT];
     snprintf(text, sizeof(text),
              "the guest may not reach %s (--net user,allow=... changes it); later attempts are "
              "refused without a message",
              address);
-    helper_net_report(relay->control, text);
+    helper_net_report(RELAY_CONTROL, text);
 }
 
 // The guest sends what this process reads, so it gives up all rights that it doesn't need. It must
 // find the resolver's configuration, which may be a link to any place.
-static int confine_relay(struct error *err)
+static int relay_prepare(void *reach, struct error *err)
 {
     static const struct sandbox_readable places[] = {
         {"/", LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR}, {0}};
@@ -120,38 +118,41 @@ static int confine_relay(struct error *err)
         sandbox.user = 0;
         sandbox.readable = few; // root could read all others
     }
-    return helper_drop_rights(&sandbox, err);
+    int r = helper_enter_sandbox(&sandbox, err);
+    if (r)
+        helper_net_report(RELAY_CONTROL, err->message);
+    return r;
 }
 
-static void run_relay(const struct relay *relay)
+static int relay_run(void *reach, struct error *err)
 {
-    const struct user_relay_options options = {.machine = relay->machine,
-                                               .passt = relay->passt,
-                                               .reach = *relay->reach,
+    const struct user_relay_options options = {.machine = RELAY_MACHINE,
+                                               .passt = RELAY_PASST,
+                                               .reach = *(const struct net_reach *)reach,
                                                .resolver_configuration = RESOLVER_CONFIGURATION,
-                                               .refused = report_refused,
-                                               .opaque = (void *)relay};
-    struct error err = {0};
-    prctl(PR_SET_NAME, "ferry-relay");
-    if (confine_relay(&err) == 0)
-        user_relay_run(&options);
-    else
-        helper_net_report(relay->control, err.message);
-    _exit(0);
+                                               .refused = report_refused};
+    user_relay_run(&options);
+    return 0;
 }
+
+HELPER_KIND(relay_helper, .name = "ferry-relay", .calls = CALLS_READ_FILES | CALLS_INTERNET,
+            .prepare = relay_prepare, .run = relay_run);
 
 // Starts it with passt's socket, which it closes here. Returns the machine's end, or -errno.
 static int helper_net_start_relay(struct net_helper *h, int passt, int control)
 {
     int ends[2], r = socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0 ? -errno : 0;
     if (r == 0) {
-        const struct relay relay = {
-            .control = control, .machine = ends[1], .passt = passt, .reach = &h->reach};
-        h->relay = _Fork(); // for the reason given in helper.c
-        if (h->relay == 0) {
+        struct error err = {0};
+        const struct helper_request request = {.kind = &relay_helper,
+                                               .arguments = &h->reach,
+                                               .size = sizeof(h->reach),
+                                               .fds = {control, ends[1], passt},
+                                               .fd_count = 3};
+        r = helper_child_start(&request, &h->relay, &err);
+        if (r) {
+            helper_net_report(control, err.message);
             close(ends[0]);
-            close(h->errors);
-            run_relay(&relay);
         }
         close(ends[1]);
     }
@@ -187,33 +188,31 @@ static unsigned add_servers(char **arguments)
     return count;
 }
 
-static void execute_passt(const char *forwards, bool has_route, int socket, int errors)
+static pid_t spawn_passt(const char *forwards, bool has_route, int socket, int errors)
 {
-    static char text[FORWARDS_SIZE], number[16];
+    char text[FORWARDS_SIZE];
     // By default, passt leads the gateway's address to the host's loopback address.
-    char *arguments[PASST_ARGUMENTS] = {"passt", "--foreground", "--quiet", "--no-map-gw",
-                                        "--fd",  number,         "--pid",   "/proc/self/fd/2"};
+    char *arguments[PASST_ARGUMENTS] = {
+        "passt", "--foreground", "--quiet", "--no-map-gw", "--fd", "3", "--pid", "/proc/self/fd/2"};
     unsigned count = 8;
     char *rest = text;
     count += add_servers(arguments + count);
     for (size_t i = 0; !has_route && i < sizeof(addresses) / sizeof(addresses[0]); i++)
         arguments[count++] = (char *)addresses[i];
     snprintf(text, sizeof(text), "%s", forwards);
-    snprintf(number, sizeof(number), "%d", socket);
     for (char *word; (word = strsep(&rest, ","));) {
         if (strncmp(word, "tcp=", 4) != 0 && strncmp(word, "udp=", 4) != 0)
             continue;
         arguments[count++] = word[0] == 't' ? "-t" : "-u";
         arguments[count++] = word + 4;
     }
-    prctl(PR_SET_PDEATHSIG, SIGTERM);
-    fcntl(socket, F_SETFD, 0);
-    close_range(3, (unsigned)socket - 1, CLOSE_RANGE_CLOEXEC); // not for passt
     fchmod(errors, 0622); // passt opens it again as another user
-    dup2(errors, STDERR_FILENO);
-    execvp("passt", arguments);
-    dprintf(STDERR_FILENO, "passt can't be started: %s\n", strerror(errno));
-    _exit(127);
+    return process_spawn(&(struct process_spawn){.program = "passt",
+                                                 .arguments = (const char *const *)arguments,
+                                                 .environment = (const char *const *)environ,
+                                                 .fds = {-1, -1, errors, socket},
+                                                 .fd_count = 4,
+                                                 .death_signal = SIGTERM});
 }
 
 // Handles one line of passt's output. passt writes its process ID when it has opened its ports. Any
@@ -263,11 +262,7 @@ static void end_passt(struct net_helper *h, int control)
 {
     char text[NET_STREAM_TEXT];
     int status = 0;
-    if (h->relay > 0) {
-        kill(h->relay, SIGKILL);
-        waitpid(h->relay, NULL, 0);
-        h->relay = 0;
-    }
+    helper_child_close(&h->relay);
     if (h->passt <= 0)
         return;
     kill(h->passt, SIGTERM);
@@ -305,15 +300,15 @@ static int run_passt(struct net_helper *h, bool has_route, int control)
     h->ready = false;
     h->reason[0] = 0;
     h->line_length = 0;
-    h->passt = _Fork(); // for the reason given in helper.c
-    if (h->passt == 0)
-        execute_passt(h->forwards, has_route, ends[1], errors[1]);
+    h->passt = spawn_passt(h->forwards, has_route, ends[1], errors[1]);
     close(ends[1]);
     close(errors[1]);
     h->errors = errors[0];
     if (wait_until_ready(h, control))
         return helper_net_start_relay(h, ends[0], control);
     close(ends[0]);
+    if (h->passt < 0)
+        close(h->errors);
     return -EIO; // end_passt() reports the reason
 }
 
@@ -455,11 +450,9 @@ static int helper_net_obtain(struct net_helper *h, int control)
     return local_socket_accept(h->listen_fd);
 }
 
-static void helper_net_serve(int control, const void *opaque)
+static int helper_net_serve(struct net_helper h)
 {
-    struct net_helper h = *(const struct net_helper *)opaque;
-    if (h.listen_fd >= 0)
-        h.listen_fd = HELPER_EXTRA_FD;
+    const int control = HELPER_SOCKET;
     for (;;) {
         int fd = helper_net_obtain(&h, control);
         uint64_t began = clock_monotonic_ns();
@@ -473,9 +466,54 @@ static void helper_net_serve(int control, const void *opaque)
         // Pause before the next attempt, so that attempts that fail at once do not use a whole CPU.
         bool lasted = clock_monotonic_ns() - began >= PAUSE_MS * NSEC_PER_MSEC;
         if (!wait_for(control, -1, 0, lasted && h.nbd && h.nbd->fenced ? CHANGE_MS : PAUSE_MS))
-            return;
+            return 0;
     }
 }
+
+// ---- the kinds ----
+
+struct passt_arguments {
+    struct net_reach reach;
+    char forwards[FORWARDS_SIZE];
+};
+
+static int helper_passt_run(void *arguments, struct error *err)
+{
+    const struct passt_arguments *passt = arguments;
+    return helper_net_serve(
+        (struct net_helper){.forwards = passt->forwards, .reach = passt->reach, .listen_fd = -1});
+}
+
+// passt and the relay need root's capabilities to build their sandboxes.
+HELPER_KIND(passt_helper, .name = "ferry-passt", .variables = "PATH", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = helper_passt_run);
+
+// With an empty path, it has a listening socket.
+static int helper_stream_run(void *arguments, struct error *err)
+{
+    const char *path = arguments;
+    return helper_net_serve(
+        (struct net_helper){.path = path, .listen_fd = *path ? -1 : HELPER_FIRST_FD});
+}
+
+HELPER_KIND(stream_helper, .name = "ferry-net", .calls = CALLS_SOCKETS,
+            .capabilities = HELPER_FILE_ACCESS, .run = helper_stream_run);
+
+struct nbd_arguments {
+    struct block_nbd_place place;
+    uint8_t key[DISK_RIGHT_KEY]; // if the place is fenced
+};
+
+static int helper_nbd_run(void *arguments, struct error *err)
+{
+    const struct nbd_arguments *nbd = arguments;
+    disk_right_set_key(nbd->key);
+    return helper_net_serve((struct net_helper){.nbd = &nbd->place, .listen_fd = -1});
+}
+
+// It reads the certificates for each connection, because they may have been renewed.
+HELPER_KIND(nbd_helper, .name = "ferry-nbd", .calls = CALLS_READ_FILES | CALLS_SOCKETS,
+            .capabilities = HELPER_FILE_ACCESS, .run = helper_nbd_run);
 
 // ---- starting ----
 
@@ -491,13 +529,16 @@ int helper_passt_check(struct error *err)
 int helper_passt_start(const char *forwards, const char *allow, bool at_once, int *socket,
                        struct error *err)
 {
-    struct net_helper h = {.forwards = forwards ? forwards : "", .listen_fd = -1};
+    struct passt_arguments passt = {0};
+    const struct helper_request request = {
+        .kind = &passt_helper, .arguments = &passt, .size = sizeof(passt)};
+    snprintf(passt.forwards, sizeof(passt.forwards), "%s", forwards ? forwards : "");
     int r = helper_passt_check(err);
     if (r == 0)
-        r = net_reach_parse(&h.reach, allow, err);
+        r = net_reach_parse(&passt.reach, allow, err);
     if (r < 0)
         return r;
-    r = helper_start("ferry-passt", helper_net_serve, &h, -1, socket, err);
+    r = helper_start(&request, socket, err);
     if (r == 0 && at_once) {
         r = helper_await_connection(*socket, 2 * PASST_READY_MS, err);
         if (r < 0) {
@@ -510,24 +551,25 @@ int helper_passt_start(const char *forwards, const char *allow, bool at_once, in
 
 int helper_stream_start(const char *path, bool listens, int *socket, struct error *err)
 {
-    struct net_helper h = {.path = path, .listen_fd = -1};
-    if (listens) {
-        h.listen_fd = local_socket_listen(path, err);
-        if (h.listen_fd < 0)
-            return error_prefix(err, "network socket");
-    }
-    int r = helper_start("ferry-net", helper_net_serve, &h, h.listen_fd, socket, err);
-    if (h.listen_fd >= 0)
-        close(h.listen_fd);
-    return r;
+    auto_close int listener = listens ? local_socket_listen(path, err) : -1;
+    if (listens && listener < 0)
+        return error_prefix(err, "network socket");
+    const char *peer = listens ? "" : path;
+    const struct helper_request request = {.kind = &stream_helper,
+                                           .arguments = peer,
+                                           .size = strlen(peer) + 1,
+                                           .fds = {listener},
+                                           .fd_count = listens};
+    return helper_start(&request, socket, err);
 }
 
 int helper_nbd_start(const char *address, int *socket, struct error *err)
 {
-    struct block_nbd_place place;
-    const struct net_helper h = {.nbd = &place, .listen_fd = -1};
-    int r = block_nbd_parse(address, &place, err);
-    if (r == 0 && place.fenced)
-        disk_right_key(); // the disk's guard needs the same key
-    return r < 0 ? r : helper_start("ferry-nbd", helper_net_serve, &h, -1, socket, err);
+    struct nbd_arguments nbd = {0};
+    const struct helper_request request = {
+        .kind = &nbd_helper, .arguments = &nbd, .size = sizeof(nbd)};
+    int r = block_nbd_parse(address, &nbd.place, err);
+    if (r == 0 && nbd.place.fenced)
+        memcpy(nbd.key, disk_right_key(), sizeof(nbd.key));
+    return r < 0 ? r : helper_start(&request, socket, err);
 }

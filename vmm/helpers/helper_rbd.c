@@ -5,7 +5,6 @@
 // writes. Without a guard's socket no cluster manages the machine. Then the image is locked at the
 // start or, if the machine comes from another host that still has the lock, before the first write.
 #include <errno.h>
-#include <linux/capability.h>
 #include <linux/landlock.h>
 #include <poll.h>
 #include <pthread.h>
@@ -18,6 +17,7 @@
 
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
+#include "base/sandbox/helper_process.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_library.h"
 #include "devices/block/rbd_server.h"
@@ -176,7 +176,7 @@ static void serve_machine(struct rbd_helper *h)
 // Ceph's servers could take this process over. So it can't change files, except Ceph's logs and
 // sockets, and can't touch other processes. It can read files, because Ceph's configuration says
 // where the keyring is. Threads inherit this, so it comes before librbd.
-static int helper_rbd_drop_rights(struct error *err)
+static int helper_rbd_drop_rights(void *arguments, struct error *err)
 {
     static const struct sandbox_readable places[] = {
         {"/", READ},
@@ -185,18 +185,14 @@ static int helper_rbd_drop_rights(struct error *err)
         {"/run/ceph", WRITE | LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_REMOVE_FILE},
         {0}};
     // The keyring and the logs may belong to Ceph's own user.
-    const struct sandbox_places sandbox = {.readable = places,
-                                           .keeps_network = true,
-                                           .capabilities =
-                                               1 << CAP_DAC_OVERRIDE | 1 << CAP_DAC_READ_SEARCH};
-    return helper_drop_rights(&sandbox, err);
+    const struct sandbox_places sandbox = {
+        .readable = places, .keeps_network = true, .capabilities = HELPER_FILE_ACCESS};
+    return helper_enter_sandbox(&sandbox, err);
 }
 
 static int helper_rbd_prepare(struct rbd_helper *h, struct error *err)
 {
-    int r = helper_rbd_drop_rights(err);
-    if (r == 0)
-        r = rbd_library_load(err);
+    int r = rbd_library_load(err);
     if (r == 0)
         r = rbd_image_open(&h->image, err);
     if (r == 0 && h->lock && !h->image.read_only)
@@ -204,17 +200,15 @@ static int helper_rbd_prepare(struct rbd_helper *h, struct error *err)
     return r;
 }
 
-static void helper_rbd_serve(int control, const void *opaque)
+static int helper_rbd_serve(void *arguments, struct error *err)
 {
-    struct rbd_helper h = *(const struct rbd_helper *)opaque;
-    struct error err = {0};
+    struct rbd_helper h = *(const struct rbd_helper *)arguments;
     struct timespec limit;
     pthread_t thread;
-    h.control = control;
-    if (helper_rbd_prepare(&h, &err) < 0) {
-        helper_rbd_tell(&h, err.message);
-        return;
-    }
+    h.control = HELPER_SOCKET;
+    int r = helper_rbd_prepare(&h, err);
+    if (r < 0)
+        return r;
     rbd_server_init(&h.server, &h.image);
     h.server.may_write = h.lock;
     h.server.locks_itself = true;
@@ -222,24 +216,30 @@ static void helper_rbd_serve(int control, const void *opaque)
     h.server.refused = on_refused;
     h.server.opaque = &h;
     if (pthread_create(&thread, NULL, serve_connections, &h) != 0)
-        return;
+        return error_set(err, EAGAIN, "no thread for its requests");
     serve_machine(&h);
     // The machine has closed its connection, and the thread ends with the last request. If Ceph
     // doesn't answer in time, the lock stays with this client, and the next owner takes it.
     clock_gettime(CLOCK_MONOTONIC, &limit);
     limit.tv_sec += LAST_REQUESTS_S;
     if (pthread_clockjoin_np(thread, NULL, CLOCK_MONOTONIC, &limit) != 0)
-        return;
+        _exit(0); // the thread still uses `h`
     rbd_image_unlock(&h.image);
     rbd_image_close(&h.image);
+    return 0;
 }
+
+HELPER_KIND(rbd_helper, .name = "ferry-rbd", .variables = "CEPH_* HOME",
+            .calls = CALLS_FILES | CALLS_SOCKETS, .capabilities = HELPER_FILE_ACCESS,
+            .prepare = helper_rbd_drop_rights, .run = helper_rbd_serve);
 
 int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err)
 {
     struct rbd_helper h = {.image.read_only = read_only, .lock = lock, .guard = -1};
+    const struct helper_request request = {.kind = &rbd_helper, .arguments = &h, .size = sizeof(h)};
     int r = rbd_address_parse(path, &h.image.address, err);
     if (r == 0)
-        r = helper_start("ferry-rbd", helper_rbd_serve, &h, -1, socket, err);
+        r = helper_start(&request, socket, err);
     if (r < 0)
         return r;
     r = helper_await_connection(*socket, OPEN_MS, err);

@@ -32,6 +32,8 @@
 #include <unistd.h>
 
 #include "base/control/descriptor_message.h"
+#include "base/process/process_spawn.h"
+#include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_namespaces.h"
 #include "devices/virtio/fs_server.h"
 #include "vmm/helpers/helper.h"
@@ -78,7 +80,7 @@ static const struct server {
 };
 
 struct share {
-    const struct server *server;
+    unsigned server; // in servers[]
     bool read_only;
 };
 
@@ -174,9 +176,9 @@ static int make_connection(int *listener, int *connection)
 static int helper_share_prepare(const struct share *share, int *listener, int *connection,
                                 struct error *err)
 {
-    if (fchdir(HELPER_EXTRA_FD) < 0)
+    if (fchdir(HELPER_FIRST_FD) < 0)
         return error_set_errno(err, errno, "opening it");
-    close(HELPER_EXTRA_FD);
+    close(HELPER_FIRST_FD);
     int r = geteuid() ? become_root_of_namespace(err) : 0;
     if (r)
         return r;
@@ -189,24 +191,23 @@ static int helper_share_prepare(const struct share *share, int *listener, int *c
 
 // ---- virtiofsd ----
 
-static void helper_share_execute(const struct server *server, int listener, int errors)
+static pid_t helper_share_spawn(const struct server *server, int listener, int errors)
 {
-    char socket[16];
-    char *arguments[ARGUMENTS + 3] = {"virtiofsd", socket};
+    const char *arguments[ARGUMENTS + 3] = {"virtiofsd", "--fd=3"};
     for (int i = 0; i < ARGUMENTS && server->arguments[i]; i++)
-        arguments[2 + i] = (char *)server->arguments[i];
+        arguments[2 + i] = server->arguments[i];
     // Each file that the guest knows is open in virtiofsd.
     struct rlimit files;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) {
         files.rlim_cur = files.rlim_max;
         setrlimit(RLIMIT_NOFILE, &files);
     }
-    snprintf(socket, sizeof(socket), "--fd=%d", listener);
-    prctl(PR_SET_PDEATHSIG, SIGTERM);
-    dup2(errors, STDERR_FILENO);
-    execv(server->path, arguments);
-    dprintf(STDERR_FILENO, "%s\n", strerror(errno));
-    _exit(127);
+    return process_spawn(&(struct process_spawn){.program = server->path,
+                                                 .arguments = arguments,
+                                                 .environment = (const char *const *)environ,
+                                                 .fds = {-1, -1, errors, listener},
+                                                 .fd_count = 4,
+                                                 .death_signal = SIGTERM});
 }
 
 // Keeps the last line that virtiofsd writes, until it ends. Returns false if the machine ends
@@ -248,29 +249,20 @@ static void report_end(int control, int status, const char *last_line)
     helper_send(control, text, strlen(text), -1);
 }
 
-static void helper_share_serve(int control, const void *opaque)
+static int helper_share_serve(void *arguments, struct error *err)
 {
-    const struct share *share = opaque;
-    struct error err = {0};
+    const struct share *share = arguments;
+    const int control = HELPER_SOCKET;
     char last_line[FS_SERVER_REASON - 70]; // report_end() writes more before it
     int listener = -1, connection = -1, errors[2], status = 0;
-    int r = helper_share_prepare(share, &listener, &connection, &err);
-    if (!r && pipe2(errors, O_CLOEXEC | O_NONBLOCK) < 0)
-        r = error_set_errno(&err, errno, "starting virtiofsd");
-    if (r) {
-        helper_send(control, err.message, strlen(err.message), -1);
-        return;
-    }
-    pid_t child = _Fork(); // for the reason given in helper.c
-    if (child == 0) {
-        close(control);
-        helper_share_execute(share->server, listener, errors[1]);
-    }
-    if (child < 0) {
-        error_set_errno(&err, errno, "starting virtiofsd");
-        helper_send(control, err.message, strlen(err.message), -1);
-        return;
-    }
+    int r = helper_share_prepare(share, &listener, &connection, err);
+    if (r)
+        return r;
+    if (pipe2(errors, O_CLOEXEC | O_NONBLOCK) < 0)
+        return error_set_errno(err, errno, "starting virtiofsd");
+    pid_t child = helper_share_spawn(&servers[share->server], listener, errors[1]);
+    if (child < 0)
+        return error_set_errno(err, -child, "starting virtiofsd");
     close(listener);
     close(errors[1]);
     helper_send(control, "c", 1, connection);
@@ -281,7 +273,11 @@ static void helper_share_serve(int control, const void *opaque)
     waitpid(child, &status, 0);
     if (ended)
         report_end(control, status, last_line);
+    return 0;
 }
+
+HELPER_KIND(share_helper, .name = "ferry-share", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = helper_share_serve);
 
 // ---- the machine's side ----
 
@@ -321,13 +317,19 @@ static int receive_connection(int socket, int *connection, struct error *err)
 int helper_share_start(const char *path, bool read_only, int *connection, int *socket,
                        struct error *err)
 {
-    const struct share share = {.server = find_server(), .read_only = read_only};
-    if (!share.server)
+    const struct server *server = find_server();
+    if (!server)
         return helper_share_check(err);
     int folder = open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
     if (folder < 0)
         return error_set_errno(err, errno, "opening it");
-    int r = helper_start("ferry-share", helper_share_serve, &share, folder, socket, err);
+    const struct share share = {.server = (unsigned)(server - servers), .read_only = read_only};
+    const struct helper_request request = {.kind = &share_helper,
+                                           .arguments = &share,
+                                           .size = sizeof(share),
+                                           .fds = {folder},
+                                           .fd_count = 1};
+    int r = helper_start(&request, socket, err);
     close(folder);
     if (r)
         return r;

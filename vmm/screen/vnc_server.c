@@ -4,19 +4,12 @@
 #include <poll.h>
 #include <rfb/keysym.h>
 #include <rfb/rfb.h>
-#include <signal.h>
-#include <sys/prctl.h>
 #include <sys/resource.h>
-#include <sys/syscall.h>
-#include <sys/wait.h>
 
 #include "base/cleanup.h"
-#include "base/control/descriptor_message.h"
-#include "base/sandbox/refused_calls.h"
-#include "base/sandbox/sandbox_user.h"
+#include "base/sandbox/helper_process.h"
 #include "base/utf8.h"
 #include "devices/screen/keys.h"
-#include "vmm/helpers/helper.h"
 #include "vmm/screen/screen_stream.h"
 
 enum {
@@ -28,6 +21,8 @@ enum {
     MESSAGE_KEY = 255,
     RESIZE_FORWARDED = 4, // the answer to a viewer that asks for another size
 };
+
+enum { MACHINE_FD = HELPER_FIRST_FD, VIEWER_FD }; // of the server and its guard
 
 #define VNC_FUNCTIONS(F)                                                                           \
     F(rfbGetScreen)                                                                                \
@@ -60,7 +55,7 @@ static void vnc_send(uint16_t kind, int first, int second, int third)
     const struct screen_message message = {kind,
                                            {(uint16_t)first, (uint16_t)second, (uint16_t)third}};
     // If it fails, the machine has gone, which the next read notices.
-    send(HELPER_EXTRA_FD, &message, sizeof(message), MSG_NOSIGNAL);
+    send(MACHINE_FD, &message, sizeof(message), MSG_NOSIGNAL);
 }
 
 // Viewers without the extension send characters. They send Shift themselves.
@@ -190,7 +185,7 @@ static void vnc_on_text(char *bytes, int length, rfbClientPtr viewer)
     if (length < 0 || !vnc_clean_text(bytes, (size_t)length, &text))
         return;
     vnc_send(SCREEN_TEXT, (int)text.utf8_length, 0, 0);
-    send(HELPER_EXTRA_FD, text.utf8, text.utf8_length, MSG_NOSIGNAL);
+    send(MACHINE_FD, text.utf8, text.utf8_length, MSG_NOSIGNAL);
 }
 
 static void vnc_pass_text(struct vnc_server *server, size_t length)
@@ -229,7 +224,7 @@ static int vnc_receive_picture(struct vnc_server *server, struct error *err)
     const struct screen_copy *copy = &server->copy;
     struct screen_message message = {0};
     while (message.kind != SCREEN_END && (message.kind != SCREEN_TEXT || !server->viewer)) {
-        int r = screen_stream_receive(HELPER_EXTRA_FD, &server->copy, &message, err);
+        int r = screen_stream_receive(MACHINE_FD, &server->copy, &message, err);
         if (r < 0)
             return r;
         int top = message.values[0] / BAND_ROWS * BAND_ROWS;
@@ -258,28 +253,18 @@ static int vnc_load_library(struct vnc_server *server, struct error *err)
     return 0;
 }
 
-static int vnc_confine(struct error *err)
+static int vnc_confine(void *name, struct error *err)
 {
-    static const struct sandbox_readable nothing[] = {{0}};
-    struct sandbox_places places = {.machine_dir = -1, .readable = nothing};
-    struct error ignored = {0};
-    int lock; // held until the process ends
-    if (geteuid() == 0 && sandbox_user_take("vnc", &places.user, &lock, &ignored) < 0)
-        places.user = 0;
-#ifndef __SANITIZE_ADDRESS__ // which reserves terabytes
-    setrlimit(RLIMIT_DATA, &(struct rlimit){MEMORY_LIMIT, MEMORY_LIMIT});
-#endif
-    int r = helper_drop_rights(&places, err);
-    if (r == 0 && (r = refused_calls_enter(false)) < 0)
-        error_set_errno(err, -r, "filtering the system calls of the VNC server");
-    return r;
+    struct vnc_server trial;
+    int r = vnc_load_library(&trial, err);   // it stays in memory
+    if (!dlsym(RTLD_DEFAULT, "__asan_init")) // the address sanitizer reserves terabytes
+        setrlimit(RLIMIT_DATA, &(struct rlimit){MEMORY_LIMIT, MEMORY_LIMIT});
+    return r ? r : helper_enter_sandbox(NULL, err);
 }
 
 static int vnc_prepare(struct vnc_server *server, const char *name, struct error *err)
 {
     int r = vnc_load_library(server, err);
-    if (r == 0)
-        r = vnc_confine(err);
     if (r < 0)
         return r;
     server->rfbLogEnable(0);
@@ -302,8 +287,7 @@ static int vnc_prepare(struct vnc_server *server, const char *name, struct error
 static void vnc_serve(struct vnc_server *server, int fd)
 {
     struct error ignored = {0};
-    struct pollfd states[] = {{.fd = fd, .events = POLLIN},
-                              {.fd = HELPER_EXTRA_FD, .events = POLLIN}};
+    struct pollfd states[] = {{.fd = fd, .events = POLLIN}, {.fd = MACHINE_FD, .events = POLLIN}};
     rfbClientPtr viewer = server->viewer = server->rfbNewClient(server->screen, fd);
     while (viewer && viewer->sock >= 0 && poll(states, 2, -1) > 0) {
         if (states[1].revents && vnc_receive_picture(server, &ignored) < 0)
@@ -314,55 +298,76 @@ static void vnc_serve(struct vnc_server *server, int fd)
     }
 }
 
-// Answers its parent with the viewer's socket, or with a message.
-static void vnc_run(int parent, const char *name, const int ends[2])
+// Sends its guard an empty text when it is ready.
+static int vnc_run(void *name, struct error *err)
 {
     int encodings[] = {ENCODING_KEYS, 0};
     rfbProtocolExtension keys = {.pseudoEncodings = encodings,
                                  .enablePseudoEncoding = vnc_on_encoding,
                                  .handleMessage = vnc_on_message};
     struct vnc_server server = {0};
-    struct error err = {0};
-    int r = vnc_prepare(&server, name, &err);
-    helper_send(parent, err.message, strlen(err.message) + 1, r < 0 ? -1 : ends[1]);
+    int r = vnc_prepare(&server, name, err);
     if (r < 0)
-        return;
-    close(parent);
-    close(ends[1]);
+        return r;
+    helper_send(HELPER_SOCKET, "", 1, -1);
     server.rfbRegisterProtocolExtension(&keys);
-    vnc_serve(&server, ends[0]);
+    vnc_serve(&server, VIEWER_FD);
+    return 0;
+}
+
+HELPER_KIND(vnc_helper, .name = "ferry-vnc", .prepare = vnc_confine, .run = vnc_run);
+
+static int vnc_await_ready(int helper, struct error *err)
+{
+    char text[sizeof(err->message)] = "";
+    poll(&(struct pollfd){.fd = helper, .events = POLLIN}, 1, START_MS);
+    if (recv(helper, text, sizeof(text) - 1, 0) <= 0)
+        return error_set(err, EIO, "the VNC server doesn't start");
+    return *text ? error_set(err, EIO, "%s", text) : 0;
 }
 
 // Runs the server as a child, and kills it when the machine or the viewer has gone. The server may
 // wait for half a message of the viewer then, or an attacker may control it.
-static void vnc_guard(int parent, const void *name)
+static int vnc_guard(void *name, struct error *err)
 {
-    int ends[2];
-    pid_t child = socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0 ? -1 : _Fork();
-    if (child == 0)
-        vnc_run(parent, name, ends);
-    if (child <= 0)
-        return;
-    prctl(PR_SET_NAME, "ferry-vnc-guard");
-    close(parent);
-    close(ends[1]);
-    struct pollfd states[] = {{.fd = HELPER_EXTRA_FD, .events = POLLRDHUP},
-                              {.fd = ends[0]},
-                              {.fd = (int)syscall(SYS_pidfd_open, child, 0), .events = POLLIN}};
-    while (poll(states, 3, -1) < 0 && errno == EINTR)
+    const struct helper_request request = {.kind = &vnc_helper,
+                                           .arguments = name,
+                                           .size = strlen(name) + 1,
+                                           .fds = {MACHINE_FD, VIEWER_FD},
+                                           .fd_count = 2};
+    struct helper_child server;
+    int r = helper_child_start(&request, &server, err);
+    if (!r)
+        r = vnc_await_ready(server.socket, err);
+    if (!r)
+        r = helper_send(HELPER_SOCKET, "", 1, -1);
+    struct pollfd states[] = {
+        {.fd = MACHINE_FD, .events = POLLRDHUP}, {.fd = VIEWER_FD}, {.fd = server.socket}};
+    while (!r && poll(states, 3, -1) < 0 && errno == EINTR)
         continue;
-    kill(child, SIGKILL);
-    waitpid(child, NULL, 0);
+    helper_child_close(&server);
+    return r;
 }
+
+HELPER_KIND(vnc_guard_helper, .name = "ferry-vnc-guard", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = vnc_guard);
 
 int vnc_server_start(int stream, const char *name, struct error *err)
 {
-    char text[sizeof(err->message)] = "";
-    auto_close int helper = -1;
-    int fd = -1, r = helper_start("ferry-vnc", vnc_guard, name, stream, &helper, err);
-    if (r < 0)
-        return r;
-    if (poll(&(struct pollfd){.fd = helper, .events = POLLIN}, 1, START_MS) > 0)
-        descriptor_message_receive(helper, text, sizeof(text) - 1, &fd, 0);
-    return fd >= 0 ? fd : error_set(err, EIO, "%s", *text ? text : "the VNC server doesn't start");
+    auto_close int guard = -1;
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "making a socket for the VNC server");
+    const struct helper_request request = {.kind = &vnc_guard_helper,
+                                           .arguments = name,
+                                           .size = strlen(name) + 1,
+                                           .fds = {stream, ends[0]},
+                                           .fd_count = 2};
+    int r = helper_start(&request, &guard, err);
+    close(ends[0]);
+    if (!r)
+        r = vnc_await_ready(guard, err);
+    if (r)
+        close(ends[1]);
+    return r ? r : ends[1];
 }

@@ -8,6 +8,6 @@
 
 #include "base/error.h"
 
-// Starts the server, which gets a copy of `stream`. `name` is the title for viewers. No other
-// thread may run. Returns the viewer's socket, or -errno with a message.
+// Starts the server, which gets a copy of `stream`. `name` is the title for viewers.
+// Returns the viewer's socket, or -errno with a message.
 int vnc_server_start(int stream, const char *name, struct error *err);

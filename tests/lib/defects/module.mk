@@ -28,7 +28,7 @@ $(DEFECT_COPIES): %.o: %.c
 $(DEFECT_COPIES) $(MUTANT_OBJ): | $(MUTANT_LIST)
 
 # A unit test with the defects: FERRY_MUTANT=NAME build/defects/tests/unit/test_wal
-$(B)/defects/tests/unit/%: $(B)/obj/tests/unit/%.o $(DEFECT_OBJS) $(MUTANT_OBJ) $(B)/libunit.a $(B)/libferry.a
+$(B)/defects/tests/unit/%: $(B)/obj/tests/unit/%.o $(B)/obj/tests/lib/helper_entry.o $(DEFECT_OBJS) $(MUTANT_OBJ) $(B)/libunit.a $(B)/libferry.a
 	@mkdir -p $(@D)
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $(filter %.o,$^) $(filter %.a,$^) $(CHECK_LIBS) $(LDLIBS)
 

@@ -1,0 +1,26 @@
+// Starts a program that inherits only what the caller lists.
+#pragma once
+
+#include <sys/types.h>
+
+enum { PROCESS_SPAWN_FDS_LIMIT = 16 };
+
+struct process_spawn {
+    const char *program;              // a path, or a name in the caller's PATH
+    const char *const *arguments;     // NULL at the end
+    const char *const *environment;   // NULL at the end; NULL: empty
+    int fds[PROCESS_SPAWN_FDS_LIMIT]; // become its descriptors 0, 1, ...; -1 is /dev/null
+    unsigned fd_count;                // at least 3
+    // The signal that it gets when the calling thread ends. 0: it isn't the caller's child.
+    int death_signal;
+};
+
+// The program has a session of its own, and the default action for all signals. If it can't be
+// executed, the process says so on its standard error, and ends with status 127. Other threads may
+// run. Returns the child's ID, 0 if it is no child, or -errno.
+pid_t process_spawn(const struct process_spawn *spawn);
+
+// Continues this program in a new process, with the descriptors, signals and parent of `spawn`.
+// Returns 0 there, and a positive number or -errno to the caller. The process has a copy of the
+// caller's memory, so tests/repo/layers.py lists who may do this.
+pid_t process_fork(const struct process_spawn *spawn);

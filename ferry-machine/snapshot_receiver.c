@@ -1,0 +1,60 @@
+#include "ferry-machine/snapshot_receiver.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "cluster/worker/cluster_snapshots.h"
+#include "host/snapshots/snapshot_transfer.h"
+
+struct receiver_arguments {
+    uint64_t limit;
+    bool is_managed;
+    bool no_links[MACHINE_DISKS_LIMIT]; // which a description doesn't have
+    char runtime_dir[PATH_MAX];         // empty for the default
+    char description[];
+};
+
+static int snapshot_receiver_run(void *arguments, struct error *err)
+{
+    const struct receiver_arguments *a = arguments;
+    json_auto_t *description = json_loads(a->description, 0, NULL);
+    struct machine_config config;
+    // The socket carries the transfer's own messages, so a failure here only closes it.
+    struct error unsent;
+    if (machine_config_init(&config) != 0 ||
+        machine_config_from_json(&config, description, &unsent) != 0)
+        return -EINVAL;
+    for (unsigned i = 0; i < config.disk_count; i++)
+        config.disks[i].no_links = a->no_links[i];
+    if (a->is_managed)
+        cluster_snapshots_receive(HELPER_SOCKET, &config);
+    else
+        snapshot_receive_serve(HELPER_SOCKET,
+                               SNAPSHOTS_OF(*a->runtime_dir ? a->runtime_dir : NULL, config.name),
+                               &config, a->limit);
+    return 0;
+}
+
+HELPER_KIND(receiver_helper, .name = "ferry-snap-recv", SNAPSHOT_HELPER_RIGHTS,
+            .run = snapshot_receiver_run);
+
+int snapshot_receiver_start(const struct start_request *start, const struct machine_config *config,
+                            uint64_t limit, int *socket, struct error *err)
+{
+    json_auto_t *description = machine_config_to_json(config);
+    const size_t length = json_dumpb(description, NULL, 0, JSON_COMPACT);
+    const size_t size = sizeof(struct receiver_arguments) + length + 1;
+    auto_free struct receiver_arguments *a = length ? calloc(1, size) : NULL;
+    if (!a)
+        return error_set(err, ENOMEM, "out of memory");
+    a->limit = limit;
+    a->is_managed = start->lease != NULL;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        a->no_links[i] = config->disks[i].no_links;
+    snprintf(a->runtime_dir, sizeof(a->runtime_dir), "%s",
+             start->runtime_dir ? start->runtime_dir : "");
+    json_dumpb(description, a->description, length, JSON_COMPACT);
+    const struct helper_request request = {.kind = &receiver_helper, .arguments = a, .size = size};
+    return helper_start(&request, socket, err);
+}
