@@ -72,8 +72,8 @@ agree 2 berlin far
 check "it has run all the time" works shop 1
 check "and paris has nothing of it" is_empty 2
 
-offer() { # MEMBERS of a description
-    in_berlin api arrival.offer name=evil uuid=00000000-0000-4000-8000-000000000001 epoch=1 order=1 restart=never \
+offer() { # MEMBERS of a description [UUID]
+    in_berlin api arrival.offer name=evil "uuid=${2:-00000000-0000-4000-8000-000000000001}" epoch=1 order=1 restart=never \
         migration=00000000-0000-4000-8000-000000000002 "description={\"cpus\":1,\"memory\":67108864,$1}"
 }
 check "berlin can't name a tap of paris" refuses "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
@@ -81,6 +81,7 @@ check "nor a socket" refuses "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
 check "nor a directory above that of the kernels" refuses "special characters" offer '"kernel":"/boot/.."'
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null
 check "rules of machines in paris bind one that arrives" refuses "no host there has" offer '"kernel":"/guest"'
+check "the UUID of a machine in paris is refused" refuses "has its UUID" offer '"kernel":"/guest"' "$(machine_field berlin/shy uuid 2)"
 on 2 vm delete berlin/shy --wait >/dev/null
 on 2 cluster tenant set berlin --accept-kernels /kernels >/dev/null # which no host offers, so no receiver waits
 offer '"kernel":"/etc/shadow","disks":[{"path":"/etc/passwd","base":"/etc/shadow","size":512}]' >"$work/output" 2>&1

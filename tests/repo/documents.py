@@ -4,7 +4,7 @@
 
 Links lead to files and headings that exist, each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
 in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
-the functions that architecture.md follows, and the reference of methods is up to date.
+the functions that architecture.md follows, each promise of the threat model names a test, and the reference of methods is up to date.
 """
 
 import functools
@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", *(ROOT / "docs").rglob("*.md")])
 FOR_USERS = [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]
 WIDTH = 105  # of text; tables, links and code may be wider
 faults = []
@@ -151,6 +151,32 @@ def check_walks():
     return report("the ways through the code lead to its functions")
 
 
+def promise_faults(text, tests):
+    """Each row of a table is a promise, except in the tables that only describe, which are known by their headings."""
+    describing = ("| who | is trusted with |", "| helper |", "| mechanism |", "| | cost |")
+    for table in re.findall(r"(?:^\|.*\n)+", text, re.M):
+        heading, _, *rows = table.splitlines()
+        for row in [] if heading.startswith(describing) else rows:
+            names = re.findall(r"`([^`]+)`", row.split("|")[-2])
+            if not names:
+                yield f"a promise names no test: {row[:80]}"
+            yield from (f"there is no test {name}" for name in names if name not in tests)
+
+
+def check_promises():
+    tests = set()
+    for path in Path("tests").rglob("*.*"):
+        if path.suffix == ".c" and path.name.startswith(("test_", "fuzz_")):
+            tests |= {str(path), path.stem}
+        elif path.suffix in (".sh", ".py") and re.search(r"^# test\S*: (quick|check|soak)", path.read_text(), re.M):
+            tests |= {str(path), path.name}
+    if len(list(promise_faults("| a | test |\n|---|---|\n| b | |\n| c | `test_none` |\n| d | `layers.py` |\n", tests))) != 2:
+        faults.append("the check doesn't find a promise without a test")
+    page = Path("docs/reference/threat-model.md")
+    faults.extend(f"{page}: {fault}" for fault in promise_faults(page.read_text(), tests))
+    return report("each promise of the threat model names a test")
+
+
 def check_methods():
     program = ROOT / "build/tests/repo/methods_page"
     printed = subprocess.run([program], capture_output=True, text=True, check=True).stdout
@@ -161,4 +187,4 @@ def check_methods():
 
 os.chdir(ROOT)
 sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_walks(),
-              check_methods()]))
+              check_promises(), check_methods()]))

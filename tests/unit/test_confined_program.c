@@ -14,6 +14,7 @@
 
 #include "base/sandbox/confined_program.h"
 #include "base/sandbox/refused_calls.h"
+#include "base/sandbox/sandbox_user.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
@@ -79,6 +80,16 @@ START_TEST(it_works_on_its_files)
     ck_assert_uint_eq(st.st_uid, geteuid()); // it belonged to the program's user meanwhile
     ck_assert_int_eq(run("echo first >&2; echo last >&2; exit 1"), 1);
     ck_assert_str_eq(program.complaint, "last");
+}
+END_TEST
+
+START_TEST(it_has_a_user_of_its_own)
+{
+    uid_t other;
+    int lock;
+    bool has_ids = geteuid() == 0 && sandbox_user_take("test", &other, &lock, NULL) == 0;
+    ck_assert_int_eq(run("exec /usr/bin/id -u"), 0);
+    ck_assert(sandbox_user_is_machine((uid_t)strtoul(output, NULL, 10)) == has_ids);
 }
 END_TEST
 
@@ -162,6 +173,7 @@ int main(void)
     TCase *tests = tcase_create("confined program");
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, it_works_on_its_files);
+    tcase_add_test(tests, it_has_a_user_of_its_own);
     tcase_add_test(tests, it_sees_no_other_files);
     tcase_add_test(tests, it_starts_no_processes);
     tcase_add_test(tests, it_ends_no_other_processes);

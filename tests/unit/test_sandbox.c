@@ -6,12 +6,14 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/capability.h>
+#include <linux/if_tun.h>
 #include <linux/io_uring.h>
 #include <malloc.h>
 #include <netinet/in.h>
 #include <poll.h>
 #include <pthread.h>
 #include <sched.h>
+#include <scsi/sg.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -140,6 +142,18 @@ static int try_clock_alarm(void)
 static int try_type_for_user(void)
 {
     return result(ioctl(0, TIOCSTI, "x"));
+}
+static int try_scsi_command(void)
+{
+    return result(ioctl(-1, SG_IO, NULL));
+}
+static int try_other_tap(void)
+{
+    return result(ioctl(-1, TUNSETIFF, NULL));
+}
+static int try_signal_client(void)
+{
+    return result(syscall(SYS_pidfd_send_signal, -1, 0, NULL, 0));
 }
 static int try_memory(int protection)
 {
@@ -329,6 +343,9 @@ static const struct expectation {
     {"reading a limit", ALL, try_read_limit, 0, 0, NULL},
     {"the clock's alarm", ALL, try_clock_alarm, -EBADF, 0, NULL},
     {"typing for the user", ALL, try_type_for_user, DIES, 0, "ioctl"},
+    {"a SCSI command", ALL, try_scsi_command, DIES, 0, "ioctl"},
+    {"another tap", ALL, try_other_tap, DIES, 0, "ioctl"},
+    {"a signal to a client", ALL, try_signal_client, DIES, 0, "pidfd_send_signal"},
     {"memory", ALL, try_data, 0, 0, NULL},
     {"memory that is written and executed", ALL, try_written_code, DIES, 0, "mmap"},
     {"code", M | G, try_code, 0, 0, NULL},

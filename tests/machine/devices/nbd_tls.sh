@@ -70,6 +70,10 @@ sed 's/:.*/:00112233445566778899aabbccddeeff/' "$work/keys" >"$work/wrong-keys"
 check "a server with keys" serve --tls=require --tls-psk="$work/keys"
 check "a machine with the key" run keyed "blk exit=none" --disk "nbds://alice@127.0.0.1:$port/?tls-psk-file=$work/keys"
 check "uses the disk" await passed keyed 1
+in_machine() { printf %s "$2" | build/tests/machine/migrate/find_in_memory "$(ferry ps --format json | jq '.[0].pid')" "$1"; }
+secret=$(cut -d : -f 2 "$work/keys")
+check "its process has the name of the key's file" [ "$(in_machine - "$work/keys")" -gt 0 ]
+check "but not the key" [ "$(in_machine "$secret") $(in_machine - "$secret")" = "0 0" ]
 ferry kill keyed >/dev/null
 says "another key is refused" 1 "*TLS: *" start "nbds://127.0.0.1:$port/?tls-psk-file=$work/wrong-keys"
 says "another user has none" 1 "*no key of the user bob*" start "nbds://bob@127.0.0.1:$port/?tls-psk-file=$work/keys"

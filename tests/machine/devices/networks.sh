@@ -76,6 +76,9 @@ check "the host's own DNS server can start again" await dnsmasq --conf-file=/dev
 kill "$(cat "$work/system.pid")"
 
 # As after a reboot of the host.
+if grep -q 4294967295 /proc/self/uid_map; then # a user namespace has no other users
+    check "dnsmasq doesn't run as root" [ "$(ps -o uid= -p "$(cat "$work/data/networks/lan/dnsmasq.pid")")" -gt 0 ]
+fi
 kill "$(cat "$work/data/networks/lan/dnsmasq.pid")"
 ip link delete br-lan
 says "a network can be down" 0 "*lan *down*" ferry net ls
