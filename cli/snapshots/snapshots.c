@@ -130,42 +130,40 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
     return 0;
 }
 
-// The machine continues from its memory. `record` keeps all others from starting it.
-static int launch(const struct common_options *common, const char *machine, const char *state,
-                  int record, struct error *err)
+struct snapshots_launch {
+    const struct common_options *common;
+    const char *machine, *snapshot;
+    int record; // keeps all others from starting the machine
+};
+
+// Starts the machine from the snapshot's memory. The guest is paused, as it was for the snapshot.
+static int snapshots_launch(void *opaque, struct error *err)
 {
-    struct start_request request = {.runtime_dir = common->runtime_dir,
+    const struct snapshots_launch *launch = opaque;
+    char state[PATH_MAX];
+    struct start_request request = {.runtime_dir = launch->common->runtime_dir,
                                     .started = output_running,
-                                    .opaque = (void *)&common->format,
-                                    .name = machine,
+                                    .opaque = (void *)&launch->common->format,
+                                    .name = launch->machine,
                                     .save = true,
                                     .again = true,
-                                    .record = record};
-    if (machine_spawn_snapshot(state, &request, err) == STATUS_OK)
-        return 0;
-    return error_prefix(err, "the disks of '%s' are those of the snapshot now", machine);
+                                    .record = launch->record};
+    bool was_stopped = migration_record_read(launch->record, NULL) == SAVED_STOPPED;
+    int r = snapshot_file_path(SNAPSHOTS_OF(request.runtime_dir, launch->machine), launch->snapshot,
+                               "state", state, err);
+    if (r || machine_spawn_snapshot(state, &request, err) == STATUS_OK)
+        return r;
+    if (was_stopped)
+        migration_record_write(launch->record, SAVED_STOPPED, NULL, NULL);
+    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
 }
 
-// The machine continues from the snapshot's memory, or stays stopped if there is none.
-static int continue_from(const struct common_options *common, const struct runtime_dir *dir,
-                         const char *machine, const char *name, int record,
-                         const struct snapshot_restore *restore, struct error *err)
+static void snapshots_report_stopped(const struct common_options *common, const char *machine)
 {
-    char state[PATH_MAX];
-    int r =
-        snapshot_file_path(SNAPSHOTS_OF(common->runtime_dir, machine), name, "state", state, err);
-    if (!r && !restore->has_memory) {
-        output_name(machine, "stopped", common->format);
-        if (isatty(STDERR_FILENO))
-            fprintf(stderr, "No memory was restored, so the machine is stopped: ferry start %s\n",
-                    machine);
-        return 0;
-    }
-    if (!r)
-        r = launch(common, machine, state, record, err);
-    if (!r && restore->was_running) // it was paused for the snapshot
-        r = machine_client_call(dir, machine, "resume", NULL, err);
-    return r;
+    output_name(machine, "stopped", common->format);
+    if (isatty(STDERR_FILENO))
+        fprintf(stderr, "No memory was restored, so the machine is stopped: ferry start %s\n",
+                machine);
 }
 
 static int snapshots_check_at_home(const struct snapshot_home *home, struct error *err)
@@ -204,14 +202,20 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         r = record = saved_migration_open(common->runtime_dir, machine, false, err);
     if (record >= 0)
         r = saved_migration_check(common->runtime_dir, machine, err);
+    struct snapshots_launch launch = {
+        .common = common, .machine = machine, .snapshot = name, .record = record};
     if (!r)
-        r = snapshot_restore_commit(&restore, err);
+        r = restore.has_memory
+                ? snapshot_restore_commit_and_launch(&restore, snapshots_launch, &launch, err)
+                : snapshot_restore_commit(&restore, err);
     for (size_t i = 0; !r && i < json_array_size(restore.notes); i++)
         fprintf(stderr, "ferry: restore: %s\n",
                 json_string_value(json_array_get(restore.notes, i)));
     snapshot_restore_end(&restore);
-    if (!r)
-        r = continue_from(common, dir, machine, name, record, &restore, err);
+    if (!r && !restore.has_memory)
+        snapshots_report_stopped(common, machine);
+    else if (!r && restore.was_running)
+        r = machine_client_call(dir, machine, "resume", NULL, err);
     return r;
 }
 

@@ -44,5 +44,8 @@ int disk_files_delete_map(const char *path);
 int disk_files_restore(const char *staged, const char *path, bool keep_links, struct error *err);
 // Checks that there is space for that.
 int disk_files_check_restore(const char *staged, const char *path, struct error *err);
+// Before that: returns a descriptor that keeps the present contents of `path`, which is open as
+// `fd`, or -errno. No file has them afterwards, so a crash leaves nothing behind.
+int disk_files_hold_contents(int fd, const char *staged, const char *path);
 // Deletes the staged file of a restore that was given up.
 void disk_files_delete_staged(const char *staged);

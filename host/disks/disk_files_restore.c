@@ -1,4 +1,5 @@
 // Puts the files of a restored snapshot in their place (disk_files.h).
+#include <errno.h>
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
@@ -23,6 +24,26 @@ int disk_files_check_restore(const char *staged, const char *path, struct error 
         next.st_blocks - now.st_blocks <= (int64_t)(space.f_bavail * space.f_frsize / 512))
         return 0;
     return error_set_errno(err, ENOSPC, "overwriting '%s', which has several hard links", path);
+}
+
+int disk_files_hold_contents(int fd, const char *staged, const char *path)
+{
+    struct stat st;
+    const char *name;
+    if (fstat(fd, &st) == 0 && st.st_nlink == 1) {
+        int same = fcntl(fd, F_DUPFD_CLOEXEC, 1);
+        return same < 0 ? -errno : same;
+    }
+    auto_close int dir = path_open_parent(path, &name);
+    int copy = openat(dir, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    if (copy < 0)
+        return -errno;
+    int r = sparse_copy(fd, &(struct sparse_writer){.fd = copy, .limit = UINT64_MAX});
+    if (!r) // the copy must not take the space that the restore needs
+        r = disk_files_check_restore(staged, path, NULL);
+    if (r)
+        close(copy);
+    return r ? r : copy;
 }
 
 // `staged` goes last, so that this can be repeated after a crash.

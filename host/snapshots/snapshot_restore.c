@@ -469,14 +469,10 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
     return 0;
 }
 
-int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
+static int restore_apply(struct snapshot_restore *restore, struct error *err)
 {
     char directory[PATH_MAX];
-    int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
-    if (!r)
-        r = restore_check_unchanged(restore, err);
-    if (!r)
-        r = snapshots_path(&restore->home, NULL, directory, err);
+    int r = snapshots_path(&restore->home, NULL, directory, err);
     if (r)
         return r;
     auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
@@ -491,15 +487,138 @@ int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
              : snapshot_restore_finish(&restore->home, err);
 }
 
-void snapshot_restore_end(struct snapshot_restore *restore)
+int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
 {
-    json_t *files = json_object_get(restore->record, "files");
-    if (!restore->is_committed)
-        remove_copies(&restore->home, restore->record);
+    int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
+    if (!r)
+        r = restore_check_unchanged(restore, err);
+    return r ? r : restore_apply(restore, err);
+}
+
+static void restore_release_claims(struct snapshot_restore *restore)
+{
+    const json_t *files = json_object_get(restore->record, "files");
     for (size_t i = 0; restore->claims && i < json_array_size(files); i++)
         if (restore->claims[i] > 0)
             close(restore->claims[i]);
     free(restore->claims);
+    restore->claims = NULL;
+}
+
+// ---- undoing it ----
+
+// What a machine had before its restore.
+struct restore_former {
+    char snapshot[NAME_LIMIT + 1]; // that its disks came from
+    size_t count;
+    // For each file of the marker: its contents, -ENOENT if it is new, or another -errno.
+    int fds[2 * MACHINE_DISKS_LIMIT + 1];
+};
+
+// Returns the path of a file of the marker, and writes that of its staged copy.
+static const char *restore_file_at(const struct snapshot_restore *restore, size_t index,
+                                   char copy[PATH_MAX])
+{
+    const json_t *file = json_array_get(json_object_get(restore->record, "files"), index);
+    const char *path = json_field_text(file, "path");
+    snapshots_name_copy(restore->record, path, copy);
+    return path;
+}
+
+static void restore_hold_former(const struct snapshot_restore *restore,
+                                struct restore_former *former)
+{
+    char copy[PATH_MAX];
+    snapshot_tree_present(restore->snapshots, former->snapshot);
+    former->count = json_array_size(json_object_get(restore->record, "files"));
+    for (size_t i = 0; i < former->count; i++) {
+        const char *path = restore_file_at(restore, i, copy);
+        const int fd = restore->claims[i];
+        former->fds[i] = fd < 0 ? fd : disk_files_hold_contents(fd, copy, path);
+    }
+}
+
+static int restore_stage_former(const struct snapshot_restore *restore,
+                                const struct restore_former *former, size_t index,
+                                struct error *err)
+{
+    char copy[PATH_MAX];
+    const char *path = restore_file_at(restore, index, copy);
+    const int fd = former->fds[index];
+    if (fd == -ENOENT) {
+        // A map follows its image. An image that had none must not become an overlay by a crash.
+        const json_t *disk = snapshots_find_disk(restore->before, path);
+        bool is_map = index && disk && strcmp(json_field_text(disk, "path"), path) != 0;
+        return is_map && former->fds[index - 1] >= 0 ? restore_write_whole_map(copy, err) : 0;
+    }
+    int r = fd < 0 ? error_set_errno(err, -fd, "keeping a copy of '%s'", path)
+                   : snapshot_copy_open_file(fd, copy, err);
+    return r ? r : restore_copy_access(path, copy, err);
+}
+
+// This is a second restore, so after a crash the machine has all files of one of the two states.
+static int restore_undo(struct snapshot_restore *restore, const struct restore_former *former,
+                        struct error *err)
+{
+    char copy[PATH_MAX];
+    int r = 0;
+    restore->is_committed = false;
+    for (size_t i = 0; i < former->count && !r; i++)
+        r = restore_stage_former(restore, former, i, err);
+    if (r)
+        return r;
+    if (json_object_set(restore->record, "description", restore->before) ||
+        json_object_set_new(restore->record, "snapshot", json_string(former->snapshot)))
+        return error_set(err, ENOMEM, "out of memory");
+    r = snapshot_restore_claim(restore, err);
+    if (!r)
+        r = restore_apply(restore, err);
+    for (size_t i = 0; i < former->count && !r; i++)
+        if (former->fds[i] == -ENOENT)
+            disk_files_delete_staged(restore_file_at(restore, i, copy));
+    return r;
+}
+
+static int restore_give_up(struct snapshot_restore *restore, const struct restore_former *former,
+                           struct error *err)
+{
+    const char *machine = restore->home.machine;
+    struct error why = {0};
+    if (restore_undo(restore, former, &why) != 0 && !restore->is_committed)
+        return error_prefix(err,
+                            "'%s' is stopped and has the disks of the snapshot, because the "
+                            "restore can't be undone (%s). The guest can't continue",
+                            machine, why.message);
+    return error_prefix(err,
+                        "'%s' is stopped and keeps its disks from before the restore (ferry start "
+                        "%s), because the guest can't continue",
+                        machine, machine);
+}
+
+int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
+                                       int (*launch)(void *opaque, struct error *err), void *opaque,
+                                       struct error *err)
+{
+    struct restore_former former;
+    int r = snapshot_restore_claim(restore, err);
+    if (r)
+        return r;
+    restore_hold_former(restore, &former);
+    r = snapshot_restore_commit(restore, err);
+    restore_release_claims(restore);
+    if (!r && launch(opaque, err) != 0)
+        r = restore_give_up(restore, &former, err);
+    for (size_t i = 0; i < former.count; i++)
+        if (former.fds[i] >= 0)
+            close(former.fds[i]);
+    return r;
+}
+
+void snapshot_restore_end(struct snapshot_restore *restore)
+{
+    if (!restore->is_committed)
+        remove_copies(&restore->home, restore->record);
+    restore_release_claims(restore);
     json_decref(restore->record);
     json_decref(restore->before);
     json_decref(restore->notes);

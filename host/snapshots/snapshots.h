@@ -127,6 +127,11 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
 // machine's record (saved_migration_open()), and the machine doesn't run. If this is interrupted,
 // the machine has either all its present files or, after its next start, all those of the snapshot.
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
+// The same for a single host's machine, which launch() then starts. If that fails, the machine gets
+// its earlier files and description back. The message says whether that has worked.
+int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
+                                       int (*launch)(void *opaque, struct error *err), void *opaque,
+                                       struct error *err);
 // Unlocks the files, and removes the copies if they weren't used. Call it also after a failure.
 void snapshot_restore_end(struct snapshot_restore *restore);
 // Removes the copies that restores in a cluster have left beside a file, because they were killed.
