@@ -351,7 +351,8 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
                              units_format_size((uint64_t)st.st_size, text, sizeof(text)));
         if (*size % 512)
             return error_set(err, EINVAL, "a disk's size is a multiple of 512 bytes");
-        if (ftruncate(fd, (off_t)*size) < 0)
+        // The guest must never see a size that a power failure takes back.
+        if (ftruncate(fd, (off_t)*size) < 0 || fdatasync(fd) < 0)
             return error_set_errno(err, errno, "disk '%s' can't be made larger", disk->path);
     }
     rc = virtio_blk_refresh_size(machine_devices_find(m, id), err);

@@ -53,7 +53,10 @@ static int block_create_enlarge(int fd, const char *path, uint64_t size, struct 
                          "only files can be enlarged",
                          path);
     r = block_image_claim(fd, path, false, err);
-    return r < 0 ? r : set_size(fd, path, size, err);
+    if (r == 0)
+        r = set_size(fd, path, size, err);
+    return r == 0 && fdatasync(fd) < 0 ? error_set_errno(err, errno, "flushing disk '%s'", path)
+                                       : r;
 }
 
 // Lets the new image share the contents of its base where the file system can do that. Otherwise it
@@ -74,6 +77,8 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
     if (size < base_size)
         size = base_size + (512 - base_size % 512) % 512;
     r = set_size(fd, path, size, err);
+    if (r == 0 && !copied && size >= 512 && (r = block_overlay_write_warning(fd)))
+        error_set_errno(err, -r, "disk image '%s' can't be created", path);
     return r < 0 ? r : block_overlay_create_map(path, base_fd, size, copied ? NULL : base, err);
 }
 

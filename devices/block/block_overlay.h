@@ -27,6 +27,9 @@ int block_overlay_find_kind(const char *path, struct error *err);
 // durable. `base` is the base's path, or NULL if the image has all of the base. 0 or -errno.
 int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
                              struct error *err);
+// Makes qemu-img refuse an image that it would take for a whole raw disk: writes a qcow2 header
+// with an unknown feature to the first sector, whose cluster must be unmarked. 0 or -errno.
+int block_overlay_write_warning(int fd);
 // Opens the base, locks it shared, and opens the map of an image. Refuses a base that has changed
 // since the disk was made. Fills the last two places of `files`. 0 or -errno.
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,

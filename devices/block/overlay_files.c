@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/files/confined_path.h"
+#include "base/files/file_range.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_base.h"
 #include "devices/block/block_image.h"
@@ -42,6 +43,22 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
     if (r == 0)
         r = sync_directory_of(name);
     return r < 0 ? error_set_errno(err, -r, "'%s' can't be created", name) : 0;
+}
+
+int block_overlay_write_warning(int fd)
+{
+    // The numbers of qcow2 are big-endian. qemu-img prints the name of the feature.
+    static const struct {
+        uint8_t header[104], extension[10];
+        char feature[46];
+    } warning = {
+        .header = {'Q', 'F', 'I', 0xfb, [7] = 3 /* version */, [23] = 12 /* cluster bits */,
+                   [72] = 0x80 /* incompatible feature 63 */, [99] = 4 /* refcount order */,
+                   [103] = sizeof(warning.header)},
+        .extension = {0x68, 0x03, 0xf8, 0x57 /* names of features */, [7] = 48, [9] = 63},
+        .feature = "only part of a disk: use ferry disk export",
+    };
+    return file_range_write(fd, &warning, sizeof(warning), 0);
 }
 
 int block_overlay_find_kind(const char *path, struct error *err)

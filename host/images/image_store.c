@@ -69,6 +69,7 @@ int image_store_open(struct image_store *store, const char *path, struct error *
     }
     store->fd = fd;
     store->check_unneeded = NULL;
+    store->added = NULL;
     return 0;
 }
 

@@ -51,6 +51,8 @@ struct image_store {
     // machines of image_store_use() (host/disks/inventory.h).
     int (*check_unneeded)(const void *opaque, const char *path, struct error *err);
     const void *opaque;
+    // Optional: an array of the caller, which gets the digests of the images that are new.
+    json_t *added;
 };
 
 // Opens `path`. If it is NULL, uses $FERRY_IMAGE_DIR, or "images" in the data directory
@@ -139,7 +141,7 @@ int image_store_pull_version(const struct image_store *store, const struct image
                              struct error *err);
 // Copies a disk image in any supported format into the store. `name` may be NULL. The file can also
 // be a machine of another system: an OVA archive, or a description in OVF or of libvirt. Its first
-// disk then is the image.
+// disk then is the image. A failed import leaves no image.
 int image_store_import(const struct image_store *store, const char *file, const char *name,
                        const struct image_pull_options *options, struct image *image,
                        struct error *err);
@@ -162,6 +164,9 @@ int image_store_list(const struct image_store *store,
                      struct error *err);
 // Removes an image. Returns -EBUSY if a machine uses it; with a message.
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err);
+// Removes the images of `added`, unless another command has named them or uses them by now. The
+// caller has released them.
+void image_store_remove_added(const struct image_store *store);
 // Removes all images that no machine uses, and what interrupted downloads and imports have left.
 // Calls removed() for each image; it may be NULL.
 int image_store_prune(const struct image_store *store,

@@ -16,6 +16,7 @@
 #include "base/ids.h"
 #include "base/log.h"
 #include "base/sandbox/confined_program.h"
+#include "devices/block/block_overlay.h"
 #include "host/images/appliance.h"
 #include "host/images/catalogue.h"
 #include "host/images/convert.h"
@@ -158,6 +159,11 @@ static int import_store(struct file_import *import, bool is_raw)
 static int import_open_file(const char *file, struct error *err)
 {
     struct stat st;
+    if (block_overlay_find_kind(file, NULL) == BLOCK_OVERLAY_NEEDED)
+        return error_set(err, EINVAL,
+                         "'%s' has only the changes to another image, its base: write the whole "
+                         "disk to a file first (ferry disk export)",
+                         file);
     int fd = open(file, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return error_set_errno(err, errno, "'%s'", file);
@@ -411,7 +417,10 @@ int image_store_import(const struct image_store *store, const char *file, const 
     int fd = r ? r : import_open_file(file, err);
     if (fd < 0)
         return fd;
-    struct machine_import import = {.store = store,
+    json_auto_t *added = store->added ? json_incref(store->added) : json_array();
+    struct image_store recording = *store;
+    recording.added = added;
+    struct machine_import import = {.store = &recording,
                                     .file = file,
                                     .fd = fd,
                                     .is_archive = image_format_is_appliance(fd),
@@ -419,7 +428,10 @@ int image_store_import(const struct image_store *store, const char *file, const 
                                     .report = &report};
     r = import.is_archive || is_description(fd)
             ? import_machine(&import, whole_name, &record, image, err)
-            : image_store_import_file(store, fd, whole_name, limit, &report, &record, image, err);
+            : image_store_import_file(&recording, fd, whole_name, limit, &report, &record, image,
+                                      err);
     close(fd);
+    if (r)
+        image_store_remove_added(&recording);
     return r ? error_prefix(err, "importing '%s'", file) : 0;
 }

@@ -89,8 +89,10 @@ static int store_add_place(const struct image_store *store, const struct image_w
     char path[IMAGE_DIGEST_SIZE + 8];
     struct image present;
     snprintf(path, sizeof(path), "images/%s", digest);
-    if (renameat(work->fd, "image", store->fd, path) == 0)
+    if (renameat(work->fd, "image", store->fd, path) == 0) {
+        json_array_append_new(store->added, json_string(digest));
         return 0;
+    }
     if (errno != EEXIST && errno != ENOTEMPTY)
         return -errno;
     if (image_store_open_image(store, digest, &present, NULL, NULL) == 0) {

@@ -99,6 +99,18 @@ static int prune_image(const char *entry, void *opaque)
     return 0;
 }
 
+void image_store_remove_added(const struct image_store *store)
+{
+    auto_close int lock = json_array_size(store->added) ? image_store_lock(store, NULL) : -1;
+    for (size_t i = 0; lock >= 0 && i < json_array_size(store->added); i++) {
+        const char *digest = json_string_value(json_array_get(store->added, i));
+        char name[IMAGE_NAME_SIZE];
+        image_store_find_name(store, digest, name);
+        if (!*name)
+            prune_image(digest, &(struct pruning){.store = store});
+    }
+}
+
 // Removes a work directory, unless a process works in it.
 static int prune_work(const char *entry, void *opaque)
 {

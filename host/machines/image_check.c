@@ -12,6 +12,7 @@
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "devices/block/block_incomplete.h"
+#include "devices/block/block_overlay.h"
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
 #include "vmm/doctor/doctor.h"
@@ -105,6 +106,9 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     err->code = 0;
     if (r == -ENODATA && !is_raw)
         return check_unknown(disk, fd, err);
+    // An overlay without its base is refused later, with the right advice.
+    is_raw |= !r && format == IMAGE_FORMAT_QCOW2 &&
+              block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
     if (!r && !is_raw && format != IMAGE_FORMAT_RAW && format != IMAGE_FORMAT_CDROM)
         return refuse_format(disk, format, err);
     if (!disk->sector_size && found.sector_size > BOOT_DISK_SECTOR)

@@ -120,6 +120,8 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     if (r)
         return r;
     err->code = 0;
+    // An imported file goes with a machine that fails to start. A download stays.
+    machine->store.added = is_file ? json_array() : NULL;
     return is_file
                ? image_store_import(&machine->store, what, NULL, &machine->transfer,
                                     &machine->image, err)
@@ -347,8 +349,11 @@ void new_machine_end(struct new_machine *machine, const struct machine_config *c
         saved_machine_remove(machine->runtime_dir, config->name, NULL);
     login_keys_free(&machine->options.login.keys);
     json_decref(machine->further_disks);
-    if (!machine->from_image)
-        return;
-    image_release(&machine->image);
-    image_store_close(&machine->store);
+    if (machine->from_image) {
+        image_release(&machine->image);
+        if (!started)
+            image_store_remove_added(&machine->store);
+        image_store_close(&machine->store);
+    }
+    json_decref(machine->store.added);
 }

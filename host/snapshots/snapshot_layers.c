@@ -10,6 +10,7 @@
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "devices/block/block_overlay.h"
 
 enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
 
@@ -104,20 +105,9 @@ void snapshot_layers_remove(int dir, unsigned number)
 
 int snapshot_layers_add_warning(const struct block_layer *layer)
 {
-    // The numbers of qcow2 are big-endian. qemu-img prints the name of the feature.
-    static const struct {
-        uint8_t header[104], extension[10];
-        char feature[46];
-    } warning = {
-        .header = {'Q', 'F', 'I', 0xfb, [7] = 3 /* version */, [23] = 12 /* cluster bits */,
-                   [72] = 0x80 /* incompatible feature 63 */, [99] = 4 /* refcount order */,
-                   [103] = sizeof(warning.header)},
-        .extension = {0x68, 0x03, 0xf8, 0x57 /* names of features */, [7] = 48, [9] = 63},
-        .feature = "only part of a disk: use ferry disk export",
-    };
     return layer->size < BLOCK || block_map_has(&layer->map, 0)
                ? 0
-               : file_range_write(layer->fd, &warning, sizeof(warning), 0);
+               : block_overlay_write_warning(layer->fd);
 }
 
 // ---- reading and writing ----

@@ -46,8 +46,7 @@ int snapshot_layers_create(int dir, unsigned number, uint64_t size);
 // Gives that layer each cluster of `disk` that differs from `below`. It isn't synced. Returns
 // -EBADMSG if `below` is damaged.
 int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number);
-// Makes qemu-img refuse a complete layer, which it would take for a raw disk: puts a qcow2 header
-// with an unknown feature into the first block, unless the layer uses that block.
+// Calls block_overlay_write_warning() for a complete layer, unless the layer uses its first block.
 int snapshot_layers_add_warning(const struct block_layer *layer);
 // Makes the first layer, of the snapshot in `dir`, independent of the second one, of the snapshot
 // in `below_dir`. Both are open for writing. Its contents stay the same at every moment, also after

@@ -28,6 +28,13 @@ item() { # RESOURCE-TYPE ELEMENT...
 } >"$work/vm/vm.ovf"
 tar -C "$work/vm" -cf "$work/vm.ova" vm.ovf disk1.vmdk disk2.vmdk
 
+tar -C "$work/vm" -cf "$work/half.ova" vm.ovf disk1.vmdk
+says "an archive that lacks a disk" 1 "*tar reports*" ferry image import -q "$work/half.ova"
+says "leaves no image" 0 0 images
+fails_to_start() { ferry run "$work/vm.ova" --kernel "$GUEST" --net none --disk "$work/nowhere/disk,size=1M"; }
+says "a machine that fails to start" 1 "*nowhere*" fails_to_start
+says "leaves none either" 0 0 images
+
 says "what ferry doesn't have is named" 0 "*'*vm.ova' also had what ferry doesn't have: sound card*" \
     ferry image import -q "$work/vm.ova" --name shop
 check "its first disk is the image" is_image shop "$work/disk2.qcow2"
@@ -35,7 +42,8 @@ ferry image inspect shop >"$work/shop"
 check "the other one is an image, too" [ "$(images)" = 2 ]
 check "its size is kept" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576 and .nets == 2' "$work/shop"
 check "a description beside its disks" ferry image import -q "$work/vm/vm.ovf" --name beside
-check "takes no further space" [ "$(images)" = 2 ]
+says "a failed start keeps the images that were there" 1 "*nowhere*" fails_to_start
+check "the second import takes no further space" [ "$(images)" = 2 ]
 
 ferry run "$work/vm.ova" --name web --kernel "$GUEST" --append test=idle --net none --no-wait >/dev/null 2>&1
 ferry inspect web >"$work/web.json"

@@ -47,6 +47,9 @@ printf damage | dd of="$memory" bs=1 seek=$(($(stat -c %s "$memory") - 9999)) co
 refuses "the memory is damaged" "*memory*damaged*--disks-only*"
 says "verify finds that" 1 "*memory*damaged*" ferry snapshot verify web
 cp "$work/memory" "$memory"
+mkdir "$work/alone" && cp "$(command -v ferry)" "$work/alone"
+says "a restore whose machine can't start" 1 "*keeps its disks from before*" "$work/alone/ferry" restore web first --yes
+check "is undone, also for hard links" cmp "$work/hard" "$work/before"
 says "with the same contents in new files, it works" 0 web ferry restore web first --yes
 check "hard links have the restored disk" cmp "$work/hard" "$work/original"
 check "a symbolic link stays" [ -L "$work/soft" ]
@@ -112,6 +115,12 @@ describes() { qemu-img compare -F raw "$(python3 share/ferry-to-qcow2.py "$@")" 
 check "qcow2 headers describe an overlay" describes "$work/thin" "$work/headers1" --base "$work/image"
 check "and the layers of its snapshot" describes "$machines/thin/snapshots/second" "$work/headers2"
 says "nothing can be written through them" 1 "*" qemu-io -c "write 0 4k" "$work/headers1/disk.qcow2"
+if [ "$(ferry disk inspect "$work/thin" | jq -r .base)" != null ]; then
+    says "qemu-img refuses an overlay" 1 "*use ferry disk export*" qemu-img convert "$work/thin" "$work/half"
+    dd if="$work/image" of="$work/thin" count=1 conv=notrunc status=none
+    says "an import does so whatever its first block has" 1 "*only the changes*" \
+        ferry image import -q --image-dir "$work/images" "$work/thin"
+fi
 layer=$machines/thin/snapshots/second/0.layer
 [ ! -e "$layer" ] || says "qemu-img refuses a layer" 1 "*use ferry disk export*" qemu-img convert "$layer" "$work/half"
 
