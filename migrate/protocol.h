@@ -46,11 +46,12 @@ enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
     // A newer minor version only adds what the older side can do without. One exception: a machine
     // with disks needs the disk frames on both sides.
-    MIGRATE_VERSION_MINOR = 3,
+    MIGRATE_VERSION_MINOR = 4,
     MIGRATE_MINOR_COMING = 1, // of a target that knows COMING
     MIGRATE_MINOR_DISKS = 2,  // of sides that know the frames of disks
     MIGRATE_MINOR_PAUSED = 2, // of a target that knows PAUSED
     MIGRATE_MINOR_COPIES = 3, // of a target that can receive disks
+    MIGRATE_MINOR_REPLY = 4,  // of a target that replies to a disk's mark with one of its own
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
     MIGRATE_TEXT_LIMIT = 600, // a message of struct error

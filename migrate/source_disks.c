@@ -1,7 +1,7 @@
 // Finds out which disks the target has too, and of which it needs a copy. Name and size do not
 // prove it. If a guest continued with another file under the same path, its writes would be lost.
 //
-// A disk that is a file gets a mark, which the target sees if it has opened the same file. Block
+// A disk that is a file gets a mark, to which the target replies if it has the same file. Block
 // devices and NBD disks cannot carry a mark that another host sees. They are compared while the
 // guest is frozen: the places that it wrote last, and some others. Read-only disks may be copies.
 // They are compared completely while the guest runs.
@@ -28,6 +28,13 @@ static void ask_regular_on_main(void *opaque)
 {
     struct disk_call *call = opaque;
     call->flag = machine_disk_is_regular(call->source->machine, call->index);
+}
+
+static void ask_reply_on_main(void *opaque)
+{
+    struct disk_call *call = opaque;
+    struct migration_source *s = call->source;
+    call->flag = machine_disk_has_reply(s->machine, call->index, s->marks[call->index]);
 }
 
 static void sample_on_main(void *opaque)
@@ -183,9 +190,14 @@ int source_check_disks(struct migration_source *s, struct error *err)
     if (count == 0)
         return 0;
     int rc = compare_marks(s, count, err);
-    for (call.index = 0; call.index < count && rc == 0; call.index++)
+    for (call.index = 0; call.index < count && rc == 0; call.index++) {
+        if (s->same_disk[call.index] && s->target_minor >= MIGRATE_MINOR_REPLY) {
+            loop_call(s->main, ask_reply_on_main, &call);
+            s->same_disk[call.index] = call.flag;
+        }
         if (!s->same_disk[call.index] && !(s->new_disks & 1u << call.index))
             rc = check_unmarked(s, &call, err);
+    }
     return rc;
 }
 

@@ -22,8 +22,8 @@ static uint8_t find_state(struct migration_target *t, unsigned index, uint64_t m
     const struct arriving_disk *disk = &t->disks.disks[index];
     bool is_similar = disk->is_filled || disk->old.count > 0;
     return disk->fd >= 0 ? (is_similar ? MIGRATE_DISK_SIMILAR : MIGRATE_DISK_NEW)
-           : machine_disk_has_mark(t->machine, index, mark) ? MIGRATE_DISK_SAME
-                                                            : MIGRATE_DISK_UNMARKED;
+           : machine_disk_reply_to_mark(t->machine, index, mark) ? MIGRATE_DISK_SAME
+                                                                 : MIGRATE_DISK_UNMARKED;
 }
 
 static void check_marks(void *opaque)

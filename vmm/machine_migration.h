@@ -51,7 +51,11 @@ struct disk_range {
 // disk without a mark gets 0.
 void machine_disks_mark(struct machine *machine, uint64_t marks[MACHINE_DISKS_LIMIT]);
 void machine_disks_unmark(struct machine *machine);
-bool machine_disk_has_mark(struct machine *machine, unsigned index, uint64_t mark);
+// If the disk has the source's mark, adds a mark that replies to it. Returns whether it has done
+// so.
+bool machine_disk_reply_to_mark(struct machine *machine, unsigned index, uint64_t mark);
+// Whether the target has replied, which proves that it has this very file open.
+bool machine_disk_has_reply(struct machine *machine, unsigned index, uint64_t mark);
 // Whether a disk is a regular file. Its mark is then visible to every host that has it open.
 bool machine_disk_is_regular(struct machine *machine, unsigned index);
 // The size of a disk in bytes, as the guest sees it.

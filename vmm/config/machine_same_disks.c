@@ -47,10 +47,16 @@ void machine_disks_unmark(struct machine *m)
             block_image_unmark(m->lock_fds[i]);
 }
 
-bool machine_disk_has_mark(struct machine *m, unsigned index, uint64_t mark)
+bool machine_disk_reply_to_mark(struct machine *m, unsigned index, uint64_t mark)
 {
     return mark && !is_nbd(m, index) &&
-           block_image_has_mark(m->lock_fds[index], m->config.disks[index].read_only, mark);
+           block_image_has_mark(m->lock_fds[index], m->config.disks[index].read_only, mark) &&
+           block_image_mark(m->lock_fds[index], true, ~mark) == 0;
+}
+
+bool machine_disk_has_reply(struct machine *m, unsigned index, uint64_t mark)
+{
+    return mark && !is_nbd(m, index) && block_image_has_mark(m->lock_fds[index], true, ~mark);
 }
 
 bool machine_disk_is_regular(struct machine *m, unsigned index)

@@ -52,6 +52,7 @@ LIES = {
     "marks-short": (MARKS, cut(4)),
     "seen-count": (MARKS_SEEN, put(0, "I", 0)),
     "seen-state": (MARKS_SEEN, put(4, "B", 9)),
+    "seen-same": (MARKS_SEEN, put(4, "B", 1)),
     "check-disk": (CHECK, put(0, "I", 9)),
     "check-offset": (CHECK, put(8, "Q", (1 << 64) - 512)),
     "sums-wrong": (SUMS, put(4, "I", 1)),

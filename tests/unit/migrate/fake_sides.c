@@ -207,7 +207,12 @@ void machine_disks_mark(struct machine *m, uint64_t marks[MACHINE_DISKS_LIMIT])
 void machine_disks_unmark(struct machine *m)
 {
 }
-bool machine_disk_has_mark(struct machine *m, unsigned index, uint64_t mark)
+bool machine_disk_has_reply(struct machine *m, unsigned index, uint64_t mark)
+{
+    return true;
+}
+
+bool machine_disk_reply_to_mark(struct machine *m, unsigned index, uint64_t mark)
 {
     return mark == index + 1 && !disks_are_unmarked;
 }
