@@ -300,8 +300,12 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
                          "'%s' is reached by SSH, which needs no token and no certificates", o->to);
     char directory[PATH_MAX];
     int r = saved_machine_path(o->vm.common.runtime_dir, name, NULL, directory, err);
-    if (!r)
-        r = ssh_target_open(target, o->to, login_export(directory), o->vm.offline, err);
+    if (r)
+        return r;
+    json_t *removed = snapshot_transfer_list_removed(SNAPSHOTS_OF(o->vm.common.runtime_dir, name));
+    json_t *details =
+        json_pack("{s:o*, s:o*}", "login", login_export(directory), "removed_snapshots", removed);
+    r = ssh_target_open(target, o->to, details, o->vm.offline, err);
     if (r)
         return r;
     snprintf(way->to, sizeof(way->to), "%s", target->address);

@@ -37,7 +37,8 @@ static const struct option_spec options[] = {
 // Whether the disk may have data that the user doesn't expect to lose with this machine.
 static bool rm_is_surprising(const struct inventory_disk *disk)
 {
-    // The machine has come back to another file, so the user's own file lacks the latest data.
+    // The machine has come back without the user's file. Another disk may have its latest data,
+    // even with another UUID: after a restore, or after a stay on a host with ferry 0.2.0.
     if (!disk->made_by_ferry)
         return disk->number < 0 && !disk->read_only && disk->state != DISK_STATE_DETACHED &&
                disk->state != DISK_STATE_CURRENT;
@@ -75,8 +76,8 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
     if (!disk->made_by_ferry)
         return error_set(
             err, EPERM,
-            "'%s' no longer uses '%s', and has its latest data in a file that would be "
-            "deleted (see `ferry disk ls`): say --yes if you are sure",
+            "'%s' no longer uses '%s', and may have its latest data in a file that would "
+            "be deleted (see `ferry disk ls`): say --yes if you are sure",
             name, disk->path);
     return error_set(err, EPERM,
                      "'%s' may be the only copy of its data, because its state is '%s' (see `ferry "

@@ -91,7 +91,8 @@ static struct arrival receiver_plan_arrival(const struct receiver *receiver)
                             .may_use_images = receiver->allow_images,
                             .directory = off ? NULL : place,
                             .size_limit = receiver->new_disks_size,
-                            .login = receiver->login};
+                            .login = receiver->login,
+                            .removed_snapshots = receiver->removed_snapshots};
 }
 
 static int receiver_prepare(struct receiver *receiver, struct error *err)

@@ -12,18 +12,18 @@ struct receiver_arguments {
     bool is_managed;
     bool no_links[MACHINE_DISKS_LIMIT]; // which a description doesn't have
     char runtime_dir[PATH_MAX];         // empty for the default
-    char description[];
+    char document[];                    // {"description", "removed"}
 };
 
 static int snapshot_receiver_run(void *arguments, struct error *err)
 {
     const struct receiver_arguments *a = arguments;
-    json_auto_t *description = json_loads(a->description, 0, NULL);
+    json_auto_t *document = json_loads(a->document, 0, NULL);
     struct machine_config config;
     // The socket carries the transfer's own messages, so a failure here only closes it.
     struct error unsent;
     if (machine_config_init(&config) != 0 ||
-        machine_config_from_json(&config, description, &unsent) != 0)
+        machine_config_from_json(&config, json_object_get(document, "description"), &unsent) != 0)
         return -EINVAL;
     for (unsigned i = 0; i < config.disk_count; i++)
         config.disks[i].no_links = a->no_links[i];
@@ -32,7 +32,7 @@ static int snapshot_receiver_run(void *arguments, struct error *err)
     else
         snapshot_receive_serve(HELPER_SOCKET,
                                SNAPSHOTS_OF(*a->runtime_dir ? a->runtime_dir : NULL, config.name),
-                               &config, a->limit);
+                               &config, a->limit, json_object_get(document, "removed"));
     return 0;
 }
 
@@ -42,8 +42,9 @@ HELPER_KIND(receiver_helper, .name = "ferry-snap-recv", SNAPSHOT_HELPER_RIGHTS,
 int snapshot_receiver_start(const struct start_request *start, const struct machine_config *config,
                             uint64_t limit, int *socket, struct error *err)
 {
-    json_auto_t *description = machine_config_to_json(config);
-    const size_t length = json_dumpb(description, NULL, 0, JSON_COMPACT);
+    json_auto_t *document = json_pack("{s:o, s:O*}", "description", machine_config_to_json(config),
+                                      "removed", start->arrival.removed_snapshots);
+    const size_t length = json_dumpb(document, NULL, 0, JSON_COMPACT);
     const size_t size = sizeof(struct receiver_arguments) + length + 1;
     auto_free struct receiver_arguments *a = length ? calloc(1, size) : NULL;
     if (!a)
@@ -54,7 +55,7 @@ int snapshot_receiver_start(const struct start_request *start, const struct mach
         a->no_links[i] = config->disks[i].no_links;
     snprintf(a->runtime_dir, sizeof(a->runtime_dir), "%s",
              start->runtime_dir ? start->runtime_dir : "");
-    json_dumpb(description, a->description, length, JSON_COMPACT);
+    json_dumpb(document, a->document, length, JSON_COMPACT);
     const struct helper_request request = {.kind = &receiver_helper, .arguments = a, .size = size};
     return helper_start(&request, socket, err);
 }

@@ -94,6 +94,7 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     for (unsigned i = 0; i < 3 && !r; i++)
         r = ssh_receiver_take_file(o, i, request, names[i], err);
     receiver->login = json_object_get(request, "login");
+    receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
     receiver->listen = o->place;
     receiver->tls_certificate = o->paths[0];
     receiver->tls_key = o->paths[1];

@@ -221,7 +221,7 @@ static int ssh_target_find_way(struct ssh_target *t, const json_t *answer, struc
     return 0;
 }
 
-int ssh_target_open(struct ssh_target *t, const char *host, json_t *login, bool offline,
+int ssh_target_open(struct ssh_target *t, const char *host, json_t *details, bool offline,
                     struct error *err)
 {
     *t = (struct ssh_target){.host = host,
@@ -242,8 +242,8 @@ int ssh_target_open(struct ssh_target *t, const char *host, json_t *login, bool 
         request = ssh_target_make_request(t, err);
         r = request ? ssh_target_start(t, err) : -err->code;
     }
-    if (!r && login)
-        json_object_set(request, "login", login);
+    if (!r)
+        json_object_update(request, details);
     if (!r && (json_file_write(t->input, request) != 0 || write(t->input, "\n", 1) != 1))
         r = ssh_target_explain(t, err);
     if (!r)
@@ -252,7 +252,7 @@ int ssh_target_open(struct ssh_target *t, const char *host, json_t *login, bool 
         r = ssh_target_find_way(t, answer, err);
     json_decref(answer);
     json_decref(request);
-    json_decref(login);
+    json_decref(details);
     return r;
 }
 

@@ -2,7 +2,8 @@
 // one line of JSON in each direction:
 //
 //   {"ca": PEM, "certificate": PEM, "key": PEM, "login": {...}}   to the target, which listens with
-//   them. `login` is what login_export() returns, and may be missing
+//   them. `login` is what login_export() returns, and may be missing. So may "removed_snapshots"
+//   (snapshot_transfer_list_removed())
 //   {"to": "tls://ADDRESS:PORT", "direct": BOOL}    from the target; `direct`: others may reach the
 //   address
 //
@@ -31,10 +32,10 @@ struct ssh_target {
 
 // Whether `to` is a host for ssh, and not an address of `ferry receive`.
 bool ssh_target_is_meant(const char *to);
-// Logs in to `host`, and starts a target there. Takes ownership of `login`. `offline`: the machine
-// ends there before its guest runs. Returns 0 or -errno with a message. Call ssh_target_close() in
-// either case.
-int ssh_target_open(struct ssh_target *target, const char *host, json_t *login, bool offline,
+// Logs in to `host`, and starts a target there. Takes ownership of `details`, which has the
+// optional members. `offline`: the machine ends there before its guest runs. Returns 0 or -errno
+// with a message. Call ssh_target_close() in either case.
+int ssh_target_open(struct ssh_target *target, const char *host, json_t *details, bool offline,
                     struct error *err);
 struct tls_files ssh_target_files(const struct ssh_target *target);
 // After an offline migration: waits until the machine has ended there, so that it can start.

@@ -478,7 +478,7 @@ void cluster_snapshots_receive(int socket, const struct machine_config *config)
 {
     struct place place;
     if (place_find(&place, config, config->name, NULL) == 0)
-        snapshot_receive_serve(socket, &place.home, config, UINT64_MAX);
+        snapshot_receive_serve(socket, &place.home, config, UINT64_MAX, NULL);
 }
 
 // ---- restoring ----

@@ -4,10 +4,91 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/crc32c.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+
+// ---- files without a stamp ----
+
+static uint64_t incoming_disks_time_ns(const struct statx_timestamp *time)
+{
+    return (uint64_t)time->tv_sec * NSEC_PER_SEC + time->tv_nsec;
+}
+
+// The record of the migration was last written when the machine left. A record that was written
+// right after its creation is a copy that has lost this time.
+static bool incoming_disks_predates_departure(const struct inventory_machine *machine,
+                                              const struct disk_stamp *stamp)
+{
+    enum { COPY_MS = 10 };
+    struct statx record;
+    auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    if (statx(dir, MIGRATION_RECORD, 0, STATX_MTIME | STATX_BTIME, &record) != 0)
+        return false;
+    const uint64_t left_ns = incoming_disks_time_ns(&record.stx_mtime);
+    const uint64_t made_ns = incoming_disks_time_ns(&record.stx_btime);
+    bool is_copy = record.stx_mask & STATX_BTIME && left_ns >= made_ns &&
+                   left_ns <= made_ns + COPY_MS * NSEC_PER_MSEC;
+    return !is_copy && stamp->ctime_ns <= left_ns;
+}
+
+struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, unsigned number,
+                                                    const char *path)
+{
+    struct disk_identity identity = {.uuid = *machine};
+    uint8_t *first = identity.uuid.bytes, *last = first + 12;
+    bytes_put_u32(first, bytes_get_u32(first) ^ crc32c(0, path, strlen(path)));
+    bytes_put_u32(last, bytes_get_u32(last) ^ ~number);
+    return identity;
+}
+
+// ferry's own files don't count: their paths are the same on all hosts, and are used again.
+void incoming_disks_recognise(struct inventory_machine *machine,
+                              const struct machine_config *config)
+{
+    if (!machine || machine->migration != SAVED_MIGRATED || machine->departure)
+        return;
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        struct inventory_disk *old = &machine->disks[i];
+        const struct disk_identity derived =
+            incoming_disks_derive_identity(&config->uuid, (unsigned)old->number, old->path);
+        bool returns = false;
+        for (unsigned k = 0; k < config->disk_count; k++)
+            returns |= disk_identity_same_disk(&derived, &config->disks[k].identity);
+        if (!returns || old->made_by_ferry || old->read_only ||
+            disk_identity_same_disk(&derived, &old->identity))
+            continue;
+        const struct disk_stamp stamp = disk_stamp_read(old->path);
+        old->identity = derived;
+        if (old->state == DISK_STATE_UNKNOWN &&
+            incoming_disks_predates_departure(machine, &stamp)) {
+            old->state = DISK_STATE_OLD;
+            old->stamp = stamp;
+        }
+    }
+}
+
+int incoming_disks_check_variables(const struct inventory *inventory,
+                                   const struct inventory_machine *machine, const char *path,
+                                   struct error *err)
+{
+    const struct disk_stamp stamp = disk_stamp_read(path);
+    struct error why = {0};
+    if (stamp.size && !incoming_disks_predates_departure(machine, &stamp))
+        return error_set(err, EEXIST,
+                         "the UEFI variables can't replace '%s' on the target, which may have "
+                         "changed since the machine left: move that file away",
+                         path);
+    return inventory_check_unneeded(inventory, path, machine, &why)
+               ? error_set(err, EBUSY,
+                           "the UEFI variables can't replace their old copy on the target: %s",
+                           why.message)
+               : 0;
+}
 
 // ---- choosing ----
 

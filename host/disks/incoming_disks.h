@@ -21,6 +21,18 @@ struct incoming_disks {
     struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // of the old copies that are replaced
 };
 
+// ferry 0.2.0 sends no UUIDs. Returns the identity for the copy of such a disk, from what the
+// source knows, too: the machine's UUID, and the disk's number and path there.
+struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, unsigned number,
+                                                    const char *path);
+// If the machine has left with ferry 0.2.0, finds the user's files from which the disks of `config`
+// come, and gives them identities and states. Changes no file.
+void incoming_disks_recognise(struct inventory_machine *machine,
+                              const struct machine_config *config);
+// Checks that the returning machine may overwrite the user's file with its UEFI variables.
+int incoming_disks_check_variables(const struct inventory *inventory,
+                                   const struct inventory_machine *machine, const char *path,
+                                   struct error *err);
 // Finds this host's copy of a disk, or returns NULL. `machine` may be NULL.
 const struct inventory_disk *incoming_disks_find_copy(const struct inventory_machine *machine,
                                                       const struct disk_config *disk);

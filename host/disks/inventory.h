@@ -118,6 +118,9 @@ int inventory_check_unneeded(const struct inventory *inventory, const char *path
 // Fails with -EBUSY if another machine is known to need a file that would go with this machine.
 int inventory_check_independent(const struct inventory *inventory,
                                 const struct inventory_machine *machine, struct error *err);
+// Whether a disk that no description names is in use, because of `ferry device add`.
+bool inventory_is_plugged(const struct inventory_machine *machine,
+                          const struct inventory_disk *disk);
 // For struct image_store, with the inventory as `opaque`.
 int inventory_check_image(const void *opaque, const char *path, struct error *err);
 // Return new JSON: a disk, all disks, and all problems as [{"name", "problem"}].

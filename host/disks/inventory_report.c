@@ -204,9 +204,8 @@ static json_t *inventory_index_users(const struct inventory *inventory)
     return users;
 }
 
-// Whether a disk that no description names is in use, because of `ferry device add`.
-static bool inventory_is_plugged(const struct inventory_machine *machine,
-                                 const struct inventory_disk *disk)
+bool inventory_is_plugged(const struct inventory_machine *machine,
+                          const struct inventory_disk *disk)
 {
     char holder[80];
     if (disk->state != DISK_STATE_DETACHED || machine->migration == SAVED_MIGRATED)

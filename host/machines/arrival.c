@@ -176,6 +176,15 @@ static bool arrival_is_own_disk(const struct disk_config *disk)
     return strstr(disk->path, "machines/") && inventory_is_disk_name(basename(disk->path));
 }
 
+// Whether a file of the user waits for this disk. It would stay outdated if the machine went on
+// with the file at `shared`, which both hosts reach.
+static bool arrival_is_awaited(const struct inventory_disk *copy, const char *shared)
+{
+    return copy && !copy->made_by_ferry && !copy->read_only && copy->state != DISK_STATE_SHARED &&
+           (copy->is_missing || disk_stamp_read(copy->path).size) &&
+           !inventory_is_same_file(copy->path, shared);
+}
+
 static int arrival_choose_disk(const struct choice *c, unsigned index, struct error *err)
 {
     struct arrival *arrival = c->arrival;
@@ -187,7 +196,8 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
         return 0;
     const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
     bool can_copy = arrival->may_bring_disks && offered->size;
-    if (!disk->base && find_marked(disk, offered->mark, path)) {
+    if (!disk->base && find_marked(disk, offered->mark, path) &&
+        !(can_copy && arrival_is_awaited(copy, path))) {
         arrival->marked_disks |= 1u << index;
         return grant_marked(c->grants, disk, path, find_old_disk(c->old, disk->number), err);
     }
@@ -198,10 +208,9 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
     // The end of a temporary machine would delete the only current copy of a user's file.
     if (!disk->read_only && !arrival_is_own_disk(disk))
         config->temporary = false;
-    // ferry 0.2.0 sends no UUID. Then nothing proves that a file here is an old copy of the disk.
-    int r = disk_identity_is_set(&disk->identity) ? 0 : disk_identity_create(&disk->identity, err);
-    if (!r)
-        r = choose_path(arrival, c->runtime_dir, config->name, disk, path, err);
+    if (!disk_identity_is_set(&disk->identity))
+        disk->identity = incoming_disks_derive_identity(&config->uuid, disk->number, disk->path);
+    int r = choose_path(arrival, c->runtime_dir, config->name, disk, path, err);
     if (!r)
         r = incoming_disks_choose(&arrival->disks, c->inventory, c->machine, config, index,
                                   arrival->directory != NULL, path, err);
@@ -243,19 +252,34 @@ int arrival_check_disks(const struct arrival *arrival, struct migration_target *
     return 0;
 }
 
+// A machine that comes back uses the file that the user has named, if its directory still exists.
+static int arrival_choose_variables(const struct choice *c, struct error *err)
+{
+    char path[PATH_MAX];
+    const char *name, *old = c->machine && c->old ? c->old->firmware_vars : NULL;
+    int r = saved_machine_path(c->runtime_dir, migration_target_config(c->target)->name,
+                               "uefi-variables", path, err);
+    if (r)
+        return r;
+    auto_close int dir = old ? path_open_parent(old, &name) : -1;
+    bool is_named = dir >= 0 && !inventory_is_same_file(path, old);
+    r = is_named ? incoming_disks_check_variables(c->inventory, c->machine, old, err) : 0;
+    return r ? r : grants_set_firmware_vars(c->grants, is_named ? old : path, err);
+}
+
 int arrival_choose_files(struct arrival *arrival, struct grants *grants,
                          struct migration_target *target, const char *runtime_dir,
                          struct error *err)
 {
     struct machine_config *config = migration_target_config(target);
     struct machine_config old;
-    char path[PATH_MAX];
     bool was_here = saved_machine_read_same(runtime_dir, config, &old);
     auto_inventory struct inventory inventory = {0};
-    int r = was_here && config->disk_count
+    int r = was_here && (config->disk_count || config->firmware_vars)
                 ? saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err)
                 : 0;
-    const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    incoming_disks_recognise(machine, config);
     // A machine that hasn't left is refused later, as a whole.
     bool has_left =
         machine && (machine->migration == SAVED_MIGRATED || machine->migration == SAVED_ARRIVING);
@@ -268,18 +292,13 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
                                   .old = was_here ? &old : NULL};
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         r = arrival_choose_disk(&choice, i, err);
+    if (!r && arrival->may_bring_disks && config->firmware_vars && !grants->devices.firmware_vars)
+        r = arrival_choose_variables(&choice, err);
     if (was_here)
         machine_config_free(&old);
     if (!r)
         r = arrival_check_size(arrival, target, err);
-    if (r || !arrival->may_bring_disks)
-        return r;
-    if (config->firmware_vars && !grants->devices.firmware_vars) {
-        r = saved_machine_path(runtime_dir, config->name, "uefi-variables", path, err);
-        if (!r)
-            r = grants_set_firmware_vars(grants, path, err);
-    }
-    return r ? r : grants_add_net_pattern(grants, "user", err);
+    return r || !arrival->may_bring_disks ? r : grants_add_net_pattern(grants, "user", err);
 }
 
 // Keeps a base that is an image of the store as long as the machine exists.
@@ -582,6 +601,7 @@ static int arrival_create_host_disks(const struct arrival *arrival, struct migra
     struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
     if (r || !machine)
         return r ? r : error_set(err, ENOENT, "'%s' has just been removed", config->name);
+    incoming_disks_recognise(machine, config);
     incoming_disks_clear(&inventory, machine);
     r = arrival_check_space(arrival, target, err);
     if (!r)

@@ -18,6 +18,8 @@ struct arrival {
     const char *directory; // for new disks; NULL: the machine's data directory
     uint64_t size_limit;   // of all new disks together; 0: none
     const json_t *login;   // how ferry logs in (login_export()); NULL: unknown
+    // From a user who has logged in (snapshot_transfer_list_removed()); NULL: unknown.
+    const json_t *removed_snapshots;
     unsigned new_disks;    // out: one bit for each disk that the source will send
     unsigned marked_disks; // out: those that the source has open and that are at the same path here
     // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.

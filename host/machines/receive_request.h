@@ -16,6 +16,8 @@ struct receiver {
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
     const char *tls_peer;     // the certificate that the source must have; NULL: any
     bool keep, detach, stdio; // the options of `ferry receive`
+    // As in struct arrival.
+    const json_t *removed_snapshots;
     struct start_request request;
     // Set by receiver_open(). `params` has the token, and the address with the port that was
     // chosen.

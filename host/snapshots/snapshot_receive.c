@@ -20,6 +20,7 @@ struct snapshot_receiver {
     struct transfer_link link;
     const struct snapshot_home *home;
     const struct machine_config *config;
+    const json_t *removed;
     uint64_t allowance;
     int snapshots, layers; // the two locks (snapshot_tree.h)
     json_t *offered;       // the ID of each name
@@ -111,12 +112,24 @@ static int receive_give_name(struct snapshot_receiver *s, const char *from, cons
 
 // ---- the directory ----
 
+// A copy that can't be removed is set aside later.
+static void receive_apply_removals(const struct snapshot_receiver *s)
+{
+    json_auto_t *records = receive_read_records(s->snapshots);
+    const char *name;
+    const json_t *record;
+    json_object_foreach (records, name, record)
+        if (json_list_has_value(s->removed, transfer_id_of(record)))
+            snapshot_tree_remove(s->snapshots, name);
+}
+
 static int receive_lock(struct snapshot_receiver *s)
 {
     s->snapshots = transfer_lock(&s->link, s->home);
     int r = s->snapshots < 0 ? s->snapshots : receive_relink(s->snapshots);
     if (r)
         return s->snapshots < 0 ? r : error_set_errno(&s->link.err, -r, "renaming a snapshot");
+    receive_apply_removals(s);
     // A snapshot that was removed here may arrive again.
     r = snapshot_tree_merge(s->snapshots, &s->link.err);
     s->layers = r ? r : snapshot_tree_lock(s->snapshots, LOCK_SH, &s->link.err);
@@ -149,12 +162,12 @@ static int receive_open(struct snapshot_receiver *s)
                : 0;
 }
 
-// Removes the directories if no snapshot is in them.
+// Removes the directories if they have neither a snapshot nor removals to pass on.
 static void receive_remove_empty(const struct snapshot_receiver *s)
 {
     const char *name;
     json_auto_t *list = snapshot_tree_list(s->snapshots);
-    if (json_array_size(list))
+    if (json_array_size(list) || json_array_size(s->removed))
         return;
     unlinkat(s->snapshots, TRANSFER_NOTES, 0);
     unlinkat(s->snapshots, SNAPSHOT_PRESENT, 0);
@@ -220,7 +233,9 @@ static int receive_offer(struct snapshot_receiver *s)
         return transfer_refuse(&s->link, "an impossible snapshot");
     // The source may give up its copy, so the one of this host must be intact.
     if (here && snapshot_verify(s->home, here, &s->link.err) < 0)
-        return error_prefix(&s->link.err, "remove the target's old copy of the snapshot '%s'",
+        return error_prefix(&s->link.err,
+                            "remove the target's damaged copy of the snapshot '%s' (ferry snapshot "
+                            "rm, on that host)",
                             here);
     if ((!here && receive_new(s, offer)) ||
         receive_give_name(s, here ? here : SNAPSHOT_PARTIAL, name))
@@ -248,7 +263,8 @@ static int receive_list_end(struct snapshot_receiver *s)
         if (was_sent || transfer_is_noted(s->old_notes, "stale", record))
             json_array_append(stale, transfer_id_of(record));
     }
-    json_auto_t *notes = json_pack("{s:[], s:O}", "sent", "stale", stale);
+    json_auto_t *notes =
+        json_pack("{s:[], s:O, s:O*}", "sent", "stale", stale, "removed", s->removed);
     int r = snapshot_tree_write(s->snapshots, TRANSFER_NOTES, notes);
     if (!r)
         r = snapshot_tree_set_present(s->snapshots, s->present);
@@ -281,12 +297,14 @@ static void receive_forget_sent(const struct snapshot_home *home)
 }
 
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,
-                            const struct machine_config *config, uint64_t limit)
+                            const struct machine_config *config, uint64_t limit,
+                            const json_t *removed)
 {
     json_auto_t *offered = json_object(), *renames = json_array();
     struct snapshot_receiver s = {.link.socket = socket,
                                   .home = home,
                                   .config = config,
+                                  .removed = removed,
                                   .allowance = limit,
                                   .snapshots = -1,
                                   .layers = -1,

@@ -185,6 +185,14 @@ static int send_offer(struct sender *s, const struct snapshot_source *source, co
                 : error_set(&s->link.err, ENOMEM, "out of memory");
 }
 
+// The advice comes first, because a cluster keeps only the beginning of a long message.
+static int send_advise_removal(struct sender *s, const char *name)
+{
+    return error_prefix(&s->link.err,
+                        "repair or remove the snapshot '%s' (ferry snapshot rm %s %s)", name,
+                        s->home->config ? "MACHINE" : s->home->machine, name);
+}
+
 // `entry` is of snapshot_list().
 static int send_snapshot(struct sender *s, const json_t *entry, const char *parent)
 {
@@ -199,6 +207,8 @@ static int send_snapshot(struct sender *s, const json_t *entry, const char *pare
                                       : transfer_refuse(&s->link, "an unexpected answer");
     if (!r && json_array_append(json_object_get(s->notes, "sent"), transfer_id_of(entry)) != 0)
         r = error_set(&s->link.err, EBADMSG, "its record has no time of creation");
+    if (r == -EBADMSG || r == -EINVAL || r == -ENOENT || r == -ESTALE || r == -EIO)
+        return send_advise_removal(s, name);
     return r ? error_prefix(&s->link.err, "sending the snapshot '%s'", name) : 0;
 }
 
@@ -235,9 +245,9 @@ static int send_all(struct sender *s)
     for (size_t i = 0; i < json_array_size(names) && !r; i++) {
         const char *name = json_string_value(json_array_get(names, i));
         const json_t *entry = json_list_find(list, "name", name);
-        r = entry ? send_with_ancestors(s, list, entry, 0)
-                  : error_set(&s->link.err, EBADMSG,
-                              "the record of the snapshot '%s' can't be read", name);
+        if (!entry)
+            error_set(&s->link.err, EBADMSG, "its record can't be read");
+        r = entry ? send_with_ancestors(s, list, entry, 0) : send_advise_removal(s, name);
     }
     if (!r)
         r = transfer_send(&s->link, SNAPSHOT_LIST_END, NULL, 0);

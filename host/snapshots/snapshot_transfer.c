@@ -2,12 +2,13 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"
 
-enum { LOCK_TRIES = 200, LOCK_PAUSE_MS = 50 };
+enum { LOCK_TRIES = 200, LOCK_PAUSE_MS = 50, REMOVED_LIMIT = 4096 };
 
 int transfer_send(struct transfer_link *link, enum snapshot_message kind, const void *contents,
                   size_t length)
@@ -40,8 +41,8 @@ int transfer_expect(struct transfer_link *link, enum snapshot_message kind)
 
 void transfer_report(struct transfer_link *link)
 {
-    char text[sizeof(link->err.message) + 64];
-    snprintf(text, sizeof(text), "%s (--no-snapshots migrates without snapshots)",
+    char text[sizeof(link->err.message) + 80];
+    snprintf(text, sizeof(text), "%s (`ferry migrate --no-snapshots` leaves all snapshots behind)",
              link->err.message);
     transfer_send(link, SNAPSHOT_HELPER_ERROR, text, strlen(text));
 }
@@ -88,4 +89,35 @@ json_t *transfer_read_notes(int snapshots)
 bool transfer_is_noted(const json_t *notes, const char *list, const json_t *snapshot)
 {
     return json_list_has_value(json_object_get(notes, list), transfer_id_of(snapshot));
+}
+
+void transfer_note_removal(int snapshots, const char *name)
+{
+    json_auto_t *notes = snapshot_tree_read_file(snapshots, TRANSFER_NOTES, NULL);
+    json_auto_t *record = notes ? snapshot_tree_read(snapshots, name, NULL) : NULL;
+    if (!json_object_get(notes, "removed"))
+        json_object_set_new(notes, "removed", json_array());
+    json_t *removed = json_object_get(notes, "removed");
+    if (json_array_size(removed) >= REMOVED_LIMIT)
+        json_array_remove(removed, 0);
+    if (json_array_append(removed, transfer_id_of(record)) == 0)
+        snapshot_tree_write(snapshots, TRANSFER_NOTES, notes);
+}
+
+// A removal is noted first, so one that was interrupted may not have happened.
+json_t *snapshot_transfer_list_removed(const struct snapshot_home *home)
+{
+    json_t *removed = json_array(), *value;
+    size_t i;
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    if (snapshots < 0)
+        return removed;
+    json_auto_t *notes = transfer_read_notes(snapshots), *list = snapshot_tree_list(snapshots);
+    json_auto_t *present = json_array();
+    json_array_foreach (list, i, value)
+        json_array_append(present, transfer_id_of(value));
+    json_array_foreach (json_object_get(notes, "removed"), i, value)
+        if (!json_list_has_value(present, value))
+            json_array_append(removed, value);
+    return removed;
 }

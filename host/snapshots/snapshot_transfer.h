@@ -3,8 +3,8 @@
 // reports errors.
 //
 // The source sends what the guest saw, and never a path or a file's format. The target writes the
-// layers, the checksums and the record itself. It deletes and overwrites nothing that it had
-// before.
+// layers, the checksums and the record itself. No message makes it delete or overwrite anything
+// that it had before.
 #pragma once
 
 #include "base/sandbox/helper_process.h"
@@ -21,7 +21,12 @@ int snapshot_send_start(const char *runtime_dir, const char *machine, int *socke
 // The source's side. Returns when the migration has ended. `home` is NULL for a machine that can't
 // have snapshots.
 void snapshot_send_serve(int socket, const struct snapshot_home *home);
+// Returns a new array with the IDs of the snapshots that the user has removed, and of which other
+// hosts may have copies.
+json_t *snapshot_transfer_list_removed(const struct snapshot_home *home);
 // The target's side. `config` is the arriving machine with this host's paths. At most `limit` bytes
-// are stored. If the migration fails, the snapshots are as before when this returns.
+// are stored. `removed` is NULL, or that array from a user who has logged in to this host: those
+// copies are removed first. If the migration fails, all others are as before when this returns.
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,
-                            const struct machine_config *config, uint64_t limit);
+                            const struct machine_config *config, uint64_t limit,
+                            const json_t *removed);

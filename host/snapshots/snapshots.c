@@ -28,6 +28,7 @@
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
+#include "host/snapshots/transfer_internal.h"
 #include "migrate/snapshot/snapshot.h"
 
 // ---- places ----
@@ -616,6 +617,10 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
     if (snapshots < 0)
         return snapshots;
     int r = image_remove_tree(snapshots, SNAPSHOT_PARTIAL); // of an interrupted command
+    // On a host that the machine has left, the user only removes a copy.
+    if (!r && !home->config &&
+        migration_record_is_here(saved_migration_read(home->runtime_dir, home->machine)))
+        transfer_note_removal(snapshots, name);
     if (!r)
         r = snapshot_tree_remove(snapshots, name);
     snapshot_tree_unlock(snapshots);

@@ -33,12 +33,16 @@ const struct disk_config *transfer_open_parent_disk(const struct snapshot_source
                                                     unsigned number, struct block_reader *reader,
                                                     struct error *err);
 
-// The file TRANSFER_NOTES among the snapshots has two lists of IDs. "sent": the snapshots that the
-// machine took along when it left. "stale": those that it has come back without.
+// The file TRANSFER_NOTES among the snapshots has lists of IDs. "sent": the snapshots that the
+// machine took along when it left. "stale": those that it has come back without. "removed",
+// which may be missing: the latest ones that the user has removed from the machine, on any host.
 #define TRANSFER_NOTES ".transfer"
-// Returns a new object that has both lists.
+// Returns a new object that has the first two lists.
 json_t *transfer_read_notes(int snapshots);
 bool transfer_is_noted(const json_t *notes, const char *list, const json_t *snapshot);
+// Adds a snapshot to "removed", if snapshots of the machine have ever migrated. After a failure,
+// other hosts keep their copies.
+void transfer_note_removal(int snapshots, const char *name);
 
 // One snapshot that arrives (receive_files.c).
 struct receive_files {

@@ -1,6 +1,7 @@
 """Hosts without a cluster, for tests in Python. Each is a mount namespace, so all hosts have the same paths, and other files."""
 
 import fcntl
+import functools
 import os
 import pathlib
 import shlex
@@ -31,6 +32,11 @@ def wait_until(condition, what):
             raise Wrong(f"timeout while waiting for {what}")
         time.sleep(pause)
         pause = min(1.5 * pause, 0.2)
+
+
+@functools.lru_cache(maxsize=256)
+def path_in(pid, path):
+    return pathlib.Path(f"/proc/{pid}/root{path}")
 
 
 class Host:
@@ -74,7 +80,7 @@ class Host:
         (self.work / f"{self.name}.login").write_text("".join(exports))
 
     def outside(self, path):
-        return pathlib.Path(f"/proc/{self.init.pid}/root{path}")
+        return path_in(self.init.pid, path)
 
     def spawn(self, *words):
         return subprocess.Popen(["/usr/bin/nsenter", "-m", "-t", str(self.init.pid), *words], env=self.environment, text=True,

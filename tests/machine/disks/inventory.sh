@@ -148,6 +148,7 @@ at b ferry device remove db disk1 --force >/dev/null
 mkdir "$work/new"
 require "a machine leaves without one of its disks" move b db --new-disks "$work/new"
 at a ferry device add db --disk "$work/scratch.img,size=1M" >/dev/null
+says "a disk that is only plugged in isn't forgotten" 1 "*in use*" at a ferry disk rm "$work/scratch.img"
 at b run reader idle --disk "$b/db/disk,ro" >/dev/null
 ends b reader
 write "$work/new/db-disk.img" "on a"
@@ -201,7 +202,25 @@ take a
 require "it comes back without being told to copy" send b brief --disks auto
 await is_at b brief ended
 says "a read-only disk that needed no copy doesn't count as shared" 1 "" test "$(field b brief/disk1 state)" = shared
+says "the user's file is current again, although this host reaches the other one" 0 "$work/brief.img" field a brief/disk0 path
 ends a brief
+
+# ---- UEFI variables in a file of the user ----
+use_fake_ssh
+move_stopped() { at "$1" ferry migrate uefi "$(other "$1")" --offline --disks copy; }
+at a ferry run --name uefi --detach --force --firmware uefi --memory 128M --disk "$work/uefi.img,size=1M" \
+    --firmware-vars "$work/variables" >/dev/null
+ends a uefi 2>/dev/null || await is_at a uefi ended # not every KVM can run firmware
+require "a machine with UEFI migrates" move_stopped a
+write "$b/uefi/uefi-variables" "set on b"
+require "and comes back" move_stopped b
+check "the user's file has its variables" grep -q "set on b" "$work/variables"
+require "it leaves again" move_stopped a
+write "$work/variables" edited
+says "variables that were edited meanwhile aren't overwritten" 1 "*variables'*move that file away*" move_stopped b
+rm "$work/variables"
+require "without that file, the machine comes back" move_stopped b
+check "to the same path" grep -q "set on b" "$work/variables"
 
 # ---- the target loses its power ----
 lose_power() { # FROM NAME
@@ -275,8 +294,18 @@ check "and fits the copy of a read-only disk" at b ferry restore seeded early --
 require "a running machine migrates" move a running
 write "$b/running/disk" "on b"
 require "and comes back" move b running
-says "nothing proves that the user's file is its old copy" 0 unknown field a "$work/running.img" state
+says "to the user's file" 0 "current $work/running.img" field a running/disk0 'state + " " + .path'
+check "which has the latest data" grep -q "on b" "$work/running.img"
 ends a running
-says "so the newer data aren't deleted unasked" 1 "*running.img*--yes*" at a ferry rm running
 check "a snapshot that has stayed finds its read-only disk" at a ferry restore running early --yes
+PATH=$old:$PATH new edited
+require "another running machine migrates" move a edited
+write "$work/edited.img" edited
+says "a file that was edited meanwhile isn't overwritten" 1 "*ferry disk outdate edited/disk0*" move b edited
+cp "$a/edited/migration" "$work/copied" && mv "$work/copied" "$a/edited/migration"
+touch -d "$(stat -c %w "$a/edited/migration")" "$a/edited/migration"
+says "nor if a copy of the record has a later time" 1 "*ferry disk outdate edited/disk0*" move b edited
+at a ferry disk outdate edited/disk0 >/dev/null
+require "until the user says so" move b edited
+check "then it has the machine's data" cmp "$work/edited.img" "$b/edited/disk"
 finish

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 1000 --runs 100 --file-system ext4
+# test[resize]: soak kvm namespaces -- --file-system ext4 --replay run:8305811,resize:16584494,reboot:1649101
 # test[xfs]: soak kvm namespaces cpu limit=3600 -- --seed 2000 --runs 100 --file-system xfs
 """The model of disks: every command that touches a disk, in random order, on hosts without a cluster. The rules:
 
@@ -13,258 +14,27 @@
 A new feature that touches disks adds its operations here (docs/internals/testing.md).
 """
 
-import collections
 import contextlib
-import json
 import os
 import pathlib
-import shutil
 import subprocess
 import sys
-import tempfile
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
 # pylint: disable=wrong-import-position
 import model
-from disk_guest import SECTOR, Guest, fill, read_disk, summary
+from disk_guest import fill, read_disk, summary
+from disk_model import IMAGES, Attachment, Disk, Hosts, Machine, Snapshot, UserFile, compare, lineages, random_contents
 from model import Inapplicable, Wrong, operation
-from single_hosts import ROOT, WAIT_SECONDS, Host, wait_until
+from single_hosts import ROOT, wait_until
 
 MACHINES = ("m1", "m2", "m3")
 SNAPSHOTS = ("s1", "s2", "s3")
 FILES = ("f1", "f2", "f3", "f4", "f5")
-IMAGES = ("i1", "i2")
 DISK_LIMIT = 4
 IMAGE_DISK_SIZE = 192 << 10
 OWNER = 4321
-
-
-class Disk:
-    """One copy of a disk. Copies that migrations have made share their `lineage`."""
-
-    def __init__(self, data, image=None, lineage=None):
-        self.data, self.image, self.lineage = bytearray(data), image, lineage or object()
-        self.path = self.base = None  # as `ferry inspect` has them
-        self.former_files = {}  # {Host: UserFile}
-
-    def __str__(self):
-        return "/".join(self.path.split("/")[-2:])
-
-
-class UserFile(Disk):
-    """A file that the user has made or named."""
-
-    def __init__(self, path, data):
-        super().__init__(data)
-        self.path, self.links, self.owner = path, [], None
-        self.away = None  # the machine that has taken the disk to another host
-        self.diverged = False
-
-
-Attachment = collections.namedtuple("Attachment", "disk read_only")
-# `disks` is {ID: Attachment}, and `contents` is {ID: bytes} of the writable ones.
-Snapshot = collections.namedtuple("Snapshot", "disks contents has_memory")
-
-
-class Machine:
-    """A machine, or what it has left on a former host."""
-
-    def __init__(self, name, host, identity=None):
-        self.name, self.host, self.identity = name, host, identity or object()
-        self.saved, self.live = {}, None  # {ID: Attachment}, for the next start and while it runs
-        self.snapshots, self.detached, self.has_left = {}, [], False
-        self.has_migrated = self.has_doubtful_copies = False
-
-    def __str__(self):
-        return f"{self.host}/{self.name}"
-
-    @property
-    def runs(self):
-        return self.live is not None
-
-    @property
-    def disks(self):
-        return self.live if self.runs else self.saved
-
-    @property
-    def guest(self):
-        return Guest(self.host.runtime / self.name)
-
-    def writable(self):
-        return [disk_id for disk_id, (_, read_only) in self.disks.items() if not read_only]
-
-    def attached(self):
-        return {disk for disks in (self.saved, self.disks) for disk, _ in disks.values()}
-
-    def known_disks(self):
-        in_snapshots = {disk for snapshot in self.snapshots.values() for disk, _ in snapshot.disks.values()}
-        return self.attached() | set(self.detached) | in_snapshots
-
-    @contextlib.contextmanager
-    def changing_disks(self):
-        """A disk that drops out of the machine meanwhile is detached, and has to stay."""
-        before = self.attached() | set(self.detached)
-        yield
-        self.detached = [disk for disk in before - self.attached() if not isinstance(disk, UserFile)]
-
-    def end(self):
-        with self.changing_disks():
-            self.live = None
-
-
-def random_contents(dice):
-    """Data, a hole and data again, of a size that is seldom a multiple of a block. The first sector is a boot sector."""
-    hole = bytes(dice.choice([0, 8, 136]) * SECTOR)
-    return bytes(510) + b"\x55\xaa" + dice.randbytes(dice.randrange(8, 40) * SECTOR) + hole + dice.randbytes(9 * SECTOR)
-
-
-def lineages(disks):
-    return {disk_id: (disk.lineage, read_only) for disk_id, (disk, read_only) in disks.items()}
-
-
-def compare(what, found, wanted):
-    if found != wanted:
-        sectors = [at // SECTOR for at in range(0, len(wanted), SECTOR) if found[at:at + SECTOR] != wanted[at:at + SECTOR]]
-        raise Wrong(f"{what} has wrong contents\n{len(found)} bytes for {len(wanted)}, wrong sectors: {sectors[:8]}")
-
-
-class Hosts:
-    """The hosts, what the model knows of them, and the comparison of both."""
-
-    def __init__(self, options):
-        self.work = pathlib.Path(tempfile.mkdtemp(prefix="model."))
-        self.hosts = [Host(f"h{n}", self.work, options.programs.resolve(), options.file_system) for n in (1, 2, 3)]
-        self.machines, self.log, self.touched = [], [], set()
-        self.files = {host: {} for host in self.hosts}
-        self.images = {host: set() for host in self.hosts}
-        self.kernel = shutil.copy(ROOT / "build/guest/testguest.elf", self.work / "guest")
-        for name in IMAGES:
-            (self.work / name).write_bytes(random_contents(model.Dice(name)))
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        for host in self.hosts:
-            host.power_off()
-        shutil.rmtree(self.work)
-
-    def note(self, host, text):
-        self.log.append(f"{host}$ {text}".replace(f"{host.home}/", "").replace(f"{self.work}/", ""))
-
-    def call(self, host, *words):
-        process = host.spawn("ferry", *words)
-        try:
-            output, errors = process.communicate(timeout=WAIT_SECONDS)
-        except subprocess.TimeoutExpired as error:
-            raise Wrong(f"ferry {words[0]} hangs") from error
-        return process.returncode, output, errors.strip().replace(f"{host.home}/", "")
-
-    def query(self, host, *words):
-        status, output, errors = self.call(host, *words, "--format", "json")
-        if status:
-            raise Wrong(f"ferry {' '.join(words)} fails: {errors}")
-        return json.loads(output)
-
-    def ferry(self, host, *words, must_refuse=None, may_refuse=None):
-        """Returns whether the command has succeeded. The keywords have the reason for a refusal, if there is one."""
-        self.note(host, " ".join(["ferry", *map(str, words)]))
-        before = self.stored_data() if must_refuse or may_refuse else None
-        status, _, errors = self.call(host, *words)
-        if not status and must_refuse:
-            raise Wrong(f"ferry {words[0]} succeeds, although {must_refuse}")
-        if not status:
-            return True
-        message = errors[max(0, errors.find("ferry")):]
-        if before is None or status not in (1, 2):
-            raise Wrong(f"refused without a reason, with status {status}: {message}")
-        self.log.append(f"    refused, because {must_refuse or may_refuse}: {message}")
-        if changed := before ^ self.stored_data():
-            raise Wrong(f"ferry {words[0]} has failed, but has changed files\n{sorted(changed)}")
-        return False
-
-    def stored_data(self):
-        """The hosts' files that are large enough to hold a disk's data. verify() compares their contents."""
-        return {(host.name, str(path.relative_to(host.outside(host.home)))) for host in self.hosts
-                for path in host.outside(host.home).rglob("*")
-                if path.suffix != ".json" and path.is_file() and path.stat().st_size >= 4096}
-
-    def machines_of(self, host):
-        return [machine for machine in self.machines if machine.host is host]
-
-    def pick_machine(self, dice, condition=lambda machine: True):
-        machine = dice.pick(machine for machine in self.machines if not machine.has_left and condition(machine))
-        self.touched.add(machine)
-        return machine
-
-    def others_with(self, disk, machine):
-        return [other for other in self.machines_of(machine.host) if other is not machine and disk in other.known_disks()]
-
-    def obstacles(self, machine, attachments, opens=True):
-        """The keywords of ferry() for a command that gives these disks to a machine."""
-        must = may = None
-        for disk, read_only in attachments:
-            if getattr(disk, "away", None):
-                may = "the disk has migrated to another host"
-                must = must if read_only or disk.away is machine else may
-            if any(held is disk and not (read_only and shared) for other in self.machines
-                   if other is not machine and other.runs for held, shared in other.live.values()):
-                must = may = "another machine has the disk open"
-        return {"must_refuse": opens and must, "may_refuse": may}
-
-    def described_disks(self, machine):
-        return {entry["id"]: entry for entry in self.query(machine.host, "inspect", machine.name)["disks"]}
-
-    def compare_files(self, what, host, disk):
-        try:
-            compare(what, read_disk(host.outside(disk.path), disk.base and host.outside(disk.base)), disk.data)
-        except FileNotFoundError as error:
-            raise Wrong(f"{what} has lost the file {error.filename.partition('/home/')[2]}") from error
-
-    def verify_description(self, machine):
-        described = self.described_disks(machine)
-        if {key: entry["read_only"] for key, entry in described.items()} != {key: a.read_only for key, a in machine.disks.items()}:
-            raise Wrong(f"{machine} has other disks than it should\n{list(described.values())}")
-        for disk_id, (disk, _) in machine.disks.items():
-            if not isinstance(disk, UserFile):
-                disk.path = described[disk_id]["path"]
-            elif described[disk_id]["path"] not in (disk.path, *disk.links):
-                raise Wrong(f"{machine} uses {described[disk_id]['path']} instead of the user's file {disk}")
-            disk.base = described[disk_id].get("base")
-
-    def listed_snapshots(self, machine):
-        return {entry["name"] for entry in self.query(machine.host, "snapshot", "ls", machine.name)}
-
-    def verify_machine(self, machine):
-        self.verify_description(machine)
-        wanted = {disk_id: summary(disk.data, read_only) for disk_id, (disk, read_only) in machine.disks.items()}
-        if machine.runs and (found := machine.guest.disks()) != wanted:
-            raise Wrong(f"the guest of {machine} reads something else\n{found} instead of {wanted}")
-        if machine.snapshots and (listed := self.listed_snapshots(machine)) != set(machine.snapshots):
-            raise Wrong(f"{machine} has other snapshots than it should\n{listed} instead of {set(machine.snapshots)}")
-
-    def verify_user_file(self, host, file):
-        self.compare_files(f"the user's file {file} on {host}", host, file)
-        status = host.outside(file.path).stat()
-        if file.owner and file.owner != (status.st_uid, status.st_mode):
-            raise Wrong(f"the user's file {file} has another owner or mode")
-        for link in map(host.outside, file.links):
-            if not link.exists() or not link.samefile(host.outside(file.path)):
-                raise Wrong(f"{link.name} is no longer a link to the user's file {file}")
-
-    def verify(self):
-        for machine in self.machines:
-            if machine in self.touched and not machine.has_left:
-                self.verify_machine(machine)
-            for disk in machine.detached:
-                self.compare_files(f"the detached disk {disk} of {machine}", machine.host, disk)
-            for disk in () if machine.has_left else machine.attached():
-                self.compare_files(f"the disk {disk} of {machine}", machine.host, disk)
-        self.touched.clear()
-        for host, files in self.files.items():
-            for file in files.values():
-                self.verify_user_file(host, file)
 
 
 class MachineOperations(Hosts):
@@ -398,11 +168,17 @@ class MachineOperations(Hosts):
         data.extend(bytes(-len(data) % 4096 + 4096 * dice.randrange(1, 20)))
         self.ferry(machine.host, "device", "resize", machine.name, disk_id, f"{len(data) >> 10}K")
 
+    def removal_doubt(self, machine):
+        if (not machine.has_left and any(file.away is machine for file in self.files[machine.host].values())
+                and not all(isinstance(disk, UserFile) for disk in machine.attached())):
+            return "the machine has come back without a file of the user, whose data another disk may have"
+        return machine.has_doubtful_copies and "ferry can't prove that an old copy is unchanged"
+
     def remove(self, machine):
         self.kill(machine)
         self.touched.add(machine)
         if not self.ferry(machine.host, "rm", machine.name, must_refuse=machine.detached and "a detached disk would be lost",
-                          may_refuse=machine.has_doubtful_copies and "ferry can't prove that an old copy is unchanged"):
+                          may_refuse=self.removal_doubt(machine)):
             self.ferry(machine.host, "rm", machine.name, "--yes")
         self.machines.remove(machine)
         for file in self.files[machine.host].values():
@@ -554,6 +330,20 @@ class SnapshotOperations(MachineOperations):
         hidden.rename(path)
         machine.host.sync()
 
+    @operation(3)
+    def restore_without_a_launch(self, dice):
+        """The machine may have ended, but it keeps its disks."""
+        machine = self.pick_machine(dice, lambda machine: machine.snapshots)
+        name = dice.pick(name for name, snapshot in machine.snapshots.items() if snapshot.has_memory)
+        before = self.query(machine.host, "snapshot", "ls", machine.name)
+        self.ferry(machine.host, "restore", machine.name, name, "--yes", must_refuse="no machine can start",
+                   program=self.broken_program(machine.host))
+        if machine.name not in {entry["name"] for entry in self.query(machine.host, "ps")}:
+            machine.end()
+        after = self.query(machine.host, "snapshot", "ls", machine.name)
+        if [entry["present"] for entry in before] != [entry["present"] for entry in after]:
+            raise Wrong(f"after a failed restore, the disks of {machine} come from another snapshot")
+
     @operation(2)
     def restore_damaged(self, dice):
         """The restore may only succeed if the damaged byte doesn't matter."""
@@ -604,9 +394,12 @@ class SnapshotOperations(MachineOperations):
         self.ferry(machine.host, "snapshot", "export", machine.name, name, archive)
         contents = list(snapshot.contents.values())
         size = len(contents[0]) + -len(contents[0]) % 4096
+        fails = dice.chance(0.25) and "no machine can start"
         self.ferry(copy.host, "snapshot", "import", archive, "--no-wait", "--net", "none", "--disk-size", f"{size >> 10}K",
-                   *self.run_options(copy))
+                   *self.run_options(copy), must_refuse=fails, program=self.broken_program(copy.host) if fails else "ferry")
         archive.unlink()
+        if fails:
+            return
         for number, data in enumerate([contents[0].ljust(size, b"\0"), *contents[1:]]):
             copy.saved[f"disk{number}"] = Attachment(Disk(data), False)
         self.created(copy)
@@ -657,10 +450,7 @@ class World(SnapshotOperations):
                 disk.away, copy.former_files[machine.host] = machine, disk
             disks[disk_id] = Attachment(copy, read_only)
         arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
-        removed = {f"{name}-old" for name, kept in arrived.snapshots.items() if machine.snapshots.get(name) is not kept}
         arrived.snapshots = dict(machine.snapshots)
-        if removed:  # the user has removed them elsewhere, but a source can't make the target delete anything
-            self.ferry(arrived.host, "snapshot", "rm", "--wait", arrived.name, *sorted(removed))
         with machine.changing_disks():
             machine.saved, machine.live, machine.has_left = machine.disks, None, True
         machine.has_migrated = True

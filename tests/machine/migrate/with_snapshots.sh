@@ -46,17 +46,49 @@ mv "$work/right.expected" "$work/right-old.expected"
 at a ferry snapshot rm web left right --wait >/dev/null
 truncate -s 7M "$(first_disk a web)"
 check "two are removed, the disk grows, and a name is used again" take a left 1500 2
-require "it migrates to the host that still has them" move a web --offline
+at a ferry start web >/dev/null
+receive b --new-disks "$work"
+require "it migrates to the host that still has them, without a login" at a ferry migrate web "$place" --disks copy --downtime 2s
+end_machine b web
 says "that host deletes nothing" 0 "root left-old right-old away left" snapshot_names b web
 check "and each snapshot has its contents" restores b left-old right-old away left
 require "it comes back" move b web --offline
 says "without the removed ones" 0 "root away left" snapshot_names a web
+at a ferry snapshot rm web root --wait >/dev/null
+at b ferry snapshot rm web away --wait >/dev/null
+require "with a login, it migrates after another removal" move a web --offline
+says "which the target repeats" 0 "left-old right-old away left" snapshot_names b web
+check "the others have their contents" restores b left-old away left
+require "and it comes back" move b web --offline
 
 check "one more snapshot" take a damaged 40 2
 scribble "$(find "$work/a/.machines/web/snapshots/damaged" -name 0 -o -name 0.layer)" 40 1
-says "a damaged snapshot isn't passed on" 1 "*'damaged'*--no-snapshots*" move a web --offline
+says "a damaged snapshot isn't passed on" 1 "*ferry snapshot rm web damaged*--no-snapshots*" move a web --offline
 says "snapshots can stay behind" 0 "*snapshots stay on this host*" move a web --offline --no-snapshots
-says "and the source still has them" 0 "root away left damaged" snapshot_names a web
+says "and the source still has them" 0 "away left damaged" snapshot_names a web
+
+# ---- a read-only disk whose copy is replaced after the snapshot ----
+scribble "$work/seed" 1 3
+at a run seeded idle --disk "$work/system,size=1M" --disk "$work/seed,ro,format=raw" >/dev/null
+seed() { at b ferry inspect seeded | jq -r '.disks[1].path'; }
+round_trip() { move b seeded && move a seeded; }
+require "a machine with a read-only disk arrives" move a seeded
+require "and gets a snapshot" at b ferry snapshot seeded first
+first_seed=$(seed)
+exec 7<"$first_seed"
+require "it leaves and comes back" round_trip
+says "the earlier copy of that disk is gone" 0 0 stat -L -c %h /dev/fd/7
+check "the snapshot is restored with the new one" at b ferry restore seeded first --yes
+require "it leaves again" move b seeded
+chmod u+r "$first_seed" # a copy in doubt stays
+require "and comes back" move a seeded
+check "with that disk at another path" [ "$(seed)" != "$first_seed" ]
+rm "$first_seed"
+check "where the restore finds it" at b ferry restore seeded first --yes
+end_machine b seeded
+check "and so does the next start" at b ferry start seeded
+check "with its contents" cmp "$(seed)" "$work/seed"
+end_machine b seeded
 
 # ---- a guest that compares its disk with its memory. The target lacks the disk's base ----
 rounds() { grep -c 'blk loop requests=' "$work/$1/live/console.log"; }
