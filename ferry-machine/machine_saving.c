@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <limits.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/log.h"
 #include "host/machines/login.h"
@@ -277,4 +278,6 @@ void machine_saving_record_departure(const struct machine_saving *saving, struct
     }
     if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, departure, &err) != 0)
         log_error("%s", err.message);
+    // The record's own time is evidence, too. A journal also commits the disks' times with it.
+    fsync(saving->migration_fd);
 }

@@ -91,6 +91,8 @@ int disk_files_delete_machine_directory(const char *path, struct error *err)
     int r = dir < 0 ? -errno : image_remove_tree(dir, "description.json");
     if (!r)
         r = image_remove_tree(AT_FDCWD, path);
+    if (!r) // or a power failure would bring the machine back without its disks
+        r = sync_directory_of(path);
     return r && r != -ENOENT ? error_set_errno(err, -r, "removing '%s'", path) : 0;
 }
 

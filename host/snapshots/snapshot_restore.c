@@ -367,8 +367,14 @@ static int restore_make_plan(struct restore_plan *plan, const struct snapshot_so
                              json_t *notes, struct error *err)
 {
     bool memory = source->has_memory && !source->home.without_memory;
-    return source->home.config ? restore_plan_in_cluster(plan, source, err)
-                               : snapshot_describe_restored(plan, source, memory, notes, err);
+    char root[PATH_MAX];
+    if (source->home.config)
+        return restore_plan_in_cluster(plan, source, err);
+    int r = snapshot_describe_restored(plan, source, memory, notes, err);
+    if (!r)
+        r = saved_machine_root(source->home.runtime_dir, root, err);
+    // Like a start, a restore must not write to a file that waits for another machine's return.
+    return r ? r : inventory_check_usable(root, &plan->config, plan->config.force, err);
 }
 
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err)

@@ -37,7 +37,7 @@ class UserFile(Disk):
         super().__init__(data)
         self.path, self.links, self.owner = path, [], None
         self.away = None  # the machine that has taken the disk to another host
-        self.diverged = False
+        self.diverged = False  # or it was renamed, which looks the same
 
 
 Attachment = collections.namedtuple("Attachment", "disk read_only")
@@ -53,6 +53,7 @@ class Machine:
         self.saved, self.live = {}, None  # {ID: Attachment}, for the next start and while it runs
         self.snapshots, self.detached, self.has_left = {}, [], False
         self.has_migrated = self.has_doubtful_copies = False
+        self.images = set()  # of all disks that it has had on this host
 
     def __str__(self):
         return f"{self.host}/{self.name}"
@@ -251,6 +252,7 @@ class Hosts:
         for machine in self.machines:
             if machine in self.touched and not machine.has_left:
                 self.verify_machine(machine)
+            machine.images |= {disk.image for disk in machine.known_disks()}
             for disk in machine.detached:
                 self.compare_files(f"the detached disk {disk} of {machine}", machine.host, disk)
             for disk in () if machine.has_left else machine.attached():

@@ -180,6 +180,13 @@ check "a snapshot from before is restored" at a ferry restore back early --yes
 check "the machine still replaces its old copies" eval 'move a back && move b back'
 ends a back
 
+# ---- nor does it overwrite a file that waits for another machine ----
+at a run twin idle --disk "$work/back.img" >/dev/null
+require "a second machine takes the file's disk away" move a twin
+says "the first one can't be restored" 1 "*is an old copy*'twin'*" at a ferry restore back early --yes --disks-only
+ends b twin
+at a ferry rm twin 2>/dev/null
+
 # ---- other files of the user ----
 echo mine | tee "$work/fresh.img.new" "$work/fresh.img.map" >"$a/back/disk.bak"
 says "a new disk doesn't replace a file with the name of its map" 1 "*move*fresh.img.map*" \

@@ -220,7 +220,7 @@ class MachineOperations(Hosts):
     def image_rm(self, dice):
         host = self.pick_host(dice)
         image = dice.pick(self.images[host])
-        used = {disk.image for machine in self.machines_of(host) for disk in machine.known_disks()}
+        used = {image for machine in self.machines_of(host) for image in machine.images}
         if dice.chance(0.5):
             self.ferry(host, "image", "prune")
         else:
@@ -302,6 +302,8 @@ class SnapshotOperations(MachineOperations):
                 if disk_id in snapshot.contents:
                     if disk.lineage is not snapshot.disks[disk_id].disk.lineage:
                         raise Wrong(f"the restore has taken {disk} for another disk")
+                    if getattr(disk, "away", None):
+                        raise Wrong(f"the restore has overwritten {disk}, which waits for {disk.away}")
                     disk.data[:] = snapshot.contents[disk_id]
                 machine.saved[disk_id] = Attachment(disk, read_only)
             machine.live = dict(machine.saved) if snapshot.has_memory else None
@@ -328,6 +330,8 @@ class SnapshotOperations(MachineOperations):
         hidden = path.rename(f"{path}.hidden")
         self.try_restore(machine, name, "a file is missing")
         hidden.rename(path)
+        for file in self.files[machine.host].values():
+            file.diverged |= bool(file.away) and path.samefile(machine.host.outside(file.path))
         machine.host.sync()
 
     @operation(3)
@@ -367,11 +371,17 @@ class SnapshotOperations(MachineOperations):
         if not self.ferry(machine.host, "restore", machine.name, name, "--name", copy.name,
                           may_refuse=lacks_one or self.obstacles(copy, shared)["may_refuse"]):
             return
-        described = self.described_disks(copy)
+        described, kept = self.described_disks(copy), {disk for disk, _ in machine.saved.values()}
         for disk_id, (disk, read_only) in snapshot.disks.items():
             disk = present.get(disk.lineage, disk)
             if not read_only:
                 disk = Disk(snapshot.contents[disk_id], disk.image)
+            elif b"CIDATA" in disk.data:  # the copy gets a seed of its own, under any free ID
+                if not any(entry["path"].endswith(f"/{copy.name}/seed.iso") for entry in described.values()) and disk in kept:
+                    raise Wrong(f"{copy} has no seed")
+                continue
+            elif disk not in kept:
+                continue
             elif described.get(disk_id, {}).get("path") not in (disk.path, *getattr(disk, "links", ())):
                 disk = Disk(disk.data, disk.image)
             copy.saved[disk_id] = Attachment(disk, read_only)
