@@ -467,6 +467,8 @@ static void process_clean_up(struct process *p, enum keeper_report end)
     }
     if (p->saving.migration_fd >= 0)
         close(p->saving.migration_fd);
+    else if (p->request->record) // the command needs this lock to remove what it has made
+        close(p->request->record);
     keeper_tell(p->keeper, end);
     if (end == KEEPER_NOT_STARTED || is_temporary)
         keeper_await(p->keeper);

@@ -202,7 +202,7 @@ class Hosts:
         for disk, read_only in attachments:
             if getattr(disk, "away", None):
                 may = "the disk has migrated to another host"
-                must = must if read_only or disk.away is machine else may
+                must = must if read_only or disk.away is machine or not disk.away.has_left else may
             if any(held is disk and not (read_only and shared) for other in self.machines
                    if other is not machine and other.runs for held, shared in other.live.values()):
                 must = may = "another machine has the disk open"

@@ -302,7 +302,7 @@ class SnapshotOperations(MachineOperations):
                 if disk_id in snapshot.contents:
                     if disk.lineage is not snapshot.disks[disk_id].disk.lineage:
                         raise Wrong(f"the restore has taken {disk} for another disk")
-                    if getattr(disk, "away", None):
+                    if getattr(disk, "away", None) and disk.away.has_left:
                         raise Wrong(f"the restore has overwritten {disk}, which waits for {disk.away}")
                     disk.data[:] = snapshot.contents[disk_id]
                 machine.saved[disk_id] = Attachment(disk, read_only)
