@@ -40,6 +40,7 @@ static const struct test tests[] = {
     {"reset", "resets the machine", test_reset},
     {"crash", "each state that a machine cannot go on from", test_crash},
     {"input", "echoes lines from the serial port", test_input},
+    {"keyboard", "prints the bytes from the PS/2 keyboard", test_keyboard},
     {"spin", "counts work and steal time of each vCPU", test_spin},
 };
 

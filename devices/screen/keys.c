@@ -2,25 +2,62 @@
 
 #include <string.h>
 
-// Up to F12, Linux's numbers are the scancodes. These keys came later, with the prefix 0xe0.
-static const uint8_t extended_scancodes[KEYS_LIMIT] = {
-    [KEY_KPENTER] = 0x1c,  [KEY_RIGHTCTRL] = 0x1d, [KEY_KPSLASH] = 0x35, [KEY_SYSRQ] = 0x37,
-    [KEY_RIGHTALT] = 0x38, [KEY_PAUSE] = 0x46,     [KEY_HOME] = 0x47,    [KEY_UP] = 0x48,
-    [KEY_PAGEUP] = 0x49,   [KEY_LEFT] = 0x4b,      [KEY_RIGHT] = 0x4d,   [KEY_END] = 0x4f,
-    [KEY_DOWN] = 0x50,     [KEY_PAGEDOWN] = 0x51,  [KEY_INSERT] = 0x52,  [KEY_DELETE] = 0x53,
-    [KEY_LEFTMETA] = 0x5b, [KEY_RIGHTMETA] = 0x5c, [KEY_COMPOSE] = 0x5d,
+#define EXTENDED(code) (KEYS_EXTENDED | (code))
+
+// Up to KEY_KPDOT, Linux's numbers are the scancodes. These keys came later.
+static const uint8_t later_scancodes[KEYS_LIMIT] = {
+    [KEY_102ND] = 0x56,
+    [KEY_F11] = 0x57,
+    [KEY_F12] = 0x58,
+    [KEY_KPEQUAL] = 0x59,
+    [KEY_KPJPCOMMA] = 0x5c,
+    [KEY_KATAKANAHIRAGANA] = 0x70,
+    [KEY_HANJA] = 0x71,
+    [KEY_HANGEUL] = 0x72,
+    [KEY_RO] = 0x73,
+    [KEY_ZENKAKUHANKAKU] = 0x76,
+    [KEY_HIRAGANA] = 0x77,
+    [KEY_KATAKANA] = 0x78,
+    [KEY_HENKAN] = 0x79,
+    [KEY_MUHENKAN] = 0x7b,
+    [KEY_YEN] = 0x7d,
+    [KEY_KPCOMMA] = 0x7e,
+    [KEY_KPENTER] = EXTENDED(0x1c),
+    [KEY_RIGHTCTRL] = EXTENDED(0x1d),
+    [KEY_MUTE] = EXTENDED(0x20),
+    [KEY_VOLUMEDOWN] = EXTENDED(0x2e),
+    [KEY_VOLUMEUP] = EXTENDED(0x30),
+    [KEY_KPSLASH] = EXTENDED(0x35),
+    [KEY_SYSRQ] = EXTENDED(0x37),
+    [KEY_RIGHTALT] = EXTENDED(0x38),
+    [KEY_PAUSE] = EXTENDED(0x46),
+    [KEY_HOME] = EXTENDED(0x47),
+    [KEY_UP] = EXTENDED(0x48),
+    [KEY_PAGEUP] = EXTENDED(0x49),
+    [KEY_LEFT] = EXTENDED(0x4b),
+    [KEY_RIGHT] = EXTENDED(0x4d),
+    [KEY_END] = EXTENDED(0x4f),
+    [KEY_DOWN] = EXTENDED(0x50),
+    [KEY_PAGEDOWN] = EXTENDED(0x51),
+    [KEY_INSERT] = EXTENDED(0x52),
+    [KEY_DELETE] = EXTENDED(0x53),
+    [KEY_LEFTMETA] = EXTENDED(0x5b),
+    [KEY_RIGHTMETA] = EXTENDED(0x5c),
+    [KEY_COMPOSE] = EXTENDED(0x5d),
 };
 
 uint8_t keys_to_scancode(unsigned key)
 {
-    if (key <= KEY_F12)
-        return (uint8_t)key;
-    return key < KEYS_LIMIT && extended_scancodes[key] ? KEYS_EXTENDED | extended_scancodes[key]
-                                                       : 0;
+    return key <= KEY_KPDOT ? (uint8_t)key : key < KEYS_LIMIT ? later_scancodes[key] : 0;
 }
 
 unsigned keys_from_scancode(unsigned scancode)
 {
+    // Viewers differ in the codes that they use for these keys.
+    static const uint8_t aliases[][2] = {{0x54, KEY_SYSRQ}, {0xf1, KEY_HANJA}, {0xf2, KEY_HANGEUL}};
+    for (size_t i = 0; i < sizeof(aliases) / sizeof(aliases[0]); i++)
+        if (aliases[i][0] == scancode)
+            return aliases[i][1];
     for (unsigned key = 1; scancode && key < KEYS_LIMIT; key++)
         if (keys_to_scancode(key) == scancode)
             return key;
@@ -52,4 +89,10 @@ unsigned keys_from_character(uint32_t character, bool *shift)
                    (unsigned)(plain ? plain - rows[i].plain : shifted - rows[i].shifted);
     }
     return 0;
+}
+
+void key_set_update(struct key_set *set, const struct key_event *event)
+{
+    if (event->key < KEYS_LIMIT)
+        set->has[event->key] = event->action != KEY_RELEASED;
 }

@@ -18,6 +18,21 @@ struct key_event {
     enum key_action action;
 };
 
+// Keys that are held down.
+struct key_set {
+    bool has[KEYS_LIMIT];
+};
+
+// The state field (base/state.h) of a keyboard's `struct key_set held`. Version 0.2.0 lacks it.
+#define KEYS_HELD_FIELD(structure)                                                                 \
+    {                                                                                              \
+        .name = "held", .type = STATE_BOOL, .offset = offsetof(structure, held),                   \
+        .count = KEYS_LIMIT, .optional = true                                                      \
+    }
+
+// Adds the event's key to the set, or removes a released key.
+void key_set_update(struct key_set *set, const struct key_event *event);
+
 // The key's scancode in set 1 of the PC/AT, or 0 if there is no such key.
 uint8_t keys_to_scancode(unsigned key);
 // The opposite. 0 for none.

@@ -78,16 +78,19 @@ struct ps2_keyboard {
     uint8_t scancode_set;
     uint8_t queue[QUEUE_SIZE]; // from the keyboard
     uint8_t queued;
+    struct key_set held;
 };
 
 // Scancode set 2, by the code of set 1.
-static const uint8_t set_2[0x60] = {
+static const uint8_t set_2[0x80] = {
     0x00, 0x76, 0x16, 0x1e, 0x26, 0x25, 0x2e, 0x36, 0x3d, 0x3e, 0x46, 0x45, 0x4e, 0x55, 0x66, 0x0d,
     0x15, 0x1d, 0x24, 0x2d, 0x2c, 0x35, 0x3c, 0x43, 0x44, 0x4d, 0x54, 0x5b, 0x5a, 0x14, 0x1c, 0x1b,
     0x23, 0x2b, 0x34, 0x33, 0x3b, 0x42, 0x4b, 0x4c, 0x52, 0x0e, 0x12, 0x5d, 0x1a, 0x22, 0x21, 0x2a,
     0x32, 0x31, 0x3a, 0x41, 0x49, 0x4a, 0x59, 0x7c, 0x11, 0x29, 0x58, 0x05, 0x06, 0x04, 0x0c, 0x03,
     0x0b, 0x83, 0x0a, 0x01, 0x09, 0x77, 0x7e, 0x6c, 0x75, 0x7d, 0x7b, 0x6b, 0x73, 0x74, 0x79, 0x69,
     0x72, 0x7a, 0x70, 0x71, 0x84, 0x60, 0x61, 0x78, 0x07, 0x0f, 0x17, 0x1f, 0x27, 0x2f, 0x37, 0x3f,
+    0x47, 0x4f, 0x56, 0x5e, 0x08, 0x10, 0x18, 0x20, 0x28, 0x30, 0x38, 0x40, 0x48, 0x50, 0x57, 0x6f,
+    0x13, 0x19, 0x39, 0x51, 0x53, 0x5c, 0x5f, 0x62, 0x63, 0x64, 0x65, 0x67, 0x68, 0x6a, 0x6d, 0x6e,
 };
 
 static struct ps2_keyboard *ps2_from_device(struct device *device)
@@ -134,8 +137,15 @@ static void ps2_queue_event(struct ps2_keyboard *k, const struct key_event *even
 {
     uint8_t scancode = keys_to_scancode(event->key), code = scancode & ~KEYS_EXTENDED;
     bool released = event->action == KEY_RELEASED;
+    key_set_update(&k->held, event);
     if (!scancode)
         return;
+    // The two Korean keys send one byte, which is the same in both sets, and have no release.
+    if (event->key == KEY_HANGEUL || event->key == KEY_HANJA) {
+        if (event->action == KEY_PRESSED)
+            ps2_queue(k, code | SET_1_RELEASED);
+        return;
+    }
     if (scancode & KEYS_EXTENDED)
         ps2_queue(k, PREFIX_EXTENDED);
     if ((k->mode & MODE_TRANSLATE) || k->scancode_set == 1) {
@@ -326,6 +336,19 @@ int ps2_keyboard_send(struct device *device, const struct key_event *events, uns
     return r;
 }
 
+int ps2_keyboard_release(struct device *device, const struct key_set *keep)
+{
+    struct ps2_keyboard *k = ps2_from_device(device);
+    int r = 0;
+    pthread_mutex_lock(&k->lock);
+    const struct key_set held = k->held;
+    pthread_mutex_unlock(&k->lock);
+    for (unsigned key = 0; key < KEYS_LIMIT && r == 0; key++)
+        if (held.has[key] && !keep->has[key])
+            r = ps2_keyboard_send(device, &(struct key_event){(uint16_t)key, KEY_RELEASED}, 1);
+    return r;
+}
+
 bool ps2_keyboard_is_idle(struct device *device)
 {
     struct ps2_keyboard *k = ps2_from_device(device);
@@ -344,6 +367,7 @@ static void ps2_reset(struct device *device)
     k->mode = MODE_INTERRUPT | MODE_TRANSLATE; // as a BIOS leaves it, for kernels without one
     k->controller_command = k->keyboard_command = k->output = k->queued = 0;
     k->output_full = k->has_answer = k->has_driver = false;
+    k->held = (struct key_set){0};
     k->scanning = true;
     k->scancode_set = 2;
     ps2_set_line(k);
@@ -361,6 +385,7 @@ static const struct state_field fields[] = {
     STATE_FIELD(STATE_BOOL, struct ps2_keyboard, has_driver),
     STATE_FIELD(STATE_BOOL, struct ps2_keyboard, scanning),
     STATE_FIELD(STATE_U8, struct ps2_keyboard, scancode_set),
+    KEYS_HELD_FIELD(struct ps2_keyboard),
     STATE_ARRAY(STATE_U8, struct ps2_keyboard, queue),
     STATE_FIELD(STATE_U8, struct ps2_keyboard, queued),
     {0},

@@ -22,3 +22,6 @@ int ps2_keyboard_create(struct device **device, struct machine_bus *machine, str
 int ps2_keyboard_send(struct device *device, const struct key_event *events, unsigned count);
 // Whether the guest has read all keys.
 bool ps2_keyboard_is_idle(struct device *device);
+// Releases the keys that are held down, also those from before a migration, except for those in
+// `keep`. Returns 0, -ENODEV, or -EAGAIN if some are still held.
+int ps2_keyboard_release(struct device *device, const struct key_set *keep);

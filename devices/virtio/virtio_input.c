@@ -25,6 +25,7 @@ struct virtio_input {
     uint8_t select, subselect; // what the configuration shows; guarded by virtio.lock
     // On the I/O thread.
     uint16_t buffers_before; // that were waiting before the last events
+    struct key_set held;     // of a tablet: buttons, counted from BTN_LEFT
     struct virtqueue_chain chain;
 };
 
@@ -32,6 +33,7 @@ struct input_call {
     struct virtio_input *input;
     struct virtio_input_event events[2 * VIRTIO_INPUT_KEYS_LIMIT];
     unsigned count;
+    const struct key_set *keep; // when keys are released
     int result;
 };
 
@@ -116,6 +118,11 @@ static int input_check_buffers(const struct virtio_input *input, unsigned count)
     return virtqueue_waiting(ring) < count ? -EAGAIN : 0;
 }
 
+static uint16_t input_first_key(const struct virtio_input *input)
+{
+    return input->kind == VIRTIO_INPUT_TABLET ? BTN_LEFT : 0;
+}
+
 static void input_deliver(void *opaque)
 {
     struct input_call *call = opaque;
@@ -126,7 +133,11 @@ static void input_deliver(void *opaque)
         return;
     input->buffers_before = virtqueue_waiting(&q->ring);
     for (unsigned i = 0; i < call->count && virtqueue_pop(&q->ring, &input->chain) > 0; i++) {
-        size_t n = virtqueue_chain_write(&input->chain, 0, &call->events[i], sizeof(*call->events));
+        const struct virtio_input_event *event = &call->events[i];
+        size_t n = virtqueue_chain_write(&input->chain, 0, event, sizeof(*event));
+        if (event->type == EV_KEY)
+            key_set_update(&input->held,
+                           &(struct key_event){event->code - input_first_key(input), event->value});
         virtqueue_push(&q->ring, &input->chain, (uint32_t)n);
         virtio_queue_count_bytes(q, n);
     }
@@ -166,6 +177,27 @@ int virtio_input_send_pointer(struct device *device, uint16_t x, uint16_t y, uns
     return call.result;
 }
 
+static void input_release(void *opaque)
+{
+    struct input_call *call = opaque;
+    for (unsigned key = 0; key < KEYS_LIMIT && !call->result; key++) {
+        if (!call->input->held.has[key] || call->keep->has[key])
+            continue;
+        call->count = 0;
+        input_add(call, EV_KEY, (uint16_t)(input_first_key(call->input) + key), KEY_RELEASED);
+        input_add(call, EV_SYN, SYN_REPORT, 0);
+        input_deliver(call);
+    }
+}
+
+int virtio_input_release(struct device *device, const struct key_set *keep)
+{
+    static const struct key_set none;
+    struct input_call call = {.input = input_from(device), .keep = keep ? keep : &none};
+    virtio_device_call(&call.input->virtio, input_release, &call);
+    return call.result;
+}
+
 static void input_check_taken(void *opaque)
 {
     struct input_call *call = opaque;
@@ -198,6 +230,7 @@ static void input_reset(struct virtio_device *d)
     struct virtio_input *input = input_from(d);
     input->select = input->subselect = 0;
     input->buffers_before = 0;
+    input->held = (struct key_set){0};
     input_update_config(input);
 }
 
@@ -205,6 +238,7 @@ static const struct state_field fields[] = {
     STATE_FIELD(STATE_U8, struct virtio_input, select),
     STATE_FIELD(STATE_U8, struct virtio_input, subselect),
     STATE_FIELD(STATE_U16, struct virtio_input, buffers_before),
+    KEYS_HELD_FIELD(struct virtio_input),
     {0},
 };
 static const struct state_section section = {

@@ -29,3 +29,6 @@ int virtio_input_send_pointer(struct device *device, uint16_t x, uint16_t y, uns
 // Returns 0 if the driver has returned the buffers of the last events, which it does after reading
 // them. Otherwise -ENODEV or -EAGAIN.
 int virtio_input_check_taken(struct device *device);
+// Releases the keys or buttons that are held down, also those from before a migration, except for
+// the keys in `keep` (may be NULL). Returns 0, -ENODEV, or -EAGAIN if some are still held.
+int virtio_input_release(struct device *device, const struct key_set *keep);

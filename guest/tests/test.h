@@ -25,6 +25,7 @@ bool test_hostile(void);
 bool test_hotplug(void);
 bool test_idle(void);
 bool test_input(void);
+bool test_keyboard(void);
 bool test_disks(void);
 bool test_irq(void);
 bool test_net(void);

@@ -74,6 +74,13 @@ START_TEST(keys_wait_for_the_driver)
     ck_assert_int_eq(virtio_input_check_taken(input), -EAGAIN);
     offer(1);
     ck_assert_int_eq(virtio_input_check_taken(input), 0);
+    ck_assert_int_eq(virtio_input_send_keys(input, keys, 1), 0);
+    expect(EV_KEY, KEY_A, 1);
+    expect(EV_SYN, 0, 0);
+    ck_assert_int_eq(virtio_input_release(input, &(struct key_set){.has[KEY_A] = true}), 0);
+    ck_assert_int_lt(driver_take_used(&driver, 0, &(uint32_t){0}), 0);
+    ck_assert_int_eq(virtio_input_release(input, NULL), 0);
+    expect(EV_KEY, KEY_A, 0);
     // The lights are taken, so that the driver's queue doesn't fill.
     ck_assert_uint_eq(driver_request(&driver, 1, &(struct driver_segment){EVENTS, 8}, 1, 0), 0);
     close_input();
@@ -97,6 +104,12 @@ START_TEST(the_tablet_reports_place_and_buttons)
     expect(EV_KEY, BTN_RIGHT, 1);
     expect(EV_REL, REL_WHEEL, -1);
     expect(EV_SYN, 0, 0);
+    ck_assert_int_eq(virtio_input_release(input, NULL), -EAGAIN);
+    offer(1);
+    ck_assert_int_eq(virtio_input_release(input, NULL), 0);
+    expect(EV_KEY, BTN_RIGHT, 0);
+    expect(EV_SYN, 0, 0);
+    ck_assert_int_eq(virtio_input_release(input, NULL), 0); // needs no buffer, as nothing is held
     close_input();
 }
 END_TEST

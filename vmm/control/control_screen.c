@@ -15,6 +15,7 @@ enum {
     KEY_PAUSE_MS = 10,
     // A request types for so long at most. So it ends soon after its client has gone.
     TYPING_MS = 2000,
+    RELEASE_RETRY_MS = 200,
 };
 
 struct control_screen {
@@ -24,6 +25,7 @@ struct control_screen {
     unsigned open_handles; // at its end
     struct screen_viewer *viewers[VIEWERS_LIMIT];
     struct screen_clipboard clipboard;
+    uv_timer_t release; // runs only while the release of a key has to wait
 
     uv_timer_t timer;               // runs only while a request types
     struct control_request *typing; // NULL for none
@@ -88,8 +90,24 @@ static void control_screen_on_copied(void *opaque)
             screen_viewer_copied(s->viewers[i]);
 }
 
+// Releases the keys and buttons that are down for the guest, but for none of the viewers. Their
+// viewer has gone, has stayed behind in a migration, or has released them during a pause.
+static void control_screen_release(uv_timer_t *timer)
+{
+    struct control_screen *s = timer->data;
+    struct key_set keys = {0};
+    bool buttons = false;
+    for (unsigned i = 0; i < VIEWERS_LIMIT; i++)
+        if (s->viewers[i])
+            screen_viewer_add_held(s->viewers[i], &keys, &buttons);
+    if (!machine_screen_release(s->machine, &keys, buttons))
+        uv_timer_start(timer, control_screen_release, RELEASE_RETRY_MS, 0);
+}
+
 void control_screen_changed(struct control_screen *s)
 {
+    if (machine_config(s->machine)->screen)
+        control_screen_release(&s->release);
     screen_clipboard_serve(&s->clipboard);
     for (unsigned i = 0; i < VIEWERS_LIMIT; i++)
         if (s->viewers[i])
@@ -181,7 +199,8 @@ int control_screen_create(struct control_screen **out, uv_loop_t *loop, struct c
         .machine = machine, .copied = control_screen_on_copied, .opaque = s};
     uv_timer_init(loop, &s->clipboard.pause);
     uv_timer_init(loop, &s->timer);
-    s->timer.data = s;
+    uv_timer_init(loop, &s->release);
+    s->timer.data = s->release.data = s;
     control_add_service(control, &s->service);
     *out = s;
     return 0;
@@ -205,7 +224,8 @@ void control_screen_destroy(struct control_screen *s)
             screen_viewer_destroy(s->viewers[i]);
     screen_clipboard_clear(&s->clipboard);
     s->clipboard.pause.data = s;
-    s->open_handles = 2;
+    s->open_handles = 3;
+    uv_close((uv_handle_t *)&s->release, control_screen_on_closed);
     uv_close((uv_handle_t *)&s->clipboard.pause, control_screen_on_closed);
     uv_close((uv_handle_t *)&s->timer, control_screen_on_closed);
 }

@@ -128,6 +128,21 @@ int machine_screen_send_pointer(struct machine *m, uint16_t x, uint16_t y, unsig
                : -ENODEV;
 }
 
+void machine_screen_notify(struct machine *m)
+{
+    machine_screen_report(m);
+}
+
+bool machine_screen_release(struct machine *m, const struct key_set *keep, bool keep_buttons)
+{
+    if (!machine_screen_takes_input(m))
+        return !m->frozen; // no event reports the end of that state
+    int ps2 = ps2_keyboard_release(m->screen.ps2, keep);
+    int keyboard = virtio_input_release(m->screen.keyboard, keep);
+    int tablet = keep_buttons ? 0 : virtio_input_release(m->screen.tablet, NULL);
+    return ps2 != -EAGAIN && keyboard != -EAGAIN && tablet != -EAGAIN;
+}
+
 bool machine_screen_keys_are_taken(struct machine *m)
 {
     int r = virtio_input_check_taken(m->screen.keyboard);

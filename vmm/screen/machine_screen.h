@@ -27,6 +27,8 @@ void machine_screen_read_row(struct machine *machine, const struct machine_pictu
                              uint32_t y, uint32_t *row);
 // Asks for one MACHINE_EVENT_SCREEN after the next change.
 void machine_screen_watch(struct machine *machine);
+// Asks for one MACHINE_EVENT_SCREEN now.
+void machine_screen_notify(struct machine *machine);
 // Returns the port of spice-vdagent, which reports by MACHINE_EVENT_SCREEN, too. NULL while the
 // guest doesn't run, and also for a machine without a screen.
 struct device *machine_screen_clipboard_port(struct machine *machine);
@@ -38,6 +40,9 @@ void machine_screen_resize(struct machine *machine, struct picture_size size);
 int machine_screen_send_keys(struct machine *machine, const struct key_event *events,
                              unsigned count);
 int machine_screen_send_pointer(struct machine *machine, uint16_t x, uint16_t y, unsigned buttons);
+// Releases all keys that aren't in `keep`, and the buttons. Does nothing unless the guest runs.
+// Returns false if the machine is frozen or the guest has unread input: call again later.
+bool machine_screen_release(struct machine *machine, const struct key_set *keep, bool keep_buttons);
 // Whether the guest has read all keys from the keyboard that it uses.
 bool machine_screen_keys_are_taken(struct machine *machine);
 // A BIOS takes keys at once, and keeps only 15 for programs. Returns a mark that changes when it

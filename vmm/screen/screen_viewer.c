@@ -50,7 +50,7 @@ struct screen_viewer {
     char *text;          // that follows `input`; NULL for other messages
     unsigned input_tries;
     bool pressed[KEYS_LIMIT];
-    uint16_t x, y, buttons;
+    uint16_t buttons;
 };
 
 static void viewer_on_socket(uv_poll_t *poll, int status, int events);
@@ -191,7 +191,7 @@ static int viewer_send_key(struct screen_viewer *v, uint16_t key, bool down)
                                          : v->pressed[key] ? KEY_REPEATED
                                                            : KEY_PRESSED};
     int r = machine_screen_send_keys(v->machine, &event, 1);
-    if (r == 0)
+    if (r == 0 || !down)
         v->pressed[key] = down;
     return r;
 }
@@ -206,10 +206,9 @@ static uint16_t viewer_scale(uint32_t position, uint32_t pixels)
 static int viewer_send_pointer(struct screen_viewer *v, const uint16_t values[3])
 {
     bool only_moves = values[2] == v->buttons;
-    v->x = viewer_scale(values[0], v->picture.size.width);
-    v->y = viewer_scale(values[1], v->picture.size.height);
-    int r = machine_screen_send_pointer(v->machine, v->x, v->y, values[2]);
-    if (r == 0)
+    int r = machine_screen_send_pointer(v->machine, viewer_scale(values[0], v->picture.size.width),
+                                        viewer_scale(values[1], v->picture.size.height), values[2]);
+    if (r != -EAGAIN || v->input_tries == INPUT_TRIES)
         v->buttons = values[2];
     return only_moves ? 0 : r; // a later position replaces one that is lost
 }
@@ -235,6 +234,8 @@ static void viewer_pass_input(struct screen_viewer *v)
         uv_timer_start(&v->retry, viewer_on_retry, INPUT_RETRY_MS, 0);
         return;
     }
+    if (r < 0)
+        machine_screen_notify(v->machine); // the dropped input may have been a release
     v->input_length = 0;
     v->input_tries = r == -EAGAIN ? v->input_tries : 0;
     if (v->input.kind == SCREEN_KEY && v->pause_ms > 4 * PAUSE_MS && !v->picture.from_card) {
@@ -274,6 +275,13 @@ static bool viewer_read(struct screen_viewer *v)
     return true;
 }
 
+void screen_viewer_add_held(const struct screen_viewer *v, struct key_set *keys, bool *buttons)
+{
+    for (unsigned key = 0; key < KEYS_LIMIT; key++)
+        keys->has[key] |= v->pressed[key];
+    *buttons |= v->buttons != 0;
+}
+
 // ---- life ----
 
 static void viewer_on_socket(uv_poll_t *poll, int status, int events)
@@ -284,13 +292,7 @@ static void viewer_on_socket(uv_poll_t *poll, int status, int events)
         viewer_wait(v);
         return;
     }
-    // Otherwise the guest would think that they are held down for ever.
-    // NOLINTNEXTLINE(bugprone-too-small-loop-variable): the limit is a small constant
-    for (uint16_t key = 0; key < KEYS_LIMIT; key++)
-        if (v->pressed[key])
-            viewer_send_key(v, key, false);
-    if (v->buttons)
-        machine_screen_send_pointer(v->machine, v->x, v->y, 0);
+    machine_screen_notify(v->machine); // so that this viewer's keys are released
     screen_viewer_destroy(v);
 }
 

@@ -7,6 +7,7 @@
 
 #include <uv.h>
 
+#include "devices/screen/keys.h"
 #include "vmm/screen/screen_clipboard.h"
 
 struct screen_viewer;
@@ -20,5 +21,8 @@ int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop,
 void screen_viewer_changed(struct screen_viewer *viewer);
 // Call it when the guest has copied a text.
 void screen_viewer_copied(struct screen_viewer *viewer);
+// Adds the keys that the viewer holds down to *keys, and sets *buttons if it holds a button.
+void screen_viewer_add_held(const struct screen_viewer *viewer, struct key_set *keys,
+                            bool *buttons);
 // Ends the connection without using the machine. The loop must run once more.
 void screen_viewer_destroy(struct screen_viewer *viewer);

@@ -2,7 +2,6 @@
 
 #include <dlfcn.h>
 #include <poll.h>
-#include <rfb/keysym.h>
 #include <rfb/rfb.h>
 #include <sys/resource.h>
 
@@ -11,6 +10,7 @@
 #include "base/utf8.h"
 #include "devices/screen/keys.h"
 #include "vmm/screen/screen_stream.h"
+#include "vmm/screen/vnc_keyboard.h"
 
 enum {
     START_MS = 30000,
@@ -44,6 +44,7 @@ struct vnc_server {
 #undef MEMBER
     rfbScreenInfoPtr screen;
     rfbClientPtr viewer;
+    struct vnc_keyboard keyboard;
     struct screen_copy copy;
     char text[CLIPBOARD_LIMIT]; // from the guest
 };
@@ -58,57 +59,15 @@ static void vnc_send(uint16_t kind, int first, int second, int third)
     send(MACHINE_FD, &message, sizeof(message), MSG_NOSIGNAL);
 }
 
-// Viewers without the extension send characters. They send Shift themselves.
-static unsigned vnc_find_key(rfbKeySym symbol)
+static void vnc_send_key(unsigned key, bool down)
 {
-    static const struct {
-        uint16_t symbol, key;
-    } keys[] = {
-        {XK_BackSpace, KEY_BACKSPACE},
-        {XK_Tab, KEY_TAB},
-        {XK_ISO_Left_Tab, KEY_TAB},
-        {XK_Return, KEY_ENTER},
-        {XK_KP_Enter, KEY_KPENTER},
-        {XK_Escape, KEY_ESC},
-        {XK_Delete, KEY_DELETE},
-        {XK_Insert, KEY_INSERT},
-        {XK_Home, KEY_HOME},
-        {XK_End, KEY_END},
-        {XK_Page_Up, KEY_PAGEUP},
-        {XK_Page_Down, KEY_PAGEDOWN},
-        {XK_Left, KEY_LEFT},
-        {XK_Right, KEY_RIGHT},
-        {XK_Up, KEY_UP},
-        {XK_Down, KEY_DOWN},
-        {XK_F11, KEY_F11},
-        {XK_F12, KEY_F12},
-        {XK_Shift_L, KEY_LEFTSHIFT},
-        {XK_Shift_R, KEY_RIGHTSHIFT},
-        {XK_Control_L, KEY_LEFTCTRL},
-        {XK_Control_R, KEY_RIGHTCTRL},
-        {XK_Alt_L, KEY_LEFTALT},
-        {XK_Alt_R, KEY_RIGHTALT},
-        {XK_ISO_Level3_Shift, KEY_RIGHTALT},
-        {XK_Super_L, KEY_LEFTMETA},
-        {XK_Super_R, KEY_RIGHTMETA},
-        {XK_Menu, KEY_COMPOSE},
-        {XK_Caps_Lock, KEY_CAPSLOCK},
-        {XK_Print, KEY_SYSRQ},
-    };
-    bool shift;
-    if (symbol >= XK_F1 && symbol <= XK_F10)
-        return KEY_F1 + (symbol - XK_F1);
-    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++)
-        if (keys[i].symbol == symbol)
-            return keys[i].key;
-    return keys_from_character(symbol, &shift);
+    vnc_send(SCREEN_KEY, (int)key, down, 0);
 }
 
 static void vnc_on_key(rfbBool down, rfbKeySym symbol, rfbClientPtr viewer)
 {
-    unsigned key = vnc_find_key(symbol);
-    if (key)
-        vnc_send(SCREEN_KEY, (int)key, down != 0, 0);
+    struct vnc_server *server = viewer->screen->screenData;
+    vnc_keyboard_take_symbol(&server->keyboard, symbol, down);
 }
 
 static void vnc_on_pointer(int buttons, int x, int y, rfbClientPtr viewer)
@@ -135,7 +94,7 @@ static rfbBool vnc_on_encoding(rfbClientPtr viewer, void **data, int encoding)
 // After the type, big-endian: u8 0, u16 pressed, u32 character, u32 scancode.
 static rfbBool vnc_on_message(rfbClientPtr viewer, void *data, const rfbClientToServerMsg *message)
 {
-    const struct vnc_server *server = viewer->screen->screenData;
+    struct vnc_server *server = viewer->screen->screenData;
     uint8_t body[11];
     uint32_t numbers[2];
     if (message->type != MESSAGE_KEY ||
@@ -144,7 +103,7 @@ static rfbBool vnc_on_message(rfbClientPtr viewer, void *data, const rfbClientTo
     memcpy(numbers, body + 3, sizeof(numbers));
     unsigned key = keys_from_scancode(ntohl(numbers[1]));
     if (key)
-        vnc_send(SCREEN_KEY, (int)key, body[1] || body[2], 0);
+        vnc_keyboard_take_key(&server->keyboard, key, body[1] || body[2]);
     else
         vnc_on_key(body[1] || body[2], ntohl(numbers[0]), viewer);
     return TRUE;
@@ -280,6 +239,7 @@ static int vnc_prepare(struct vnc_server *server, const char *name, struct error
     screen->setDesktopSizeHook = vnc_on_resize;
     screen->setXCutText = screen->setXCutTextUTF8 = vnc_on_text;
     server->screen = screen;
+    server->keyboard.send = vnc_send_key;
     server->copy.text = server->text;
     return vnc_receive_picture(server, err);
 }

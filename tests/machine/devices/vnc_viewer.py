@@ -5,6 +5,7 @@ The environment has the password (VNC_PASSWORD), and the CA of a server with TLS
   picture=FILE    receives the whole screen, and writes it as a PPM
   type=TEXT       presses the keys of these characters
   scancode=N      presses a key by the extension for scancodes, which the server must have agreed to
+  hold=KEYSYM     presses a key, and doesn't release it
   change          waits for a change, and prints how many pixels the server has sent for it
   ask=WxH         asks the guest for that size
   size=WxH        waits until the screen has that size
@@ -152,6 +153,8 @@ def main(place, *steps):
         elif step == "scancode":
             assert KEYS in viewer.encodings
             viewer.connection.sendall(b"".join(struct.pack(">BBHII", 255, 0, down, 0, int(value, 0)) for down in (1, 0)))
+        elif step == "hold":
+            viewer.send("BB2xI", 4, 1, int(value, 0))
         elif step == "change":
             print("changed", viewer.update(1))
         elif step == "ask":
