@@ -449,6 +449,8 @@ static const struct api_field disk_file_fields[] = {
     {"size_bytes", API_INTEGER, "0 if the disk is no file"},
     {"stored_bytes", API_INTEGER, "the space that it takes"},
     {"used_by", API_STRINGS, "the machines that need the file"},
+    {"snapshots", API_STRINGS,
+     "their names, if this is a directory of snapshots that a machine has left behind", OPTIONAL},
     {"moved_to", API_STRING, "the host that has the disk of which this is a copy, or \"\""},
     {"problem", API_STRING, "what is wrong, or \"\""},
     {0},

@@ -159,7 +159,8 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
                                const char *next);
 
 // Fails if another machine needs a disk that would be deleted with this one.
-int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry);
+int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
+                             bool all_disks);
 
 // The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
 // After api_departure_begin(), the caller compares and writes the machine's record.
@@ -188,7 +189,7 @@ api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
 api_method api_image_list, api_image_copies, api_image_spread, api_image_import, api_image_remove,
     api_image_peers;
 api_method api_operation_list, api_operation_show, api_operation_cancel;
-api_method api_disk_list, api_disk_remove, api_disk_prune;
+api_method api_disk_list, api_disk_remove, api_disk_prune, api_disk_outdate;
 api_method api_vm_snapshot_verify, api_vm_disk_locate;
 api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;

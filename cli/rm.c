@@ -27,7 +27,10 @@ static const struct option_spec options[] = {
                 "don't ask before snapshots are deleted, or disks that may be the only copy",
                 .letter = 'y'),
     FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
-                "keep the disks that were made from images, too", .scope = OPTION_IN_CLUSTER),
+                "keep the disks that ferry has made, too", .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION("all-disks", struct vm_options, all_disks,
+                "also delete its detached disks and diverged copies, if ferry has made them",
+                .scope = OPTION_IN_CLUSTER),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
@@ -48,6 +51,22 @@ static bool rm_is_surprising(const struct inventory_disk *disk)
            disk->state == DISK_STATE_SHARED;
 }
 
+static int rm_ask(struct error *err)
+{
+    char line[16] = "";
+    fprintf(stderr, "Continue? [y/N] ");
+    return fgets(line, sizeof(line), stdin) && (line[0] == 'y' || line[0] == 'Y')
+               ? 0
+               : error_set(err, ECANCELED, "nothing was deleted");
+}
+
+static void rm_print_snapshots(const char *machine, const json_t *names)
+{
+    for (size_t i = 0; i < json_array_size(names); i++)
+        fprintf(stderr, "%s: deleting the snapshot %s\n", machine,
+                output_text(json_array_get(names, i)));
+}
+
 static void rm_print_plan(const struct inventory_machine *machine)
 {
     char size[32];
@@ -66,9 +85,7 @@ static void rm_print_plan(const struct inventory_machine *machine)
                     units_format_size(disk_stamp_read(disk->path).size, size, sizeof(size)),
                     disk_state_names[disk->state]);
     }
-    for (size_t i = 0; i < json_array_size(machine->snapshots); i++)
-        fprintf(stderr, "%s: deleting the snapshot %s\n", machine->name,
-                output_text(json_array_get(machine->snapshots, i)));
+    rm_print_snapshots(machine->name, machine->snapshots);
 }
 
 static int rm_refuse(const char *name, const struct inventory_disk *disk, struct error *err)
@@ -91,7 +108,6 @@ static int rm_confirm(const struct rm_options *o, const char *name, struct error
     auto_inventory struct inventory inventory = {0};
     const struct inventory_disk *surprise = NULL;
     bool has_disks = false, has_current = false;
-    char line[16] = "";
     int r = saved_machine_inventory(o->vm.common.runtime_dir, name, INVENTORY_EVERYTHING,
                                     &inventory, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
@@ -123,10 +139,7 @@ static int rm_confirm(const struct rm_options *o, const char *name, struct error
         rm_print_plan(machine);
     if (!can_ask || (!surprise && !json_array_size(machine->snapshots)))
         return 0;
-    fprintf(stderr, "Continue? [y/N] ");
-    return fgets(line, sizeof(line), stdin) && (line[0] == 'y' || line[0] == 'Y')
-               ? 0
-               : error_set(err, ECANCELED, "nothing was deleted");
+    return rm_ask(err);
 }
 
 static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
@@ -143,6 +156,19 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     return r;
 }
 
+// A machine can be deleted while its host is lost, so it is no error if the snapshots can't be
+// listed.
+static int rm_confirm_in_cluster(const struct rm_options *o, const char *name, struct error *err)
+{
+    json_auto_t *list = NULL;
+    if (!o->yes && isatty(STDIN_FILENO))
+        daemon_call(&o->vm.common, "vm.snapshot.list", json_pack("{s:s}", "name", name), &list,
+                    &(struct error){0});
+    const json_t *names = json_object_get(list, "names");
+    rm_print_snapshots(name, names);
+    return json_array_size(names) ? rm_ask(err) : 0;
+}
+
 static int rm_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct rm_options *o = opaque;
@@ -152,6 +178,8 @@ static int rm_in_cluster(const char *name, void *opaque, struct error *err)
                                    &machine, err);
     if (!r && strcmp(output_text_of(machine, "desired"), "running") == 0)
         r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    if (!r)
+        r = rm_confirm_in_cluster(o, name, err);
     return r ? r : vm_change_and_print(&o->vm, name, "vm.delete", "deleted", err);
 }
 
@@ -239,10 +267,10 @@ const struct subcommand vm_delete = {
     .name = "vm delete",
     .arguments = "NAME...",
     .summary = "stops and deletes machines, and their own disks",
-    .details =
-        "A machine's own disk is the one that `ferry vm create --image` has made. Disks that "
-        "you gave to\n"
-        "the machine stay.",
+    .details = "A machine's own disks are those from --image and --disk POOL:SIZE. Its snapshots "
+               "are deleted, too.\n"
+               "Disks that you have named, detached disks and diverged copies stay (ferry disk ls "
+               "--cluster).",
     .options = options,
     OPTION_VALUES(struct rm_options),
     .machines = &rm_machines,

@@ -182,9 +182,7 @@ static int enter_sandbox(struct process *p, struct error *err)
 // Opens what a machine from another host may use of this one.
 static int open_granted(struct process *p, struct error *err)
 {
-    return p->request->own_images
-               ? machine_files_open_unlocked(&p->files, p->config, false, err)
-               : arrival_open_files(&p->request->arrival, p->config, &p->files, err);
+    return arrival_open_files(&p->arrival, p->config, p->request->own_images, &p->files, err);
 }
 
 static int start_keeper(struct process *p, unsigned new_disks, struct error *err)
@@ -196,7 +194,7 @@ static int start_keeper(struct process *p, unsigned new_disks, struct error *err
                                      .new_description = p->saving.is_new && !request->again,
                                      .new_files = request->incoming != NULL,
                                      .is_next = p->saving.is_next,
-                                     .arrival = request->incoming ? &request->arrival : NULL,
+                                     .arrival = request->incoming ? &p->arrival : NULL,
                                      .restarts = (request->save || request->incoming) &&
                                                  p->saving.migration_fd >= 0 &&
                                                  !request->foreground && !request->offline,
@@ -241,7 +239,8 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
 static int create_incoming(struct process *p, struct error *err)
 {
     struct migration_target *target = p->request->incoming;
-    const struct arrival *arrival = &p->request->arrival;
+    struct arrival *arrival = &p->arrival;
+    *arrival = p->request->arrival;
     int r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
     if (r)
         return r;

@@ -31,9 +31,10 @@ struct process {
     uv_async_t ended;
     int log_fd;
     struct machine_saving saving;
-    int keeper;       // -1 for none (host/machines/keeper.h)
-    int control_fd;   // the machine's socket, until `control` listens at it
-    int machine_lock; // of a machine of a cluster (vmm/machine_lock.h), or -1
+    struct arrival arrival; // that of the request, once the new disks are created
+    int keeper;             // -1 for none (host/machines/keeper.h)
+    int control_fd;         // the machine's socket, until `control` listens at it
+    int machine_lock;       // of a machine of a cluster (vmm/machine_lock.h), or -1
     // Of a machine of a cluster: its control socket, or -1. Its host's agent reaches it by this
     // descriptor if the socket's path is gone (cluster/agent/process_search.h).
     int way_in;

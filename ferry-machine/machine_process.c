@@ -133,7 +133,9 @@ static int on_incoming_starting(void *opaque, struct error *err)
     struct process *p = opaque;
     p->is_undecided = p->request->lease != NULL;
     keeper_tell(p->keeper, p->is_undecided ? KEEPER_UNDECIDED : KEEPER_STARTING);
-    int r = p->saving.is_next ? keeper_await_answer(p->keeper, err) : 0;
+    int r = p->saving.is_next || (p->is_undecided && arrival_replaces_disks(&p->arrival))
+                ? keeper_await_answer(p->keeper, err)
+                : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
     return r || !p->saving.is_arriving ? r : machine_saving_record(&p->saving, SAVED_MIGRATED, err);
 }

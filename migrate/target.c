@@ -391,10 +391,11 @@ static void load_on_main(void *opaque)
     byte_reader_init(&r, call->state->data + 5, call->state->length - 5);
     call->result = machine_state_load(t->machine, &r, &t->gap, call->err);
     // After LOADED the arbiter can give the machine to this side, whatever happens here.
-    if (call->result == 0 && t->arbiter.present)
-        call->result = machine_disks_complete(t->machine, target_new_disks(t), call->err);
     if (call->result == 0 && t->arbiter.present && t->listener.starting)
         call->result = t->listener.starting(t->listener.opaque, call->err);
+    // The listener renames the new disks, which changes their stamps.
+    if (call->result == 0 && t->arbiter.present)
+        call->result = machine_disks_complete(t->machine, target_new_disks(t), call->err);
 }
 
 static void acquire_on_main(void *opaque)

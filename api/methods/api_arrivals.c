@@ -235,7 +235,7 @@ static int arrival_fill_repetition(struct api_call *call, const struct machine_e
         if (!arrival_is_replaced(entry, call->changed->migrate_revision))
             return error_refuse(&call->err, "exists", EEXIST,
                                 "it has a later offer there (`ferry vm delete` there removes it)");
-        change_add_tombstone(change, entry, false);
+        change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
         return 0;
     }
     call->result = json_pack("{s:s}", "ticket", entry->machine.ticket);
@@ -380,7 +380,7 @@ int api_arrival_withdraw(struct api_call *call, struct change *change)
                          entry->machine.name);
     if (entry->tombstone.mod)
         return 1;
-    change_add_tombstone(change, entry, false);
+    change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
     return 0;
 }
 

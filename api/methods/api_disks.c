@@ -1,5 +1,5 @@
-// disk.list, remove and prune. Each host answers for the disks that it reaches. This file tells its
-// worker what the records say (cluster/worker/cluster_inventory.h).
+// disk.list, remove, prune and outdate. Each host answers for the disks that it reaches. This file
+// tells its worker what the records say (cluster/worker/cluster_inventory.h).
 #include <string.h>
 
 #include "api/ask_worker.h"
@@ -131,12 +131,18 @@ int api_disk_prune(struct api_call *call)
     return api_disks_call(call, "prune");
 }
 
+int api_disk_outdate(struct api_call *call)
+{
+    return api_disks_call(call, "outdate");
+}
+
 // ---- for vm.delete ----
 
-int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry)
+int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
+                             bool all_disks)
 {
     struct record_view own;
-    if (!tombstone_deletes_disk_of(entry, &entry->machine))
+    if (!all_disks && !tombstone_deletes_disk_of(entry, &entry->machine))
         return 0;
     int r = api_all_begin(call, &own);
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {

@@ -433,16 +433,24 @@ int api_vm_delete(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);
     bool keeps_disks = json_is_true(json_object_get(call->params, "keep_disks"));
+    bool all_disks = json_is_true(json_object_get(call->params, "all_disks"));
     if (!entry)
         return -call->err.code;
+    if (keeps_disks && all_disks)
+        return error_set(&call->err, EINVAL, "say either --keep-disks or --all-disks");
     if (call->caller->tenant[0] && keeps_disks)
         return error_set(&call->err, EPERM,
                          "a tenant can't keep the disk of a deleted machine, because no limit "
                          "would count it");
     if (entry->tombstone.mod)
         return 1;
-    change_add_tombstone(change, entry, keeps_disks);
-    return keeps_disks ? 0 : api_disks_check_deletion(call, entry);
+    // No limit would count a tenant's detached disks either.
+    all_disks |= call->caller->tenant[0] != 0;
+    change_add_tombstone(change, entry,
+                         keeps_disks ? DELETE_NO_DISKS
+                         : all_disks ? DELETE_ALL_DISKS
+                                     : DELETE_NEXT_DISKS);
+    return keeps_disks ? 0 : api_disks_check_deletion(call, entry, all_disks);
 }
 
 static int api_vm_check_restore(struct api_call *call, const char *snapshot, const char *file)

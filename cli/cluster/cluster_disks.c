@@ -122,21 +122,45 @@ int cluster_disks_inspect(const struct subcommand *command, const struct common_
     return status;
 }
 
-static int cluster_disks_remove_one(const struct common_options *common,
-                                    const struct cluster_disks *all, const char *reference,
-                                    struct error *err)
+// Calls a method for the one file that `reference` means.
+static int cluster_disks_call(const struct common_options *common, const struct cluster_disks *all,
+                              const char *reference, const char *method, json_t **result,
+                              struct error *err)
 {
-    json_auto_t *found = cluster_disks_find(all, reference, err), *result = NULL;
+    json_auto_t *found = cluster_disks_find(all, reference, err);
     const json_t *disk = json_array_get(found, 0);
     if (!disk)
         return -err->code;
     if (json_array_size(found) > 1)
         return error_set(err, EINVAL, "'%s' means %zu files: say --host, and name the path",
                          reference, json_array_size(found));
-    int r = daemon_call_for(common, CALL_MS, "disk.remove",
-                            json_pack("{s:s, s:s}", "host", json_field_text(disk, "host"), "path",
-                                      json_field_text(disk, "path")),
-                            &result, err);
+    return daemon_call_for(common, CALL_MS, method,
+                           json_pack("{s:s, s:s}", "host", json_field_text(disk, "host"), "path",
+                                     json_field_text(disk, "path")),
+                           result, err);
+}
+
+int cluster_disks_outdate(const struct subcommand *command, const struct common_options *common,
+                          const char *host, struct error *err)
+{
+    if (!host)
+        return options_usage_error(command, "say with --host which copy is old");
+    auto_cluster_disks struct cluster_disks all;
+    int r = cluster_disks_read(common, host, &all, err);
+    cluster_disks_report(command, &all);
+    if (!r)
+        r = cluster_disks_call(common, &all, common->arguments[0], "disk.outdate", NULL, err);
+    if (!r)
+        output_name(common->arguments[0], "old", common->format);
+    return r;
+}
+
+static int cluster_disks_remove_one(const struct common_options *common,
+                                    const struct cluster_disks *all, const char *reference,
+                                    struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = cluster_disks_call(common, all, reference, "disk.remove", &result, err);
     if (r)
         return r;
     bool is_deleted = json_is_true(json_object_get(result, "deleted"));

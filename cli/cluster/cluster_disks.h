@@ -25,6 +25,8 @@ int cluster_disks_inspect(const struct subcommand *command, const struct common_
                           const char *host, struct error *err);
 int cluster_disks_remove(const struct subcommand *command, const struct common_options *common,
                          const char *host, struct error *err);
+int cluster_disks_outdate(const struct subcommand *command, const struct common_options *common,
+                          const char *host, struct error *err);
 int cluster_disks_prune(const struct subcommand *command, const struct common_options *common,
                         const char *only, bool old, struct error *err);
 // Returns a new array of all problems, each with "name" and "problem", or NULL with a message.

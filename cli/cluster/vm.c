@@ -213,6 +213,8 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
     json_t *params = json_pack("{s:s}", "name", name);
     if (o->any_disks)
         json_object_set_new(params, "force", json_true());
+    if (o->all_disks)
+        json_object_set_new(params, "all_disks", json_true());
     if (o->keep_disks)
         json_object_set_new(params, "keep_disks", json_true());
     int r = daemon_call(&o->common, method, params, NULL, err);

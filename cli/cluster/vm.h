@@ -10,7 +10,7 @@
 struct vm_options {
     struct common_options common;
     const char *host;
-    bool wait, cancel, all, keep_disks, force, offline, yes;
+    bool wait, cancel, all, keep_disks, all_disks, force, offline, yes;
     bool any_disks;   // a start uses the disks that it finds
     bool shows;       // vm_await_state() shows what the machine waits for
     bool or_paused;   // it takes a paused machine for one that runs

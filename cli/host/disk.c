@@ -246,6 +246,9 @@ static const struct subcommand disk_prune = {
 
 static int disk_outdate_run(const struct subcommand *command, void *values, struct error *err)
 {
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_outdate(command, values, o->host, err);
     const struct common_options *common = values;
     char name[INVENTORY_NAME_SIZE];
     auto_inventory struct inventory inventory = {0};
@@ -266,7 +269,7 @@ static const struct subcommand disk_outdate = {
     .arguments = "DISK",
     .summary = "declares that a diverged copy is old, so that its machine may overwrite it",
     .details = "What was changed in this copy is lost when the machine comes back to this host.",
-    .options = options_here,
+    .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_outdate_run,
 };

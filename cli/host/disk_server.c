@@ -150,11 +150,12 @@ static void serve_nbd(struct client *c)
 // ---- the directory as a storage pool ----
 
 // The machine has ended, but perhaps its last connection is about to end.
-static int may_remove(const char *path, const struct uuid *machine, struct error *err)
+static int may_remove(const struct pool_removal *removal, const char *path, struct error *err)
 {
     uint64_t end = in_seconds(REQUEST_LIMIT_S);
     int r;
-    while ((r = volumes_may_remove(path, machine, err)) == -EAGAIN && clock_monotonic_ns() < end)
+    while ((r = volumes_may_remove(path, &removal->machine, err)) == -EAGAIN &&
+           clock_monotonic_ns() < end)
         clock_sleep_ns(LOCK_CHECK_MS * NSEC_PER_MSEC);
     return r;
 }
@@ -162,12 +163,13 @@ static int may_remove(const char *path, const struct uuid *machine, struct error
 static int disk_server_manage(const struct disk_right_request *q, struct error *err)
 {
     const struct pool pool = {.path = "."};
+    const struct pool_removal removal = {.machine = q->uuid, .keys = q->name, .check = may_remove};
     struct pool_space space;
     if (q->action == DISK_RIGHT_CREATE)
         return pool_type_dir.create(&pool, q->name, q->most,
                                     pool_volume_is_generated(q->name) ? &q->uuid : NULL, err);
     if (q->action == DISK_RIGHT_REMOVE)
-        return pool_type_dir.remove(&pool, &q->uuid, may_remove, err);
+        return pool_type_dir.remove(&pool, &removal, err);
     int r = pool_type_dir.space(&pool, &space, err);
     if (r == 0)
         snprintf(err->message, sizeof(err->message), "%llu %llu", (unsigned long long)space.size,

@@ -228,7 +228,7 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
                                       .origins = entry->machine.origins};
     bool sends_snapshots = !options.no_snapshots && start.description &&
                            (host_is_cluster(owner->migration.target) ||
-                            facts_list_local(driver->local.facts, start.description));
+                            facts_has_local_snapshots(driver->local.facts, start.description));
     int snapshots =
         sends_snapshots ? local_start_snapshot_sender(&driver->local, &start, &err) : -1;
     if ((sends_snapshots && snapshots < 0) ||

@@ -684,6 +684,8 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                "migration_id", migration->id);
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
+    if (snapshots >= 0 && client && !control_client_has_feature(client, "migrate-snapshots"))
+        r = cluster_snapshots_check_none(snapshots, KILL_TIMEOUT_MS, err);
     if (snapshots >= 0 && client)
         migration_snapshots_add(client, params, snapshots, fds, &fd_count);
     else if (snapshots >= 0)

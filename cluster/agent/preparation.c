@@ -145,7 +145,9 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
             (*disk == '/' || pool_name_length(disk))) {
             if (facts_resolve(machines->facts, disk, directory, &ignored) == 0)
                 json_array_append_new(disks, json_string(directory));
-        } else if (pool && !line[pool + 1])
+        } else if (strcmp(line, TOMBSTONE_ALL_POOLS) == 0)
+            json_object_set(removal, "pools", json_object_get(machines->facts, "pools"));
+        else if (pool && !line[pool + 1])
             json_array_append(pools, (json_t *)(uintptr_t)facts_find_pool(machines->facts, line));
         else if (facts_resolve(machines->facts, line, directory, &ignored) == 0)
             json_object_set_new(removal, "directory", json_string(directory));
@@ -171,6 +173,13 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
                      const struct machine_entry *entry, struct error *err)
 {
     json_t *removal = describe_removal(machines, entry->tombstone.files);
+    const struct disk_expectation expected = {.record = entry->tombstone.disks};
+    if (json_object_update_new(removal,
+                               json_pack("{s:s, s:o}", "keys", entry->tombstone.volumes, "expected",
+                                         disk_expectation_to_json(&expected))) != 0) {
+        json_decref(removal);
+        return error_set(err, ENOMEM, "out of memory");
+    }
     if (strncmp(entry->tombstone.reason, TOMBSTONE_DEPARTED, strlen(TOMBSTONE_DEPARTED)) == 0)
         json_object_set_new(removal, "departed", json_true());
     return preparation_remove(preparation, machines, entry->uuid, removal, err);

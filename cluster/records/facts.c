@@ -282,6 +282,19 @@ uint32_t facts_list_local(const json_t *facts, const char *description)
     return disks;
 }
 
+bool facts_has_local_snapshots(const json_t *facts, const char *description)
+{
+    json_auto_t *machine = json_loads(description, 0, NULL);
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(machine, "disks"), i, disk) {
+        if (!json_is_true(json_object_get(disk, "read_only")))
+            return facts_pool_has_copies(
+                facts_find_pool(facts, json_string_value(json_object_get(disk, "path"))));
+    }
+    return false;
+}
+
 // ---- volumes ----
 
 const json_t *facts_find_pool(const json_t *facts, const char *path)

@@ -54,6 +54,8 @@ const json_t *facts_find_pool(const json_t *facts, const char *path);
 bool facts_pool_has_copies(const json_t *pool);
 // Returns one bit for each disk of the description (JSON text, or NULL) in such a pool.
 uint32_t facts_list_local(const json_t *facts, const char *description);
+// Whether the first writable disk is one of these. The machine's snapshots lie beside that disk.
+bool facts_has_local_snapshots(const json_t *facts, const char *description);
 // Lists the volumes that must be made before the machine's start, as {pool, name, size}. `disks`
 // has one bit for each disk that the machine hasn't used yet. Returns a new array.
 json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint32_t disks);

@@ -105,7 +105,8 @@ bool departure_settle(const struct machine_entry *entry, enum handover_decision 
     if (decision == HANDOVER_UNKNOWN)
         return false;
     if (decision == HANDOVER_TO_TARGET) {
-        struct tombstone_record *tombstone = change_add_tombstone(change, entry, false);
+        struct tombstone_record *tombstone =
+            change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
         snprintf(tombstone->reason, sizeof(tombstone->reason), TOMBSTONE_DEPARTED "'%s'",
                  migration->target);
         return true;

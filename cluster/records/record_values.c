@@ -288,6 +288,7 @@ static const struct field tombstone_fields[] = {
     FIELD("tenant", tombstone_record, tenant, FIELD_TEXT, true),
     FIELD("reason", tombstone_record, reason, FIELD_TEXT, true),
     FIELD("files", tombstone_record, files, FIELD_TEXT, true),
+    FIELD("volumes", tombstone_record, volumes, FIELD_TEXT, true),
     {0},
 };
 
@@ -524,6 +525,13 @@ static char **owned_text(const struct owned *owned, const void *value)
     return (char **)((char *)value + owned->offset);
 }
 
+static struct disk_record *disks_of(enum record_kind kind, union record_value *value)
+{
+    return kind == RECORD_OWNER       ? &value->owner.disks
+           : kind == RECORD_TOMBSTONE ? &value->tombstone.disks
+                                      : NULL;
+}
+
 static struct cleanup_hosts *pending_cleanup_of(enum record_kind kind, union record_value *value)
 {
     return kind == RECORD_OWNER       ? &value->owner.pending_cleanup
@@ -575,8 +583,9 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
     if (kind == RECORD_OWNER && value->owner.migration.stage != MIGRATION_NONE)
         r = json_object_set_new(object, "migration",
                                 encode_fields(migration_fields, &value->owner.migration));
-    if (!r && kind == RECORD_OWNER && !disk_record_is_empty(&value->owner.disks))
-        r = json_object_set_new(object, "disks", disk_record_to_json(&value->owner.disks));
+    const struct disk_record *disks = disks_of(kind, (union record_value *)(uintptr_t)value);
+    if (!r && disks && !disk_record_is_empty(disks))
+        r = json_object_set_new(object, "disks", disk_record_to_json(disks));
     const struct cleanup_hosts *pending_cleanup =
         pending_cleanup_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && pending_cleanup && pending_cleanup->count)
@@ -601,8 +610,8 @@ static int decode_rest(enum record_kind kind, const json_t *object, union record
     part = json_object_get(object, "migration");
     if (!r && kind == RECORD_OWNER && part)
         r = decode_fields(migration_fields, part, &value->owner.migration, err);
-    if (kind == RECORD_OWNER)
-        disk_record_from_json(&value->owner.disks, json_object_get(object, "disks"));
+    if (disks_of(kind, value))
+        disk_record_from_json(disks_of(kind, value), json_object_get(object, "disks"));
     part = json_object_get(object, "usage");
     struct usage *usage = usage_of(kind, value);
     if (!r && usage && part)

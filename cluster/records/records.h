@@ -487,8 +487,13 @@ struct tombstone_record {
     // end removes them, unless they are to stay. Each writable disk has a line with TOMBSTONE_DISK
     // before its path. If it still exists then, another machine may have it.
     char files[RECORD_FILES_SIZE];
+    // The keys of the volumes that the machine had last (struct pool_removal). Its detached volumes
+    // stay, and so do copies that have diverged from `disks`. "": all of these are removed, too.
+    char volumes[DISK_RECORD_LIMIT * sizeof("1f2e3d4c")];
+    struct disk_record disks;
 };
-#define TOMBSTONE_DISK "disk:"
+#define TOMBSTONE_DISK      "disk:"
+#define TOMBSTONE_ALL_POOLS "*" // a line that stands for "POOL:" of each pool
 
 union record_value {
     uint64_t mod; // the first field of each record

@@ -56,8 +56,24 @@ static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
     json_decref(description);
 }
 
+// Whole paths wouldn't fit into the record.
+static void tombstone_list_volumes(struct tombstone_record *tombstone, const char *text)
+{
+    json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
+    const json_t *disk;
+    size_t i, used = 0;
+    strcpy(tombstone->volumes, "none"); // no volume has this key
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        const char *key = pool_volume_key(json_field_text(disk, "path"));
+        if (key && used < sizeof(tombstone->volumes))
+            used += (size_t)snprintf(tombstone->volumes + used, sizeof(tombstone->volumes) - used,
+                                     "%s%s", used ? " " : "", key);
+    }
+}
+
 struct tombstone_record *change_add_tombstone(struct change *change,
-                                              const struct machine_entry *entry, bool keeps_disks)
+                                              const struct machine_entry *entry,
+                                              enum deleted_disks which)
 {
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_TOMBSTONE, entry->uuid, 0);
@@ -68,7 +84,15 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     snprintf(tombstone->tenant, sizeof(tombstone->tenant), "%s", entry->machine.tenant);
     // The machine may have arrived after the backup. Then no other cluster has its disks.
     bool may_have_arrived = entry->owner.restored && owner_is_arriving(&entry->owner);
-    if (!keeps_disks && !may_have_arrived) {
+    const struct machine_record *machine = &entry->machine;
+    tombstone->disks = entry->owner.disks;
+    if (which != DELETE_ALL_DISKS)
+        tombstone_list_volumes(tombstone, which == DELETE_NEXT_DISKS && machine->next
+                                              ? machine->next
+                                              : machine->description);
+    if (which != DELETE_NO_DISKS && !may_have_arrived) {
+        if (which == DELETE_ALL_DISKS)
+            strcpy(tombstone->files, TOMBSTONE_ALL_POOLS);
         find_own_files(entry->machine.description, entry->machine.ticket[0], tombstone->files);
         find_own_files(entry->machine.next, entry->machine.ticket[0], tombstone->files);
     }

@@ -6,10 +6,19 @@
 // How the reason of a tombstone begins if no user has deleted the machine: another cluster has it.
 #define TOMBSTONE_DEPARTED "it has migrated to "
 
+// Which of the disks that the cluster has made for a machine are deleted with the machine.
+enum deleted_disks {
+    DELETE_NO_DISKS,
+    DELETE_NEXT_DISKS,    // those that its next start would have had, with their old copies
+    DELETE_PRESENT_DISKS, // those that it runs with, which a migration has copied
+    DELETE_ALL_DISKS,     // also detached disks and diverged copies
+};
+
 // Adds the machine's tombstone to a change, and returns it. It names the files that the cluster has
-// made for the machine, unless `keeps_disks`, or the records are those of an offer from a backup.
+// made for the machine, unless they all stay, or the records are those of an offer from a backup.
 struct tombstone_record *change_add_tombstone(struct change *change,
-                                              const struct machine_entry *entry, bool keeps_disks);
+                                              const struct machine_entry *entry,
+                                              enum deleted_disks which);
 // Whether `user` has a disk or a base that the cluster has made for the machine `entry`, and would
 // delete with it.
 bool tombstone_deletes_disk_of(const struct machine_entry *entry,

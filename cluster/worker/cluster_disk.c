@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
+#include "base/json_fields.h"
 #include "base/text/base64.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
@@ -282,40 +283,87 @@ int cluster_disk_make(json_t *description, cluster_image_source *source, struct 
 
 // ---- after the machine's deletion ----
 
-// The other cluster has only what a migration has copied, and so no detached or diverged disk.
-static int cluster_disk_may_remove_departed(const char *path, const struct uuid *machine,
-                                            struct error *err)
+struct machine_removal {
+    struct pool_removal volumes;
+    struct disk_expectation expected;
+    bool has_departed; // no user has deleted the machine: another cluster has it
+};
+
+// Fails if the file may have data that the machine lacked, or that hasn't reached the other
+// cluster.
+static int cluster_disk_check_data(const struct machine_removal *removal, const char *path,
+                                   struct error *err)
 {
     struct disk_evidence found;
-    if (managed_disk_is_file(&(struct disk_config){.path = (char *)path})) {
-        disk_epoch_examine(path, &found);
-        bool is_copy = found.copy == DISK_COPY_INCOMPLETE || (found.copy && !found.has_changed);
-        if (found.status != DISK_EVIDENCE_UNCLAIMED && !is_copy)
-            return error_set(err, EPERM, "'%s' has data that hasn't migrated with the machine",
-                             path);
-    }
-    return volumes_may_remove(path, machine, err);
+    if ((!removal->volumes.keys[0] && !removal->has_departed) ||
+        !managed_disk_is_file(&(struct disk_config){.path = (char *)path}))
+        return 0;
+    disk_epoch_examine(path, &found);
+    const enum disk_state state = disk_evidence_judge_deleted(&found, &removal->expected);
+    const struct disk_facts facts = {
+        .state = state,
+        .relation = DISK_OLDER,
+        .is_requested = state == DISK_STATE_CURRENT &&
+                        (!removal->has_departed || found.status == DISK_EVIDENCE_UNCLAIMED)};
+    const char *refusal = disk_rules_refuse_replacement(&facts);
+    return refusal ? error_set(err, EPERM, "'%s' is not deleted: %s", path, refusal) : 0;
 }
 
+static int cluster_disk_check_removal(const struct pool_removal *volumes, const char *path,
+                                      struct error *err)
+{
+    int r = cluster_disk_check_data(volumes->opaque, path, err);
+    return r ? r : volumes_may_remove(path, &volumes->machine, err);
+}
+
+// Beside a diverged copy, there may be snapshots that the machine didn't have.
+static int cluster_disk_remove_snapshots(const struct machine_removal *removal, const json_t *disks,
+                                         struct error *err)
+{
+    bool only_old = removal->has_departed;
+    for (size_t i = 0; i < json_array_size(disks); i++) {
+        const char *path = json_string_value(json_array_get(disks, i));
+        only_old |= path && !disk_epoch_is_of_another(path, &removal->volumes.machine) &&
+                    cluster_disk_check_data(removal, path, NULL) != 0;
+    }
+    return cluster_snapshots_remove_all(disks, &removal->volumes.machine, only_old, err);
+}
+
+// A copy that stays because of its data keeps its epoch file: the removal may be repeated.
+static int cluster_disk_give_up(const struct machine_removal *removal, const json_t *disks,
+                                struct error *err)
+{
+    int r = 0;
+    for (size_t i = 0; i < json_array_size(disks); i++) {
+        const char *path = json_string_value(json_array_get(disks, i));
+        if (!path || (pool_volume_key(path) && cluster_disk_check_data(removal, path, NULL) != 0))
+            continue;
+        if (volumes_give_up(path, &removal->volumes.machine, err) != 0)
+            r = -err->code;
+    }
+    return r;
+}
+
+// No step depends on the one before, so a file that stays keeps no other one from being removed.
 int cluster_disk_remove(json_t *made, struct error *err)
 {
-    struct uuid uuid;
-    const char *machine = json_string_value(json_object_get(made, "uuid"));
-    const char *directory = json_string_value(json_object_get(made, "directory"));
-    if (!machine || uuid_parse(machine, &uuid))
-        return error_set(err, EINVAL, "'%s' is not a UUID", machine ? machine : "");
-    struct disk_expectation expected;
-    disk_expectation_from_json(&expected, json_object_get(made, "expected"));
-    pool_may_remove *may_remove = json_is_true(json_object_get(made, "departed"))
-                                      ? cluster_disk_may_remove_departed
-                                      : volumes_may_remove;
-    int r = cluster_snapshots_remove_all(json_object_get(made, "disks"), &uuid, err);
-    if (!r && directory)
-        r = pool_remove_directory(directory, &uuid, may_remove, err);
-    if (!r)
-        r = volumes_remove(json_object_get(made, "pools"), &uuid, may_remove, err);
-    if (!r)
-        r = volumes_remove_leftovers(json_object_get(made, "copies"), &expected, err);
-    // whatever can't be removed
-    return volumes_give_up(json_object_get(made, "disks"), &uuid, err) ? -err->code : r;
+    const char *machine = json_field_text(made, "uuid"),
+               *directory = json_field_text(made, "directory");
+    const json_t *disks = json_object_get(made, "disks");
+    struct machine_removal removal = {.volumes = {.keys = json_field_text(made, "keys"),
+                                                  .check = cluster_disk_check_removal,
+                                                  .opaque = &removal},
+                                      .has_departed =
+                                          json_is_true(json_object_get(made, "departed"))};
+    if (uuid_parse(machine, &removal.volumes.machine))
+        return error_set(err, EINVAL, "'%s' is not a UUID", machine);
+    disk_expectation_from_json(&removal.expected, json_object_get(made, "expected"));
+    removal.expected.machine = removal.volumes.machine;
+    int failed = cluster_disk_remove_snapshots(&removal, disks, err);
+    if (directory[0])
+        failed |= pool_remove_directory(directory, &removal.volumes, err);
+    failed |= volumes_remove(json_object_get(made, "pools"), &removal.volumes, err);
+    failed |= volumes_remove_leftovers(json_object_get(made, "copies"), &removal.expected, err);
+    failed |= cluster_disk_give_up(&removal, disks, err);
+    return failed ? -err->code : 0;
 }

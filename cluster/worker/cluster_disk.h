@@ -25,6 +25,7 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
 // only completes a disk. Returns 0 or -errno with a message.
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
 // `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
-// right to "disks", and those "copies" that are leftovers by what is "expected". With "departed",
-// only files that a migration has copied are removed. Returns 0 or -errno with a message.
+// right to "disks", and those "copies" that are leftovers by what is "expected". With "keys"
+// (struct pool_removal), other volumes and diverged copies stay. With "departed", only what a
+// migration has copied is removed. Returns 0 or -errno with a message.
 int cluster_disk_remove(json_t *made, struct error *err);

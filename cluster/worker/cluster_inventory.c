@@ -9,16 +9,18 @@
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
+#include "cluster/worker/cluster_snapshots.h"
 #include "devices/block/block_incomplete.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/pools.h"
+#include "host/snapshots/snapshot_transfer.h"
 
 struct survey {
     const json_t *request, *machines;
     // By inode, because machines can have several names for a file. Each has "path", "file",
     // "local" and "uses" as in the request. If a pool has marks for it: "marked", and perhaps
-    // "made_for".
+    // "made_for". A directory of "snapshots" is listed like a file.
     json_t *files;
     json_t *problems; // of pools
 };
@@ -35,7 +37,8 @@ struct finding {
     struct disk_facts facts;
     struct stat status;
     bool is_missing;
-    bool is_copy; // of the disk in `use`, which another host holds
+    bool is_copy;       // of the disk in `use`, which another host holds
+    bool has_snapshots; // the file is their directory
 };
 
 static bool survey_flag(const json_t *object, const char *name)
@@ -59,14 +62,20 @@ static json_t *survey_add(struct survey *survey, const char *path, const char *f
     return json_object_get(survey->files, key);
 }
 
-// If `name` is an epoch file or a mark, adds the disk that it belongs to. `folder` is "" or ends
-// with '/'.
+// If `name` is an epoch file or a mark, adds the disk that it belongs to. Also adds directories of
+// snapshots. `folder` is "" or ends with '/'.
 static void survey_add_marked(struct survey *survey, const json_t *pool, const char *folder,
                               const char *name)
 {
     char path[PATH_MAX], file[PATH_MAX];
     const char *end = strrchr(name, '.'), *made_for = NULL;
-    if (*folder && strncmp(name, POOL_DIRECTORY_MARK, strlen(POOL_DIRECTORY_MARK)) == 0) {
+    const bool has_snapshots =
+        end && strncmp(end, CLUSTER_SNAPSHOTS_MARK, strlen(CLUSTER_SNAPSHOTS_MARK)) == 0 &&
+        uuid_parse(end + strlen(CLUSTER_SNAPSHOTS_MARK), &(struct uuid){0}) == 0;
+    if (has_snapshots) {
+        made_for = end + strlen(CLUSTER_SNAPSHOTS_MARK);
+        end += strlen(end);
+    } else if (*folder && strncmp(name, POOL_DIRECTORY_MARK, strlen(POOL_DIRECTORY_MARK)) == 0) {
         made_for = name + strlen(POOL_DIRECTORY_MARK);
         name = "disk";
         end = name + strlen(name);
@@ -81,6 +90,7 @@ static void survey_add_marked(struct survey *survey, const json_t *pool, const c
         return;
     json_t *entry = survey_add(survey, path, file, !survey_flag(pool, "shared"));
     json_object_set_new(entry, "marked", json_true());
+    json_object_set_new(entry, "snapshots", json_boolean(has_snapshots));
     if (made_for)
         json_object_set_new(entry, "made_for", json_string(made_for));
 }
@@ -162,12 +172,25 @@ static bool survey_is_elsewhere(const struct survey *survey, const json_t *use)
            json_field_text(expected, "holder")[0];
 }
 
+// Whether the file's machine needs it although no description names it: the machine's present
+// snapshots, or a copy that is arriving.
+static bool finding_is_in_use(const struct finding *f)
+{
+    const bool is_busy = survey_flag(f->machine, "busy");
+    if (f->has_snapshots)
+        return f->machine &&
+               (is_busy || survey_flag(f->machine, "home") || !survey_flag(f->entry, "local"));
+    return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
+}
+
 // Returns the names of the machines that need the file, as a new array.
 static json_t *finding_list_users(const struct finding *f, const struct survey *survey)
 {
     json_t *users = json_array();
     const json_t *use;
     size_t i;
+    if (finding_is_in_use(f))
+        json_array_append(users, json_object_get(f->machine, "name"));
     json_array_foreach (json_object_get(f->entry, "uses"), i, use) {
         const json_t *machine = survey_machine_of(survey, use);
         if ((!survey_is_elsewhere(survey, use) || survey_flag(machine, "busy")) &&
@@ -184,10 +207,27 @@ static enum disk_state finding_state_of_stray(const struct finding *f)
     if (evidence->copy == DISK_COPY_INCOMPLETE && f->machine)
         return DISK_STATE_INCOMPLETE;
     if (evidence->copy == DISK_COPY_OLD)
-        return evidence->has_changed ? DISK_STATE_DIVERGED : DISK_STATE_OLD;
+        return disk_rules_state_of_copy(evidence->change);
     bool is_detached = evidence->status == DISK_EVIDENCE_UNCLAIMED ||
                        (evidence->status == DISK_EVIDENCE_CLAIMED && f->machine && !evidence->copy);
     return is_detached ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+}
+
+static struct snapshot_home finding_snapshot_home(const struct finding *f)
+{
+    return (struct snapshot_home){.machine = f->file, .directory = f->file};
+}
+
+static void finding_judge_snapshots(struct finding *f)
+{
+    const struct snapshot_home home = finding_snapshot_home(f);
+    f->is_missing = lstat(f->file, &f->status) != 0 || !S_ISDIR(f->status.st_mode);
+    f->is_copy = f->machine && !finding_is_in_use(f);
+    f->facts.made_by_ferry = true;
+    f->facts.state = finding_is_in_use(f)                    ? DISK_STATE_CURRENT
+                     : f->expected.is_restored               ? DISK_STATE_UNKNOWN
+                     : snapshot_transfer_has_sent_all(&home) ? DISK_STATE_OLD
+                                                             : DISK_STATE_DETACHED;
 }
 
 // Volumes on servers and in volume groups can't be examined without their programs.
@@ -201,7 +241,9 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
                         int *lock, struct error *err)
 {
     char data[PATH_MAX];
-    *f = (struct finding){.entry = entry, .file = json_field_text(entry, "file")};
+    *f = (struct finding){.entry = entry,
+                          .file = json_field_text(entry, "file"),
+                          .has_snapshots = survey_flag(entry, "snapshots")};
     if (finding_is_file(f)) {
         if (!lock)
             disk_epoch_examine(f->file, &f->evidence);
@@ -211,20 +253,24 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
     }
     finding_choose_machine(f, survey);
     f->is_copy = survey_is_elsewhere(survey, f->use);
-    if (f->is_copy)
+    if (f->has_snapshots)
+        finding_judge_snapshots(f);
+    else if (f->is_copy)
         f->facts = disk_evidence_judge_copy(&f->evidence, &f->expected,
                                             (unsigned)json_field_number(f->use, "number"));
     else
         f->facts.state = f->use ? DISK_STATE_CURRENT : finding_state_of_stray(f);
     json_auto_t *users = finding_list_users(f, survey);
     f->facts.is_needed = !users || json_array_size(users);
-    f->facts.made_by_ferry |=
-        f->evidence.label.made_by_ferry || pool_was_made_for(f->file, &f->machine_uuid);
+    f->facts.made_by_ferry |= disk_evidence_is_made_by_ferry(&f->evidence) ||
+                              pool_was_made_for(f->file, &f->machine_uuid);
     return 0;
 }
 
 static bool finding_is_listed(const struct finding *f)
 {
+    if (f->has_snapshots && f->facts.state == DISK_STATE_CURRENT)
+        return false; // `ferry snapshot ls` has them
     if (f->use && survey_flag(f->machine, "home"))
         return !f->is_missing || !survey_flag(f->use, "new");
     return !f->is_missing && (f->is_copy || survey_flag(f->entry, "marked"));
@@ -256,12 +302,37 @@ static void finding_check(const struct finding *f, struct error *problem)
 {
     if (f->facts.state == DISK_STATE_CURRENT)
         finding_check_current(f, problem);
+    else if (f->has_snapshots && f->machine && f->facts.state == DISK_STATE_DETACHED)
+        error_set(problem, ESTALE,
+                  "snapshots have stayed behind: the machine has them again when it returns to "
+                  "this host");
+    else if (f->facts.state == DISK_STATE_UNKNOWN && f->evidence.change == DISK_TOUCHED)
+        error_set(
+            problem, ESTALE,
+            "the copy was touched after its migration, and may have changed: remove or outdate it");
     else if (f->facts.state == DISK_STATE_DIVERGED)
         error_set(problem, ESTALE, "the copy may have data that the machine's disk lacks");
     else if (f->facts.state == DISK_STATE_UNKNOWN)
         error_set(problem, ESTALE, "the cluster's records don't explain the file");
     else if (f->facts.state == DISK_STATE_INCOMPLETE && !f->facts.is_needed)
         error_set(problem, ESTALE, "a migration has left the copy incomplete");
+}
+
+// Adds the names and the size of the snapshots to the description of their directory.
+static void finding_describe_snapshots(const struct finding *f, json_t *object)
+{
+    const struct snapshot_home home = finding_snapshot_home(f);
+    struct error ignored = {0};
+    json_auto_t *list = snapshot_list(&home, &ignored);
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < json_array_size(list); i++)
+        bytes += json_field_number(json_array_get(list, i), "bytes");
+    json_object_set_new(object, "snapshots", snapshot_list_names(&home, &ignored));
+    json_object_set_new(object, "size_bytes", json_integer((json_int_t)bytes));
+    json_object_set_new(object, "stored_bytes", json_integer((json_int_t)bytes));
+    if (f->machine)
+        json_object_set_new(object, "name",
+                            json_sprintf("%s/snapshots", json_field_text(f->machine, "name")));
 }
 
 static json_t *finding_describe(const struct finding *f, const struct survey *survey)
@@ -273,7 +344,7 @@ static json_t *finding_describe(const struct finding *f, const struct survey *su
     char uuid[UUID_TEXT_SIZE];
     struct error problem = {0};
     finding_check(f, &problem);
-    return json_from_fields((struct json_field[]){
+    json_t *object = json_from_fields((struct json_field[]){
         {"name", is_attached ? json_sprintf("%s/disk%u", machine,
                                             (unsigned)json_field_number(f->use, "number"))
                              : json_string(path)},
@@ -291,10 +362,15 @@ static json_t *finding_describe(const struct finding *f, const struct survey *su
         {"size_bytes", json_integer(f->status.st_size)},
         {"stored_bytes", json_integer(f->status.st_blocks * 512)},
         {"used_by", finding_list_users(f, survey)},
-        {"moved_to", json_string(f->is_copy && is_attached ? f->expected.holder : "")},
+        {"moved_to",
+         json_string(f->is_copy && f->facts.state != DISK_STATE_DETACHED ? f->expected.holder
+                                                                         : "")},
         {"problem", json_string(problem.message)},
         {0},
     });
+    if (f->has_snapshots)
+        finding_describe_snapshots(f, object);
+    return object;
 }
 
 static int survey_list(const struct survey *survey, json_t **result, struct error *err)
@@ -313,51 +389,114 @@ static int survey_list(const struct survey *survey, json_t **result, struct erro
     return 0;
 }
 
-// ---- remove, prune ----
+// ---- remove, outdate, prune ----
 
-static int survey_remove_file(const struct survey *survey, const json_t *entry, json_t **result,
+static int finding_delete(const struct finding *f, struct error *err)
+{
+    return f->has_snapshots
+               ? cluster_snapshots_remove_directory(f->file, f->facts.state == DISK_STATE_OLD, err)
+               : pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);
+}
+
+// Finds and locks the file that the request names. Fails if a machine needs the file.
+static int survey_find_unused(const struct survey *survey, struct finding *f, int *lock,
                               struct error *err)
 {
-    struct finding f;
-    auto_close int lock = -1;
-    int r = finding_make(&f, survey, entry, &lock, err);
+    const char *key, *path = json_field_text(survey->request, "path");
+    json_t *each, *entry = NULL;
+    json_object_foreach (survey->files, key, each) {
+        if (strcmp(json_field_text(each, "path"), path) == 0)
+            entry = each;
+    }
+    int r = entry ? finding_make(f, survey, entry, lock, err) : 0;
     if (r)
         return r;
-    json_auto_t *users = finding_list_users(&f, survey);
-    if (json_array_size(users))
+    if (!entry || (f->has_snapshots && f->is_missing))
+        return error_set(err, ENOENT, "this host has no disk '%s' (ferry disk ls --cluster)", path);
+    json_auto_t *users = finding_list_users(f, survey);
+    if (f->facts.is_needed)
         return error_set(err, EBUSY, "'%s' needs '%s': remove the disk from that machine first",
-                         json_string_value(json_array_get(users, 0)),
-                         json_field_text(entry, "path"));
-    if (f.machine && f.evidence.epoch > json_field_number(f.machine, "epoch") + 1)
-        return error_set(err, EAGAIN, "'%s' has just been used: check it again",
-                         json_field_text(entry, "path"));
+                         json_array_size(users) ? json_string_value(json_array_get(users, 0)) : "?",
+                         path);
+    if (f->machine && f->evidence.epoch > json_field_number(f->machine, "epoch") + 1)
+        return error_set(err, EAGAIN, "'%s' has just been used: check it again", path);
+    return 0;
+}
+
+static int survey_remove(const struct survey *survey, json_t **result, struct error *err)
+{
+    struct finding f = {0};
+    auto_close int lock = -1;
+    int r = survey_find_unused(survey, &f, &lock, err);
+    if (r)
+        return r;
     const bool deletes = f.facts.made_by_ferry;
     f.facts.is_requested = f.facts.made_by_ferry = true;
-    r = deletes ? pool_delete_volume(f.file, &f.machine_uuid, &f.facts, err)
-                : disk_files_check_deletion(f.file, &f.facts, err);
+    r = deletes ? finding_delete(&f, err) : disk_files_check_deletion(f.file, &f.facts, err);
     if (!r && !deletes) // a user's file is only forgotten
         r = disk_files_delete_side_file(f.file, ".epoch", err);
     *result = r ? NULL : json_pack("{s:b}", "deleted", deletes);
     return r;
 }
 
-static int survey_remove(const struct survey *survey, json_t **result, struct error *err)
+// Gives the file the mark and the label that a migration would have left just now.
+static int survey_outdate(const struct survey *survey, json_t **result, struct error *err)
 {
-    const char *key, *path = json_field_text(survey->request, "path");
-    json_t *entry;
-    json_object_foreach (survey->files, key, entry) {
-        if (strcmp(json_field_text(entry, "path"), path) == 0)
-            return survey_remove_file(survey, entry, result, err);
-    }
-    return error_set(err, ENOENT, "this host has no disk '%s' (ferry disk ls --cluster)", path);
+    struct finding f = {0};
+    auto_close int lock = -1;
+    int r = survey_find_unused(survey, &f, &lock, err);
+    if (r)
+        return r;
+    const struct recorded_disk *disk =
+        disk_record_find(&f.expected.record, (unsigned)json_field_number(f.use, "number"));
+    const char *path = json_field_text(f.entry, "path");
+    if (!f.use || !f.is_copy || f.facts.state == DISK_STATE_DETACHED ||
+        f.facts.state == DISK_STATE_INCOMPLETE)
+        return error_set(err, EINVAL,
+                         "'%s' is no copy of a disk that another host has: its state is '%s'", path,
+                         disk_state_names[f.facts.state]);
+    if (!disk || f.expected.is_restored || !survey_flag(f.machine, "alive"))
+        return error_set(err, EBUSY,
+                         "nothing proves that host '%s' has a newer copy of '%s': start or restart "
+                         "the machine there first",
+                         f.expected.holder, path);
+    const struct disk_label label = {
+        .uuid = disk->uuid, .branch = disk->branch, .made_by_ferry = f.facts.made_by_ferry};
+    r = managed_disk_mark(f.file, &f.machine_uuid, DISK_COPY_OLD, f.expected.record.epoch, err);
+    if (!r)
+        r = disk_epoch_write_label(f.file, &label, err);
+    *result = r ? NULL : json_object();
+    return r;
 }
 
-// "old" is the user's word that the disks of stopped machines exist. While their holder is lost, an
-// old copy may be all that is left.
+// Whether this host has a copy of one of the machine's disks that isn't known to be old. The
+// machine may then run from a backup, without its snapshots.
+static bool survey_has_doubt(const struct survey *survey, const json_t *machine)
+{
+    const char *key;
+    json_t *entry;
+    json_object_foreach (survey->files, key, entry) {
+        const json_t *uses = json_object_get(entry, "uses");
+        struct finding f;
+        if (!json_list_find(uses, "machine",
+                            json_field_text(json_object_get(machine, "expected"), "machine")))
+            continue;
+        finding_make(&f, survey, entry, NULL, NULL);
+        if (f.is_copy && !f.is_missing &&
+            (f.facts.state == DISK_STATE_DIVERGED || f.facts.state == DISK_STATE_UNKNOWN))
+            return true;
+    }
+    return false;
+}
+
+// "old" is the user's word that snapshots and the disks of stopped machines exist. While their
+// holder is lost, an old copy may be all that is left.
 static bool finding_may_be_pruned(struct finding *f, const struct survey *survey)
 {
     f->facts.is_requested = f->is_copy && f->facts.state == DISK_STATE_OLD &&
-                            survey_flag(survey->request, "old") && survey_flag(f->machine, "alive");
+                            survey_flag(survey->request, "old") &&
+                            survey_flag(f->machine, "alive") &&
+                            !(f->has_snapshots && survey_has_doubt(survey, f->machine));
     return finding_is_listed(f) && !disk_rules_refuse_deletion(&f->facts);
 }
 
@@ -373,8 +512,7 @@ static int survey_prune(const struct survey *survey, json_t **result, struct err
         finding_make(&f, survey, entry, NULL, &why); // so only candidates get locked
         if (finding_may_be_pruned(&f, survey) &&
             finding_make(&f, survey, entry, &lock, &why) == 0 &&
-            finding_may_be_pruned(&f, survey) &&
-            pool_delete_volume(f.file, &f.machine_uuid, &f.facts, &why) == 0)
+            finding_may_be_pruned(&f, survey) && finding_delete(&f, &why) == 0)
             json_array_append(deleted, json_object_get(entry, "path"));
         if (why.code)
             json_array_append_new(survey->problems, json_string(why.message));
@@ -394,7 +532,8 @@ int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
     int r = survey_collect(&survey, err);
     if (r)
         return r;
-    return strcmp(action, "remove") == 0  ? survey_remove(&survey, result, err)
-           : strcmp(action, "prune") == 0 ? survey_prune(&survey, result, err)
-                                          : survey_list(&survey, result, err);
+    return strcmp(action, "remove") == 0    ? survey_remove(&survey, result, err)
+           : strcmp(action, "outdate") == 0 ? survey_outdate(&survey, result, err)
+           : strcmp(action, "prune") == 0   ? survey_prune(&survey, result, err)
+                                            : survey_list(&survey, result, err);
 }

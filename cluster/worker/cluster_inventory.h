@@ -8,7 +8,7 @@
 
 // The worker's task "disks". `request` has:
 //
-//   action     list, remove or prune, with the parameters of that method. *result is the method's
+//   action     list, remove, outdate or prune, with that method's parameters and result
 //   pools      of the host's facts
 //   machines   by UUID: "name", "epoch", "expected" (host/disks/disk_evidence.h), and whether
 //              this host is its "home", its holder is "alive", and it is "busy" here or migrates

@@ -21,9 +21,11 @@
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/restore_check.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
+#include "migrate/snapshot_relay.h"
 #include "vmm/control/agent_client.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -33,8 +35,6 @@ enum {
 };
 
 // ---- where they are ----
-
-#define PLACE_MARK ".ferry-"
 
 struct place {
     struct snapshot_home home;
@@ -46,7 +46,7 @@ struct place {
 static int place_name(const char *disk, const struct uuid *machine, char out[PATH_MAX],
                       struct error *err)
 {
-    char suffix[sizeof(PLACE_MARK) + UUID_TEXT_SIZE] = PLACE_MARK;
+    char suffix[sizeof(CLUSTER_SNAPSHOTS_MARK) + UUID_TEXT_SIZE] = CLUSTER_SNAPSHOTS_MARK;
     const char *file;
     uuid_format(machine, suffix + strlen(suffix));
     if (snprintf(out, PATH_MAX, "%s%s", disk, suffix) >= PATH_MAX - NAME_MAX - 128)
@@ -80,22 +80,35 @@ static int place_find(struct place *place, const struct machine_config *config, 
         machine, machine);
 }
 
+int cluster_snapshots_remove_directory(const char *directory, bool only_old, struct error *err)
+{
+    const struct snapshot_home home = {.machine = basename(directory), .directory = directory};
+    const char *name;
+    auto_close int lock = -1;
+    int r = only_old ? snapshot_transfer_lock_sent(&home, &lock, err) : 0;
+    if (r)
+        return r;
+    auto_close int parent = path_open_parent(directory, &name);
+    r = parent < 0 ? parent : image_remove_tree(parent, name);
+    return r ? error_set_errno(err, -r, "removing the snapshots in '%s'", directory) : 0;
+}
+
 // The paths aren't confined. Only a directory with this machine's UUID shows that it has had the
 // disk.
-int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, struct error *err)
+int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, bool only_old,
+                                 struct error *err)
 {
     char directory[PATH_MAX];
-    for (size_t i = 0; i < json_array_size(disks); i++) {
+    int r = 0;
+    for (size_t i = 0; i < json_array_size(disks) && !r; i++) {
         const char *disk = json_string_value(json_array_get(disks, i));
         if (!disk || *disk != '/' || place_name(disk, machine, directory, NULL) ||
             access(directory, F_OK) != 0)
             continue;
         snapshot_remove_copies_of(disk);
-        int r = image_remove_tree(AT_FDCWD, directory);
-        if (r)
-            return error_set_errno(err, -r, "removing the snapshots in '%s'", directory);
+        r = cluster_snapshots_remove_directory(directory, only_old, err);
     }
-    return 0;
+    return r;
 }
 
 // ---- one job at a time ----
@@ -289,7 +302,7 @@ static int order_create(struct order *order, struct error *err)
 }
 
 // Checks what the machine needs for its start, besides the disks that a restore replaces.
-static int restore_check_start(const struct machine_config *config, struct error *err)
+static int restore_check_start(const struct machine_config *config, bool runs, struct error *err)
 {
     const char *const images[] = {config->kernel, config->initrd};
     for (size_t i = 0; i < sizeof(images) / sizeof(images[0]); i++) {
@@ -301,7 +314,9 @@ static int restore_check_start(const struct machine_config *config, struct error
     int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         r = pool_activate(config->disks[i].path, err);
-    return r ? r : machine_files_check_host(config, err);
+    if (!r)
+        r = machine_files_check_host(config, err);
+    return r ? r : restore_check_networks(config, runs ? config : NULL, err);
 }
 
 static int order_verify(struct order *order, struct error *err)
@@ -311,7 +326,8 @@ static int order_verify(struct order *order, struct error *err)
         return snapshot_verify(home, order->name, err) < 0 ? -err->code : 0;
     int r = order_check_disks(order, err);
     if (!r)
-        r = restore_check_start(&order->config, err);
+        r = restore_check_start(&order->config,
+                                json_is_true(json_object_get(order->request, "runs")), err);
     return r ? r : snapshot_restore_check(home, order->name, err);
 }
 
@@ -466,6 +482,20 @@ int cluster_snapshots_send(json_t *description, struct error *err)
     return r;
 }
 
+int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err)
+{
+    uint8_t kind;
+    snapshot_relay_tell(sender, SNAPSHOT_HELPER_BEGIN);
+    if (poll(&(struct pollfd){.fd = sender, .events = POLLIN}, 1, timeout_ms) <= 0 ||
+        read(sender, &kind, 1) != 1)
+        return error_set(err, EAGAIN, "the machine's snapshots can't be listed now: try again");
+    if (kind == SNAPSHOT_END || kind == SNAPSHOT_LIST_END)
+        return 0;
+    return error_set(err, ENOTSUP,
+                     "the machine still runs with ferry 0.2.0, so its snapshots would stay behind: "
+                     "restart it first, or migrate it with --no-snapshots");
+}
+
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks)
 {
     for (unsigned i = 0; i < config->disk_count; i++)
@@ -512,7 +542,7 @@ static int restore_replace(const struct place *place, int job, const char *name,
     struct snapshot_restore restore;
     int r = snapshot_restore_begin(&restore, &place->home, name, err);
     if (!r)
-        r = restore_check_start(place->home.config, err);
+        r = restore_check_start(place->home.config, false, err);
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // with the locks, no start can come between this and the new files

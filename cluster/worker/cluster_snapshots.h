@@ -21,6 +21,8 @@
 #include "host/snapshots/disk_export.h"
 #include "vmm/config/machine_config.h"
 
+#define CLUSTER_SNAPSHOTS_MARK ".ferry-"
+
 // The worker's task "snapshots". `request` has the "action" (list, create, verify or remove), the
 // parameters of its method, "machine" (a name for messages), its "description" with this host's
 // paths, the "runtime_dir", whether it "runs", what is "expected" of its disks, and its
@@ -29,8 +31,11 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
 // Does what disk_export_open() does, for the machine of such a request.
 int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
                                 disk_export_sink *sink, void *opaque, struct error *err);
-// Removes the snapshots beside these disks of a deleted machine.
-int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine,
+// Removes DISK.ferry-UUID with all snapshots. With `only_old`, fails with -EPERM instead unless a
+// migration has copied all of them.
+int cluster_snapshots_remove_directory(const char *directory, bool only_old, struct error *err);
+// The same for the directories beside these disks of a deleted machine.
+int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, bool only_old,
                                  struct error *err);
 
 // ---- migrating (host/snapshots/snapshot_transfer.h) ----
@@ -38,6 +43,9 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 // The worker's task "send-snapshots", for a description with this host's paths. Descriptor 3 is the
 // socket to the machine. Returns at once, and a detached process does the work.
 int cluster_snapshots_send(json_t *description, struct error *err);
+// For a machine of version 0.2.0, which can't send snapshots: asks that process by its socket, and
+// fails if there are any. The process is of no use afterwards.
+int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err);
 // Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
 // each disk that is copied. Otherwise this host reaches them already.
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);

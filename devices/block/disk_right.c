@@ -49,7 +49,8 @@ bool disk_right_decode(const uint8_t bytes[DISK_RIGHT_REQUEST], struct disk_righ
     request->most = byte_reader_u64(&r);
     byte_reader_bytes(&r, request->name, DISK_RIGHT_NAME);
     return !r.failed && action >= DISK_RIGHT_CONNECT && action <= DISK_RIGHT_SPACE &&
-           (action > DISK_RIGHT_CREATE ? !*request->name : name_is_good(request->name));
+           (*request->name ? action != DISK_RIGHT_SPACE && name_is_good(request->name)
+                           : action > DISK_RIGHT_CREATE);
 }
 
 void disk_right_encode_answer(const struct error *result, uint8_t bytes[DISK_RIGHT_ANSWER])

@@ -14,8 +14,9 @@
 // After the answer to CONNECT, the server speaks NBD. After others, the connection ends.
 //
 // The directory can also be a storage pool (host/pools/pool_nbd.c). CREATE makes the disk for
-// the machine `uuid`, with `most` bytes. REMOVE removes the disks that were made for it, and SPACE
-// answers with the text "SIZE FREE", in bytes. These two have no name.
+// the machine `uuid`, with `most` bytes. REMOVE removes the disks that were made for it: all, or
+// with a name only the disk that has this key (pool_volume_key()). Version 0.2.0 refuses such a
+// name. SPACE has no name, and answers with the text "SIZE FREE", in bytes.
 #pragma once
 
 #include <stdbool.h>

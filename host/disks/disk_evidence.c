@@ -27,6 +27,13 @@ bool disk_label_is_set(const struct disk_label *label)
     return !uuid_equal(&label->uuid, &(struct uuid){0});
 }
 
+// A user's file gets its label before a migration overwrites it.
+bool disk_evidence_is_made_by_ferry(const struct disk_evidence *found)
+{
+    return disk_label_is_set(&found->label) ? found->label.made_by_ferry
+                                            : found->copy == DISK_COPY_INCOMPLETE;
+}
+
 static bool disk_evidence_names(const struct disk_evidence *found, const struct uuid *machine)
 {
     return found->status == DISK_EVIDENCE_CLAIMED && uuid_equal(&found->machine, machine);
@@ -98,13 +105,13 @@ static enum disk_state disk_evidence_find_state(const struct disk_evidence *foun
     if (has_label && disk && !uuid_equal(&found->label.uuid, &disk->uuid))
         return DISK_STATE_DETACHED;
     // Without a mark, no migration has copied the last writes, however low the epoch is.
-    if (found->copy == DISK_COPY_NONE || found->has_changed ||
+    if (found->copy == DISK_COPY_NONE || found->change == DISK_WRITTEN ||
         found->label.branch != (disk ? disk->branch : 0))
         return DISK_STATE_DIVERGED;
     // Only version 0.2.0 leaves copies without a label, and its marks have no epoch.
     if (found->epoch ? !has_label : found->copy == DISK_COPY_UNDECIDED && record->forgotten_from)
         return DISK_STATE_UNKNOWN;
-    return DISK_STATE_OLD;
+    return disk_rules_state_of_copy(found->change);
 }
 
 struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
@@ -113,7 +120,7 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
     enum disk_state state = disk_evidence_find_state(found, expected, number);
     return (struct disk_facts){
         .state = state,
-        .made_by_ferry = found->label.made_by_ferry || state == DISK_STATE_INCOMPLETE,
+        .made_by_ferry = disk_evidence_is_made_by_ferry(found),
         .relation = state == DISK_STATE_OLD && expected->is_in_use ? DISK_OLDER : DISK_UNRELATED};
 }
 
@@ -121,4 +128,26 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
 bool disk_evidence_is_leftover(const struct disk_evidence *found, const struct disk_facts *facts)
 {
     return found->copy != DISK_COPY_OLD && !disk_rules_refuse_deletion(facts);
+}
+
+// ---- deleted machines ----
+
+enum disk_state disk_evidence_judge_deleted(const struct disk_evidence *found,
+                                            const struct disk_expectation *expected)
+{
+    const struct disk_record *record = &expected->record;
+    const bool is_earlier = found->epoch < record->epoch;
+    if (found->status == DISK_EVIDENCE_UNCLAIMED)
+        return DISK_STATE_CURRENT;
+    if (!disk_evidence_names(found, &expected->machine))
+        return DISK_STATE_UNKNOWN;
+    if (found->copy == DISK_COPY_INCOMPLETE)
+        return DISK_STATE_INCOMPLETE;
+    if (found->copy == DISK_COPY_NONE)
+        return is_earlier ? DISK_STATE_DIVERGED : DISK_STATE_CURRENT;
+    for (unsigned i = 0; i < record->list.count && is_earlier; i++)
+        if (uuid_equal(&record->list.disks[i].uuid, &found->label.uuid) &&
+            record->list.disks[i].branch != found->label.branch)
+            return DISK_STATE_DIVERGED;
+    return disk_rules_state_of_copy(found->change);
 }

@@ -161,12 +161,17 @@ static int disk_files_move_map(const char *staged, const char *path)
     return r && r != -ENOENT ? r : sync_directory_of(to);
 }
 
-// The image goes last, so that `staged` exists as long as something is left to do.
-int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err)
+char *disk_files_link_target(const char *path)
 {
     struct stat st;
     bool is_link = !strstr(path, CONFINED_MARK) && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
-    auto_free char *target = is_link ? realpath(path, NULL) : NULL;
+    return is_link ? realpath(path, NULL) : NULL;
+}
+
+// The image goes last, so that `staged` exists as long as something is left to do.
+int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err)
+{
+    auto_free char *target = disk_files_link_target(path);
     int r = has_map ? disk_files_move_map(staged, path) : disk_files_delete_map(path);
     if (!r)
         r = path_rename(staged, target ? target : path);

@@ -25,6 +25,9 @@ int disk_files_delete_machine_directory(const char *path, struct error *err);
 // Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that
 // exists. Returns 0 or -errno.
 int disk_files_copy_access(const char *path, const char *staged);
+// Returns the file to which a symbolic link leads, which the caller frees. Returns NULL for other
+// files, and for confined paths.
+char *disk_files_link_target(const char *path);
 // Puts the complete image `staged` and its map in the place of the image `path`. If `path` is a
 // symbolic link, its target is replaced, and `staged` lies beside the target. `has_map`: the new
 // image has a map. The caller has asked the rules, and has recorded its decision: after a crash it

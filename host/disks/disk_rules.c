@@ -11,6 +11,13 @@ const char *const disk_state_names[] = {
     NULL,
 };
 
+enum disk_state disk_rules_state_of_copy(enum disk_change change)
+{
+    return change == DISK_UNCHANGED ? DISK_STATE_OLD
+           : change == DISK_TOUCHED ? DISK_STATE_UNKNOWN
+                                    : DISK_STATE_DIVERGED;
+}
+
 const char *disk_rules_refuse_replacement(const struct disk_facts *facts)
 {
     if (facts->is_needed)

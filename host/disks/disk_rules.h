@@ -5,6 +5,7 @@
 #include <stdbool.h>
 
 #include "vmm/config/disk_identity.h"
+#include "vmm/disks/disk_stamp.h"
 
 enum disk_state {
     DISK_STATE_UNKNOWN,    // the evidence is missing or damaged, or a migration is undecided
@@ -17,6 +18,8 @@ enum disk_state {
 };
 // The names by value. The list ends with NULL.
 extern const char *const disk_state_names[];
+// Returns the state of a file that a migration has copied, by what has happened to the file since.
+enum disk_state disk_rules_state_of_copy(enum disk_change change);
 
 // With all members zero, nothing may be deleted.
 struct disk_facts {

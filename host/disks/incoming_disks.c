@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
+#include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
@@ -115,8 +116,7 @@ static char *incoming_disks_directory_of(const char *path)
     return strndup(path, (size_t)(basename(path) - path));
 }
 
-// Returns how a file can get new contents, and keep its links and its owner.
-static enum incoming_way incoming_disks_find_way(const struct inventory_disk *old)
+enum incoming_way incoming_disks_find_way(const struct inventory_disk *old)
 {
     char staged[PATH_MAX];
     struct stat st;
@@ -224,11 +224,11 @@ void incoming_disks_clear(const struct inventory *inventory, struct inventory_ma
             inventory_delete(inventory, machine, &machine->disks[i], false, NULL);
 }
 
-static int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *fd,
-                                struct error *err)
+int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *fd,
+                         struct error *err)
 {
-    *fd = open(path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-    if (*fd < 0 && errno == ENOENT)
+    *fd = path_open(path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (*fd == -ENOENT)
         return 0;
     int r = *fd < 0 ? 0 : block_image_claim(*fd, path, false, err);
     if (!r && disk_stamp_compare(stamp, path) != DISK_UNCHANGED)

@@ -1,5 +1,6 @@
 // Where the copies of a machine's disks go when it migrates to this host, and how they become the
-// current ones (docs/internals/inventory.md). Not for the machines of a cluster.
+// current ones (docs/internals/inventory.md). A cluster uses the functions that need no
+// inventory (host/pools/incoming_volumes.h).
 //
 //   choose, for each disk -> begin -> the copy -> commit, or abort
 //
@@ -36,6 +37,9 @@ int incoming_disks_check_variables(const struct inventory *inventory,
 // Finds this host's copy of a disk, or returns NULL. `machine` may be NULL.
 const struct inventory_disk *incoming_disks_find_copy(const struct inventory_machine *machine,
                                                       const struct disk_config *disk);
+// Returns how a file can get new contents, and keep its links and its owner. INCOMING_NEW: it
+// can't.
+enum incoming_way incoming_disks_find_way(const struct inventory_disk *old);
 // Chooses the way and the path of a disk, and adds a state to its history. `machine` is NULL if the
 // machine wasn't here before. `path` has the path that a new file should get, and returns the
 // chosen one. `insists`: the user has asked for that directory. Changes no file.
@@ -52,8 +56,12 @@ void incoming_disks_clear(const struct inventory *inventory, struct inventory_ma
 int incoming_disks_begin(const struct incoming_disks *incoming, const struct inventory *inventory,
                          struct inventory_machine *machine, const struct machine_config *config,
                          struct error *err);
-// Locks the old copies, and checks that they haven't changed. `fds` returns descriptors or -1, also
-// on failure. Closing them frees the space of replaced files, which can take long.
+// Locks an old copy, and checks that it hasn't changed. *fd returns a descriptor or a negative
+// number, also on failure.
+int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *fd,
+                         struct error *err);
+// The same for all old copies that the commit replaces. Closing `fds` frees the space of replaced
+// files, which can take long.
 int incoming_disks_claim_old(const struct incoming_disks *incoming,
                              const struct machine_config *config, int fds[MACHINE_DISKS_LIMIT],
                              struct error *err);

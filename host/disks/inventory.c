@@ -13,6 +13,7 @@
 #include "base/files/replace_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_nbd.h"
+#include "host/disks/disk_files.h"
 #include "host/disks/relocation.h"
 
 #define STAGING ".incoming-"
@@ -58,9 +59,7 @@ bool inventory_is_inside(const struct inventory_machine *machine, const char *pa
 const char *inventory_staging_path(const char *path, const struct disk_identity *identity,
                                    char out[PATH_MAX])
 {
-    struct stat st;
-    auto_free char *target =
-        lstat(path, &st) == 0 && S_ISLNK(st.st_mode) ? realpath(path, NULL) : NULL;
+    auto_free char *target = disk_files_link_target(path);
     if (snprintf(out, PATH_MAX, "%s" STAGING "%0*x", target ? target : path, STATE_DIGITS,
                  disk_identity_state(identity)) >= PATH_MAX)
         out[0] = 0;
@@ -403,7 +402,7 @@ static void inventory_settle_states(struct inventory_machine *machine)
                                       : DISK_UNCHANGED;
         disk->is_touched = change == DISK_TOUCHED;
         if (change != DISK_UNCHANGED)
-            disk->state = disk->is_touched ? DISK_STATE_UNKNOWN : DISK_STATE_DIVERGED;
+            disk->state = disk_rules_state_of_copy(change);
         // Other missing files may be on a file system that isn't mounted.
         if (disk->is_missing && disk->number < 0 &&
             (disk->state == DISK_STATE_INCOMPLETE ||

@@ -16,9 +16,9 @@
 #include <stdbool.h>
 
 #include "host/disks/disk_rules.h"
-#include "host/disks/disk_stamp.h"
 #include "host/disks/migration_record.h"
 #include "vmm/config/machine_config.h"
+#include "vmm/disks/disk_stamp.h"
 
 #define INVENTORY_FILE "disks.json"
 

@@ -5,6 +5,8 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/disk_guard.h"
@@ -126,6 +128,21 @@ int managed_disks_label_created(const struct machine_config *config, unsigned cr
 int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err)
 {
     return managed_disk_write_label(disk->path, disk->identity, false, made_by_ferry, err);
+}
+
+int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_copy copy,
+                      uint64_t epoch, struct error *err)
+{
+    const bool has_stamp = copy != DISK_COPY_INCOMPLETE;
+    auto_close int image =
+        has_stamp ? path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0) : -1;
+    if (has_stamp && image < 0)
+        return error_set_errno(err, -image, "opening '%s'", path);
+    auto_close int fd = disk_epoch_open(image, path, true, err);
+    if (fd < 0)
+        return fd;
+    int r = disk_epoch_mark_copy(fd, image, machine, copy, epoch);
+    return r ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
 }
 
 static int managed_disk_identify(const struct disk_config *disk,

@@ -28,6 +28,10 @@ int managed_disks_label_created(const struct machine_config *config, unsigned cr
                                 struct error *err);
 // Labels the copy that a migration brings, with the identity that `disk` has on the source.
 int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err);
+// Marks the image as such a copy of the machine's disk (disk_epoch_mark_copy()). The image of an
+// incomplete copy needn't exist yet.
+int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_copy copy,
+                      uint64_t epoch, struct error *err);
 
 // The target of a migration can't lock its images before the switch. So it holds their open epoch
 // files with this shared lock, until it ends.

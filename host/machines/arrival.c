@@ -21,14 +21,12 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
-#include "host/disks/managed_disks.h"
 #include "host/images/image_store.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
+#include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
-#include "host/pools/volumes.h"
-#include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
 // Finds the file that the source has marked. It has that file open, so it already has what it gets
@@ -347,19 +345,6 @@ static int arrival_create_disk(struct migration_target *target, unsigned index, 
     return r;
 }
 
-// Until the copy is complete, no epoch can claim it.
-static int create_incomplete(const struct machine_lease_params *lease, const char *path,
-                             struct error *err)
-{
-    int fd = disk_epoch_open(-1, path, true, err);
-    int r = fd < 0 ? fd
-                   : disk_epoch_mark_copy(fd, -1, &lease->uuid, DISK_COPY_INCOMPLETE, lease->epoch);
-    if (fd < 0)
-        return r;
-    close(fd);
-    return r ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
-}
-
 // Makes a file that a user has named. Returns its descriptor, or -errno with a message.
 static int create_named(const char *path, uint64_t size, struct error *err)
 {
@@ -372,10 +357,11 @@ static int create_named(const char *path, uint64_t size, struct error *err)
     return r ? error_set_errno(err, -r, "making the disk '%s'", path) : fd;
 }
 
-// Frees the disk's path in a pool, or in the directory of a machine from an image.
-static int arrival_clear_place(const struct arrival *arrival, const struct disk_config *disk,
-                               bool *was_users, struct error *err)
+// Prepares the disk's path in a pool, or in the directory of a machine from an image.
+static int arrival_prepare_path(struct arrival *arrival, const struct machine_config *config,
+                                unsigned index, struct error *err)
 {
+    const struct disk_config *disk = &config->disks[index];
     const struct machine_lease_params *lease = arrival->lease;
     // A seed never changes, and the source has it.
     const struct disk_facts seed = {
@@ -390,8 +376,8 @@ static int arrival_clear_place(const struct arrival *arrival, const struct disk_
         return r;
     if (disk->read_only)
         return pool_is_seed(path, &lease->uuid) ? disk_files_delete(path, &seed, err) : 0;
-    r = volumes_clear_for_arrival(disk, arrival->expected, was_users, err);
-    return r ? r : create_incomplete(lease, path, err);
+    return incoming_volumes_begin(&arrival->disks, config, index, arrival->expected, lease->epoch,
+                                  err);
 }
 
 // Creates a disk that gets all of its contents. Returns its descriptor, or -errno with a message.
@@ -410,20 +396,22 @@ static int create_in_pool(const struct machine_lease_params *lease, const char *
 
 // Gives the target a disk that needs no base. If its description has one, a map says so.
 static int arrival_create_whole(const struct arrival *arrival, struct migration_target *target,
-                                unsigned index, struct error *err)
+                                unsigned index, const char *path, struct error *err)
 {
     struct disk_config *disk = &migration_target_config(target)->disks[index];
     uint64_t size = migration_target_disk(target, index)->size;
     free(disk->base);
     disk->base = NULL;
-    int fd = create_in_pool(arrival->lease, disk->path, size, err);
+    const enum incoming_way way = arrival->disks.ways[index];
+    int fd = way == INCOMING_IN_PLACE ? disk_files_open_in_place(path, size, true, err)
+             : way == INCOMING_STAGED ? create_named(path, size, err)
+                                      : create_in_pool(arrival->lease, path, size, err);
     if (fd < 0)
         return fd;
-    int r = arrival->based_disks & 1u << index
-                ? block_overlay_create_map(disk->path, fd, size, NULL, err)
-                : 0;
+    int r = arrival->based_disks & 1u << index ? block_overlay_create_map(path, fd, size, NULL, err)
+                                               : 0;
     if (r == 0)
-        return migration_target_receive_disk(target, index, fd, -1, false, err);
+        return migration_target_receive_disk(target, index, fd, -1, way == INCOMING_IN_PLACE, err);
     close(fd);
     return r;
 }
@@ -443,59 +431,73 @@ static bool open_old_disk(const struct disk_config *old, struct block_files *fil
     return false;
 }
 
-// Gives the new copy its identity, and the owner and mode of the deleted file `old_fd` (-1: none).
-static int arrival_label_pool_disk(const struct disk_config *disk, int old_fd, bool was_users,
-                                   struct error *err)
+// Gives a file that will replace the disk's old copy the owner and the mode of that copy.
+static int arrival_keep_access(const struct disk_config *disk, const char *path, struct error *err)
 {
-    char old[32];
-    if (disk->read_only)
-        return 0;
-    snprintf(old, sizeof(old), "/proc/self/fd/%d", old_fd);
-    int r = old_fd < 0 ? 0 : disk_files_copy_access(old, disk->path);
-    return r ? error_set_errno(err, -r, "keeping the owner of '%s'", disk->path)
-             : managed_disk_label_copy(disk, !was_users, err);
+    int r = path == disk->path ? 0 : disk_files_copy_access(disk->path, path);
+    return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of the old copy", path)
+             : 0;
 }
 
-// No old copy is deleted unless all disks can arrive.
-static int arrival_check_pool_disks(const struct arrival *arrival, struct migration_target *target,
+// No old copy changes unless all disks can arrive.
+static int arrival_check_pool_disks(struct arrival *arrival, struct migration_target *target,
                                     struct error *err)
 {
     const struct machine_config *config = migration_target_config(target);
     int r = arrival_check_size(arrival, target, err);
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (arrival->new_disks & 1u << i && !config->disks[i].read_only)
-            r = volumes_check_arrival(&config->disks[i], arrival->expected, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        if (!(arrival->new_disks & 1u << i))
+            continue;
+        if (!migration_target_disk(target, i)->size)
+            return error_set(
+                err, ENOTSUP,
+                "disk '%s' can't be copied: the machine was started by an older version of "
+                "ferry, or the disk has large sectors (`ferry vm restart` helps in the "
+                "first case)",
+                config->disks[i].path);
+        if (!config->disks[i].read_only)
+            r = incoming_volumes_choose(&arrival->disks, config, i, arrival->expected, err);
+    }
     return r;
 }
 
-static int arrival_create_pool_disk(const struct arrival *arrival, struct migration_target *target,
+static int arrival_create_pool_disk(struct arrival *arrival, struct migration_target *target,
                                     unsigned index, struct error *err)
 {
-    struct disk_config *disk = &migration_target_config(target)->disks[index], before = *disk;
-    uint64_t size = migration_target_disk(target, index)->size;
-    if (!size)
-        return error_set(
-            err, ENOTSUP,
-            "disk '%s' can't be copied: the machine was started by an older version of "
-            "ferry, or the disk has large sectors (`ferry vm restart` helps in the "
-            "first case)",
-            disk->path);
+    const struct machine_config *config = migration_target_config(target);
+    const struct disk_config *disk = &config->disks[index];
+    struct disk_config before = *disk;
+    struct block_files old;
+    char buffer[PATH_MAX];
     if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
         before.base = NULL;
-    struct block_files old;
-    bool has_old = open_old_disk(&before, &old); // it gets removed
-    bool was_users = false;
-    int r = arrival_clear_place(arrival, disk, &was_users, err);
+    bool has_old = open_old_disk(&before, &old); // an incomplete copy is about to be deleted
+    int r = arrival_prepare_path(arrival, config, index, err);
+    const char *path = incoming_disks_path(&arrival->disks, config, index, buffer);
+    const bool is_in_place = arrival->disks.ways[index] == INCOMING_IN_PLACE;
     if (!r)
-        r = arrival_has_base(disk, size) ? arrival_create_disk(target, index, disk->path, err)
-                                         : arrival_create_whole(arrival, target, index, err);
+        r = !is_in_place && arrival_has_base(disk, migration_target_disk(target, index)->size)
+                ? arrival_create_disk(target, index, path, err)
+                : arrival_create_whole(arrival, target, index, path, err);
     if (!r)
-        r = arrival_label_pool_disk(disk, has_old ? old.fds[BLOCK_IN_IMAGE] : -1, was_users, err);
-    if (!r && has_old)
+        r = arrival_keep_access(disk, path, err);
+    if (!r && has_old && !is_in_place)
         migration_target_use_old_disk(target, index, &old);
     else if (has_old)
         block_files_close(&old);
     return r;
+}
+
+// `created` has a bit for each disk whose file this process has made.
+static void arrival_undo_pool_disks(const struct arrival *arrival,
+                                    const struct machine_config *config, unsigned created)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (arrival->disks.ways[i] == INCOMING_STAGED)
+            incoming_volumes_abort(config->disks[i].path, &config->uuid, NULL);
+        else if (created & 1u << i && arrival->disks.ways[i] != INCOMING_IN_PLACE)
+            disk_files_undo_creation(config->disks[i].path);
+    }
 }
 
 // Checks the space before the copy begins. What an image has is shared with it, or a hole.
@@ -584,8 +586,8 @@ static int arrival_create_host_disk(const struct arrival *arrival, struct migrat
     int r = disk->base ? use_image(runtime_dir, config->name, disk->base, err) : 0;
     if (!r)
         r = arrival_create_disk(target, index, path, err);
-    if (!r && path != disk->path && (r = disk_files_copy_access(disk->path, path)))
-        error_set_errno(err, -r, "giving '%s' the owner and the mode of the old copy", path);
+    if (!r)
+        r = arrival_keep_access(disk, path, err);
     if (!r && arrival->may_use_images)
         arrival_use_old_disk(machine, target, index);
     return r;
@@ -618,7 +620,7 @@ static int arrival_create_host_disks(const struct arrival *arrival, struct migra
     return r;
 }
 
-int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
+int arrival_create_disks(struct arrival *arrival, struct migration_target *target,
                          const char *runtime_dir, struct error *err)
 {
     const struct machine_config *config = migration_target_config(target);
@@ -634,12 +636,12 @@ int arrival_create_disks(const struct arrival *arrival, struct migration_target 
         created |= r ? 0 : 1u << i;
     }
     if (r)
-        machine_files_undo_disks(config, created);
+        arrival_undo_pool_disks(arrival, config, created);
     return r;
 }
 
 int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
-                       struct machine_files *files, struct error *err)
+                       bool own_images, struct machine_files *files, struct error *err)
 {
     struct machine_config present = *config;
     auto_free char *paths = malloc((size_t)MACHINE_DISKS_LIMIT * PATH_MAX);
@@ -648,7 +650,16 @@ int arrival_open_files(const struct arrival *arrival, const struct machine_confi
     for (size_t i = 0; i < config->disk_count; i++)
         present.disks[i].path =
             (char *)incoming_disks_path(&arrival->disks, config, (unsigned)i, paths + i * PATH_MAX);
-    return machine_files_open_incoming(files, &present, err);
+    return own_images ? machine_files_open_unlocked(files, &present, false, err)
+                      : machine_files_open_incoming(files, &present, err);
+}
+
+bool arrival_replaces_disks(const struct arrival *arrival)
+{
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (arrival->disks.ways[i] == INCOMING_STAGED)
+            return true;
+    return false;
 }
 
 void arrival_undo_disks(const struct arrival *arrival, const struct machine_config *config,
@@ -656,7 +667,7 @@ void arrival_undo_disks(const struct arrival *arrival, const struct machine_conf
 {
     char root[PATH_MAX];
     if (arrival->lease)
-        machine_files_undo_disks(config, arrival->new_disks);
+        arrival_undo_pool_disks(arrival, config, arrival->new_disks);
     else if (arrival->new_disks && saved_machine_root(runtime_dir, root, NULL) == 0)
         incoming_disks_abort(&arrival->disks, root, config);
 }

@@ -26,7 +26,7 @@ struct arrival {
     const struct machine_lease_params *lease;
     const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
     unsigned based_disks;                    // in a cluster: those whose description has a base
-    struct incoming_disks disks;             // out, without a cluster: how the new disks are copied
+    struct incoming_disks disks;             // out: how the new disks are copied
 };
 
 // Adds to `grants`: each disk that the source has open and that is at the same path here; and, if
@@ -43,11 +43,14 @@ int arrival_check_disks(const struct arrival *arrival, struct migration_target *
 // description is saved. If this host has older copies of them, and the machine may use them or is
 // of a cluster, the target takes from these what hasn't changed. In a pool, the copy can't be used
 // before machine_disks_complete(). On failure no new disk is left.
-int arrival_create_disks(const struct arrival *arrival, struct migration_target *target,
+int arrival_create_disks(struct arrival *arrival, struct migration_target *target,
                          const char *runtime_dir, struct error *err);
 // Like machine_files_open_incoming(), for new disks that may not have their final paths yet.
+// With `own_images`, the kernel and the firmware are files of this host, too.
 int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
-                       struct machine_files *files, struct error *err);
+                       bool own_images, struct machine_files *files, struct error *err);
+// Whether new files have to take the place of old copies before the machine runs.
+bool arrival_replaces_disks(const struct arrival *arrival);
 // Deletes the new disks of a machine that has not started here.
 void arrival_undo_disks(const struct arrival *arrival, const struct machine_config *config,
                         const char *runtime_dir);

@@ -27,6 +27,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/saved_machine.h"
+#include "host/pools/incoming_volumes.h"
 #include "vmm/machine.h"
 #include "vmm/runtime_dir.h"
 
@@ -213,6 +214,15 @@ static void undo_start(const struct keeper_task *task)
         remove_data(task);
 }
 
+static int keeper_commit_disks(const struct keeper_task *task, struct error *err)
+{
+    const struct arrival *arrival = task->arrival;
+    if (arrival->lease)
+        return incoming_volumes_commit(&arrival->disks, task->config, arrival->lease->epoch, err);
+    int r = saved_machine_use_next(task->runtime_dir, task->config->name, err);
+    return r ? r : incoming_disks_commit(&arrival->disks, task->config, err);
+}
+
 // From now on, the disks that have just arrived count, and not the old copy. The guest may not run
 // before.
 static bool accept_arrival(const struct keeper_task *task, int socket)
@@ -220,9 +230,7 @@ static bool accept_arrival(const struct keeper_task *task, int socket)
     struct error err = {0};
     int old[MACHINE_DISKS_LIMIT];
     int r = incoming_disks_claim_old(&task->arrival->disks, task->config, old, &err);
-    if (!r)
-        r = saved_machine_use_next(task->runtime_dir, task->config->name, &err);
-    if (!r && incoming_disks_commit(&task->arrival->disks, task->config, &err) == 0)
+    if (!r && keeper_commit_disks(task, &err) == 0)
         err.code = 0;
     helper_send(socket, &err, sizeof(err), -1);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
@@ -263,8 +271,12 @@ static void keeper_keep(int socket, const void *opaque)
 {
     struct keeper_task task = *(const struct keeper_task *)opaque;
     enum keeper_report report = keeper_receive(socket);
-    if (report == KEEPER_UNDECIDED)
+    if (report == KEEPER_UNDECIDED) {
+        if (task.arrival && task.arrival->lease && arrival_replaces_disks(task.arrival) &&
+            !accept_arrival(&task, socket))
+            undo_start(&task);
         return;
+    }
     bool may_have_run = report == KEEPER_STARTING;
     bool has_replaced = may_have_run && task.is_next && accept_arrival(&task, socket);
     if (may_have_run)

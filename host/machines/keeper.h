@@ -38,7 +38,7 @@ enum keeper_report {
     // the keeper answers when they count.
     KEEPER_STARTING = 1,
     // The cluster may give the machine to this host from now on. Only its record knows whether it
-    // has, so the new disks stay.
+    // has, so the new disks stay. If they replace old copies, the keeper answers when they have.
     KEEPER_UNDECIDED,
     KEEPER_STARTED,
     KEEPER_NOT_STARTED,
@@ -60,7 +60,7 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
 // Reports to the keeper; does nothing if `keeper` is -1. After the end, the machine's process still
 // holds the machine's name, and has closed its disks.
 void keeper_tell(int keeper, enum keeper_report report);
-// Waits for the keeper's answer to KEEPER_STARTING. 0 or -errno with a message.
+// Waits for the keeper's answer to KEEPER_STARTING or KEEPER_UNDECIDED. 0 or -errno with a message.
 int keeper_await_answer(int keeper, struct error *err);
 // Waits until the keeper has removed what it has to remove, and closes the socket.
 void keeper_await(int keeper);

@@ -55,6 +55,15 @@ static int restore_check_net(const struct net_config *net, const struct machine_
     return error_set(err, -r, "%s", why.message);
 }
 
+int restore_check_networks(const struct machine_config *config,
+                           const struct machine_config *running, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        r = restore_check_net(&config->nets[i], running, err);
+    return r || !config->vsock.socket ? r : restore_check_socket(config->vsock.socket, err);
+}
+
 int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
                        const struct machine_config *running, struct error *err)
 {
@@ -67,7 +76,5 @@ int restore_check_host(const struct machine_config *config, const struct cpuid_t
         r = machine_files_check_unmanaged(config, err);
     if (!r && !running)
         r = machine_files_check_macs(config, err);
-    for (unsigned i = 0; i < config->net_count && !r; i++)
-        r = restore_check_net(&config->nets[i], running, err);
-    return r || !config->vsock.socket ? r : restore_check_socket(config->vsock.socket, err);
+    return r ? r : restore_check_networks(config, running, err);
 }

@@ -10,3 +10,6 @@
 // with a message.
 int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
                        const struct machine_config *running, struct error *err);
+// Checks only the networks and the sockets.
+int restore_check_networks(const struct machine_config *config,
+                           const struct machine_config *running, struct error *err);

@@ -13,7 +13,9 @@
 #include "base/files/sync_directory.h"
 #include "devices/block/block_incomplete.h"
 #include "host/disks/disk_files_managed.h"
+#include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
+#include "host/pools/volumes.h"
 #include "vmm/config/machine_config.h"
 
 // What ferry has made for a machine that a user has deleted.
@@ -96,32 +98,38 @@ int pool_delete_volume(const char *path, const struct uuid *machine, const struc
 {
     char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
     uuid_format(machine, mark + strlen(mark));
-    int r = disk_files_delete_managed(path, facts, err);
+    int r = incoming_volumes_abort(path, machine, err);
+    if (!r)
+        r = disk_files_delete_managed(path, facts, err);
     if (!r && pool_dir_has(path, mark))
         r = disk_files_delete_side_file(path, ".owner", err);
     return r ? r : disk_files_delete_side_file(path, mark, err);
 }
 
 static int pool_dir_remove_volume(const char *directory, const char *volume,
-                                  const struct uuid *machine, pool_may_remove *may_remove,
-                                  struct error *err)
+                                  const struct pool_removal *removal, struct error *err)
 {
     char path[PATH_MAX];
     if (snprintf(path, sizeof(path), "%s/%s", directory, volume) >= (int)sizeof(path))
         return error_set(err, ENAMETOOLONG, "'%s/%s'", directory, volume);
-    int r = pool_dir_has(path, "") ? may_remove(path, machine, err) : 0;
-    return r ? r : pool_delete_volume(path, machine, &of_deleted_machine, err);
+    // A detached volume stays, and another machine may have it. The volume's mark keeps it listed.
+    if (!pool_removal_includes(removal, path) && pool_dir_has(path, ""))
+        return pool_was_made_for(path, &removal->machine)
+                   ? volumes_give_up(path, &removal->machine, err)
+                   : 0;
+    int r = pool_dir_has(path, "") ? removal->check(removal, path, err) : 0;
+    return r ? r : pool_delete_volume(path, &removal->machine, &of_deleted_machine, err);
 }
 
-static int pool_dir_remove_marked(const struct pool *pool, const struct uuid *machine,
-                                  pool_may_remove *may_remove, struct error *err)
+static int pool_dir_remove_marked(const struct pool *pool, const struct pool_removal *removal,
+                                  struct error *err)
 {
     char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
     int r = 0;
     auto_close int directory = pool_dir_open_pool(pool, err);
     if (directory < 0)
         return directory;
-    uuid_format(machine, mark + strlen(POOL_VOLUME_MARK));
+    uuid_format(&removal->machine, mark + strlen(POOL_VOLUME_MARK));
     auto_free char **names = directory_names(directory, ".");
     for (char **name = names; name && *name; name++) {
         size_t length = strlen(*name), end = strlen(mark);
@@ -130,7 +138,7 @@ static int pool_dir_remove_marked(const struct pool *pool, const struct uuid *ma
         if (length <= end || strcmp(*name + length - end, mark) != 0)
             continue;
         snprintf(volume, sizeof(volume), "%.*s", (int)(length - end), *name);
-        if (pool_dir_remove_volume(pool->path, volume, machine, may_remove, &why))
+        if (pool_dir_remove_volume(pool->path, volume, removal, &why))
             r = error_set(err, why.code, "%s", why.message);
     }
     return r;
@@ -169,27 +177,28 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
 
 // A machine from another cluster has further disks than the first: "disk1", "disk2", ... Without an
 // epoch file, such a name is that of a user's file.
-static int pool_dir_remove_disks(const char *directory, const struct uuid *machine,
-                                 pool_may_remove *may_remove, struct error *err)
+static int pool_dir_remove_disks(const char *directory, const struct pool_removal *removal,
+                                 struct error *err)
 {
-    int r = pool_dir_remove_volume(directory, "disk", machine, may_remove, err);
-    for (unsigned i = 1; i < MACHINE_DISKS_LIMIT && !r; i++) {
+    int r = pool_dir_remove_volume(directory, "disk", removal, err);
+    for (unsigned i = 1; i < MACHINE_DISKS_LIMIT; i++) {
         char name[32], epoch[48];
         snprintf(name, sizeof(name), "disk%u", i);
         snprintf(epoch, sizeof(epoch), "/%s.epoch", name);
-        if (pool_dir_has(directory, epoch))
-            r = pool_dir_remove_volume(directory, name, machine, may_remove, err);
+        if (pool_dir_has(directory, epoch) &&
+            pool_dir_remove_volume(directory, name, removal, err) != 0)
+            r = -err->code;
     }
     return r;
 }
 
-int pool_remove_directory(const char *directory, const struct uuid *machine,
-                          pool_may_remove *may_remove, struct error *err)
+int pool_remove_directory(const char *directory, const struct pool_removal *removal,
+                          struct error *err)
 {
     char mark[sizeof(POOL_DIRECTORY_MARK) + UUID_TEXT_SIZE] = "/" POOL_DIRECTORY_MARK, opened[32];
     const char *const others[] = {"/disk" BLOCK_INCOMPLETE_DATA, "/disk" BLOCK_INCOMPLETE_CHUNKS,
                                   "/seed.iso", "/uefi-variables", mark};
-    uuid_format(machine, mark + strlen(mark));
+    uuid_format(&removal->machine, mark + strlen(mark));
     auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
@@ -197,7 +206,9 @@ int pool_remove_directory(const char *directory, const struct uuid *machine,
     snprintf(opened, sizeof(opened), "/proc/self/fd/%d", fd);
     if (!pool_dir_has(opened, mark))
         return error_set(err, EPERM, "'%s' wasn't made for this machine", directory);
-    int r = pool_dir_remove_disks(opened, machine, may_remove, err);
+    int r = pool_dir_remove_disks(opened, removal, err);
+    if (!r && !pool_removal_includes(removal, "disk"))
+        return 0; // the other files belong to the first disk
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]) && !r; i++)
         r = disk_files_delete_side_file(opened, others[i], err);
     if (r)

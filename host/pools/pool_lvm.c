@@ -297,8 +297,7 @@ static bool is_epoch(const char *name)
 // A host that is lost may still have writes to the volume in flight. Its lease ends after them, and
 // only then the space can be another volume's.
 static int pool_lvm_remove_volume(const struct pool *pool, const char *name,
-                                  const struct uuid *machine, pool_may_remove *may_remove,
-                                  struct error *err)
+                                  const struct pool_removal *removal, struct error *err)
 {
     char path[PATH_MAX + NAME_SIZE], id[2 * NAME_SIZE + 2];
     char epoch[PATH_MAX + NAME_SIZE + sizeof(EPOCH)], epoch_id[sizeof(id) + sizeof(EPOCH)];
@@ -309,25 +308,25 @@ static int pool_lvm_remove_volume(const struct pool *pool, const char *name,
     const char *const arguments[] = {
         "lvremove", "--yes", "--quiet", id, pool->is_shared ? epoch_id : NULL, NULL};
     int lease = pool->is_shared ? pool_lvm_take_lease(epoch, err) : 0;
-    int r = lease < 0 ? lease : may_remove(path, machine, err);
+    int r = lease < 0 ? lease : removal->check(removal, path, err);
     if (lease >= 0 && pool->is_shared)
         sanlock_lease_drop(lease, epoch);
     return r ? r : pool_lvm_change(pool, arguments, err);
 }
 
-static int remove_tagged(const struct pool *pool, const struct uuid *machine,
-                         pool_may_remove *may_remove, struct error *err)
+static int remove_tagged(const struct pool *pool, const struct pool_removal *removal,
+                         struct error *err)
 {
     char tag[TAG_SIZE] = TAG_MACHINE;
     json_t *volumes = list_volumes(pool, err), *volume;
     size_t i;
     int r = volumes ? 0 : -err->code;
-    uuid_format(machine, tag + strlen(TAG_MACHINE));
+    uuid_format(&removal->machine, tag + strlen(TAG_MACHINE));
     json_array_foreach (volumes, i, volume) {
         struct error why = {0};
-        if (has_tag(volume, tag) && !is_epoch(json_field_text(volume, "lv_name")) &&
-            pool_lvm_remove_volume(pool, json_field_text(volume, "lv_name"), machine, may_remove,
-                                   &why))
+        const char *name = json_field_text(volume, "lv_name");
+        if (has_tag(volume, tag) && !is_epoch(name) && pool_removal_includes(removal, name) &&
+            pool_lvm_remove_volume(pool, name, removal, &why))
             r = error_set(err, why.code, "%s", why.message);
     }
     json_decref(volumes);

@@ -74,16 +74,24 @@ static int pool_nbd_create(const struct pool *pool, const char *volume, uint64_t
 }
 
 // The server checks itself whether a volume can go.
-static int pool_nbd_remove_marked(const struct pool *pool, const struct uuid *machine,
-                                  pool_may_remove *may_remove, struct error *err)
+static int pool_nbd_remove_marked(const struct pool *pool, const struct pool_removal *removal,
+                                  struct error *err)
 {
-    struct disk_right_request request = {.action = DISK_RIGHT_REMOVE, .uuid = *machine};
-    struct disk_right_connection connection;
-    (void)may_remove;
-    int r = pool_nbd_ask(pool, "", &request, &connection, err);
-    if (!r)
-        disk_right_close(&connection);
-    return r;
+    const char *keys = removal->keys;
+    int result = 0;
+    do {
+        struct disk_right_request request = {.action = DISK_RIGHT_REMOVE, .uuid = removal->machine};
+        struct disk_right_connection connection;
+        char key[DISK_RIGHT_NAME];
+        size_t length = strcspn(keys, " ");
+        snprintf(key, sizeof(key), "%.*s", (int)length, keys);
+        keys += length + strspn(keys + length, " ");
+        int r = pool_nbd_ask(pool, key, &request, &connection, err);
+        if (!r)
+            disk_right_close(&connection);
+        result = r ? r : result;
+    } while (*keys && result != -ETIMEDOUT);
+    return result;
 }
 
 static int pool_nbd_space(const struct pool *pool, struct pool_space *out, struct error *err)

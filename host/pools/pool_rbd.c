@@ -147,21 +147,21 @@ static bool is_of(const struct pool *pool, const char *volume, const struct uuid
     return is;
 }
 
-// Ceph itself refuses to remove an image that a client has open, so `may_remove` isn't needed.
-static int pool_rbd_remove_marked(const struct pool *pool, const struct uuid *machine,
-                                  pool_may_remove *may_remove, struct error *err)
+// Ceph itself refuses to remove an image that a client has open, so the removal's check isn't
+// needed.
+static int pool_rbd_remove_marked(const struct pool *pool, const struct pool_removal *removal,
+                                  struct error *err)
 {
     static const char *const list[] = {"ls", NULL}, *const rm[] = {"rm", NULL},
                              *const quiet[] = {"--no-progress", NULL};
     json_t *volumes = pool_rbd_ask(pool, list, NULL, err), *volume;
     size_t i;
     int r = volumes ? 0 : -err->code;
-    (void)may_remove;
     json_array_foreach (volumes, i, volume) {
         const char *name = json_string_value(volume);
         struct error why = {0};
-        if (name && pool_volume_is_generated(name) && is_of(pool, name, machine) &&
-            pool_rbd_run(pool, rm, name, quiet, NULL, &why))
+        if (name && pool_volume_is_generated(name) && pool_removal_includes(removal, name) &&
+            is_of(pool, name, &removal->machine) && pool_rbd_run(pool, rm, name, quiet, NULL, &why))
             r = error_set(err, why.code, "%s", why.message);
     }
     json_decref(volumes);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/process/run_program.h"
+#include "host/disks/inventory.h"
 
 static const struct pool_type *const types[] = {&pool_type_dir, &pool_type_lvm, &pool_type_nbd,
                                                 &pool_type_rbd};
@@ -84,6 +85,26 @@ bool pool_volume_is_generated(const char *volume)
         if (!isdigit((unsigned char)*number) && (*number < 'a' || *number > 'f'))
             return false;
     return true;
+}
+
+const char *pool_volume_key(const char *path)
+{
+    const char *name = basename(path);
+    if (pool_volume_is_generated(name))
+        return strrchr(name, '-') + 1;
+    return inventory_is_disk_name(name) && strlen(name) <= NUMBER_LENGTH ? name : NULL;
+}
+
+bool pool_removal_includes(const struct pool_removal *removal, const char *path)
+{
+    const char *key = pool_volume_key(path);
+    for (const char *at = removal->keys; key && *at; at += strspn(at, " ")) {
+        size_t length = strcspn(at, " ");
+        if (length == strlen(key) && memcmp(at, key, length) == 0)
+            return true;
+        at += length;
+    }
+    return !removal->keys[0];
 }
 
 int pool_run(const char *const *arguments, const char *package, char **output, struct error *err)

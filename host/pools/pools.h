@@ -34,9 +34,14 @@ struct pool_space {
     uint64_t size, free; // bytes
 };
 
-// Whether the volume at `path` can be removed: no process uses it, and no other machine has used it
-// since. Returns 0 or -errno with a message.
-typedef int pool_may_remove(const char *path, const struct uuid *machine, struct error *err);
+// Which of the volumes that ferry has made for a deleted machine are removed.
+struct pool_removal {
+    struct uuid machine;
+    const char *keys; // of the volumes (pool_volume_key()), separated by spaces; "": all volumes
+    // Checks that the volume at `path` can be removed. Returns 0 or -errno with a message.
+    int (*check)(const struct pool_removal *removal, const char *path, struct error *err);
+    const void *opaque; // for check()
+};
 
 struct pool_type {
     const char *name;   // in --host-pool
@@ -48,10 +53,9 @@ struct pool_type {
     // same at once.
     int (*create)(const struct pool *pool, const char *volume, uint64_t size,
                   const struct uuid *machine, struct error *err);
-    // Removes all volumes that create() has made for the machine, after its deletion. Those for
-    // which may_remove() fails stay.
-    int (*remove)(const struct pool *pool, const struct uuid *machine, pool_may_remove *may_remove,
-                  struct error *err);
+    // Removes volumes that create() has made for a machine. An error doesn't keep the others from
+    // being removed.
+    int (*remove)(const struct pool *pool, const struct pool_removal *removal, struct error *err);
     int (*space)(const struct pool *pool, struct pool_space *space, struct error *err);
     // Optional. Makes this host a member of what guards the pool's disks. Runs again and again.
     int (*join)(const struct pool *pool, struct error *err);
@@ -86,8 +90,8 @@ bool pool_is_seed(const char *path, const struct uuid *uuid);
 #define POOL_VOLUME_MARK    ".machine-"
 // Removes ferry's files from such a directory after the machine's deletion, and the directory if
 // it is empty then. Returns 0 or -errno with a message.
-int pool_remove_directory(const char *directory, const struct uuid *machine,
-                          pool_may_remove *may_remove, struct error *err);
+int pool_remove_directory(const char *directory, const struct pool_removal *removal,
+                          struct error *err);
 // Whether a mark says that ferry has made the file for this machine.
 bool pool_was_made_for(const char *path, const struct uuid *machine);
 // Deletes a file in a directory pool with its marks, if `facts` allow that
@@ -96,6 +100,10 @@ int pool_delete_volume(const char *path, const struct uuid *machine, const struc
                        struct error *err);
 // Whether ferry has chosen this name for a new volume: NAME-1f2e3d4c, with a random number.
 bool pool_volume_is_generated(const char *volume);
+// Returns the end of a path, which tells the volumes of one machine apart: the random number of a
+// generated name, or the name of a disk in the machine's directory. NULL for other paths.
+const char *pool_volume_key(const char *path);
+bool pool_removal_includes(const struct pool_removal *removal, const char *path);
 // Runs a program of the storage for at most a minute. *output returns what it has printed, which
 // the caller frees; NULL if that isn't needed. Returns 0, or -errno with a message.
 int pool_run(const char *const *arguments, const char *package, char **output, struct error *err);

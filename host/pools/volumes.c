@@ -16,6 +16,7 @@
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/disk_guard.h"
 #include "host/disks/managed_disks.h"
+#include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -103,10 +104,11 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
 
 // The epochs of other storage than files are in the hands of a disk guard. A migration's
 // copy stays marked as such, because the machine's disk is on another host.
-static int give_up(const char *path, const struct uuid *machine, struct error *err)
+int volumes_give_up(const char *path, const struct uuid *machine, struct error *err)
 {
     struct stat st;
     bool exists = stat(path, &st) == 0;
+    incoming_volumes_abort(path, machine, NULL);
     if ((exists && (!S_ISREG(st.st_mode) || disk_epoch_find_copy(path, machine))) ||
         disk_epoch_is_of_another(path, machine))
         return 0;
@@ -114,27 +116,16 @@ static int give_up(const char *path, const struct uuid *machine, struct error *e
     return r ? r : disk_files_delete_side_file(path, ".epoch", err);
 }
 
-int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err)
-{
-    const json_t *disk;
-    size_t i;
-    int result = 0;
-    json_array_foreach (disks, i, disk) {
-        const char *path = json_string_value(disk);
-        int r = path ? give_up(path, machine, err) : 0;
-        result = r ? r : result;
-    }
-    return result;
-}
-
 static int volumes_remove_leftover(const char *path, unsigned number,
                                    const struct disk_expectation *expected, struct error *err)
 {
     struct disk_evidence found;
     auto_close int lock = -1;
-    if (disk_epoch_find_copy(path, &expected->machine) == DISK_COPY_OLD)
-        return 0; // its process may still be ending, and hold the lock
-    int r = managed_disk_examine_locked(path, &lock, &found, err);
+    int r = incoming_volumes_abort(path, &expected->machine, err);
+    // The process of an old copy may still be ending, and hold the lock.
+    if (r || disk_epoch_find_copy(path, &expected->machine) == DISK_COPY_OLD)
+        return r;
+    r = managed_disk_examine_locked(path, &lock, &found, err);
     if (r)
         return r;
     struct disk_facts facts = disk_evidence_judge_copy(&found, expected, number);
@@ -158,52 +149,7 @@ int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation
     return result;
 }
 
-// The source knows its disk better than the record, which can be from before the source's start.
-static int volumes_judge_arrival(const struct disk_config *disk, struct disk_expectation expected,
-                                 int *lock, struct disk_facts *facts, struct error *err)
-{
-    struct disk_evidence found;
-    struct stat st;
-    int r = managed_disk_examine_locked(disk->path, lock, &found, err);
-    if (r)
-        return r;
-    expected.record.list = (struct recorded_disks){
-        .count = disk_identity_is_set(&disk->identity),
-        .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};
-    *facts = disk_evidence_judge_copy(&found, &expected, disk->number);
-    if (lstat(disk->path, &st) != 0 && errno == ENOENT) // at most its side files are left
-        *facts = (struct disk_facts){.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
-    const char *refusal = disk_rules_refuse_replacement(facts);
-    if (!refusal)
-        return 0;
-    // The record of the migration has room for only a short text.
-    return error_set(err, EEXIST, "'%s' exists on this host, and %s: rename it",
-                     basename(disk->path),
-                     facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
-}
-
-int volumes_check_arrival(const struct disk_config *disk, const struct disk_expectation *expected,
-                          struct error *err)
-{
-    struct disk_facts facts;
-    auto_close int lock = -1;
-    return volumes_judge_arrival(disk, *expected, &lock, &facts, err);
-}
-
-int volumes_clear_for_arrival(const struct disk_config *disk,
-                              const struct disk_expectation *expected, bool *was_users,
-                              struct error *err)
-{
-    struct disk_facts facts = {0};
-    auto_close int lock = -1;
-    int r = volumes_judge_arrival(disk, *expected, &lock, &facts, err);
-    *was_users = !facts.made_by_ferry;
-    facts.made_by_ferry = true; // a newer state of the same disk takes the file's place
-    return r ? r : disk_files_delete_managed(disk->path, &facts, err);
-}
-
-int volumes_remove(const json_t *pools, const struct uuid *machine, pool_may_remove *may_remove,
-                   struct error *err)
+int volumes_remove(const json_t *pools, const struct pool_removal *removal, struct error *err)
 {
     const json_t *object;
     size_t i;
@@ -212,7 +158,7 @@ int volumes_remove(const json_t *pools, const struct uuid *machine, pool_may_rem
         struct pool pool = {0};
         int r = pool_from_json(object, &pool, err);
         if (!r)
-            r = pool.type->remove(&pool, machine, may_remove, err);
+            r = pool.type->remove(&pool, removal, err);
         result = r ? r : result; // the other pools all the same
     }
     return result;

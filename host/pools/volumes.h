@@ -18,27 +18,17 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
 int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
                  struct error *err);
 // Removes those whose names ferry has chosen for this machine, from a list of pools.
-int volumes_remove(const json_t *pools, const struct uuid *machine, pool_may_remove *may_remove,
-                   struct error *err);
+int volumes_remove(const json_t *pools, const struct pool_removal *removal, struct error *err);
 // Prints a line for each pool of a host's facts, as soon as it is known:
 // {"name", "size", "free"} or {"name", "error"}.
 void volumes_print_space(const json_t *facts);
 // Whether a deleted machine's disk can be removed: no process uses it, and no other machine has
-// used it since (pool_may_remove). Then forgets the epoch that this host has of it.
+// used it since. Then forgets the epoch that this host has of it.
 int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err);
-// Removes the epoch files of a deleted machine's disks, so that other machines can have them. A
+// Removes the epoch file of a deleted machine's disk, so that other machines can have the disk. A
 // disk that has another machine by now stays as it is.
-int volumes_give_up(const json_t *disks, const struct uuid *machine, struct error *err);
+int volumes_give_up(const char *path, const struct uuid *machine, struct error *err);
 // Deletes those copies, each a {"path", "number"}, that are leftovers of migrations
 // (disk_evidence_is_leftover()). The caller knows that another host is the holder.
 int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation *expected,
                              struct error *err);
-
-// Checks that the writable `disk` can arrive: its path is free, or has a proven older copy of it.
-// `disk` has its identity from the source. Changes nothing. Returns 0 or -errno with a message.
-int volumes_check_arrival(const struct disk_config *disk, const struct disk_expectation *expected,
-                          struct error *err);
-// The same, and deletes that copy. *was_users returns whether a user had made the file.
-int volumes_clear_for_arrival(const struct disk_config *disk,
-                              const struct disk_expectation *expected, bool *was_users,
-                              struct error *err);

@@ -187,6 +187,15 @@ int snapshot_has_run_since(const struct snapshot_home *home, const json_t *recor
     return 0;
 }
 
+// A file on shared storage is never overwritten, because a lost host might go on doing that.
+static bool snapshots_keeps_links(const struct snapshot_home *home, const char *path)
+{
+    for (unsigned i = 0; home->config && i < home->config->disk_count; i++)
+        if (strcmp(home->config->disks[i].path, path) == 0)
+            return home->config->disks[i].is_local;
+    return !home->config;
+}
+
 // A cluster's machine may have started on a host that didn't see the marker, or didn't know it.
 // Returns 1 if so, 0 if not, or -errno with a message.
 static int snapshots_is_outdated(const struct snapshot_home *home, const json_t *marker,
@@ -211,7 +220,7 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
         const char *place = snapshots_place_of(home, record, file, buffer);
         if (r || !snapshots_name_copy(record, place, path))
             continue;
-        r = disk_files_restore(path, place, !home->config, err);
+        r = disk_files_restore(path, place, snapshots_keeps_links(home, place), err);
     }
     if (!r)
         r = restore_save_description(home, record, err);
@@ -262,8 +271,14 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
     for (unsigned i = 0; i < source->then.disk_count; i++) {
         const struct disk_config *then = &source->then.disks[i];
         const struct disk_config *now = snapshot_source_find_disk(source, then);
-        if (then->read_only || !now || !snapshots_is_plain_file(now))
+        if (then->read_only || !now || now->read_only)
             continue;
+        // Whoever can write to the pool could choose the file that a link leads to.
+        if (!snapshots_is_plain_file(now))
+            return error_set(err, EINVAL,
+                             "disk%u can't be restored, because it is a symbolic link or no file: "
+                             "put the file itself at '%s'",
+                             now->number, now->path);
         plan->from[now - source->present.disks] = then;
         any = true;
     }

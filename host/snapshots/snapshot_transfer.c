@@ -121,3 +121,36 @@ json_t *snapshot_transfer_list_removed(const struct snapshot_home *home)
             json_array_append(removed, value);
     return removed;
 }
+
+// ---- after the migration ----
+
+bool snapshot_transfer_has_sent_all(const struct snapshot_home *home)
+{
+    struct error ignored = {0};
+    auto_close int snapshots = snapshots_open(home, false, &ignored);
+    if (snapshots < 0)
+        return snapshots == -ENOENT;
+    json_auto_t *notes = transfer_read_notes(snapshots),
+                *names = snapshot_list_names(home, &ignored);
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        json_auto_t *record =
+            snapshot_tree_read(snapshots, json_string_value(json_array_get(names, i)), NULL);
+        if (!transfer_is_noted(notes, "sent", record))
+            return false;
+    }
+    return names != NULL;
+}
+
+// The sender holds the lock until it has written its notes.
+int snapshot_transfer_lock_sent(const struct snapshot_home *home, int *lock, struct error *err)
+{
+    struct transfer_link link = {.socket = -1};
+    *lock = transfer_lock(&link, home);
+    if (*lock < 0)
+        return error_set(err, -*lock, "%s", link.err.message);
+    return snapshot_transfer_has_sent_all(home)
+               ? 0
+               : error_set(err, EPERM,
+                           "the snapshots of '%s' haven't all migrated with the machine",
+                           home->machine);
+}

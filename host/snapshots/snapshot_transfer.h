@@ -30,3 +30,9 @@ json_t *snapshot_transfer_list_removed(const struct snapshot_home *home);
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,
                             const struct machine_config *config, uint64_t limit,
                             const json_t *removed);
+
+// Whether the migration with which the machine has left this host has copied all snapshots here.
+bool snapshot_transfer_has_sent_all(const struct snapshot_home *home);
+// Checks that under the lock of the snapshots. The caller closes *lock unless it is negative.
+// Returns 0, or -errno with a message: -EPERM if a snapshot has stayed behind.
+int snapshot_transfer_lock_sent(const struct snapshot_home *home, int *lock, struct error *err);

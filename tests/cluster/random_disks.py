@@ -1,17 +1,20 @@
 #!/usr/bin/env python3
-# test: check namespaces leases -- --steps 20 --shrink 0 --without restore_cluster,leave,reboot
+# test: check namespaces leases -- --steps 20 --shrink 0 --without restore_cluster,leave,reboot,fail_return
 # test[long]: soak namespaces leases limit=3600 -- --seed 100 --runs 8 --steps 60
 """The model of a cluster's disks: the commands that touch a disk, in random order, on two hosts. The rules:
 
 - Each disk and each snapshot has the model's contents, until the user deletes it. That includes detached disks.
 - A machine never runs with other contents, whatever files its host finds.
 - A refusal needs a reason that the model knows, and changes no disk.
+- A user's file keeps its links and its mode, and changes only by the guest, a restore or a return. An edited copy stays.
 - When all is removed, nothing is left.
 """
 
 import json
+import os
 import pathlib
 import shutil
+import signal
 import sys
 import time
 
@@ -19,7 +22,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "lib"))
 # pylint: disable=wrong-import-position
 import model
 from disk_guest import Guest, summary
-from hosts import BUILD, LIMIT, HostError, Hosts, Skipped
+from hosts import BUILD, LIMIT, HostError, Hosts, Skipped, send_signal
 from model import Inapplicable, Wrong, operation
 
 SIZE = 256 << 10
@@ -31,12 +34,14 @@ SNAPSHOTS = ("s1", "s2")
 class Disk:
     def __init__(self, path):
         self.path, self.data, self.is_local = path, bytearray(SIZE), path.startswith("own:")
+        self.link = None  # another name of the file that the user has made
 
 
 class Machine:
     def __init__(self, name):
         self.name, self.disks, self.snapshots = name, {}, {}  # {ID: Disk}, and {name: {Disk: bytes}}
         self.uuid, self.host, self.runs = None, None, False
+        self.volumes = []  # the paths of all that ferry has named for the machine
 
     def __str__(self):
         return self.name
@@ -58,7 +63,9 @@ class World:
     def __init__(self, options):
         self.log, self.machines = [], []
         self.detached, self.old = {}, {}  # {file: Disk}
-        self.abandoned = set()  # the volumes and snapshots that h2 had when it left
+        self.kept, self.edited = {}, set()  # {file: bytes} of old copies that are the user's or edited, and the edited ones
+        self.users = {}  # {file: Disk} that the user has made
+        self.abandoned = set()  # the volumes and snapshots that may outlast their machine
         lease = 50 if {"reboot", "leave", "restore_cluster"} <= set(options.without) else 8  # only these wait for its end
         self.hosts = Hosts(1, f"--lease {lease}s --deadline {lease - 1}s --stop 300ms --renew 1s", environment={"security": ""},
                            options='$(mkdir "$work/all" "$work/own1" "$work/own2")' + self.pools(1))
@@ -110,6 +117,7 @@ class World:
         machine.uuid, machine.host, machine.runs = shown["uuid"], int(shown["host"][1:]), True
         for disk in shown["description"]["disks"]:
             machine.disks.setdefault(disk["id"], Disk(disk["path"]))
+            machine.volumes += [disk["path"]] * (disk["path"] not in FILES)
         wait_until(f"{machine} has booted", self.guest(machine).has_booted)
 
     def boot(self, machine):
@@ -132,6 +140,12 @@ class World:
         for file, disk in files.items():
             if not file.exists() or file.read_bytes() != disk.data:
                 raise Wrong(f"the disk {file} is lost or has wrong contents")
+        for file, data in self.kept.items():
+            if not file.exists() or data not in (None, file.read_bytes()):
+                raise Wrong(f"the copy {file} is lost or has changed")
+        for file, disk in self.users.items():
+            if file.stat().st_mode & 0o777 != 0o640 or not file.samefile(disk.link or file):
+                raise Wrong(f"the user's file {file} has lost its mode or its link")
 
     # ---- machines and disks ----
 
@@ -164,11 +178,60 @@ class World:
     @operation(4, essential=True)
     def add_disk(self, dice):
         machine = self.pick(dice)
-        path = dice.pick(path for path in FILES if not self.file_of(path, machine.host).exists())
-        self.halt(machine)
-        self.ferry("vm", "set", machine, "--disk", f"{path},size={SIZE >> 10}K")
+        if len(machine.disks) > 4:
+            raise Inapplicable
+        path = dice.pick(["own:", "all:", *(path for path in FILES if not self.file_of(path, machine.host).exists())])
+        self.attach(machine, f"{path}{',size=' * (path in FILES)}{SIZE >> 10}K", dice)
+
+    def attach(self, machine, option, dice):
+        if machine.runs and dice.chance(0.3):
+            self.ferry("vm", "device", "add", machine, "--disk", option)
+            self.halt(machine)
+        else:
+            self.halt(machine)
+            self.ferry("vm", "set", machine, "--disk", option)
         self.boot(machine)
         self.write_all(machine, dice)
+
+    @operation(3, essential=True)
+    def add_file(self, dice):
+        machine, kind = self.pick(dice), dice.pick(("no", "a hard", "a symbolic"))
+        path = dice.pick(path for path in FILES[:2] if not self.file_of(path, machine.host).exists())
+        file, link = self.file_of(path, machine.host), self.work / f"link{len(self.log)}"
+        self.log.append(f"(the user makes {path}, with {kind} link)")
+        link.write_bytes(bytes(SIZE))
+        link.chmod(0o640)
+        {"no": os.rename, "a hard": os.link, "a symbolic": os.symlink}[kind](link, file)
+        self.attach(machine, path, dice)
+        disk = self.users[file] = next(disk for disk in machine.disks.values() if disk.path == path)
+        disk.link = link if link.exists() else None
+
+    def copies_of(self, machine):
+        """Its old copies on the other host, by the IDs of its disks."""
+        files = {name: self.file_of(disk.path, 3 - machine.host) for name, disk in machine.disks.items()}
+        return {name: file for name, file in files.items() if self.old.get(file) is machine.disks[name]}
+
+    @operation(2)
+    def edit_copy(self, dice):
+        copies = self.copies_of(self.pick(dice))
+        file = copies[dice.pick(name for name, file in copies.items() if self.kept.get(file, True))]
+        self.log.append(f"(the user edits the old copy {file.name})")
+        before = file.stat()
+        file.write_bytes(dice.randbytes(SIZE))
+        if dice.chance(0.5):
+            os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+        self.kept[file] = file.read_bytes()
+        self.edited.add(file)
+
+    @operation(4, essential=True)
+    def outdate(self, dice):
+        machine = self.pick(dice)
+        copies = self.copies_of(machine)
+        name = dice.pick(name for name, file in copies.items() if file in self.edited)
+        self.ferry("disk", "outdate", f"{machine}/{name}", "--host", f"h{3 - machine.host}")
+        self.edited.remove(copies[name])
+        if copies[name] not in self.users:
+            del self.kept[copies[name]]
 
     @operation(3)
     def remove_disk(self, dice):
@@ -179,31 +242,50 @@ class World:
         disk = machine.disks.pop(name)
         self.detached[self.file_of(disk.path, machine.host)] = disk
 
-    def erase(self, machine):
-        self.ferry("vm", "delete", machine, "--wait")
+    def forget(self, file):
+        for files in (self.detached, self.old, self.kept, self.users):
+            files.pop(file, None)
+        self.edited.discard(file)
+
+    def erase(self, machine, all_disks=False):
+        self.ferry("vm", "delete", machine, "--wait", *["--all-disks"] * all_disks)
+        attached = {disk.path for disk in machine.disks.values()}
+        for path, file in {(path, self.file_of(path, host)) for path in machine.volumes for host in (1, 2)}:
+            if all_disks or (path in attached and file not in self.edited):
+                self.forget(file)
+            else:
+                self.abandoned.add(file)
         self.machines.remove(machine)
         self.detached.update({self.file_of(disk.path, machine.host): disk for disk in machine.disks.values() if disk.path in FILES})
 
     @operation(1)
     def delete(self, dice):
-        self.erase(self.pick(dice))
+        self.erase(self.pick(dice), all_disks=dice.chance(0.3))
 
     def delete_file(self, file):
         """The named disks of a deleted machine are the user's files."""
-        if pathlib.Path(f"{file}.epoch").exists():
+        if file.is_dir() or any(file.parent.glob(f"{file.name}.*")):
             self.ferry("disk", "rm", f"{file.parent.name[:3]}:{file.name}", "--host", f"h{file.parent.name[3:] or 1}")
-        else:
-            file.unlink()
+            if file.exists() != (file in self.users):
+                raise Wrong(f"disk rm is wrong about who has made {file}")
+        file.unlink(missing_ok=True)
+        self.forget(file)
 
     @operation(1)
     def disk_rm(self, dice):
         file = self.work / dice.pick(file.relative_to(self.work) for file in self.detached)
         self.delete_file(file)
-        del self.detached[file]
 
     @operation(2)
     def prune(self, dice):
-        self.ferry("disk", "prune", "--cluster", *["--old"] * dice.chance(0.5))
+        self.ferry("disk", "prune", "--cluster", *["--old"] * (old := dice.chance(0.5)))
+        for machine in self.machines:
+            other = 3 - machine.host
+            states = {disk["name"]: disk["state"] for disk in self.hosts.call(1, "disk.list", host=f"h{other}")["disks"]}
+            if any(self.work.glob(f"own{other}/*.ferry-{machine.uuid}")) != (f"{machine}/snapshots" in states):
+                raise Wrong("the list of disks is wrong about copies of snapshots")
+            if old and not self.edited and states.get(f"{machine}/snapshots") == "old":
+                raise Wrong("prune leaves old copies of snapshots")
         self.old = {file: disk for file, disk in self.old.items() if file.exists()}
 
     @operation(1)
@@ -241,6 +323,9 @@ class World:
     def restore(self, dice):
         machine = self.pick(dice)
         name = dice.pick(machine.snapshots)
+        if any(disk in machine.snapshots[name] and self.file_of(disk.path, machine.host).is_symlink() for disk in machine.disks.values()):
+            self.ferry("restore", machine, name, "--yes", refusal="symbolic link")
+            return
         self.ferry("restore", machine, name, "--yes")
         for disk in machine.disks.values():
             disk.data[:] = machine.snapshots[name].get(disk, disk.data)
@@ -258,17 +343,50 @@ class World:
     # ---- hosts ----
 
     def is_blocked(self, machine):
-        """Whether another disk has the path of one of its disks on the other host."""
+        """Whether another disk or an edited copy has the path of one of its disks on the other host."""
         places = {self.file_of(disk.path, 3 - machine.host): disk for disk in machine.disks.values() if disk.is_local}
-        return any(file.exists() and self.old.get(file) is not disk for file, disk in places.items())
+        return any(file in self.edited or (file.exists() and self.old.get(file) is not disk) for file, disk in places.items())
 
     def has_migrated(self, machine):
         for disk in machine.disks.values():
             if disk.is_local:
-                self.old[self.file_of(disk.path, machine.host)] = disk
-                self.old.pop(self.file_of(disk.path, 3 - machine.host), None)
-        wait_until("the source has ended", lambda: not self.hosts.machine_pids(machine.host, machine.uuid))
+                source, target = self.file_of(disk.path, machine.host), self.file_of(disk.path, 3 - machine.host)
+                self.old[source] = disk
+                self.old.pop(target, None)
+                self.kept.pop(target, None)
+                if source in self.users:
+                    self.kept[source] = bytes(disk.data)
         machine.host = 3 - machine.host
+        self.await_rest(machine)
+
+    def await_rest(self, machine):
+        """Waits until the other host has nothing to do with the machine."""
+        other = 3 - machine.host
+        wait_until("the other process has ended", lambda: not self.hosts.machine_pids(other, machine.uuid))
+        wait_until("the migration is over", lambda: not any(
+            disk["local"] and machine.name in disk["used_by"] for disk in self.hosts.call(1, "disk.list", host=f"h{other}")["disks"]))
+
+    @operation(3)
+    def fail_return(self, dice):
+        machine = self.pick(dice, runs=True)
+        copies, target = self.copies_of(machine), 3 - machine.host
+        if "disk0" not in copies or self.is_blocked(machine):
+            raise Inapplicable
+        before = copies["disk0"].read_bytes()
+        in_place = [file for file in copies.values() if file.stat().st_nlink > 1]
+        staged = f"own{target}/{copies['disk0'].name}.incoming-*"
+        self.ferry("vm", "migrate", machine, "--to", f"h{target}", "--bandwidth", "64K")
+        wait_until("the copy begins", lambda: any(self.work.glob(staged)))
+        if dice.chance(0.5):
+            self.log.append("(the target's processes are killed)")
+            for pid in self.hosts.machine_pids(target, machine.uuid):
+                send_signal(pid, signal.SIGKILL)
+        self.hosts.ferry(1, "vm", "migrate", machine.name, "--cancel", check=False)
+        self.await_rest(machine)
+        wait_until("the incomplete copy is gone", lambda: not any(self.work.glob(staged)))
+        self.kept.update(dict.fromkeys(in_place))  # these may have any contents now
+        if not copies["disk0"].exists() or copies["disk0"].read_bytes() != before:
+            raise Wrong("a return that fails has changed the old copy")
 
     @operation(6, essential=True)
     def migrate(self, dice):
@@ -301,7 +419,7 @@ class World:
         self.hosts.ferry(2, "cluster", "leave")
         wait_until("h2 has left", lambda: not self.hosts.ferryd(2))
         self.hosts.sh("power_off 2")
-        self.abandoned.update(self.work.glob("own2/*-????????*"))
+        self.abandoned.update(file for file in self.work.glob("own2/*-????????*") if file.is_dir() or not file.suffix)
         self.join()
 
     @operation(1)
@@ -351,17 +469,14 @@ class World:
     def delete_abandoned(self):
         """A host that has joined again may be deleting them, too."""
         for file in filter(pathlib.Path.exists, self.abandoned):
-            if file.is_dir():
-                shutil.rmtree(file)
-            elif not file.suffix:
-                self.hosts.ferry(1, "disk", "rm", f"own:{file.name}", "--host", "h2")
+            self.hosts.ferry(1, "disk", "rm", f"{file.parent.name[:3]}:{file.name}", "--host", f"h{file.parent.name[3:] or 1}")
         return not any(file.exists() for file in self.abandoned)
 
     def finish(self):
         for machine in list(self.machines):
             self.erase(machine)
         self.verify()
-        wait_until("the machines' volumes are gone", lambda: set(self.work.glob("own?/*-????????*")) <= self.abandoned)
+        wait_until("the machines' volumes are gone", lambda: {*self.work.glob("own?/*-????????"), *self.work.glob("all/*-????????")} <= self.abandoned)
         wait_until("the abandoned files are deleted", self.delete_abandoned)
         for file in {*self.detached, *self.old}:
             if file.exists():

@@ -163,9 +163,12 @@ on 1 kill lean >/dev/null
 on 1 vm stop lean --wait >/dev/null
 on 1 vm set lean --remove disk1 >/dev/null
 on 1 vm start lean --wait >/dev/null
-check "a machine with a detached disk migrates" migrates lean 1 paris:
+on 1 snapshot lean first --disks-only >/dev/null
+check "a machine with a detached disk migrates" quiet on 1 vm migrate lean --to paris: --no-snapshots --wait
 check "berlin deletes the machine" await not quiet on 1 vm show lean
 check "and keeps that disk until an operator deletes it" quiet on 1 disk rm "$detached" --host h1
+left=$(on 1 disk ls --host h1 --format json | jq -r '.[] | select(.snapshots == ["first"]).path')
+check "and so the snapshot that has stayed behind" await quiet on 1 disk rm "$left" --host h1
 check "then nothing is left" await has_only 1 stays
 
 check "no machine ran twice" check_traces

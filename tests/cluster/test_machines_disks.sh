@@ -88,4 +88,50 @@ check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --h
 says "and nothing is left of both" 0 "" ls -A "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
 check "a machine isn't deleted with a disk that another one reads" refuses "'reader' needs a disk" on 1 vm delete db
+
+# ---- a user's files ----
+truncate -s 1M "$work/own1/hard.img" "$work/target"
+ln "$work/own1/hard.img" "$work/link"
+ln -s "$work/target" "$work/own1/soft.img"
+require "a machine has files with links" create app --disk own:1M --disk own:hard.img --disk own:soft.img --disk own:1M
+path_of() { on 1 vm show app --format json | jq -r ".description.disks[$1].path[4:]"; }
+first=$(path_of 0) last=$(path_of 3)
+require "and a snapshot" quiet on 1 snapshot app first --disks-only
+check "which isn't restored in part" refuses "symbolic link" on 1 restore app first --yes
+check "the machine migrates" quiet migrate app h2
+state_of() { on 1 disk inspect "$1" --host "$2" | jq -r '.[0].state'; }
+has_state() { [ "$(state_of "$1" "$2")" = "$3" ]; }
+is_unused() { on 1 disk inspect app/disk0 --host "$1" | jq -e '.[0].used_by == []' >/dev/null; }
+check "the old copies of its snapshots are listed" await has_state app/snapshots h1 old
+write own2/hard.img "news" && write own2/soft.img "news"
+head -c 1M /dev/urandom 1<>"$work/own2/$last"
+is_arriving() { quiet ls "$work"/target.incoming-*; }
+quiet on 1 vm migrate app --to h1 --bandwidth 64K
+check "a return begins" await is_arriving
+quiet on 1 vm migrate app --cancel
+check "and is cancelled" await not is_arriving
+await is_unused h1
+says "the old copy is still there" 0 old state_of app/disk2 h1
+says "as is the file that was being overwritten" 0 incomplete state_of app/disk1 h1
+touch -r "$work/target" "$work/time" && write target "an edit" && touch -r "$work/time" "$work/target"
+check "an edit that keeps the file's mtime is noticed" refuses "nothing proves" migrate app h1
+check "the user gives the edit up" await quiet on 2 disk outdate app/disk2 --host h1
+check "then the machine returns" quiet on 1 vm migrate app --to h1 --no-snapshots --wait
+check "to the file with the hard link" has link news
+check "and to the target of the symbolic link" has target news
+check "snapshots that have stayed behind are listed" await has_state app/snapshots h2 detached
+
+# ---- what stays of a deleted machine ----
+write "own2/$first" "an edit"
+stop app
+quiet on 1 vm set app --remove disk3
+check "the machine is deleted" quiet on 1 vm delete app --wait
+check "with its disk" await test ! -e "$work/own1/$first"
+check "but not with the diverged copy" has "own2/$first" "an edit"
+tap() { ip -n "$net-1" tuntap "$1" spare mode tap; }
+tap add
+check "another machine can have the detached disk" create heir --disk "own:$last" --net tap=spare
+stop heir && quiet on 1 snapshot heir first && write "own1/$last" "later" && tap del
+check "a restore needs the machine's tap" refuses "no such interface" on 1 restore heir first --yes
+check "and changes nothing without it" has "own1/$last" later
 finish

@@ -46,9 +46,12 @@ check "the server has the disk" await has_new_disk
 echo "{\"pools\": [{\"name\": \"far\", \"type\": \"nbd\", \"path\": \"ferry://10.77.0.1?tls-certificates=$tls\"}]}" >"$work/facts"
 free_space() { ip netns exec "$net-2" "$ferryd" __worker space "$work/facts" | jq -e '.free > 0' >/dev/null; }
 check "the server says how much space it has" await free_space
+detached=$work/disks/old-00000000
+touch "$detached" "$detached.machine-$(machine_field db uuid)"
 check "its deletion" on 1 vm delete db --wait
 is_gone() { ! ls "$work/disks" | grep -q '^db-'; }
 check "removes the disk" await is_gone
+check "but no detached one" test -e "$detached"
 check "and no other" await [ -e "$work/disks/one" ]
 kill "$server"
 finish

@@ -11,6 +11,10 @@ lease_times= # the defaults
 election_times=
 at_exit 'kill "$load"'
 
+for i in 1 2 3; do
+    mkdir "$work/own$i"
+    facts "$i" --host-pool "own=$work/own$i,local"
+done
 require "three hosts of the previous release form a cluster" hosts_start 3
 create() { # NAME [OPTION]...
     create_name=$1
@@ -21,7 +25,8 @@ for i in 1 2 3; do
     check "a machine stays on host $i" create "still$i" --host "h$i" --disk "$work/still$i.img,size=16M"
 done
 check "another one migrates" create mover --disk "$work/mover.img,size=16M"
-check "and one migrates only after the upgrade" create late --disk "$work/late.img,size=16M"
+check "and one migrates only after the upgrade" create late --disk own:late.img,size=16M
+check "which has a snapshot" quiet on 1 snapshot late first --disks-only
 versions_are() { # FERRY...: the hosts have the versions of these programs
     [ "$(on 1 cluster hosts --format json | jq -r '.[].version' | sort -u)" = \
         "$(for program; do "$program" --version | awk '{ print $2; exit }'; done | sort)" ]
@@ -97,7 +102,9 @@ check "and have the new version" await versions_are "$new_ferry"
 
 # ---- machines of the old version meet the new one ----
 check "a machine still runs with the old version" runs_with late "$old/ferry"
-check "the new ferryd migrates it" quiet on 1 vm migrate late --wait
+check "its snapshot isn't left behind" refuses "snapshots would stay behind" on 1 vm migrate late --wait
+quiet on 1 snapshot rm late first
+check "without one, the new ferryd migrates it" quiet on 1 vm migrate late --wait
 check "then it runs with the new version" await runs_with late "$new_ferry"
 for i in 1 2 3; do
     check "a machine of the old version on host $i can be asked" test -n "$(on $((i % 3 + 1)) vm stats "still$i" --format json)"

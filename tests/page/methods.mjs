@@ -321,6 +321,10 @@ await check('a diverged disk is removed, and old copies are pruned', async () =>
     await browser.go(page, 'hosts/alpha');
     await page.getByText('The copy may have other data').waitFor();
     same(await button('Remove fast:web.img').count(), 0);
+    await button('Export web/disk0').click();
+    await page.getByText('ferry disk export web/disk0 web-disk0.qcow2').waitFor();
+    await button('Done').click();
+    same(await use('Outdate fast:build.img', 'Outdate'), 'ferry disk outdate fast:build.img --host alpha');
     same(await use('Remove fast:build.img', 'Remove'), 'ferry disk rm fast:build.img --cluster --host alpha');
     same(await use('Delete old copies', 'Delete', { 'Also those': true }), 'ferry disk prune --cluster --host alpha --old');
     await button('Remove fast:cache.img').waitFor({ state: 'detached' });

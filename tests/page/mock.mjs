@@ -170,7 +170,7 @@ function ofDevices(method, machine, what, body) {
 // ---- disks ----
 
 const diskOf = (name, state, more) => ({ name: `${name}/disk0`, path: `fast:${long(name)}.img`, state, made_by: 'ferry', size_bytes: 20 * GIB, stored_bytes: 3 * GIB, used_by: [], moved_to: '', problem: '', ...more });
-let disks = [diskOf('web', 'current', { used_by: ['web'] }), diskOf('cache', 'old', { moved_to: 'beta' }), diskOf('build', 'diverged', { problem: why('the copy may have other data') })];
+let disks = [diskOf('web', 'current', { used_by: ['web'] }), diskOf('cache', 'old', { moved_to: 'beta' }), diskOf('build', 'diverged', { moved_to: 'beta', problem: why('the copy may have other data') })];
 
 function ofDisks(what, body) {
     if (what === 'remove-disk') disks = disks.filter(({ path }) => path !== body.path);

@@ -124,7 +124,7 @@ REMOVES_FILES = {
     "cluster/heartbeat/heartbeat_link.c": "a socket",
     "cluster/member/": "a member's keys and records",
     "cluster/records/host_": "a host's keys and records",
-    "cluster/worker/cluster_snapshots.c": "the snapshots of a deleted machine",
+    "cluster/worker/cluster_snapshots.c": "the snapshots of a machine that was deleted or has left",
     "devices/block/block_create.c": "the unfinished files of a disk that doesn't exist yet",
     "devices/block/overlay_files.c": "the map of a disk that doesn't exist yet",
     "host/diagnose/self_test.c": "its temporary directory",

@@ -42,7 +42,8 @@ START_TEST(names_stay_in_the_directory)
     ck_assert(!accepts(DISK_RIGHT_CONNECT, long_one, &got));
     ck_assert(!accepts(0, "one", &got));
     ck_assert(!accepts(DISK_RIGHT_SPACE + 1, "one", &got));
-    ck_assert(!accepts(DISK_RIGHT_REMOVE, "one", &got)); // it is about all disks of a machine
+    ck_assert(accepts(DISK_RIGHT_REMOVE, "1f2e3d4c", &got));
+    ck_assert(!accepts(DISK_RIGHT_SPACE, "one", &got));
     ck_assert(accepts(DISK_RIGHT_REMOVE, "", &got));
 }
 END_TEST

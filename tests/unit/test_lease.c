@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "devices/lease.h"
 #include "host/disks/managed_disks.h"
+#include "host/pools/incoming_volumes.h"
 #include "host/pools/volumes.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
@@ -213,8 +214,7 @@ START_TEST(test_copies_of_a_disk)
     ck_assert_int_eq(claim(&mine, 5, 5, true), 0);
     int fd = disk_epoch_open(image_fd, image, false, &err);
     ck_assert_int_eq(disk_epoch_mark_copy(fd, image_fd, &mine, DISK_COPY_OLD, 5), 0);
-    json_t *disks = json_pack("[s]", image);
-    ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0); // the machine was deleted
+    ck_assert_int_eq(volumes_give_up(image, &mine, &err), 0); // the machine was deleted
     ck_assert(disk_epoch_exists(image));
     ck_assert_int_eq(claim(&mine, 9, 9, false), -ESTALE);
     ck_assert_int_eq(disk_epoch_mark_copy(fd, image_fd, &mine, DISK_COPY_INCOMPLETE, 8), 0);
@@ -224,9 +224,8 @@ START_TEST(test_copies_of_a_disk)
     close(fd);
     ck_assert_int_eq(claim(&mine, 8, 8, false), 0);
     ck_assert_int_eq(disk_epoch_find_copy(image, &mine), DISK_COPY_NONE);
-    ck_assert_int_eq(volumes_give_up(disks, &mine, &err), 0);
+    ck_assert_int_eq(volumes_give_up(image, &mine, &err), 0);
     ck_assert(!disk_epoch_exists(image));
-    json_decref(disks);
 }
 END_TEST
 
@@ -280,16 +279,32 @@ START_TEST(test_a_copy_is_only_deleted_without_a_doubt)
     if (_i == EDITED)
         ck_assert_int_eq(futimens(image_fd, (struct timespec[]){{1, 0}, {1, 0}}), 0);
     if (_i == DAMAGED_SLOT || _i == DAMAGED_MARK || _i == DAMAGED_LABEL)
-        spoil(_i == DAMAGED_SLOT ? 4096 + 25 : _i == DAMAGED_MARK ? 4096 + 61 : 8192 + 33);
+        spoil(_i == DAMAGED_SLOT ? 4096 + 25 : _i == DAMAGED_MARK ? 4096 + 69 : 8192 + 33);
     if (_i == RECEIVING)
         ck_assert_int_eq(managed_disk_hold(fd, image, &err), 0);
 
-    const struct disk_config disk = {.path = image, .identity = {known->uuid, {known->branch}, 1}};
+    const struct machine_config config = {
+        .disks = {{.path = image, .identity = {known->uuid, {known->branch}, 1}}}};
+    struct incoming_disks incoming;
     json_auto_t *copies = json_pack("[{s:s, s:i}]", "path", image, "number", 0);
-    ck_assert_int_eq(volumes_check_arrival(&disk, &expected, &err) == 0, _i == NO_DOUBT);
+    ck_assert_int_eq(incoming_volumes_choose(&incoming, &config, 0, &expected, &err) == 0,
+                     _i == NO_DOUBT);
     volumes_remove_leftovers(copies, &expected, &err);
     ck_assert_int_eq(access(image, F_OK) == 0, _i != NO_DOUBT);
     ck_assert_int_eq(disk_epoch_exists(image), _i != NO_DOUBT);
+}
+END_TEST
+
+START_TEST(test_a_deleted_machine_leaves_copies_with_other_data)
+{
+    struct disk_expectation expected = make_copy(_i ? DISK_COPY_OLD : DISK_COPY_NONE);
+    struct disk_evidence found;
+    disk_epoch_examine(image, &found);
+    // A repaired host has an unmarked copy of an earlier epoch.
+    ck_assert_int_eq(disk_evidence_judge_deleted(&found, &expected),
+                     _i ? DISK_STATE_OLD : DISK_STATE_DIVERGED);
+    expected.record.list.disks[0].branch++; // the machine has started from a backup
+    ck_assert_int_eq(disk_evidence_judge_deleted(&found, &expected), DISK_STATE_DIVERGED);
 }
 END_TEST
 
@@ -372,6 +387,7 @@ int main(void)
     tcase_add_test(epoch, test_copies_of_a_disk);
     tcase_add_loop_test(epoch, test_a_copy_is_only_deleted_without_a_doubt, 0, DOUBTS);
     tcase_add_test(epoch, test_an_old_copy_stays_for_the_return);
+    tcase_add_loop_test(epoch, test_a_deleted_machine_leaves_copies_with_other_data, 0, 2);
     tcase_add_test(epoch, test_an_undecided_copy_needs_the_record_or_an_operator);
     tcase_add_test(epoch, test_half_written);
     tcase_add_test(epoch, test_an_empty_file);

@@ -476,11 +476,11 @@ START_TEST(test_an_offer_from_a_backup_keeps_its_disks)
         .owner = {.mod = 1, .host = "berlin:", .migration.stage = MIGRATION_INCOMING}};
     struct change change;
     change_clear(&change);
-    ck_assert_str_eq(change_add_tombstone(&change, &entry, false)->files,
+    ck_assert_str_eq(change_add_tombstone(&change, &entry, DELETE_PRESENT_DISKS)->files,
                      "far:shop-0123abcd\n" TOMBSTONE_DISK "far:shop-0123abcd/disk");
     entry.owner.restored = true;
     change_clear(&change);
-    ck_assert_str_eq(change_add_tombstone(&change, &entry, false)->files,
+    ck_assert_str_eq(change_add_tombstone(&change, &entry, DELETE_PRESENT_DISKS)->files,
                      TOMBSTONE_DISK "far:shop-0123abcd/disk");
 }
 END_TEST

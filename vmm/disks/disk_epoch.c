@@ -30,9 +30,10 @@ enum {
     RECORD_SIZE = 36,
     MARK_EPOCH_AT = 36,
     MARK_SIZE_AT = 44,
-    MARK_TIME_AT = 52,
-    MARK_CRC_AT = 60,
-    MARK_END = 64,
+    MARK_MTIME_AT = 52,
+    MARK_CTIME_AT = 60,
+    MARK_CRC_AT = 68,
+    MARK_END = 72,
     LABEL_OFFSET = SLOTS * SLOT_SIZE,
     BRANCH_AT = 24,
     FLAGS_AT = 28,
@@ -94,7 +95,9 @@ static int open_existing(const char *name, int flags)
 struct record {
     struct uuid uuid;
     uint64_t epoch;
-    uint64_t marked_epoch, size, changed_ns; // of a copy; all 0 if they aren't known
+    // Of a copy; all 0 if they aren't known.
+    uint64_t marked_epoch;
+    struct disk_stamp stamp;
 };
 
 static bool read_slot(int fd, unsigned slot, struct record *record)
@@ -107,13 +110,14 @@ static bool read_slot(int fd, unsigned slot, struct record *record)
     memcpy(record->uuid.bytes, bytes + UUID_AT, sizeof(record->uuid.bytes));
     record->epoch = bytes_get_u64(bytes + EPOCH_AT);
     record->marked_epoch = bytes_get_u64(bytes + MARK_EPOCH_AT);
-    record->size = bytes_get_u64(bytes + MARK_SIZE_AT);
-    record->changed_ns = bytes_get_u64(bytes + MARK_TIME_AT);
+    record->stamp.size = bytes_get_u64(bytes + MARK_SIZE_AT);
+    record->stamp.mtime_ns = bytes_get_u64(bytes + MARK_MTIME_AT);
+    record->stamp.ctime_ns = bytes_get_u64(bytes + MARK_CTIME_AT);
     // No image has this size, so a damaged mark can't prove that its image is unchanged.
-    if ((record->marked_epoch || record->changed_ns) &&
+    if ((record->marked_epoch || record->stamp.mtime_ns) &&
         bytes_get_u32(bytes + MARK_CRC_AT) != crc32c(0, bytes, MARK_CRC_AT)) {
         record->marked_epoch = 0;
-        record->size = record->changed_ns = UINT64_MAX;
+        record->stamp.size = record->stamp.mtime_ns = UINT64_MAX;
     }
     return true;
 }
@@ -195,11 +199,6 @@ enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid)
     return disk_epoch_copy_of(record.epoch);
 }
 
-static uint64_t disk_epoch_time_of(const struct stat *image)
-{
-    return (uint64_t)image->st_mtim.tv_sec * NSEC_PER_SEC + (uint64_t)image->st_mtim.tv_nsec;
-}
-
 static void disk_epoch_read_label(int fd, struct disk_label *label)
 {
     uint8_t bytes[RECORD_SIZE];
@@ -232,7 +231,6 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
 void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
 {
     struct record record = {0};
-    struct stat image;
     unsigned slot;
     auto_close int fd = disk_epoch_open_beside(path);
     int r = fd < 0 ? fd : disk_epoch_read_record(fd, &record, &slot);
@@ -247,11 +245,8 @@ void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
     evidence->machine = record.uuid;
     evidence->copy = disk_epoch_copy_of(record.epoch);
     evidence->epoch = evidence->copy ? record.marked_epoch : record.epoch;
-    if (evidence->copy && record.changed_ns)
-        evidence->has_changed = stat(path, &image) != 0
-                                    ? errno != ENOENT
-                                    : (uint64_t)image.st_size != record.size ||
-                                          disk_epoch_time_of(&image) != record.changed_ns;
+    if (evidence->copy && record.stamp.mtime_ns && (access(path, F_OK) == 0 || errno != ENOENT))
+        evidence->change = disk_stamp_compare(&record.stamp, path);
 }
 
 int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err)
@@ -275,8 +270,9 @@ static int disk_epoch_write_record(int fd, unsigned slot, const struct record *r
     bytes_put_u64(bytes + EPOCH_AT, record->epoch);
     bytes_put_u32(bytes + CRC_AT, crc32c(0, bytes, CRC_AT));
     bytes_put_u64(bytes + MARK_EPOCH_AT, record->marked_epoch);
-    bytes_put_u64(bytes + MARK_SIZE_AT, record->size);
-    bytes_put_u64(bytes + MARK_TIME_AT, record->changed_ns);
+    bytes_put_u64(bytes + MARK_SIZE_AT, record->stamp.size);
+    bytes_put_u64(bytes + MARK_MTIME_AT, record->stamp.mtime_ns);
+    bytes_put_u64(bytes + MARK_CTIME_AT, record->stamp.ctime_ns);
     bytes_put_u32(bytes + MARK_CRC_AT, crc32c(0, bytes, MARK_CRC_AT));
     ssize_t n = pwrite(fd, bytes, sizeof(bytes), (off_t)slot * SLOT_SIZE);
     if (n != (ssize_t)sizeof(bytes))
@@ -296,17 +292,14 @@ int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum dis
     unsigned slot = 1;
     if (image_fd >= 0 && fstat(image_fd, &image) != 0)
         return -errno;
-    const struct record marked = {.uuid = *uuid,
-                                  .epoch = mark,
-                                  .marked_epoch = epoch,
-                                  .size = (uint64_t)image.st_size,
-                                  .changed_ns = disk_epoch_time_of(&image)};
+    const struct record marked = {
+        .uuid = *uuid, .epoch = mark, .marked_epoch = epoch, .stamp = disk_stamp_of(&image)};
     int r = disk_epoch_read_record(fd, &record, &slot);
     if (r >= 0)
         r = disk_epoch_write_record(fd, 1 - slot, &marked);
-    if (r < 0 || record.epoch <= mark)
+    if (r < 0 || record.epoch < mark)
         return r;
-    // Until this is durable, the larger epoch counts.
+    // Until this is durable, the other slot may count.
     ssize_t n = pwrite(fd, none, sizeof(none), (off_t)slot * SLOT_SIZE);
     return n < 0 || fsync(fd) < 0 ? -errno : 0;
 }

@@ -8,8 +8,8 @@
 // epoch and u32 CRC-32C of these, little-endian. Of the valid slots, the one with the larger epoch
 // counts. Epochs that no owner has mark an image as a copy of the machine's disk: 2^64 - 1 as an
 // old one, 2^64 - 2 as an incomplete one, and multiples of 2^32 as an undecided one
-// (docs/internals/leases.md). Such a mark is followed by u64 epoch, u64 size and u64 modification
-// time that the image had then, and a CRC-32C of the slot up to there.
+// (docs/internals/leases.md). Such a mark is followed by u64 epoch, the stamp of the image (u64
+// size, mtime and ctime), and a CRC-32C of the slot up to there.
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
 // flags (1: ferry has made the image) and CRC-32C. Version 0.2.0 neither writes nor reads the label
@@ -25,6 +25,7 @@
 
 #include "base/error.h"
 #include "base/ids.h"
+#include "vmm/disks/disk_stamp.h"
 
 // Opens the epoch file beside the image `path`, which is open as `image_fd` (-1: the file is for a
 // disk elsewhere, and `path` only says where it is). With `create`, a missing file is created
@@ -52,7 +53,7 @@ enum disk_copy {
     DISK_COPY_UNDECIDED,
     DISK_COPY_OLD, // the machine runs elsewhere; no epoch can claim it
 };
-// Notes that durably, with the caller's epoch, and with the size and time of the image `image_fd`
+// Notes that durably, with the caller's epoch, and with the stamp of the image `image_fd`
 // (-1: there is none yet). Returns 0 or -errno.
 int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum disk_copy copy,
                          uint64_t epoch);
@@ -72,8 +73,8 @@ struct disk_evidence {
     enum { DISK_EVIDENCE_UNREADABLE, DISK_EVIDENCE_UNCLAIMED, DISK_EVIDENCE_CLAIMED } status;
     struct uuid machine;
     enum disk_copy copy;
-    uint64_t epoch;   // of the last claim or mark; 0 if version 0.2.0 has written the mark
-    bool has_changed; // the image has another size or time than at its mark
+    uint64_t epoch;          // of the last claim or mark; 0 if version 0.2.0 has written the mark
+    enum disk_change change; // of the image since its mark
     struct disk_label label;
 };
 // Reads the epoch file beside the image `path`. A missing or empty one counts as unclaimed.

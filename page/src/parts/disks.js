@@ -23,12 +23,30 @@ const remove = (host, disk, read) => ({
     run: () => request('POST', path('hosts', host, 'remove-disk'), { path: disk.path }).finally(read),
 });
 
+const outdate = (host, disk, read) => ({
+    title: `Declare ${disk.path} on ${host} to be old?`,
+    text: `What was changed in this copy is lost when the machine returns from ${disk.moved_to}.`,
+    verb: 'Outdate',
+    danger: true,
+    command: () => ferry('disk', 'outdate', disk.path, '--host', host),
+    run: () => request('POST', path('hosts', host, 'outdate-disk'), { path: disk.path }).finally(read),
+});
+
+// A browser would store each hole of a sparse disk, and can't write qcow2. So the page only gives the command.
+const exportDisk = ({ name }) => ({
+    title: `Export ${name}`,
+    text: 'This command copies the disk to the computer on which you run it. Stop the machine first, or add --snapshot NAME.',
+    secret: ferry('disk', 'export', name, `${name.replaceAll('/', '-')}.qcow2`),
+});
+
+const isInDoubt = ({ state, moved_to, snapshots }) => Boolean(moved_to) && !snapshots && ['diverged', 'unknown'].includes(state);
+
 const prune = (host, read) => ({
     title: `Delete the old copies on ${host}?`,
     text: 'Detached and diverged disks stay. A machine that returns to this host then has to send its whole disks.',
     verb: 'Delete',
     danger: true,
-    fields: [{ key: 'old', label: 'Also those of stopped machines', initial: false }],
+    fields: [{ key: 'old', label: 'Also those of snapshots and stopped machines', initial: false }],
     command: ({ old }) => ferry('disk', 'prune', '--cluster', '--host', host, old && '--old'),
     run: async (values) => {
         const { problems } = await request('POST', path('hosts', host, 'prune-disks'), values).finally(read);
@@ -49,6 +67,8 @@ export function Disks({ host }) {
         disk.size_bytes ? `${bytes(disk.stored_bytes)} of ${bytes(disk.size_bytes)}` : '–',
         disk.used_by.join(', ') || '–',
         html`<div class="row-actions">
+            ${may('operator') && disk.state === 'current' && html`<${Ask} class="quiet" label=${`Export ${disk.name}`} dialog=${() => exportDisk(disk)}>Export<//>`}
+            ${may('operator') && isInDoubt(disk) && html`<${Ask} class="quiet" label=${`Outdate ${disk.path}`} dialog=${() => outdate(host, disk, read)}>Outdate<//>`}
             ${may('operator') && !disk.used_by.length && html`<${Ask} class="quiet" label=${`Remove ${disk.path}`} dialog=${() => remove(host, disk, read)}>Remove<//>`}
         </div>`,
     ];

@@ -98,7 +98,7 @@ const migrate = (list) => ({
 
 const remove = (list, then) => ({
     title: `Delete ${namesOf(list)}?`,
-    text: `${wording(list, 'It', 'Each one')} stops, and the cluster forgets it. Disks that the cluster has made for it are deleted, other disks stay.`,
+    text: `${wording(list, 'It', 'Each one')} stops, and the cluster forgets it. Its snapshots and the disks that the cluster has made for it are deleted. ${mayHosts() ? 'Detached, diverged and other' : 'Other'} disks stay.`,
     verb: 'Delete',
     danger: true,
     done: `${namesOf(list)} ${wording(list, 'is', 'are')} being deleted.`,

@@ -29,6 +29,7 @@ const TEXTS = {
     'vm.snapshot.verify': 'Verify a snapshot of',
     'vm.disk.export': 'Export a disk of',
     'disk.remove': 'Remove a disk from',
+    'disk.outdate': 'Outdate a copy of a disk on',
     'disk.prune': 'Delete old copies of disks on',
     'image.spread': 'Spread the image',
     'image.import': 'Import the image',

@@ -11,8 +11,8 @@ prepare() {
         \"volumes\": [{\"pool\": $1, \"name\": \"$2\", \"size\": $3}]}" >"$work/description"
     ferryd __worker make "$work/description"
 }
-undo() { # POOL-AS-JSON [UUID]
-    echo "{\"uuid\": \"${2:-$uuid}\", \"pools\": [$1]}" >"$work/removal"
+undo() { # POOL-AS-JSON [UUID [KEYS]]
+    echo "{\"uuid\": \"${2:-$uuid}\", \"pools\": [$1], \"keys\": \"${3:-}\"}" >"$work/removal"
     ferryd __worker remove "$work/removal"
 }
 space() { # POOL-AS-JSON FIELD
@@ -84,8 +84,10 @@ check "the free space" [ "$(space "$pool" free)" = $((72 << 20)) ]
 says "too large a volume" 1 "*insufficient free space*" prepare "$pool" web-00000000 $((1 << 30))
 says "an evil name" 1 "*is not a name for a logical volume*" prepare "$pool" ../../etc $size
 check "a volume of this machine" prepare "$pool" web-11111111 $size
-check "its deletion" undo "$pool"
-check "removes that" [ ! -e "/dev/$group/web-11111111" ]
+check "and a detached one" prepare "$pool" web-22222222 $size
+check "its deletion" undo "$pool" $uuid "1f2e3d4c 11111111"
+check "keeps the detached volume" [ -e "/dev/$group/web-22222222" ]
+check "removes the other one" [ ! -e "/dev/$group/web-11111111" ]
 check "but not what has the user's name" [ -e "/dev/$group/mine" ]
 
 # ---- a group that hosts share ----

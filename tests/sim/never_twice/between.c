@@ -229,7 +229,7 @@ static void between_serve_offer(struct between *b, struct between_side *side,
     if (strcmp(entry->owner.migration.id, message->id) == 0)
         message->answered = entry->owner.migration.stage == MIGRATION_INCOMING;
     else if (arrival_is_replaced(entry, source->mod))
-        change_add_tombstone(change, entry, false);
+        change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
     memcpy(message->ticket, entry->machine.ticket, sizeof(message->ticket));
 }
 
@@ -250,7 +250,7 @@ static void between_serve(struct between *b, struct between_side *side,
                                            !between_fault(b, 25), &change);
     else if (entry && owner_is_arriving(&entry->owner) && !entry->tombstone.mod &&
              strcmp(entry->owner.migration.id, message->id) == 0)
-        change_add_tombstone(&change, entry, false);
+        change_add_tombstone(&change, entry, DELETE_PRESENT_DISKS);
     if (change.put_count && between_commit(b, side, &change) != CHANGE_COMMITTED)
         message->decision = HANDOVER_UNKNOWN;
 }
@@ -438,7 +438,7 @@ static void between_operate(struct between *b, struct between_side *side)
         between_end_process(side);
     } else if (between_chance(b, 1) && between_chance(b, 15)) {
         b->harmed = true;
-        change_add_tombstone(&change, entry, false);
+        change_add_tombstone(&change, entry, DELETE_PRESENT_DISKS);
     } else if (between_chance(b, 1) && between_chance(b, 15) && between_entry(&side->backup)) {
         between_restore(b, side);
     } else if (owner->stage == OWNER_STARTED && !host_is_cluster(owner->host) &&

@@ -97,7 +97,7 @@ static void plant_unique_file(struct world *world, struct sim_copy *copy, uint64
         *found = evidence_of(DISK_COPY_NONE, 1); // of a repaired host
         break;
     case 1:
-        found->has_changed = true;
+        found->change = epoch % 2 ? DISK_WRITTEN : DISK_TOUCHED;
         break;
     case 2:
         found->label.uuid.bytes[0]++;

@@ -1,4 +1,4 @@
-#include "host/disks/disk_stamp.h"
+#include "vmm/disks/disk_stamp.h"
 
 #include "base/clock.h"
 #include "base/json_fields.h"

@@ -1,0 +1,145 @@
+#include "host/pools/incoming_volumes.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "host/disks/disk_files_managed.h"
+#include "host/disks/managed_disks.h"
+#include "host/pools/pools.h"
+
+static const struct disk_facts unfinished = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+
+// ---- choosing ----
+
+// The record of the migration keeps only a short text.
+static int incoming_volumes_refuse(const char *path, const struct disk_facts *facts,
+                                   struct error *err)
+{
+    const char *refusal = disk_rules_refuse_replacement(facts);
+    if (!refusal)
+        return 0;
+    return error_set(err, EEXIST, "'%s' exists on this host, and %s: rename it", basename(path),
+                     facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
+}
+
+// The source knows its disk better than the record, which can be from before the source's start.
+// Returns an enum incoming_way, which holds until the caller closes *lock.
+static int incoming_volumes_judge(const struct disk_config *disk, struct disk_expectation expected,
+                                  int *lock, struct error *err)
+{
+    struct disk_evidence found;
+    struct stat st;
+    int r = managed_disk_examine_locked(disk->path, lock, &found, err);
+    if (r)
+        return r;
+    if (lstat(disk->path, &st) != 0 && errno == ENOENT) // at most its side files are left
+        return INCOMING_NEW;
+    expected.record.list = (struct recorded_disks){
+        .count = disk_identity_is_set(&disk->identity),
+        .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};
+    const struct disk_facts facts = disk_evidence_judge_copy(&found, &expected, disk->number);
+    r = incoming_volumes_refuse(disk->path, &facts, err);
+    if (r)
+        return r;
+    if (facts.state == DISK_STATE_INCOMPLETE && facts.made_by_ferry && S_ISREG(st.st_mode))
+        return INCOMING_NEW;
+    auto_close int fd = path_open(disk->path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "opening the old copy '%s' on this host",
+                               basename(disk->path));
+    if (S_ISLNK(st.st_mode) && disk->base) // the map lies beside the link, and not beside the image
+        return INCOMING_IN_PLACE;
+    const struct inventory_disk old = {
+        .path = disk->path,
+        .made_by_ferry = facts.made_by_ferry || pool_was_made_for(disk->path, &expected.machine)};
+    // The machine's description names the path, so a new file can't get another one.
+    return incoming_disks_find_way(&old) == INCOMING_STAGED ? INCOMING_STAGED : INCOMING_IN_PLACE;
+}
+
+static int incoming_volumes_choose_locked(struct incoming_disks *incoming,
+                                          const struct disk_config *disk, unsigned index,
+                                          const struct disk_expectation *expected, int *lock,
+                                          struct error *err)
+{
+    auto_close int old = -1;
+    incoming->stamps[index] = disk_stamp_read(disk->path);
+    int way = incoming_volumes_judge(disk, *expected, lock, err);
+    if (way < 0)
+        return way;
+    incoming->ways[index] = (enum incoming_way)way;
+    return incoming_disks_claim(disk->path, &incoming->stamps[index], &old, err);
+}
+
+int incoming_volumes_choose(struct incoming_disks *incoming, const struct machine_config *config,
+                            unsigned index, const struct disk_expectation *expected,
+                            struct error *err)
+{
+    auto_close int lock = -1;
+    return incoming_volumes_choose_locked(incoming, &config->disks[index], index, expected, &lock,
+                                          err);
+}
+
+// ---- the copy ----
+
+int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine_config *config,
+                           unsigned index, const struct disk_expectation *expected, uint64_t epoch,
+                           struct error *err)
+{
+    const struct disk_config *disk = &config->disks[index];
+    char buffer[PATH_MAX];
+    struct disk_evidence found;
+    struct stat st;
+    auto_close int lock = -1;
+    int r = incoming_volumes_choose_locked(incoming, disk, index, expected, &lock, err);
+    if (!r)
+        r = incoming_volumes_abort(disk->path, &config->uuid, err);
+    if (r)
+        return r;
+    const enum incoming_way way = incoming->ways[index];
+    const char *path = incoming_disks_path(incoming, config, index, buffer);
+    if (way == INCOMING_STAGED && lstat(path, &st) == 0)
+        return error_set(err, EEXIST, "'%s' exists on this host: rename it", basename(path));
+    disk_epoch_examine(disk->path, &found);
+    if (way == INCOMING_NEW)
+        r = disk_files_delete_managed(path, &unfinished, err);
+    // The label comes first, because an incomplete file without one counts as made by ferry.
+    if (!r)
+        r = managed_disk_label_copy(disk, way == INCOMING_NEW || found.label.made_by_ferry, err);
+    return r ? r : managed_disk_mark(path, &config->uuid, DISK_COPY_INCOMPLETE, epoch, err);
+}
+
+// ---- the end ----
+
+// With the old copy's mark, the new file would count as diverged after a crash.
+int incoming_volumes_commit(const struct incoming_disks *incoming,
+                            const struct machine_config *config, uint64_t epoch, struct error *err)
+{
+    char staged[PATH_MAX];
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (incoming->ways[i] == INCOMING_STAGED)
+            r = managed_disk_mark(config->disks[i].path, &config->uuid, DISK_COPY_INCOMPLETE, epoch,
+                                  err);
+    if (!r)
+        r = incoming_disks_commit(incoming, config, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (incoming->ways[i] == INCOMING_STAGED)
+            r = disk_files_delete_side_file(incoming_disks_path(incoming, config, i, staged),
+                                            ".epoch", err);
+    return r;
+}
+
+int incoming_volumes_abort(const char *path, const struct uuid *machine, struct error *err)
+{
+    char staged[PATH_MAX];
+    struct disk_evidence found;
+    disk_epoch_examine(path, &found);
+    const struct disk_identity identity = {.states = {found.label.branch}, .state_count = 1};
+    inventory_staging_path(path, &identity, staged);
+    return disk_epoch_find_copy(staged, machine) == DISK_COPY_INCOMPLETE
+               ? disk_files_delete_managed(staged, &unfinished, err)
+               : 0;
+}
