@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/ids.h"
+#include "base/process/terminal.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/vm.h"
@@ -53,11 +54,7 @@ static bool rm_is_surprising(const struct inventory_disk *disk)
 
 static int rm_ask(struct error *err)
 {
-    char line[16] = "";
-    fprintf(stderr, "Continue? [y/N] ");
-    return fgets(line, sizeof(line), stdin) && (line[0] == 'y' || line[0] == 'Y')
-               ? 0
-               : error_set(err, ECANCELED, "nothing was deleted");
+    return terminal_confirm() ? 0 : error_set(err, ECANCELED, "nothing was deleted");
 }
 
 static void rm_print_snapshots(const char *machine, const json_t *names)

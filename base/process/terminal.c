@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <termios.h>
 #include <unistd.h>
@@ -67,4 +68,11 @@ int terminal_make_raw(int fd)
         return -errno;
     }
     return 0;
+}
+
+bool terminal_confirm(void)
+{
+    char line[80];
+    fprintf(stderr, "Continue? [y/N] ");
+    return fgets(line, sizeof(line), stdin) && (line[0] == 'y' || line[0] == 'Y');
 }

@@ -15,3 +15,5 @@ void terminal_restore(void);
 // Makes signals that end the process restore the terminal first. For programs that don't handle
 // SIGINT, SIGTERM, SIGHUP and SIGQUIT themselves.
 void terminal_restore_on_end_signals(void);
+// Asks "Continue? [y/N]" on standard error. Returns whether standard input has answered yes.
+bool terminal_confirm(void);

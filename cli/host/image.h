@@ -2,6 +2,7 @@
 #pragma once
 
 #include "cli/options.h"
+#include "host/images/appliance.h"
 #include "host/images/image_store.h"
 
 struct image_options {
@@ -11,6 +12,7 @@ struct image_options {
     const char *host; // with `in_cluster`: only this one
     bool http, quiet, in_cluster;
     uint64_t limit;
+    const char *allowed_files[APPLIANCE_DISKS_LIMIT + 1];
     // What the command does. `argument` may be NULL. Returns 0, or -errno with a message.
     int (*each)(const struct image_options *o, struct image_store *store, const char *argument,
                 struct error *err);

@@ -1,11 +1,41 @@
 // ferry image pull and import
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
 
+#include "base/process/terminal.h"
+#include "base/text/printable.h"
 #include "cli/host/image.h"
 #include "cli/text/image_progress.h"
 
 #define OPTIONS_TRANSFER                                                                           \
     SIZE_OPTION("max-size", "SIZE", struct image_options, limit, "refuse larger disks (256G)"),    \
         FLAG_OPTION("quiet", struct image_options, quiet, "show no progress", .letter = 'q')
+
+// Lists the files that a description names, and asks on a terminal whether they may be read.
+static bool image_ask_for_files(const char *const *paths, unsigned count)
+{
+    char path[PATH_MAX];
+    fprintf(stderr, "The machine would get copies of these files of this host:\n");
+    for (unsigned i = 0; i < count; i++) {
+        snprintf(path, sizeof(path), "%s", paths[i]);
+        printable_make(path, strlen(path), false);
+        fprintf(stderr, "  %s\n", path);
+    }
+    return terminal_is_ours(STDIN_FILENO) && isatty(STDERR_FILENO) && terminal_confirm();
+}
+
+static int image_allow_file(void *options, const char *path, struct error *err)
+{
+    struct image_options *o = options;
+    for (unsigned i = 0; i < APPLIANCE_DISKS_LIMIT; i++) {
+        if (!o->allowed_files[i]) {
+            o->allowed_files[i] = path;
+            return 0;
+        }
+    }
+    return error_set(err, EINVAL, "more than %d files", APPLIANCE_DISKS_LIMIT);
+}
 
 // Downloads an image, or reads it from a file.
 static int image_transfer(const struct image_options *o, struct image_store *store,
@@ -15,7 +45,9 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
     const struct image_pull_options options = {.progress = image_progress_show,
                                                .opaque = &display,
                                                .allow_http = o->http,
-                                               .size_limit = o->limit};
+                                               .size_limit = o->limit,
+                                               .allowed_files = o->allowed_files,
+                                               .ask = image_ask_for_files};
     struct image image;
     image_progress_begin(&display);
     display.quiet = o->quiet;
@@ -24,6 +56,9 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
     image_progress_end(&display);
     if (r)
         return r;
+    if (*image.machine && !o->name)
+        fprintf(stderr, "ferry: image import: note: only the disks were stored. With --name, ferry "
+                        "also keeps the machine's size, and which disks belong to it\n");
     image_print(&image, o->download ? "pulled" : "imported", o->common.format);
     image_release(&image);
     return 0;
@@ -52,6 +87,8 @@ const struct subcommand image_pull = {
 static const struct option_spec import_options[] = {
     TEXT_OPTION("name", "NAME", struct image_options, name,
                 "how machines refer to the image (its digest does, too)"),
+    CALL_OPTION("allow-file", "FILE", image_allow_file,
+                "let a description use this file as a disk; can be repeated"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,

@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/process/run_program.h"
+#include "base/process/terminal.h"
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
@@ -114,7 +115,6 @@ int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze
 
 int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err)
 {
-    char line[16] = "";
     if (yes)
         return 0;
     if (!isatty(STDIN_FILENO))
@@ -123,9 +123,8 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
                          "--yes if you are sure, or save the present state first (ferry snapshot "
                          "%s NAME)",
                          machine, name, machine);
-    fprintf(stderr, "All that '%s' has done since the snapshot '%s' will be lost. Continue? [y/N] ",
-            machine, name);
-    if (!fgets(line, sizeof(line), stdin) || (line[0] != 'y' && line[0] != 'Y'))
+    fprintf(stderr, "All that '%s' has done since the snapshot '%s' will be lost. ", machine, name);
+    if (!terminal_confirm())
         return error_set(err, ECANCELED, "nothing was changed");
     return 0;
 }

@@ -51,6 +51,11 @@ static int refuse_growth(struct error *err)
                      GROWTH);
 }
 
+int convert_check_growth(uint64_t packed_size, uint64_t stored, struct error *err)
+{
+    return stored > growth_start + GROWTH * packed_size ? refuse_growth(err) : 0;
+}
+
 // Explains why a program failed.
 static int convert_explain(const struct confined_program *program, const char *package, int r,
                            struct error *err)
@@ -394,11 +399,11 @@ static int unpack_source(const struct image_work *work, enum image_format *forma
     return r;
 }
 
-int convert_source(const struct image_work *work, uint64_t limit, struct image_report *report,
-                   const struct convert_cancel *cancel, uint64_t *size, struct error *err)
+int convert_source(const struct image_work *work, uint64_t limit, uint64_t packed_size,
+                   struct image_report *report, const struct convert_cancel *cancel, uint64_t *size,
+                   struct error *err)
 {
     enum image_format format = IMAGE_FORMAT_RAW;
-    struct stat st;
     auto_free struct conversion *c = calloc(1, sizeof(*c));
     if (!c)
         return error_set(err, ENOMEM, "out of memory");
@@ -406,8 +411,8 @@ int convert_source(const struct image_work *work, uint64_t limit, struct image_r
     c->cancel = cancel;
     c->source = c->disk = -1;
     int r = convert_open_source(work, c, &format, err);
-    if (!r && fstat(c->source, &st) == 0)
-        c->allowed = growth_start + GROWTH * (uint64_t)st.st_size;
+    const uint64_t data = r ? 0 : sparse_data_size(c->source); // holes cost a stranger nothing
+    c->allowed = growth_start + GROWTH * (packed_size && packed_size < data ? packed_size : data);
     if (!r && format != IMAGE_FORMAT_RAW)
         warn_of_missing_sandbox();
     if (!r && image_format_is_compressed(format))

@@ -232,16 +232,17 @@ static int check_digest(const char *entry, void *opaque)
 }
 
 int image_store_resolve(const struct image_store *store, const char *reference, char *digest,
-                        struct error *err)
+                        char *name, struct error *err)
 {
-    char name[IMAGE_NAME_SIZE];
     struct digest_search search = {.beginning = reference};
     if (image_name_is_valid(reference)) {
+        snprintf(name, IMAGE_NAME_SIZE, "%s", reference);
         if (image_store_read_name(store, reference, digest) ||
             (catalogue_find_name(reference, name) == 0 &&
              image_store_read_name(store, name, digest)))
             return 0;
     }
+    *name = 0;
     size_t length = strlen(reference);
     if (length >= IMAGE_SHORTEST_DIGEST && strspn(reference, HEX_DIGITS) == length)
         image_store_each(store->fd, "images", check_digest, &search);
@@ -260,14 +261,24 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
 int image_store_find(const struct image_store *store, const char *reference, struct image *image,
                      struct error *err)
 {
-    char digest[IMAGE_DIGEST_SIZE];
+    char digest[IMAGE_DIGEST_SIZE], name[IMAGE_NAME_SIZE];
+    json_auto_t *record = NULL;
     image->lock = -1;
     auto_close int lock = image_store_lock(store, err);
     if (lock < 0)
         return lock;
-    int r = image_store_resolve(store, reference, digest, err);
+    int r = image_store_resolve(store, reference, digest, name, err);
     if (!r)
-        r = image_store_open_image(store, digest, image, NULL, err);
+        r = image_store_open_image(store, digest, image, &record, err);
+    // A machine that version 0.2.0 has imported without a name is only known by its digest.
+    if (!r && !*image->name)
+        image_set_machine(image, json_object_get(record, "machine"));
+    if (!r && *name)
+        r = image_store_upgrade_machine(store, image, err);
+    if (!r && *name)
+        r = image_store_apply_name(store, name, image, err);
+    if (r)
+        image_release(image);
     return r;
 }
 

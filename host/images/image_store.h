@@ -4,11 +4,11 @@
 //   DIR/lock                  held for moments, while images are added, used or removed
 //   DIR/images/DIGEST/        one image: "disk" and "image.json"
 //   DIR/images/DIGEST/pieces  what other hosts of a cluster need to get it (host/images/pieces.h)
-//   DIR/images/DIGEST/boot-files  its kernel and initrd, once they were read
-//   (host/images/boot_reader.h) DIR/images/DIGEST/users/  a symbolic link to the data directory of
-//   each machine that uses it DIR/names/NAME            a symbolic link to the image that has this
-//   name DIR/work/KEY/             an unfinished download or import; "lock" in it is held by its
-//   process
+//   DIR/images/DIGEST/boot-files     its kernel and initrd (host/images/boot_reader.h)
+//   DIR/images/DIGEST/users/         a symbolic link for each machine that uses it
+//   DIR/images/DIGEST/machines/NAME.json  the hardware of a machine that was imported as NAME
+//   DIR/names/NAME            a symbolic link to the image that has this name, or to that file
+//   DIR/work/KEY/             an unfinished download or import; its process holds "lock" in it
 //
 // DIGEST is the SHA-256 digest of the file as its distribution publishes it, or as it was imported.
 // A directory gets its place in images/ by one rename, after its files have reached the disk. So
@@ -40,6 +40,7 @@ enum {
     IMAGE_SHORTEST_DIGEST = 8, // digits that stand for a digest
     IMAGE_NAME_SIZE = 65,
     IMAGE_USER_SIZE = 33,
+    IMAGE_MACHINE_SIZE = 1024,
     ADDRESS_SIZE = 1024,
     CHECKSUM_SIZE = 136, // "sha512:" and the digits
 };
@@ -72,6 +73,7 @@ struct image {
     uint64_t added;                     // seconds since 1970
     enum firmware firmware;             // with which a machine with this disk boots
     unsigned users;                     // number of machines that use it
+    char machine[IMAGE_MACHINE_SIZE];   // for image_read_machine()
     int lock; // its directory, locked so that it isn't removed; -1 for none
 };
 
@@ -109,6 +111,10 @@ struct image_pull_options {
     void *opaque;
     bool allow_http;     // also for addresses that need not be https
     uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
+    // An import reads the files that a description names only with the user's consent: they are in
+    // this list, which ends with NULL, or ask() returns true for their paths. Both may be NULL.
+    const char *const *allowed_files;
+    bool (*ask)(const char *const *paths, unsigned count);
 };
 
 // Downloads the present image of a distribution, verifies it, converts it, and gives it its name. A
@@ -146,7 +152,9 @@ int image_store_import(const struct image_store *store, const char *file, const 
                        const struct image_pull_options *options, struct image *image,
                        struct error *err);
 
-// Returns what else an imported machine had (import.c), or NULL for other images.
+// Returns what else an imported machine had (import.c), or NULL. That belongs to the import and to
+// its name: anybody can put a trusted disk into an archive. So the same image has none of it if it
+// was found by another name, or by its digest.
 json_t *image_read_machine(const struct image *image);
 
 // Records that the machine with this data directory uses the image: with a link in the store, and
@@ -162,7 +170,8 @@ int image_store_use_for_file(const struct image_store *store, const struct image
 int image_store_list(const struct image_store *store,
                      int (*visit)(const struct image *image, void *opaque), void *opaque,
                      struct error *err);
-// Removes an image. Returns -EBUSY if a machine uses it; with a message.
+// Removes an image, or only the name if the image has others. Returns -EBUSY if a machine uses it;
+// with a message.
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err);
 // Removes the images of `added`, unless another command has named them or uses them by now. The
 // caller has released them.

@@ -1,8 +1,8 @@
 // image_store_import(): disks in any supported format, and machines of other systems.
 //
-// Each disk of such a machine becomes an image. The first one has the machine's name, and its
-// record says what else the machine had ("machine" in image.json): "cpus", "memory" in bytes,
-// "nets", and "disks", the digests of the further ones.
+// Each disk of such a machine becomes an image. The first one has the machine's name, and what
+// else the machine had belongs to that name: "cpus", "memory" in bytes, "nets", "uefi", and
+// "disks", the digests of the further ones.
 #include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
@@ -143,8 +143,8 @@ static int import_store(struct file_import *import, bool is_raw)
     import->known = waits ? import_look_up(import, import->report) : 1;
     if (import->known <= 0)
         return import->known;
-    int r = convert_source(&import->work, import->limit, import->report, &cancel,
-                           &record->image.size, &failure);
+    int r = convert_source(&import->work, import->limit, record->packed_size, import->report,
+                           &cancel, &record->image.size, &failure);
     if (import->digest) {
         image_report_begin(import->report, IMAGE_STEP_VERIFY, record->source);
         import->known = import_look_up(import, import->report);
@@ -214,6 +214,8 @@ struct machine_import {
     uint64_t limit;
     struct image_report *report;
     struct appliance appliance;
+    char paths[APPLIANCE_DISKS_LIMIT][PATH_MAX]; // of disks outside an archive, without links
+    uint64_t archive_size, unpacked; // bytes without holes; the second of all members so far
 };
 
 struct text {
@@ -231,9 +233,21 @@ static int take_description(const void *bytes, size_t length, void *opaque)
     return 0;
 }
 
+struct member {
+    const struct machine_import *import;
+    struct sparse_writer writer;
+    struct error growth;
+};
+
+// Each byte of a sparse member can take a whole block here.
 static int import_take_member(const void *bytes, size_t length, void *opaque)
 {
-    return sparse_write(opaque, bytes, length);
+    struct member *member = opaque;
+    const struct machine_import *import = member->import;
+    int r = sparse_write(&member->writer, bytes, length);
+    return r ? r
+             : convert_check_growth(import->archive_size, import->unpacked + member->writer.stored,
+                                    &member->growth);
 }
 
 // Reads a file of the archive.
@@ -285,70 +299,117 @@ static int import_read_description(struct machine_import *import, struct error *
     return r;
 }
 
-// The names are those of a stranger. So they lead only to files beside the description, or to where
-// libvirt keeps its disks.
-static int open_beside(const struct machine_import *import, const char *name, struct error *err)
+// Only the real path counts: a link that came with the description may lead anywhere.
+static bool import_is_allowed(const struct image_pull_options *options, const char *path)
 {
-    static const char libvirt[] = "/var/lib/libvirt/images";
-    char folder[PATH_MAX], path[PATH_MAX];
-    if (!realpath(import->file, folder))
-        return error_set_errno(err, errno, "'%s'", import->file);
-    *strrchr(folder, '/') = 0;
-    int length = snprintf(path, sizeof(path), "%s%s%s", *name == '/' ? "" : folder,
-                          *name == '/' ? "" : "/", name);
-    char whole[PATH_MAX];
-    if (length >= PATH_MAX || !realpath(path, whole))
-        return error_set_errno(err, errno, "its disk '%s'", path);
-    size_t beside = strlen(folder), kept = strlen(libvirt);
-    if ((strncmp(whole, folder, beside) != 0 || whole[beside] != '/') &&
-        (strncmp(whole, libvirt, kept) != 0 || whole[kept] != '/'))
-        return error_set(err, EPERM,
-                         "its disk '%s' is neither in the folder of the description nor in %s: "
-                         "move or link both into one folder, or import the disk by itself",
-                         whole, libvirt);
-    return import_open_file(whole, err);
+    char here[PATH_MAX];
+    const size_t length = getcwd(here, sizeof(here)) ? strlen(here) : 0;
+    const char *relative = length && strncmp(path, here, length) == 0 && path[length] == '/'
+                               ? path + length + 1
+                               : path;
+    for (const char *const *file = options ? options->allowed_files : NULL; file && *file; file++)
+        if (strcmp(*file, path) == 0 ||
+            strcmp(*file + (strncmp(*file, "./", 2) == 0 ? 2 : 0), relative) == 0)
+            return true;
+    return false;
 }
 
-static int import_open_disk(const struct machine_import *import, unsigned index, struct error *err)
+static int import_find_disk(struct machine_import *import, unsigned index, struct error *err)
+{
+    const char *name = import->appliance.disks[index];
+    char folder[PATH_MAX], path[PATH_MAX + APPLIANCE_PATH_SIZE];
+    if (!realpath(import->file, folder))
+        return error_set_errno(err, errno, "'%s'", import->file);
+    strrchr(folder, '/')[1] = 0;
+    snprintf(path, sizeof(path), "%s%s", *name == '/' ? "" : folder, name);
+    return realpath(path, import->paths[index])
+               ? 0
+               : error_set_errno(err, errno, "its disk '%s'", path);
+}
+
+// A description may be a stranger's, whose guest would get the files that it names. No folder is
+// safe: other machines' disks may be beside the description, or below it.
+static int import_get_consent(struct machine_import *import, struct error *err)
+{
+    const struct image_pull_options *options = import->report->options;
+    const char *others[APPLIANCE_DISKS_LIMIT];
+    unsigned count = 0;
+    for (unsigned i = 0; i < import->appliance.disk_count; i++) {
+        if (import->appliance.empty_sizes[i])
+            continue;
+        int r = import_find_disk(import, i, err);
+        if (r)
+            return r;
+        if (!import_is_allowed(options, import->paths[i]))
+            others[count++] = import->paths[i];
+    }
+    if (!count || (options && options->ask && options->ask(others, count)))
+        return 0;
+    return error_set(err, EPERM,
+                     "it names files of this host: if its guest may have them, give each path to "
+                     "`ferry image import --allow-file`");
+}
+
+// The path has no links, unless somebody has made one since the user's consent.
+static int import_open_allowed(const char *path, struct error *err)
+{
+    char link[32], opened[PATH_MAX] = "";
+    int fd = import_open_file(path, err);
+    snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
+    if (fd < 0 || (readlink(link, opened, sizeof(opened) - 1) > 0 && strcmp(opened, path) == 0))
+        return fd;
+    close(fd);
+    return error_set(err, EPERM, "its disk '%s' was replaced meanwhile", path);
+}
+
+static int import_open_disk(struct machine_import *import, unsigned index, struct error *err)
 {
     const char *name = import->appliance.disks[index];
     const uint64_t empty_size = import->appliance.empty_sizes[index];
     if (!import->is_archive && !empty_size)
-        return open_beside(import, name, err);
+        return import_open_allowed(import->paths[index], err);
     const char *const arguments[] = {TAR, "-xOf", "-", "--occurrence=1", "--", name, NULL};
     int fd = openat(import->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
     if (fd < 0)
         return error_set_errno(err, errno, "making a file in '%s'", import->store->path);
-    struct sparse_writer writer = {.fd = fd, .limit = import->limit};
-    writer.offset = (empty_size + 511) / 512 * 512;
-    int r = empty_size ? 0 : read_member(import, arguments, import_take_member, &writer, err);
-    if (!r && (r = sparse_end(&writer)))
+    struct member member = {.import = import, .writer = {.fd = fd, .limit = import->limit}};
+    member.writer.offset = (empty_size + 511) / 512 * 512;
+    int r = empty_size ? 0 : read_member(import, arguments, import_take_member, &member, err);
+    if (member.growth.code)
+        error_set(err, member.growth.code, "%s", member.growth.message);
+    import->unpacked += member.writer.stored;
+    if (!r && (r = sparse_end(&member.writer)))
         error_set_errno(err, -r, "making a file in '%s'", import->store->path);
     if (r)
         close(fd);
     return r ? r : fd;
 }
 
-static int import_disk(const struct machine_import *import, unsigned index, const char *name,
+static int import_disk(struct machine_import *import, unsigned index, const char *name,
                        struct image_record *record, struct image *image, struct error *err)
 {
     const char *disk = import->appliance.disks[index];
     int fd = import_open_disk(import, index, err);
     if (fd < 0)
         return fd;
+    record->packed_size = import->archive_size;
     int r = image_store_import_file(import->store, fd, name, import->limit, import->report, record,
                                     image, err);
     close(fd);
     return r ? error_prefix(err, "its disk '%s'", disk) : 0;
 }
 
-// The first disk comes last, because its record names the others.
+// The first disk comes last, because its hardware names the others.
 static int import_machine(struct machine_import *import, const char *name,
                           struct image_record *record, struct image *image, struct error *err)
 {
     const struct appliance *a = &import->appliance;
     json_t *others = json_array();
     int r = import_read_description(import, err);
+    if (import->is_archive)
+        import->archive_size = sparse_data_size(import->fd);
+    else if (!r)
+        r = import_get_consent(import, err);
     for (unsigned i = 1; i < a->disk_count && !r; i++) {
         struct image_record other = {.source = record->source, .image.added = record->image.added};
         if (a->empty_sizes[i] > import->limit) {
@@ -363,29 +424,15 @@ static int import_machine(struct machine_import *import, const char *name,
             image_release(image);
         }
     }
-    if (!r && a->uefi)
-        record->image.firmware = FIRMWARE_UEFI;
-    record->machine = json_pack("{s:i, s:I, s:i, s:o}", "cpus", (int)a->cpus, "memory",
-                                (json_int_t)a->memory, "nets", (int)a->nets, "disks", others);
+    record->machine =
+        json_pack("{s:i, s:I, s:i, s:b, s:o}", "cpus", (int)a->cpus, "memory",
+                  (json_int_t)a->memory, "nets", (int)a->nets, "uefi", a->uefi, "disks", others);
     if (!r)
         r = import_disk(import, 0, name, record, image, err);
     json_decref(record->machine);
     if (!r && *a->omitted)
         log_warning("'%s' also had what ferry doesn't have: %s", import->file, a->omitted);
     return r;
-}
-
-json_t *image_read_machine(const struct image *image)
-{
-    char *text;
-    size_t length;
-    if (work_file_read(image->lock, "image.json", APPLIANCE_TEXT_LIMIT, &text, &length) != 0)
-        return NULL;
-    json_t *record = json_loadb(text, length, 0, NULL);
-    json_t *machine = json_incref(json_object_get(record, "machine"));
-    json_decref(record);
-    free(text);
-    return machine;
 }
 
 // ---- both ----

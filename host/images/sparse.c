@@ -99,3 +99,14 @@ int sparse_dig(int fd)
     free(piece);
     return r == -EOPNOTSUPP ? 0 : r;
 }
+
+uint64_t sparse_data_size(int fd)
+{
+    const off_t position = lseek(fd, 0, SEEK_CUR);
+    uint64_t size = 0;
+    for (off_t data, hole = 0;
+         (data = lseek(fd, hole, SEEK_DATA)) >= 0 && (hole = lseek(fd, data, SEEK_HOLE)) > data;)
+        size += (uint64_t)(hole - data);
+    lseek(fd, position, SEEK_SET);
+    return size;
+}

@@ -22,3 +22,5 @@ int sparse_end(struct sparse_writer *writer);
 int sparse_copy(int from, struct sparse_writer *writer);
 // Frees the space of the blocks of a file that have only zeros.
 int sparse_dig(int fd);
+// Returns the bytes of a file without its holes. Keeps the position.
+uint64_t sparse_data_size(int fd);

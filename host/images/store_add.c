@@ -32,8 +32,6 @@ static int store_add_write_record(int dir, const struct image_record *record)
         json_object_set_new(json, "checksum", json_string(record->checksum));
     if (record->source)
         json_object_set_new(json, "source", json_string(record->source));
-    if (record->machine)
-        json_object_set(json, "machine", record->machine);
     auto_free char *text = json_dumps(json, JSON_INDENT(2));
     return text ? replace_file(dir, "image.json", text, 0600) : -ENOMEM;
 }
@@ -72,13 +70,15 @@ static int store_add_prepare(struct image_work *work, struct image_record *recor
     return r;
 }
 
-// Takes over the record of the machines that use a damaged image.
+// Takes over the record of the machines that use a damaged image, and the hardware of its names.
 static void keep_users(const struct image_store *store, const struct image_work *work,
                        const char *damaged)
 {
-    char path[IMAGE_DIGEST_SIZE + 16];
+    char path[IMAGE_DIGEST_SIZE + 24];
     snprintf(path, sizeof(path), "%s/users", damaged);
     renameat(store->fd, path, work->fd, "image/users");
+    snprintf(path, sizeof(path), "%s/machines", damaged);
+    renameat(store->fd, path, work->fd, "image/machines");
 }
 
 // Moves the new image to its place. If the store has an image with this digest, that one stays,
@@ -104,6 +104,19 @@ static int store_add_place(const struct image_store *store, const struct image_w
     return !r && renameat(work->fd, "image", store->fd, path) != 0 ? -errno : r;
 }
 
+// Gives the open image the name, unless that is empty, and the record's hardware.
+static int store_add_name(const struct image_store *store, const struct image_record *record,
+                          const char *name, struct image *image, struct error *err)
+{
+    int r = *name ? image_store_set_name(store, name, image->digest, record->machine) : 0;
+    if (r)
+        return error_set_errno(err, -r, "naming the image '%s'", name);
+    if (*name)
+        snprintf(image->name, sizeof(image->name), "%s", name);
+    image_set_machine(image, record->machine);
+    return 0;
+}
+
 int image_store_add(const struct image_store *store, struct image_work *work,
                     struct image_record *record, const char *name, struct image *image,
                     struct error *err)
@@ -118,12 +131,14 @@ int image_store_add(const struct image_store *store, struct image_work *work,
     r = store_add_place(store, work, record->image.digest);
     if (!r)
         r = sync_directory(store->fd, "images");
-    if (!r && *name)
-        r = image_store_set_name(store, name, record->image.digest);
     if (r)
         error_set_errno(err, -r, "storing the image in '%s'", store->path);
     else
         r = image_store_open_image(store, record->image.digest, image, NULL, err);
+    if (!r)
+        r = store_add_name(store, record, name, image, err);
+    if (r)
+        image_release(image);
     flock(lock, LOCK_UN); // reading the image takes a while
     if (!r)
         block_base_prepare(image->path);
@@ -175,21 +190,17 @@ bool image_store_has_source(const struct image_store *store, const char *source)
     return lock >= 0 && image_store_each(store->fd, "images", store_add_check_source, &search) == 1;
 }
 
-// Completes the description of an image that was imported as an unknown file, or alone.
+// Completes the description of an image that was imported as an unknown file.
 static int store_add_describe(const struct image_record *record, struct image *image)
 {
     struct image_record complete = *record;
-    if (!record->machine && (*image->distribution || !*record->image.distribution))
+    if (*image->distribution || !*record->image.distribution)
         return 0;
     memcpy(complete.image.digest, image->digest, sizeof(image->digest));
     complete.image.size = image->size;
     complete.image.added = image->added;
     if (!complete.image.firmware)
         complete.image.firmware = image->firmware;
-    if (*image->distribution) {
-        memcpy(complete.image.distribution, image->distribution, sizeof(image->distribution));
-        memcpy(complete.image.user, image->user, sizeof(image->user));
-    }
     int r = store_add_write_record(image->lock, &complete);
     memcpy(image->distribution, complete.image.distribution, sizeof(image->distribution));
     memcpy(image->user, complete.image.user, sizeof(image->user));
@@ -205,17 +216,14 @@ int image_store_adopt(const struct image_store *store, const struct image_record
     auto_close int lock = image_store_lock(store, err);
     if (lock < 0)
         return lock;
-    int r = -ENOENT;
-    if (image_store_each(store->fd, "images", check_image, &search) == 1) {
-        r = store_add_describe(record, image);
-        if (!r && *name)
-            r = image_store_set_name(store, name, image->digest);
-        if (!r && *name)
-            snprintf(image->name, sizeof(image->name), "%s", name);
-        if (r) {
-            image_release(image);
-            error_set_errno(err, -r, "naming the image '%s'", name);
-        }
-    }
+    if (image_store_each(store->fd, "images", check_image, &search) != 1)
+        return -ENOENT;
+    int r = image_store_upgrade_machine(store, image, err);
+    if (!r && (r = store_add_describe(record, image)) != 0)
+        error_set_errno(err, -r, "describing the image '%.12s'", image->digest);
+    if (!r)
+        r = store_add_name(store, record, name, image, err);
+    if (r)
+        image_release(image);
     return r;
 }

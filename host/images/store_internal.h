@@ -25,15 +25,28 @@ bool image_name_is_valid(const char *reference);
 bool image_digest_is_valid(const char *text);
 // Reads which image has a name. Returns false if none has it.
 bool image_store_read_name(const struct image_store *store, const char *name, char *digest);
-// Gives the name to an image, in one step.
-int image_store_set_name(const struct image_store *store, const char *name, const char *digest);
-// Finds the first name of an image; an empty one if it has none.
+// Gives the name to an image, in one step. `machine` is the hardware of an imported machine, or
+// NULL. Returns 0 or -errno.
+int image_store_set_name(const struct image_store *store, const char *name, const char *digest,
+                         const json_t *machine);
+// Gives an open image one of its names, and the hardware that belongs to this name.
+int image_store_apply_name(const struct image_store *store, const char *name, struct image *image,
+                           struct error *err);
+// Gives an open image this hardware, which may be NULL.
+void image_set_machine(struct image *image, const json_t *machine);
+// Version 0.2.0 kept the hardware in image.json. Moves it to the name under which it was imported.
+int image_store_upgrade_machine(const struct image_store *store, struct image *image,
+                                struct error *err);
+// Removes a name if its image has another one. Returns whether it has done so.
+bool image_store_remove_alias(const struct image_store *store, const char *name);
+// Finds the first name of an image; an empty one if it has none. Those of imported machines come
+// last.
 void image_store_find_name(const struct image_store *store, const char *digest, char *name);
 void image_store_remove_names(const struct image_store *store, const char *digest);
 // Finds the digest for a reference: its own name, the name that the catalogue has for it, or the
-// beginning of a digest.
+// beginning of a digest. `name` returns the name, or is empty.
 int image_store_resolve(const struct image_store *store, const char *reference, char *digest,
-                        struct error *err);
+                        char *name, struct error *err);
 
 // ---- images ----
 
@@ -72,7 +85,8 @@ struct image_record {
     struct image image;   // without its path, name and lock
     const char *checksum; // as published: "sha512:..."; or NULL
     const char *source;   // the address or the file it came from
-    json_t *machine;      // of an imported machine (import.c), or NULL
+    json_t *machine;      // for the name: the hardware of an imported machine (import.c), or NULL
+    uint64_t packed_size; // for convert_source()
 };
 // Makes the work directory's file "disk" an image of the store. If the store already has an image
 // with this digest, that one stays. `name` becomes its name, unless it is empty. `image` returns

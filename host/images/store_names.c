@@ -1,14 +1,23 @@
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/directory_names.h"
+#include "base/files/json_file.h"
+#include "base/files/regular_file.h"
+#include "base/files/replace_file.h"
+#include "base/json_fields.h"
+#include "base/log.h"
 #include "base/text/hex.h"
 #include "host/images/store_internal.h"
+#include "vmm/boot/boot_disk.h"
 
 // Calls visit() for the entries of a directory in alphabetical order, until it returns non-zero.
 int image_store_each(int dir, const char *path, int (*visit)(const char *entry, void *opaque),
@@ -45,28 +54,74 @@ bool image_digest_is_valid(const char *text)
            strspn(text, HEX_DIGITS) == IMAGE_DIGEST_SIZE - 1;
 }
 
-// Reads which image has a name. Returns false if none has it.
+// ---- links ----
+
+#define LINK_BEGIN "../images/"
+enum { LINK_SIZE = IMAGE_DIGEST_SIZE + IMAGE_NAME_SIZE + 32 };
+
+struct name_link {
+    char path[IMAGE_NAME_SIZE + 8]; // in the store
+    char digest[IMAGE_DIGEST_SIZE];
+    bool has_machine;
+};
+
+static bool name_link_read(const struct image_store *store, const char *name,
+                           struct name_link *link)
+{
+    char target[LINK_SIZE] = "";
+    const char *digest = target + strlen(LINK_BEGIN);
+    snprintf(link->path, sizeof(link->path), "names/%s", name);
+    if (!image_name_is_valid(name) ||
+        readlinkat(store->fd, link->path, target, sizeof(target) - 1) < 0)
+        return false;
+    snprintf(link->digest, sizeof(link->digest), "%.*s", IMAGE_DIGEST_SIZE - 1, digest);
+    link->has_machine = digest[IMAGE_DIGEST_SIZE - 1] != 0;
+    return image_digest_is_valid(link->digest);
+}
+
 bool image_store_read_name(const struct image_store *store, const char *name, char *digest)
 {
-    char path[IMAGE_NAME_SIZE + 8], target[PATH_MAX];
-    snprintf(path, sizeof(path), "names/%s", name);
-    ssize_t n = readlinkat(store->fd, path, target, sizeof(target) - 1);
-    if (n <= 0)
+    struct name_link link;
+    if (!name_link_read(store, name, &link))
         return false;
-    target[n] = 0;
-    const char *last = strrchr(target, '/');
-    if (!last || !image_digest_is_valid(last + 1))
-        return false;
-    memcpy(digest, last + 1, IMAGE_DIGEST_SIZE);
+    memcpy(digest, link.digest, IMAGE_DIGEST_SIZE);
     return true;
 }
 
-// Replaces the name in one step: it always belongs to an image.
-int image_store_set_name(const struct image_store *store, const char *name, const char *digest)
+static int store_names_write_json(int dir, const char *file, const json_t *json)
 {
-    char path[IMAGE_NAME_SIZE + 8], target[IMAGE_DIGEST_SIZE + 16];
+    auto_free char *text = json_dumps(json, JSON_INDENT(2));
+    return text ? replace_file(dir, file, text, 0600) : -ENOMEM;
+}
+
+static int store_names_write_machine(const struct image_store *store, const char *name,
+                                     const char *digest, const json_t *machine)
+{
+    char path[LINK_SIZE];
+    snprintf(path, sizeof(path), "images/%s/machines", digest);
+    if (mkdirat(store->fd, path, 0700) != 0 && errno != EEXIST)
+        return -errno;
+    auto_close int dir = openat(store->fd, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    if (dir < 0)
+        return -errno;
+    snprintf(path, sizeof(path), "%s.json", name);
+    return store_names_write_json(dir, path, machine);
+}
+
+// Version 0.2.0 ignores a link that doesn't end with a digest. So it doesn't find the name of an
+// imported machine, which it would start without its further disks.
+int image_store_set_name(const struct image_store *store, const char *name, const char *digest,
+                         const json_t *machine)
+{
+    char path[IMAGE_NAME_SIZE + 8], target[LINK_SIZE];
+    int r = machine ? store_names_write_machine(store, name, digest, machine) : 0;
+    if (r)
+        return r;
     snprintf(path, sizeof(path), "names/%s", name);
-    snprintf(target, sizeof(target), "../images/%s", digest);
+    if (machine)
+        snprintf(target, sizeof(target), LINK_BEGIN "%s/machines/%s.json", digest, name);
+    else
+        snprintf(target, sizeof(target), LINK_BEGIN "%s", digest);
     unlinkat(store->fd, "names/.new", 0);
     if (symlinkat(target, store->fd, "names/.new") != 0 ||
         renameat(store->fd, "names/.new", store->fd, path) != 0)
@@ -74,37 +129,140 @@ int image_store_set_name(const struct image_store *store, const char *name, cons
     return 0;
 }
 
-struct name_search {
-    const struct image_store *store;
-    const char *digest;
-    char *name; // NULL: remove all names of the image
-};
+// ---- the names of an image ----
 
-static int store_names_check_name(const char *entry, void *opaque)
+// Returns them in alphabetical order, as directory_names() does.
+static char **store_names_of(const struct image_store *store, const char *digest)
 {
-    struct name_search *search = opaque;
-    char digest[IMAGE_DIGEST_SIZE], path[NAME_MAX + 8];
-    if (!image_name_is_valid(entry) || !image_store_read_name(search->store, entry, digest) ||
-        strcmp(digest, search->digest) != 0)
-        return 0;
-    if (search->name) {
-        snprintf(search->name, IMAGE_NAME_SIZE, "%s", entry);
-        return 1;
-    }
-    snprintf(path, sizeof(path), "names/%s", entry);
-    unlinkat(search->store->fd, path, 0);
-    return 0;
+    char **names = directory_names(store->fd, "names"), **kept = names;
+    struct name_link link;
+    if (!names)
+        return NULL;
+    for (char **name = names; *name; name++)
+        if (name_link_read(store, *name, &link) && strcmp(link.digest, digest) == 0)
+            *kept++ = *name;
+    *kept = NULL;
+    return names;
 }
 
-void image_store_find_name(const struct image_store *store, const char *digest, char *name)
+void image_store_find_name(const struct image_store *store, const char *digest, char *out)
 {
-    struct name_search search = {store, digest, name};
-    *name = 0;
-    image_store_each(store->fd, "names", store_names_check_name, &search);
+    auto_free char **names = store_names_of(store, digest);
+    const char *found = names && *names ? *names : "";
+    struct name_link link;
+    for (char **name = names; name && *name; name++) {
+        if (name_link_read(store, *name, &link) && !link.has_machine) {
+            found = *name;
+            break;
+        }
+    }
+    snprintf(out, IMAGE_NAME_SIZE, "%s", found);
 }
 
 void image_store_remove_names(const struct image_store *store, const char *digest)
 {
-    struct name_search search = {store, digest, NULL};
-    image_store_each(store->fd, "names", store_names_check_name, &search);
+    auto_free char **names = store_names_of(store, digest);
+    struct name_link link;
+    for (char **name = names; name && *name; name++)
+        if (name_link_read(store, *name, &link))
+            unlinkat(store->fd, link.path, 0);
+}
+
+bool image_store_remove_alias(const struct image_store *store, const char *name)
+{
+    struct name_link link;
+    auto_free char **names =
+        name_link_read(store, name, &link) ? store_names_of(store, link.digest) : NULL;
+    return names && names[0] && names[1] && unlinkat(store->fd, link.path, 0) == 0;
+}
+
+// ---- the hardware of imported machines ----
+
+static json_t *store_names_read_json(int dir, const char *file)
+{
+    auto_close int fd = regular_file_open(dir, file);
+    return fd < 0 ? NULL : json_file_read(fd, 0, NULL);
+}
+
+void image_set_machine(struct image *image, const json_t *machine)
+{
+    memset(image->machine, 0, sizeof(image->machine));
+    json_dumpb(machine, image->machine, sizeof(image->machine) - 1, JSON_COMPACT);
+    if (json_is_true(json_object_get(machine, "uefi")))
+        image->firmware = FIRMWARE_UEFI;
+}
+
+json_t *image_read_machine(const struct image *image)
+{
+    return json_loads(image->machine, 0, NULL);
+}
+
+int image_store_apply_name(const struct image_store *store, const char *name, struct image *image,
+                           struct error *err)
+{
+    char path[LINK_SIZE];
+    struct name_link link;
+    snprintf(image->name, sizeof(image->name), "%s", name);
+    if (!name_link_read(store, name, &link) || !link.has_machine)
+        return 0;
+    snprintf(path, sizeof(path), "machines/%s.json", name);
+    json_auto_t *machine = store_names_read_json(image->lock, path);
+    if (!machine)
+        return error_set(err, EIO,
+                         "the hardware of the imported machine '%s' can't be read: import it again",
+                         name);
+    image_set_machine(image, machine);
+    return 0;
+}
+
+// Version 0.2.0 didn't record the import's name, but made its link right after image.json. A name
+// with another time may be a trusted one with the same disk. So may one of two with the same time.
+static const char *store_names_find_importer(const struct image_store *store,
+                                             const struct image *image, char **names)
+{
+    const char *found = NULL;
+    int64_t nearest = 2 * (int64_t)NSEC_PER_SEC;
+    struct name_link link;
+    struct stat record, st;
+    if (fstatat(image->lock, "image.json", &record, 0) != 0)
+        return NULL;
+    for (; *names; names++) {
+        if (!name_link_read(store, *names, &link) ||
+            fstatat(store->fd, link.path, &st, AT_SYMLINK_NOFOLLOW) != 0)
+            continue;
+        int64_t delay = (st.st_mtim.tv_sec - record.st_mtim.tv_sec) * (int64_t)NSEC_PER_SEC +
+                        st.st_mtim.tv_nsec - record.st_mtim.tv_nsec;
+        if (delay >= 0 && delay <= nearest) {
+            found = delay < nearest && !link.has_machine ? *names : NULL;
+            nearest = delay;
+        }
+    }
+    return found;
+}
+
+int image_store_upgrade_machine(const struct image_store *store, struct image *image,
+                                struct error *err)
+{
+    json_auto_t *record = store_names_read_json(image->lock, "image.json");
+    json_t *machine = json_object_get(record, "machine");
+    if (!machine)
+        return 0;
+    auto_free char **names = store_names_of(store, image->digest);
+    auto_close int disk = regular_file_open(image->lock, "disk");
+    if (!names || disk < 0)
+        return error_set(err, EIO, "image '%.12s' can't be read", image->digest);
+    const char *name = store_names_find_importer(store, image, names);
+    json_object_set_new(machine, "uefi", json_boolean(image->firmware == FIRMWARE_UEFI));
+    int r = name ? image_store_set_name(store, name, image->digest, machine) : 0;
+    if (!name && *names)
+        log_warning("machines from the image '%s' no longer get the size and further disks of "
+                    "'%s': import that file again with --name if you need them",
+                    *names, json_field_text(record, "source"));
+    // The archive may have changed the firmware, too.
+    image->firmware = boot_disk_choose_firmware(disk, image->firmware);
+    json_object_set_new(record, "firmware", json_string(firmware_names[image->firmware]));
+    json_object_del(record, "machine");
+    if (!r)
+        r = store_names_write_json(image->lock, "image.json", record);
+    return r ? error_set_errno(err, -r, "upgrading the record of image '%.12s'", image->digest) : 0;
 }

@@ -57,12 +57,14 @@ static int refuse_used(const struct image_store *store, const struct image *imag
 
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err)
 {
-    char digest[IMAGE_DIGEST_SIZE], path[IMAGE_DIGEST_SIZE + 8];
+    char digest[IMAGE_DIGEST_SIZE], name[IMAGE_NAME_SIZE], path[IMAGE_DIGEST_SIZE + 8];
     struct image image = {.lock = -1};
     auto_close int lock = image_store_lock(store, err);
     if (lock < 0)
         return lock;
-    int r = image_store_resolve(store, reference, digest, err);
+    int r = image_store_resolve(store, reference, digest, name, err);
+    if (!r && image_store_remove_alias(store, name))
+        return 0;
     if (!r && image_store_open_image(store, digest, &image, NULL, err) != 0) {
         // A damaged image has no lock to take. But its disk may be whole, and machines need it.
         snprintf(path, sizeof(path), "images/%s", digest);

@@ -27,6 +27,7 @@ item() { # RESOURCE-TYPE ELEMENT...
     echo '</VirtualHardwareSection></VirtualSystem></Envelope>'
 } >"$work/vm/vm.ovf"
 tar -C "$work/vm" -cf "$work/vm.ova" vm.ovf disk1.vmdk disk2.vmdk
+import_beside() { ferry image import -q --allow-file "$work/vm/disk1.vmdk" --allow-file "$work/vm/disk2.vmdk" "$@" </dev/null; }
 
 tar -C "$work/vm" -cf "$work/half.ova" vm.ovf disk1.vmdk
 says "an archive that lacks a disk" 1 "*tar reports*" ferry image import -q "$work/half.ova"
@@ -41,7 +42,7 @@ check "its first disk is the image" is_image shop "$work/disk2.qcow2"
 ferry image inspect shop >"$work/shop"
 check "the other one is an image, too" [ "$(images)" = 2 ]
 check "its size is kept" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576 and .nets == 2' "$work/shop"
-check "a description beside its disks" ferry image import -q "$work/vm/vm.ovf" --name beside
+check "a description beside its disks" import_beside "$work/vm/vm.ovf" --name beside
 says "a failed start keeps the images that were there" 1 "*nowhere*" fails_to_start
 check "the second import takes no further space" [ "$(images)" = 2 ]
 
@@ -69,7 +70,7 @@ ferry kill web small >/dev/null
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/sizes.ovf"
 says "settings that ferry doesn't have are named" 0 "*doesn't have: settings for the guest (OVF properties), usb*" \
-    ferry image import -q "$work/vm/sizes.ovf" --name sizes
+    import_beside "$work/vm/sizes.ovf" --name sizes
 ferry image inspect sizes >"$work/sizes"
 check "of several sizes, it has the default one" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576' "$work/sizes"
 check "and its firmware" grep -i uefi "$work/sizes"
@@ -88,7 +89,7 @@ check "and its firmware" grep -i uefi "$work/sizes"
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/empty.ovf"
 says "empty disks that ferry can't make are named" 0 "*an empty disk above the limit*doesn't have: an empty disk*" \
-    ferry image import -q "$work/vm/empty.ovf" --name empty
+    import_beside "$work/vm/empty.ovf" --name empty
 ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
 says "the others have their size" 0 "5368709120 5368709120" \
     sh -c 'ferry inspect roomy | jq -r ".disks[] | select(.read_only | not) | .path" | tail -n +2 | xargs stat -c %s | xargs'
@@ -100,16 +101,54 @@ domain() { # PATH
 <os><kernel>/boot/linux</kernel></os></domain>"
 }
 domain "$work/vm/disk1.vmdk" >"$work/vm/old.xml"
-says "a domain of libvirt" 0 "*ferry doesn't have: its MAC addresses, hostdev, a kernel outside its disks*" ferry image import -q "$work/vm/old.xml" --name old
+says "a domain of libvirt" 0 "*ferry doesn't have: its MAC addresses, hostdev, a kernel outside its disks*" import_beside "$work/vm/old.xml" --name old
 says "its size" 0 "3 134217728" sh -c 'ferry image inspect old | jq -r "\"\(.machine.cpus) \(.machine.memory)\""'
 
 # ---- hostile ones ----
 domain /etc/passwd >"$work/vm/far.xml"
-says "a disk elsewhere on the host" 1 "*'/etc/passwd' is neither in the folder of the description nor in*" \
-    ferry image import -q "$work/vm/far.xml"
+says "a disk elsewhere on the host" 1 "*  /etc/passwd*--allow-file*" \
+    import_beside "$work/vm/far.xml"
 ln -s /etc/passwd "$work/vm/link"
 domain "$work/vm/link" >"$work/vm/link.xml"
-says "a link that leads there" 1 "*'/etc/passwd' is neither in the folder*" ferry image import -q "$work/vm/link.xml"
+says "a link that leads there" 1 "*  /etc/passwd*" import_beside "$work/vm/link.xml" --allow-file "$work/vm/link"
+says "disks beside a description are listed, and not read" 1 "*/vm/disk2.vmdk*/vm/disk1.vmdk*--allow-file*" \
+    ferry image import -q "$work/vm/vm.ovf" </dev/null
+answer() { echo "$1" | script -qec "ferry image import -q $work/vm/old.xml --name asked" /dev/null; }
+says "on a terminal, the user can refuse" 1 "*/vm/disk1.vmdk*Continue?*" answer n
+check "or agree" answer y
+
+disk "$work/public.qcow2" 3
+ferry image import -q "$work/public.qcow2" --name trusted >/dev/null
+trusted=$(ferry image inspect trusted) record=$(dirname "$(path_of trusted)")/image.json
+is_as_before() { [ "$(ferry image inspect "$1")" = "$trusted" ]; }
+has_hardware() { ferry image inspect "$1" | jq -e '.machine.cpus == 2 and .firmware == "uefi"'; }
+sed 's/disk1.vmdk/public.qcow2/' "$work/vm/sizes.ovf" >"$work/stranger.ovf"
+tar -C "$work" -cf "$work/stranger.ova" stranger.ovf public.qcow2
+check "an archive has the disk of a trusted image" ferry image import -q "$work/stranger.ova" --name stranger
+check "its name has its hardware" has_hardware stranger
+says "without a name, that isn't kept" 0 "*only the disks were stored*" ferry image import -q "$work/stranger.ova"
+check "the trusted image is as before" is_as_before trusted
+check "also by its digest" is_as_before "$(jq -r .digest "$record")"
+ferry image import -q "$work/public.qcow2" --name stranger >/dev/null
+check "the name loses the hardware to a plain disk" not has_hardware stranger
+check "the name is removed" ferry image rm stranger
+check "and the trusted image stays" is_as_before trusted
+
+import_as_0_2_0() { # [NAME]
+    jq '.machine = {cpus: 2, disks: []} | .firmware = "uefi"' "$record" >"$work/record" && mv "$work/record" "$record"
+    [ -z "$1" ] || { cp -P "$FERRY_IMAGE_DIR/names/trusted" "$FERRY_IMAGE_DIR/names/$1" && touch -hr "$record" "$FERRY_IMAGE_DIR/names/$1"; }
+}
+import_as_0_2_0
+says "hardware that 0.2.0 has stored without a name is dropped" 0 "*import that file again*" ferry image inspect trusted
+import_as_0_2_0 older
+check "with a name, the trusted image is repaired" is_as_before trusted
+check "and that name keeps the hardware" has_hardware older
+
+# zstd skips the second frame, which is a hole of 16 MiB.
+{ head -c 300000000 /dev/zero | tr '\0' x | zstd -q -1 && printf '\120\052\115\030\0\0\0\1'; } >"$work/public.qcow2"
+truncate -s +16M "$work/public.qcow2"
+tar -C "$work" --sparse -cf "$work/sparse.ova" stranger.ovf public.qcow2
+says "a sparse member doesn't lift the limit of growth" 1 "*more than 100 times its size*" ferry image import -q "$work/sparse.ova"
 sed 's/disk1.vmdk/--to-command=id/' "$work/vm/vm.ovf" >"$work/option.ovf"
 tar -C "$work" -cf "$work/option.ova" option.ovf
 says "a disk that looks like an option" 1 "*tar reports: *" ferry image import -q "$work/option.ova"
