@@ -10,6 +10,8 @@
 #include "api/audit.h"
 #include "api/events/change_waiters.h"
 #include "api/methods.h"
+#include "api/record_rules.h"
+#include "api/tenant_budget.h"
 #include "api/tokens.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -343,6 +345,8 @@ int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct 
             r = fill(call, &change);
         if (!r)
             r = api_check_revision(call, record_view_machine(&call->view, call->operation.uuid));
+        if (!r)
+            r = record_rules_check(call, &change);
         if (r > 0)
             change_clear(&change);
         if (r < 0 || (r > 0 && !call->id[0]))
@@ -355,6 +359,9 @@ int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct 
         usage_follow(&call->view, &change, call->usage);
         enum change_outcome outcome =
             record_client_commit(&call->records, &change, &revision, &call->err);
+        if (outcome != CHANGE_REFUSED)
+            tenant_budget_charge(call->api->budgets, call->caller->tenant, 0,
+                                 record_rules_size(&change));
         if (outcome == CHANGE_COMMITTED) {
             call->audit_written = true;
             api_operation_end(call);
@@ -512,7 +519,8 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     api->tokens = calloc(1, sizeof(*api->tokens));
     api->audit = calloc(1, sizeof(*api->audit));
     api->jobs = calloc(1, sizeof(*api->jobs));
-    if (!api->tokens || !api->audit || !api->jobs)
+    api->budgets = calloc(1, sizeof(*api->budgets));
+    if (!api->budgets || !api->tokens || !api->audit || !api->jobs)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&api->jobs->waiting);
     TAILQ_INIT(&api->jobs->limited);
@@ -520,6 +528,7 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     pthread_cond_init(&api->jobs->ended, NULL);
     token_cache_init(api->tokens, &api->records);
     audit_init(api->audit);
+    tenant_budgets_init(api->budgets);
     // A client host follows only a part of the records, and a witness none.
     if (!api->client_host && api->shared->thread.running &&
         change_waiters_start(&api->jobs->waiters, loop, api->shared, err))
@@ -557,6 +566,10 @@ void api_free(struct api *api)
 {
     if (api->tokens)
         token_cache_free(api->tokens);
+    if (api->budgets)
+        tenant_budgets_free(api->budgets);
+    free(api->budgets);
+    api->budgets = NULL;
     free(api->tokens);
     free(api->audit);
     free(api->jobs);

@@ -70,15 +70,15 @@ struct api {
     const struct control_service *more; // further methods for the Unix socket, or NULL
     struct sampler *sampler;            // live numbers of this host and its machines
     struct host_lease *_Atomic lease;   // this host's; NULL until it takes part in the cluster
-    struct events *events;              // for HTTPS (api/web/events.h), or NULL
     uv_loop_t *loop;
     char socket[LOCAL_SOCKET_PATH_LIMIT]; // where ferryd itself reaches it
     struct api_caller here;
     struct control_service service;
     struct control_server *server;
     struct api_jobs *jobs;
-    struct token_cache *tokens; // (tokens.h)
-    struct audit *audit;        // (audit.h)
+    struct token_cache *tokens;     // (tokens.h)
+    struct audit *audit;            // (audit.h)
+    struct tenant_budgets *budgets; // (tenant_budget.h)
 };
 
 // Returns what the owner of a valid certificate may do, without its origin.
@@ -173,9 +173,6 @@ const char *api_choose_tenant(struct api_call *call);
 // Fails if there is no such tenant, or if a host is too old for tenants. call->view must have
 // everything.
 int api_check_tenant(struct api_call *call, const char *tenant);
-// Refuses parts of a description that a tenant can't choose itself, because they would let it reach
-// files, networks or ports of the hosts.
-int api_check_description(struct api_call *call, const json_t *description);
 // Writes the full name of a machine (record_name_of()). "web" is the caller's own machine, and
 // "acme/web" that of a tenant.
 void api_full_name(const struct api_call *call, const char *name, char out[RECORD_NAME_SIZE]);
@@ -223,8 +220,8 @@ struct placement *api_placement(struct api_call *call, const struct machine_entr
 // store doesn't have it, or an error.
 int api_read_record(struct api_call *call, enum record_kind kind, const char *name);
 // Commits a change, and tries again until its outcome is known. Each time it reads call->view and
-// calls `fill`, which returns 0, or 1 if nothing is left to do, or an error. It also records the
-// operation.
+// calls `fill`, which returns 0, or 1 if nothing is left to do, or an error. It also checks the
+// rules about records (record_rules.h), and records the operation.
 int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct change *change));
 
 // Changes the CPU time in a machine's record by the parameter `cpu_time`.

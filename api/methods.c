@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "api/audit.h"
+#include "api/tenant_budget.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/text/text_list.h"
@@ -33,8 +34,8 @@ static int refuse_on_client_host(const struct api *api, const struct api_method_
                      api->host);
 }
 
-int api_check_call(const struct api_caller *caller, const struct api_method_entry *method,
-                   const json_t *params, struct error *err)
+static int api_check_rights(const struct api_caller *caller, const struct api_method_entry *method,
+                            struct error *err)
 {
     if (method->role > caller->role) {
         log_info("%s at %s: %s: refused", caller->name, caller->origin, method->name);
@@ -46,7 +47,15 @@ int api_check_call(const struct api_caller *caller, const struct api_method_entr
     if (caller->tenant[0] && !method->for_tenants)
         return error_set(err, EPERM, "%s belongs to the tenant '%s', which may not do this (%s)",
                          caller->name, caller->tenant, method->name);
-    int r = refuse_on_client_host(caller->api, method, params, err);
+    return 0;
+}
+
+int api_check_call(const struct api_caller *caller, const struct api_method_entry *method,
+                   const json_t *params, struct error *err)
+{
+    int r = api_check_rights(caller, method, err);
+    if (!r)
+        r = refuse_on_client_host(caller->api, method, params, err);
     return r ? r : api_check_params(method, params, err);
 }
 
@@ -94,6 +103,24 @@ static void explain_confirmations(struct api_call *call)
                   why.message);
 }
 
+// The last step before a call may change something.
+static int api_call_admit(struct api_call *call)
+{
+    if (api_method_changes(call->method) &&
+        tenant_budget_check(call->api->budgets, call->caller->tenant, clock_monotonic_ns(),
+                            &call->err))
+        return -call->err.code;
+    return api_audit_first(call);
+}
+
+// Each call that the audit lists as a change counts for the tenant's budget.
+static void api_call_account(struct api_call *call, int r)
+{
+    if (call->audit_id[0] && (!r || call->audit_written))
+        tenant_budget_charge(call->api->budgets, call->caller->tenant, 1, 0);
+    api_audit_end(call, r);
+}
+
 // Calls the method, unless an earlier call with the same ID has made the change.
 static int api_call_once(struct api_call *call)
 {
@@ -104,7 +131,7 @@ static int api_call_once(struct api_call *call)
         call->audit_id[0] = 0; // the earlier call has an entry
     if (r)
         return r > 0 ? 0 : r;
-    r = api_audit_first(call);
+    r = api_call_admit(call);
     call->read = call->method->read;
     if (!r)
         r = call->method->call ? call->method->call(call) : api_change(call, call->method->change);
@@ -128,12 +155,36 @@ static int call_method(const struct api_caller *caller, const struct api_method_
         explain_silence(&call);
         explain_confirmations(&call);
     }
-    api_audit_end(&call, r);
+    api_call_account(&call, r);
     if (r) {
         json_decref(call.result);
     } else {
         *result = call.result ? call.result : json_object();
     }
+    *err = call.err;
+    api_call_close(&call);
+    return r;
+}
+
+int api_run_stream(const struct api_caller *caller, const char *method, const char *machine,
+                   api_method *open, struct error *err)
+{
+    struct api_call call;
+    json_auto_t *params = json_pack("{s:s}", "name", machine);
+    if (!params)
+        return error_set(err, EINVAL, "the machine's name isn't valid UTF-8");
+    api_call_open(&call, caller->api, 5 * NSEC_PER_SEC);
+    call.caller = caller;
+    call.method = api_find_method(method);
+    call.params = params;
+    api_audit_begin(&call);
+    int r = api_check_rights(caller, call.method, &call.err);
+    if (!r)
+        r = api_read_machine(&call) || !api_find_machine(&call) ? -call.err.code
+                                                                : api_call_admit(&call);
+    if (!r && open)
+        r = open(&call);
+    api_call_account(&call, r < 0 ? r : 0);
     *err = call.err;
     api_call_close(&call);
     return r;

@@ -133,6 +133,13 @@ int api_check_call(const struct api_caller *caller, const struct api_method_entr
 int api_run(const struct api_caller *caller, const char *method, const json_t *params,
             json_t **result, struct error *err);
 
+// Lets a caller begin a stream of the machine with this name or UUID, such as a console. `method`
+// is the stream's entry in the table, which decides about rights, the budget and the audit as for
+// api_run(). Then it calls `open`, unless that is NULL, and returns its result, which may be a
+// descriptor. Otherwise it returns a negative errno, and the error.
+int api_run_stream(const struct api_caller *caller, const char *method, const char *machine,
+                   api_method *open, struct error *err);
+
 // Runs another method as a step of this call, without checks of the role and without an entry in
 // the audit. Takes ownership of `params`. The caller releases *result, also after an error.
 int api_step(struct api_call *call, const char *method, json_t *params, json_t **result);
@@ -146,6 +153,9 @@ int api_image_describe(struct api_call *call, json_t **description);
 
 // Finds the present version of an image, as "image" of a description. The caller releases it.
 int api_image_find_version(struct api_call *call, const char *name, json_t **version);
+// Fails if hosts that download this "image" of a description (may be NULL) would give a name of the
+// cluster or of the catalogue other contents.
+int api_image_check_version(struct api_call *call, const json_t *version);
 // Reads the list of image.copies. The caller releases it.
 int api_image_read_copies(struct api_call *call, json_t **images);
 // Replaces a description's CPU model by that of the cluster's hosts, if it is "common" or missing.

@@ -166,11 +166,11 @@ static json_t *components(void)
                                 "type", "object", "properties", "title", "type", "string", "status",
                                 "type", "integer", "detail", "type", "string", "code", "type",
                                 "string", "required", "title", "status", "detail", "code");
-    return json_pack("{s:{s:o}, s:{s:{s:s, s:{s:{s:{s:s}}}}}, s:{s:{s:s, s:s}, s:{s:s}}}",
-                     "schemas", "Problem", problem, "responses", "Problem", "description",
+    return json_pack("{s:{s:o}, s:{s:{s:s, s:{s:{s:{s:s}}}}}, s:{s:{s:s, s:s}}}", "schemas",
+                     "Problem", problem, "responses", "Problem", "description",
                      "an error (RFC 9457)", "content", "application/problem+json", "schema", "$ref",
                      "#/components/schemas/Problem", "securitySchemes", "token", "type", "http",
-                     "scheme", "bearer", "certificate", "type", "mutualTLS");
+                     "scheme", "bearer");
 }
 
 json_t *api_openapi(void)
@@ -186,8 +186,8 @@ json_t *api_openapi(void)
             json_object_set_new(paths, method->path, json_object());
         json_object_set_new(json_object_get(paths, method->path), verb, operation(method));
     }
-    return json_pack("{s:s, s:{s:s, s:s}, s:[{s:s, s:s}], s:o, s:o, s:[{s:[]}, {s:[]}]}", "openapi",
+    return json_pack("{s:s, s:{s:s, s:s}, s:[{s:s, s:s}], s:o, s:o, s:[{s:[]}]}", "openapi",
                      "3.1.0", "info", "title", "ferry", "version", FERRY_VERSION, "servers", "url",
                      "/", "description", "the host that has sent this document", "paths", paths,
-                     "components", components(), "security", "token", "certificate");
+                     "components", components(), "security", "token");
 }

@@ -13,10 +13,10 @@ import ssl
 import sys
 
 
-def connect(name, address, context):
+def connect(name, address, context, token):
     host, port = address.rsplit(":", 1)
     stream = context.wrap_socket(socket.create_connection((host, int(port)), timeout=60), server_hostname=name)
-    stream.sendall(f"GET /v1/events HTTP/1.1\r\nHost: {name}\r\n\r\n".encode())
+    stream.sendall(f"GET /v1/events HTTP/1.1\r\nHost: {name}\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
     head = b""
     while b"\r\n\r\n" not in head:
         head += stream.recv(4096)
@@ -59,10 +59,11 @@ class Streams:
 def main():
     name, address, client, number = sys.argv[1:]
     context = ssl.create_default_context(cafile=f"{client}/ca.pem")
-    context.load_cert_chain(f"{client}/cert.pem", f"{client}/key.pem")
+    with open(f"{client}/token") as file:
+        token = file.read().strip()
     streams = Streams()
     for _ in range(int(number)):
-        streams.add(connect(name, address, context))
+        streams.add(connect(name, address, context, token))
         streams.serve(0)
     streams.selector.register(sys.stdin, selectors.EVENT_READ)
     print("ready", flush=True)

@@ -13,7 +13,7 @@ members=1
 facts 1 --listen-web 10.77.0.1:8443
 host_boot 1 --bootstrap
 await on 1 cluster init >/dev/null 2>&1
-on 1 cluster client-certificate load --out "$work/load" >/dev/null
+web_client load operator
 python3 - "$machines" >"$work/txns" <<'P'
 import json, sys, uuid
 
@@ -37,15 +37,15 @@ P
 while read -r t; do
     printf '%s' "$t" | "$ferry" store txn --store "unix:$work/run1/.store.sock" --timeout 20s >/dev/null || echo "a record is missing"
 done <"$work/txns"
-pid=$(ferryd_pid 1)
+pid=$(ferryd_pid 1) front=$(front_pid 1)
 ticks() {
-    awk '{print $14 + $15}' "/proc/$pid/stat"
+    awk '{sum += $14 + $15} END {print sum}' "/proc/$pid/stat" "/proc/$front/stat"
 }
 measure() { # LABEL
     sleep 5
     used=$(ticks)
     sleep 30
-    echo "$1: $((($(ticks) - used) * 10 / 30)) ms of CPU a second, $(awk '/VmRSS/ {print int($2 / 1024)}' "/proc/$pid/status") MiB"
+    echo "$1: $((($(ticks) - used) * 10 / 30)) ms of CPU a second, $(awk '/VmRSS/ {sum += $2} END {print int(sum / 1024)}' "/proc/$pid/status" "/proc/$front/status") MiB"
 }
 measure "no streams"
 mkfifo "$work/ask"

@@ -7,11 +7,10 @@
 #include <unistd.h>
 
 #include "api/api.h"
+#include "api/front/front.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
 #include "api/remote.h"
-#include "api/web/events.h"
-#include "api/web/web.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/confined_path.h"
@@ -54,7 +53,7 @@ struct host_daemon {
     struct remote remote;
     struct control_service streams;
     struct metrics metrics;
-    struct web *web, *metrics_port;
+    struct front *web, *metrics_port;
     struct optional_parts optional;
     uv_timer_t timer; // runs until the cluster is initialised
     uv_work_t work, join;
@@ -432,33 +431,30 @@ static int start_metrics(void *context, struct error *err)
 {
     struct host_daemon *daemon = context;
     const char *address = daemon->options.metrics;
-    const struct web_options options = {
+    const struct front_options options = {
         .address = address, .only_metrics = true, .metrics = &daemon->metrics};
-    return address ? web_start(&daemon->metrics_port, &options, daemon->loop, err) : 0;
+    return address ? front_start(&daemon->metrics_port, &options, err) : 0;
 }
 
 static int start_web(void *context, struct error *err)
 {
     struct host_daemon *daemon = context;
     const struct host_daemon_options *o = &daemon->options;
-    const struct web_options options = {
+    const struct front_options options = {
         .address = o->web,
         .certificate = o->web_certificate ? o->web_certificate : o->certificate,
         .key = o->web_certificate ? o->web_key : o->key,
+        .host_certificate = o->certificate,
         .ca = o->ca,
         .api = &daemon->api,
         .metrics = &daemon->metrics,
-        .fault = o->new_fault,
-        .context = o->context,
     };
     if (!o->web)
         return 0;
     if (!options.certificate)
         return error_set(err, EINVAL, "it has no certificate (--web-certificate and --web-key)");
-    int r = web_check(&options, err);
-    if (!r && !daemon->api.events)
-        r = events_start(&daemon->api.events, &daemon->api.records, err);
-    return r ? r : web_start(&daemon->web, &options, daemon->loop, err);
+    int r = front_check(&options, err);
+    return r ? r : front_start(&daemon->web, &options, err);
 }
 
 static const struct optional_part optional_parts[] = {
@@ -536,7 +532,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
     daemon->remote.streams = (struct streams){.loop = daemon->loop,
                                               .host = daemon->options.host,
                                               .dir = &daemon->agent.local.dir,
-                                              .records = daemon->api.records,
+                                              .api = &daemon->api,
                                               .dial = daemon->options.dial,
                                               .fault = daemon->options.fault,
                                               .context = daemon->options.context};
@@ -582,9 +578,8 @@ static void join_threads(uv_work_t *work)
 {
     struct host_daemon *daemon = work->data;
     // Requests of clients can take a minute, and need the other threads.
-    events_stop(daemon->api.events);
-    web_stop(daemon->web);
-    web_stop(daemon->metrics_port);
+    front_stop(daemon->web);
+    front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first one, because each may be in the middle of a
@@ -606,11 +601,7 @@ static void join_threads(uv_work_t *work)
 static void threads_joined(uv_work_t *work, int status)
 {
     struct host_daemon *daemon = work->data;
-    web_free(daemon->web);
-    web_free(daemon->metrics_port);
     daemon->web = daemon->metrics_port = NULL;
-    events_free(daemon->api.events);
-    daemon->api.events = NULL;
     daemon->stopped(daemon->stopped_context);
 }
 

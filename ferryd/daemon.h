@@ -43,8 +43,6 @@ struct host_daemon_options {
     // Returns why a certificate isn't valid any more, or NULL if it is
     // (member_certificate_fault()).
     const char *(*fault)(void *context, const struct tls_subject *subject);
-    // The same for a certificate that was only checked by its signature, for the web server.
-    const char *(*new_fault)(void *context, const struct tls_subject *subject);
     // Connects to another host's address for clients with this host's certificate
     // (member_dial_host()).
     struct connection *(*dial)(void *context, const char *address, const char *protocol,

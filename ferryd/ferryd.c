@@ -11,8 +11,8 @@
 #include <unistd.h>
 
 #include "api/api.h"
+#include "api/front/front.h"
 #include "api/streams/stream_program.h"
-#include "api/web/web.h"
 #include "base/files/data_dir.h"
 #include "base/files/standard_files.h"
 #include "base/ids.h"
@@ -218,14 +218,6 @@ static const char *ferryd_certificate_fault(void *context, const struct tls_subj
     return daemon->member ? member_certificate_fault_later(daemon->member, subject) : NULL;
 }
 
-static const char *new_certificate_fault(void *context, const struct tls_subject *subject)
-{
-    struct daemon *daemon = context;
-    if (daemon->client_host)
-        return client_host_certificate_fault(daemon->client_host, subject);
-    return daemon->member ? member_certificate_fault(daemon->member, subject) : NULL;
-}
-
 static struct connection *dial_host(void *context, const char *address, const char *protocol,
                                     const struct connection_callbacks *callbacks, void *owner)
 {
@@ -265,7 +257,6 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
     o->ca = options->tls_ca;
     o->own_tls = options->own_tls;
     o->fault = ferryd_certificate_fault;
-    o->new_fault = new_certificate_fault;
     o->dial = dial_host;
     o->context = daemon;
     int r = host_daemon_create(&daemon->host, &daemon->loop, o, &daemon->store, err);
@@ -470,7 +461,7 @@ static int check_web(const struct daemon *daemon, const struct member_options *m
                      struct error *err)
 {
     const struct host_daemon_options *o = &daemon->host_options;
-    const struct web_options web = {
+    const struct front_options web = {
         .address = o->web, .certificate = o->web_certificate, .key = o->web_key};
     if (o->web && daemon->store_only)
         return error_set(err, EINVAL, "--listen-web: a host with --store-only has no web server");
@@ -481,7 +472,7 @@ static int check_web(const struct daemon *daemon, const struct member_options *m
                          "--listen-web needs a certificate: give --web-certificate and --web-key "
                          "(this host has none of its own, because of --insecure, or because its "
                          "cluster was made without them)");
-    return o->web ? web_check(&web, err) : 0;
+    return o->web ? front_check(&web, err) : 0;
 }
 
 // Checks what needs no cluster. Otherwise, these errors would only appear at `ferry cluster init`

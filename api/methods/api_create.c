@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "api/methods.h"
+#include "api/record_rules.h"
 #include "cluster/records/constraints.h"
 
 // A machine for a host that doesn't exist would wait without an end.
@@ -56,7 +57,7 @@ static int api_create_read_request(struct api_call *call, const json_t *descript
     machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
     machine->origins = origins_follow(NULL, machine, api_origin(call));
     return machine->description && machine->origins && (machine->placement || !placement)
-               ? api_check_texts(call, machine)
+               ? 0
                : error_set(&call->err, ENOMEM, "out of memory");
 }
 
@@ -67,7 +68,7 @@ static int check_tenant_request(struct api_call *call)
     if (!call->caller->tenant[0])
         return 0;
     if (api_text(call, "image") && (!pool || name_is_valid(pool)))
-        return api_check_description(call, json_object_get(call->params, "description"));
+        return record_rules_check_request(call, json_object_get(call->params, "description"));
     return error_set(&call->err, EPERM,
                      "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
 }
@@ -127,10 +128,7 @@ static int fill_creation(struct api_call *call, struct change *change)
     json_decref(call->result);
     call->result = json_pack("{s:s, s:s, s:s}", "uuid", uuid, "name", machine->name, "tenant",
                              machine->tenant);
-    if (!machine->tenant[0])
-        return 0;
-    r = api_check_tenant(call, machine->tenant);
-    return r ? r : api_reserve(call, uuid, machine, change);
+    return machine->tenant[0] ? api_check_tenant(call, machine->tenant) : 0;
 }
 
 int api_vm_create(struct api_call *call)

@@ -361,6 +361,46 @@ static int api_image_check_name(struct api_call *call, const char *name, const c
     return r;
 }
 
+// A name of the catalogue gets new contents from time to time, but only from its publisher.
+static int api_image_check_published(struct api_call *call, const char *name, const char *id)
+{
+    json_auto_t *images = NULL, *present = NULL;
+    char present_id[IMAGE_DIGEST_SIZE];
+    if (api_image_read_copies(call, &images))
+        return -call->err.code;
+    const json_t *known = cluster_machine_find_image(images, name);
+    if (strcmp(json_field_text(known, "digest"), id) == 0 ||
+        strcmp(json_field_text(known, "checksum_id"), id) == 0)
+        return 0;
+    if (api_image_find_version(call, name, &present))
+        return -call->err.code;
+    if (image_checksum_id(json_field_text(present, "checksum"), present_id) &&
+        strcmp(present_id, id) == 0)
+        return 0;
+    return error_set(
+        &call->err, EEXIST,
+        "the catalogue's image of this name has another checksum: choose another name");
+}
+
+int api_image_check_version(struct api_call *call, const json_t *version)
+{
+    const char *name = json_field_text(version, "name");
+    char id[IMAGE_DIGEST_SIZE], published[IMAGE_NAME_SIZE];
+    // Hosts name only images that have an address. With "image", ferryd has found the version
+    // itself.
+    if (!json_field_text(version, "url")[0] || api_text(call, "image"))
+        return 0;
+    if (!image_checksum_id(json_field_text(version, "checksum"), id))
+        return error_set(&call->err, EINVAL, "the image '%.64s' has no valid checksum", name);
+    // A member's own user has just asked the publisher, and could change the image store anyway.
+    int r = catalogue_find_name(name, published) != 0 ? api_image_check_name(call, name, id)
+            : api_origin(call) == ORIGIN_LOCAL        ? 0
+                                                      : api_image_check_published(call, name, id);
+    if (r == -EEXIST)
+        call->err.answer = "exists";
+    return r ? error_prefix(&call->err, "image '%.64s'", name) : 0;
+}
+
 int api_image_import(struct api_call *call)
 {
     struct image_version version = {0};

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "api/record_rules.h"
 #include "base/json_fields.h"
 #include "cluster/placement/placement.h"
 #include "cluster/records/constraints.h"
@@ -196,8 +197,6 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
         r = api_set_check_start(call, entry, &after);
     if (!r)
         r = api_snapshots_check_change(call, entry, texts->next);
-    if (!r)
-        r = api_check_texts(call, &after);
     if (r)
         return r;
     change_compare(change, RECORD_MACHINE, entry->uuid, before->mod);
@@ -212,7 +211,7 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
         *owner = entry->owner;
         owner->new_disks = new_disks;
     }
-    return api_reserve(call, entry->uuid, &after, change);
+    return 0;
 }
 
 static int api_set_fill_set(struct api_call *call, struct change *change)
@@ -286,10 +285,10 @@ int api_vm_set(struct api_call *call)
     struct machine_record changed = {0};
     call->read = api_read_tenant;
     call->changed = &changed;
-    int r = api_check_description(call, json_object_get(call->params, "now"));
+    int r = record_rules_check_request(call, json_object_get(call->params, "now"));
     json_t *next = json_object_get(call->params, "next");
     if (!r)
-        r = api_check_description(call, next);
+        r = record_rules_check_request(call, next);
     if (!r && json_object_get(next, "cpu"))
         r = api_cpu_model_resolve(call, next);
     if (!r)
@@ -331,8 +330,6 @@ static int fill_rules(struct api_call *call, struct change *change)
             return r;
     }
     int r = host || changes ? api_set_check_start(call, entry, &after) : 0;
-    if (!r)
-        r = api_check_texts(call, &after);
     if (r)
         return r;
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
@@ -343,7 +340,7 @@ static int fill_rules(struct api_call *call, struct change *change)
 int api_vm_rules(struct api_call *call)
 {
     struct machine_record changed = {0};
-    call->read = api_read_machine;
+    call->read = api_read_tenant;
     call->changed = &changed;
     int r = api_change(call, fill_rules);
     free(changed.placement);

@@ -29,45 +29,6 @@ int api_check_tenant(struct api_call *call, const char *tenant)
     return 0;
 }
 
-// A network of the machine's own, without ports on the host.
-static bool are_plain_nets(const json_t *nets)
-{
-    const json_t *net;
-    size_t i;
-    json_array_foreach (nets, i, net) {
-        const char *kind = json_string_value(json_object_get(net, "kind"));
-        if (json_object_size(net) != 1 || !kind ||
-            (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
-            return false;
-    }
-    return json_is_array(nets);
-}
-
-int api_check_description(struct api_call *call, const json_t *description)
-{
-    static const char *const allowed[] = {
-        "cpus",    "memory",         "cpu",       "firmware",        "boot",     "oem_strings",
-        "balloon", "virtio_console", "on_reboot", "on_triple_fault", "on_panic", "guest_agent",
-        "rng",     "screen"};
-    const char *key;
-    json_t *value;
-    if (!call->caller->tenant[0])
-        return 0;
-    json_object_foreach ((json_t *)(uintptr_t)description, key, value) {
-        bool known = strcmp(key, "nets") == 0 && are_plain_nets(value);
-        for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
-            known = known || strcmp(key, allowed[i]) == 0;
-        if (known)
-            continue;
-        return error_set(
-            &call->err, EPERM,
-            "a tenant can't choose \"%.60s\", which concerns the hosts: ask an operator "
-            "of the cluster",
-            key);
-    }
-    return 0;
-}
-
 // ---- reading ----
 
 static json_t *limits_of(const struct tenant_entry *entry)

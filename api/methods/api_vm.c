@@ -388,7 +388,7 @@ static int change_desired_state(struct api_call *call, struct change *change,
     machine->desired = desired;
     machine->desired_version++;
     if (desired == DESIRED_RUNNING)
-        return api_reserve(call, entry->uuid, machine, change);
+        return 0;
     // Else the next start would do what was asked for before.
     machine->migrate_to[0] = machine->restore[0] = 0;
     return 0;
@@ -493,9 +493,7 @@ int api_vm_restore(struct api_call *call, struct change *change)
         return error_set(&call->err, ENOMEM, "out of memory");
     machine->desired = DESIRED_RUNNING;
     machine->desired_version++;
-    return entry->machine.desired == DESIRED_RUNNING
-               ? 0
-               : api_reserve(call, entry->uuid, machine, change);
+    return 0;
 }
 
 static int refuse_migration(struct api_call *call, const struct machine_entry *entry,

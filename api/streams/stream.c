@@ -41,9 +41,9 @@ struct stream {
     struct stream_process *process; // or NULL
     bool dialled;
     bool preparing;       // the answer is still to come
-    bool is_allowed;      // a tenant's client may reach the machine
+    bool is_allowed;      // api_run_stream() has admitted it
     const char *protocol; // if it was dialled
-    unsigned users;       // the connection or bridge, the process, and the check of the tenant
+    unsigned users;       // the connection or bridge, the process, and the admission
 };
 
 // ---- create and end ----
@@ -134,17 +134,26 @@ static void api_stream_refuse(struct stream *stream, const char *code, const cha
     stream_release(stream);
 }
 
-static bool is_valid(const json_t *question)
+// Returns the entry in the table of methods that decides who may open the stream, and whether the
+// audit has it; or NULL if the question isn't valid.
+static const struct api_method_entry *stream_find_method(const json_t *question)
 {
-    static const char *const known[] = {"console", "log",       "vmm-log", "why",
-                                        "control", "migration", "disk"};
-    const char *machine = json_string_value(json_object_get(question, "machine"));
-    const char *what = json_string_value(json_object_get(question, "what"));
+    static const char *const methods[][2] = {
+        {"console", "vm.console.connect"},
+        {"log", "vm.log"},
+        {"vmm-log", "vm.why"}, // both tell about the host
+        {"why", "vm.why"},
+        {"migration", "arrival.show"},
+        {"control", "vm.show"}, // the relay checks each request of these two
+        {"disk", "vm.show"},
+    };
     struct uuid uuid;
-    bool valid = false;
-    for (size_t i = 0; what && i < sizeof(known) / sizeof(known[0]); i++)
-        valid = valid || strcmp(what, known[i]) == 0;
-    return valid && machine && uuid_parse(machine, &uuid) == 0;
+    if (uuid_parse(json_field_text(question, "machine"), &uuid))
+        return NULL;
+    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++)
+        if (strcmp(json_field_text(question, "what"), methods[i][0]) == 0)
+            return api_find_method(methods[i][1]);
+    return NULL;
 }
 
 // Disks outlive the machine's runtime directory.
@@ -156,70 +165,93 @@ static bool stream_is_for_disk(const json_t *question)
 static const char gone[] = "the machine isn't on this host (any more): try again";
 static const char too_many[] = "there are too many consoles and logs open";
 
-// ---- clients of a tenant ----
+// ---- admission ----
 
-struct tenant_check {
+struct stream_admission {
     uv_work_t work;
     struct stream *stream;
-    struct record_client records;
-    char uuid[UUID_TEXT_SIZE], tenant[NAME_LIMIT + 1];
-    bool same;
+    struct api_caller caller;
+    const char *method;
+    char uuid[UUID_TEXT_SIZE];
     char ticket[UUID_TEXT_SIZE]; // of a machine that arrives from another cluster, or ""
     int receiver;                // a connection to that machine's receiver, or -1
+    int result;
+    struct error err;
 };
 
-static void read_tenant(uv_work_t *work)
+// In older versions, a tenant could name its own machine like the UUID of another one.
+static int stream_check_uuid(struct api_call *call)
 {
-    struct tenant_check *check = work->data;
-    struct record record;
-    struct error err;
-    check->records.timeout_ns = BEGIN_SECONDS * NSEC_PER_SEC / 2;
-    if (record_client_get(&check->records, RECORD_MACHINE, check->uuid, &record, &err) == 0)
-        check->same = record.value.mod && strcmp(record.value.machine.tenant, check->tenant) == 0;
-    record_free(RECORD_MACHINE, &record.value);
-    if (check->same && check->ticket[0]) {
-        check->receiver = api_arrival_connect(&check->records, check->stream->streams->host,
-                                              check->uuid, check->ticket);
-        check->same = check->receiver >= 0;
-    }
-    record_client_close(&check->records);
+    return strcmp(call->operation.uuid, api_text(call, "name")) == 0
+               ? 0
+               : error_set(&call->err, ENOENT, "%s", gone);
+}
+
+static void stream_admission_work(uv_work_t *work)
+{
+    struct stream_admission *check = work->data;
+    const struct api *api = check->caller.api;
+    check->result =
+        api_run_stream(&check->caller, check->method, check->uuid, stream_check_uuid, &check->err);
+    if (check->result || !check->ticket[0])
+        return;
+    struct record_client records = api->records;
+    records.timeout_ns = BEGIN_SECONDS * NSEC_PER_SEC / 2;
+    check->receiver = api_arrival_connect(&records, api->host, check->uuid, check->ticket);
+    check->result = check->receiver < 0 ? -ENOENT : 0;
+    record_client_close(&records);
 }
 
 static void stream_serve(struct stream *stream);
 
-static void tenant_read(uv_work_t *work, int status)
+static void stream_admission_done(uv_work_t *work, int status)
 {
-    struct tenant_check *check = work->data;
+    struct stream_admission *check = work->data;
     struct stream *stream = check->stream;
     stream->preparing = false;
-    stream->is_allowed = check->same;
+    stream->is_allowed = check->result == 0;
     stream->fd = check->receiver;
-    if (stream->connection && check->same)
+    if (stream->connection && stream->is_allowed)
         stream_serve(stream);
-    else if (stream->connection)
+    else if (stream->connection && check->result == -ENOENT)
         api_stream_refuse(stream, "not-found", gone);
-    // The check has a reference of its own.
+    else if (stream->connection)
+        api_stream_refuse(stream, control_error_code(&check->err), check->err.message);
+    // The admission has a reference of its own.
     // NOLINTNEXTLINE(clang-analyzer-unix.Malloc)
     stream_release(stream);
     free(check);
 }
 
-// Reads from the store whether the machine belongs to the tenant of this client.
-static void check_tenant(struct stream *stream, const char *uuid, const char *ticket)
+// Callers that see all machines can read without the store, which may have no majority.
+static bool stream_needs_admission(const struct stream *stream,
+                                   const struct api_method_entry *method)
 {
-    struct tenant_check *check = calloc(1, sizeof(*check));
+    const struct api_caller caller = api_caller_of(stream->streams->api, &stream->subject);
+    return !stream->is_allowed &&
+           (caller.tenant[0] || api_method_changes(method) || !api_may_call(&caller, method));
+}
+
+// Calls api_run_stream() on another thread, and then stream_serve() again.
+static void stream_admit(struct stream *stream, const char *method, const char *uuid,
+                         const char *ticket)
+{
+    struct stream_admission *check = calloc(1, sizeof(*check));
     if (!check) {
         api_stream_refuse(stream, "no-memory", "out of memory");
         return;
     }
     check->work.data = check;
     check->stream = stream;
+    check->method = method;
     check->receiver = -1;
+    check->caller = api_caller_of(stream->streams->api, &stream->subject);
+    snprintf(check->caller.origin, sizeof(check->caller.origin), "%s",
+             connection_peer_address(stream->connection));
     snprintf(check->ticket, sizeof(check->ticket), "%s", ticket ? ticket : "");
-    check->records = stream->streams->records;
     snprintf(check->uuid, sizeof(check->uuid), "%s", uuid);
-    snprintf(check->tenant, sizeof(check->tenant), "%.40s", subject_tenant(&stream->subject));
-    if (uv_queue_work(stream->streams->loop, &check->work, read_tenant, tenant_read)) {
+    if (uv_queue_work(stream->streams->loop, &check->work, stream_admission_work,
+                      stream_admission_done)) {
         free(check);
         api_stream_refuse(stream, "failed", "can't start a thread for it");
         return;
@@ -354,27 +386,22 @@ static void stream_serve(struct stream *stream)
     const char *machine = json_string_value(json_object_get(question, "machine"));
     const char *what = json_string_value(json_object_get(question, "what"));
     const char *ticket = json_string_value(json_object_get(question, "ticket"));
+    const struct api_method_entry *method = stream_find_method(question);
     bool migrates = what && strcmp(what, "migration") == 0;
     char text[160];
     int r;
     if (what && strcmp(what, "image") == 0)
         stream_serve_image(stream, question);
-    else if (!is_valid(question))
+    else if (!method)
         api_stream_refuse(stream, "invalid-request",
                           "a request is {\"machine\": UUID, \"what\": "
                           "\"console\"|\"log\"|\"vmm-log\"|\"why\"|\"control\"}");
     else if (!has_place(stream, machine))
         api_stream_refuse(stream, "busy", too_many);
-    else if (subject_is_read_only(&stream->subject) && strcmp(what, "console") == 0)
-        api_stream_refuse(stream, "not-allowed", "a read-only certificate doesn't allow consoles");
-    else if (subject_tenant(&stream->subject)[0] &&
-             (strcmp(what, "vmm-log") == 0 || strcmp(what, "why") == 0))
-        api_stream_refuse(stream, "not-allowed",
-                          "this tells about the host, and isn't for tenants");
     else if (migrates && (!subject_tenant(&stream->subject)[0] || !ticket || !ticket[0]))
         api_stream_refuse(stream, "not-allowed", "a migration needs a tenant, and its ticket");
-    else if (subject_tenant(&stream->subject)[0] && !stream->is_allowed)
-        check_tenant(stream, machine, migrates ? ticket : NULL);
+    else if (stream_needs_admission(stream, method))
+        stream_admit(stream, method->name, machine, migrates ? ticket : NULL);
     else if (!migrates && (r = stream_open_source(stream, machine, question))) {
         snprintf(text, sizeof(text), "%s", r == -ENOENT || r == -ESRCH ? gone : strerror(-r));
         api_stream_refuse(stream, r == -ENOENT ? "not-found" : "failed", text);
@@ -535,7 +562,8 @@ static void serve_here(struct stream *stream, const json_t *question)
 {
     const char *machine = json_field_text(question, "machine");
     int fd = stream->fd;
-    if (!is_valid(question) || strcmp(json_field_text(question, "what"), "console") == 0 ||
+    if (!stream_find_method(question) ||
+        strcmp(json_field_text(question, "what"), "console") == 0 ||
         strcmp(json_field_text(question, "what"), "migration") == 0) {
         stream_end(stream, "invalid-params",
                    "this host's machines have a console.sock, and \"control\"");

@@ -25,7 +25,6 @@
 
 #include "base/control/control_server.h"
 #include "base/tls/tls.h"
-#include "cluster/records/record_client.h"
 #include "store/net/connection.h"
 #include "vmm/runtime_dir.h"
 
@@ -37,6 +36,7 @@ enum {
     STREAMS_EACH_MAX = 16, // with one client's certificate, or those of one tenant
 };
 
+struct api;
 struct image_server;
 struct stream;
 
@@ -45,7 +45,7 @@ struct streams {
     uv_loop_t *loop;
     const char *host; // this one
     const struct runtime_dir *dir;
-    struct record_client records; // addresses and certificates
+    const struct api *api;
     // Connects to another host's address for clients, with this host's certificate, to speak
     // `protocol` there. Returns NULL if the cluster has no certificates.
     struct connection *(*dial)(void *context, const char *address, const char *protocol,

@@ -1,16 +1,12 @@
-// Who may use the API: clients with a certificate of the cluster, a token, or the cookie of
-// /v1/session, which holds a token. Each is checked again after a moment, so that one that is taken
-// back soon stops working, also for open streams.
+// Who sends a request: the owner of a token, or of the cookie of /v1/session, which holds a token.
+// ferryd is asked again after a moment, so that clients with a revoked token are disconnected.
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/tokens.h"
 #include "api/web/web_internal.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/secret_digest.h"
-#include "cluster/member/member.h"
-#include "cluster/member/subject.h"
 
 #define CHECK_NS  (200 * NSEC_PER_MSEC)
 #define FORGET_NS (60 * NSEC_PER_SEC)
@@ -110,44 +106,20 @@ void web_identities_forget(struct web *web, bool all)
     pthread_mutex_unlock(&web->access_lock);
 }
 
-// ---- certificates ----
-
-struct question {
-    struct web *web;
-    const struct tls_subject *subject;
-    const char *fault;
-};
-
-static void ask_for_fault(void *opaque)
-{
-    struct question *question = opaque;
-    const struct web_options *o = &question->web->options;
-    question->fault = o->fault(o->context, question->subject);
-}
-
-// The same rules as for the API at the port for clients (api/remote.h).
-static int check_certificate(struct web *web, struct web_identity *identity, struct error *err)
-{
-    const struct tls_subject *subject = &identity->subject;
-    struct question question = {.web = web, .subject = subject};
-    if (subject_is_client_host(subject))
-        question.fault = "a client host's certificate is only for the store";
-    else
-        loop_call(web->calls, ask_for_fault, &question);
-    if (question.fault)
-        return error_set(err, EPERM, "the certificate of '%s' isn't accepted: %s", subject->name,
-                         question.fault);
-    identity->caller = api_caller_of(web->options.api, subject);
-    return 0;
-}
-
 // `may_ask`: the store may be asked for a token that is unknown here.
 static int access_check(struct web *web, struct web_identity *identity, bool may_ask,
                         struct error *err)
 {
-    if (!identity->token[0])
-        return check_certificate(web, identity, err);
-    return api_token_check(web->options.api, identity->token, may_ask, &identity->caller, err);
+    struct api_caller *caller = &identity->caller;
+    auto_backend_call call =
+        backend_call_begin(may_ask ? FRONT_IDENTIFY : FRONT_RECOGNIZE, identity->token, "");
+    int r = backend_call_run(&web->backend, &call, err);
+    if (r)
+        return r;
+    caller->role = byte_reader_u8(&call.answer);
+    byte_reader_string(&call.answer, caller->name, sizeof(caller->name));
+    byte_reader_string(&call.answer, caller->tenant, sizeof(caller->tenant));
+    return 0;
 }
 
 static void unlist(struct web *web, struct web_identity *identity)
@@ -170,7 +142,7 @@ bool web_identity_is_valid(struct web *web, struct web_identity *identity)
     pthread_mutex_unlock(&web->access_lock);
     if (!listed || recent)
         return listed;
-    struct web_identity again = {.subject = identity->subject};
+    struct web_identity again = {0};
     strcpy(again.token, identity->token);
     int r = access_check(web, &again, true, &err);
     if (!r && again.caller.role == identity->caller.role &&
@@ -222,9 +194,9 @@ static struct web_identity *access_identify(struct web_request *request,
     }
     *identity = *shown;
     int r = access_check(web, identity, may_ask, err);
-    if (r == -EPERM && may_ask)
+    if (r == -EKEYREJECTED && may_ask)
         access_count_failure(request, err);
-    else if (r == -EPERM)
+    else if (r == -EKEYREJECTED)
         r = error_set(err, EDQUOT, "this address was refused too often: try again in a minute");
     pthread_mutex_lock(&web->access_lock);
     if (!r && !(identity->share = join_share(web, identity)))
@@ -253,40 +225,7 @@ static int set_token_key(struct web_identity *shown, struct error *err)
     return 0;
 }
 
-// Reads the certificate that was shown in the handshake, at the first request of a connection.
-static void read_certificate(struct web_request *request)
-{
-    struct web_peer *peer = request->peer;
-    gnutls_session_t session =
-        MHD_get_connection_info(request->connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)
-            ->tls_session;
-    if (!tls_session_subject(session, &peer->subject))
-        peer->certificate = WEB_NO_CERTIFICATE;
-    else if (tls_session_verify_client(session, peer->fault))
-        peer->certificate = WEB_CERTIFICATE;
-    else
-        peer->certificate = WEB_WRONG_CERTIFICATE;
-}
-
-static int access_take_certificate(struct web_request *request, struct web_identity *shown,
-                                   struct error *err)
-{
-    struct web_peer *peer = request->peer;
-    if (peer->certificate == WEB_UNREAD)
-        read_certificate(request);
-    if (peer->certificate == WEB_NO_CERTIFICATE)
-        return error_set(err, EPERM,
-                         "this needs a token (Authorization: Bearer TOKEN) or a client's "
-                         "certificate of this cluster");
-    if (peer->certificate == WEB_WRONG_CERTIFICATE)
-        return error_set(err, EPERM, "the certificate of '%s' isn't accepted: %s",
-                         peer->subject.name, peer->fault);
-    shown->subject = peer->subject;
-    snprintf(shown->key, sizeof(shown->key), "certificate:%s", peer->subject.digest);
-    return 0;
-}
-
-// A token that the client sends itself counts first, then the cookie, then the certificate.
+// A token that the client sends itself counts first, then the cookie.
 static int take_shown(struct web_request *request, struct web_identity *shown, struct error *err)
 {
     const char *header = web_request_header(request, "Authorization");
@@ -294,11 +233,13 @@ static int take_shown(struct web_request *request, struct web_identity *shown, s
         MHD_lookup_connection_value(request->connection, MHD_COOKIE_KIND, WEB_COOKIE);
     request->is_explicit = header != NULL;
     if (header && !web_parse_bearer(header, shown->token))
-        return error_set(err, EPERM, "the header must be: Authorization: Bearer TOKEN");
+        return error_set(err, EKEYREJECTED, "the header must be: Authorization: Bearer TOKEN");
     if (!header && cookie && *cookie && strlen(cookie) < WEB_TOKEN_SIZE)
         strcpy(shown->token, cookie);
     if (!shown->token[0])
-        return access_take_certificate(request, shown, err);
+        return error_set(err, EKEYREJECTED,
+                         "this needs a token (Authorization: Bearer TOKEN), which `ferry cluster "
+                         "token create` makes");
     return set_token_key(shown, err);
 }
 
@@ -320,9 +261,7 @@ bool web_is_from_elsewhere(const struct web_request *request)
 
 void web_refuse(struct web_request *request, const struct error *err)
 {
-    if (err->code == EPERM)
-        web_answer_problem(request, MHD_HTTP_UNAUTHORIZED, "not-authenticated", "%s", err->message);
-    else if (err->code == EDQUOT)
+    if (err->code == EDQUOT)
         web_answer_problem(request, MHD_HTTP_TOO_MANY_REQUESTS, "busy", "%s", err->message);
     else if (err->code == EAGAIN)
         web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy", "%s", err->message);
@@ -335,7 +274,7 @@ struct web_identity *web_identify_token(struct web_request *request, const char 
 {
     struct web_identity shown = {0};
     if (!*token || strlen(token) >= WEB_TOKEN_SIZE) {
-        error_set(err, EPERM, "this isn't a token");
+        error_set(err, EKEYREJECTED, "this isn't a token");
         return NULL;
     }
     strcpy(shown.token, token);
@@ -350,7 +289,7 @@ bool web_authenticate(struct web_request *request)
     if (request->identity && web_identity_is_valid(request->web, request->identity))
         return true;
     if (request->identity) {
-        error_set(&err, EPERM, "the access was taken back meanwhile");
+        error_set(&err, EKEYREJECTED, "the access was taken back meanwhile");
         web_refuse(request, &err);
         return false;
     }

@@ -53,31 +53,6 @@ void web_answer_json(struct web_request *request, unsigned status, json_t *body)
     web_answer_text(request, status, "application/json", text);
 }
 
-static const char *title_of(unsigned status)
-{
-    static const struct {
-        unsigned status;
-        const char *title;
-    } titles[] = {
-        {400, "The request is invalid"},
-        {401, "Not authenticated"},
-        {403, "Not allowed"},
-        {404, "Not found"},
-        {405, "Method not allowed"},
-        {409, "Conflict"},
-        {412, "It has changed"},
-        {413, "Too large"},
-        {429, "Too many requests"},
-        {500, "It failed"},
-        {501, "Not supported"},
-        {503, "Not available now"},
-    };
-    for (size_t i = 0; i < sizeof(titles) / sizeof(titles[0]); i++)
-        if (titles[i].status == status)
-            return titles[i].title;
-    return "Error";
-}
-
 void web_answer_problem(struct web_request *request, unsigned status, const char *code,
                         const char *format, ...)
 {
@@ -90,8 +65,9 @@ void web_answer_problem(struct web_request *request, unsigned status, const char
     json_t *sentence = json_string(detail);
     if (!sentence)
         sentence = json_string("(the message is not valid UTF-8)");
-    json_auto_t *body = json_pack("{s:s, s:i, s:o, s:s}", "title", title_of(status), "status",
-                                  (int)status, "detail", sentence, "code", code ? code : "failed");
+    json_auto_t *body =
+        json_pack("{s:s, s:i, s:o, s:s}", "title", MHD_get_reason_phrase_for(status), "status",
+                  (int)status, "detail", sentence, "code", code ? code : "failed");
     char *text = body ? json_dumps(body, JSON_COMPACT) : NULL;
     web_answer_text(request, status, "application/problem+json", text);
     if (!request->response)
@@ -122,5 +98,11 @@ static unsigned answer_status_of(const char *code)
 void web_answer_error(struct web_request *request, const struct error *err)
 {
     const char *code = control_error_code(err);
-    web_answer_problem(request, answer_status_of(code), code, "%s", err->message);
+    const bool is_too_fast = err->code == EDQUOT && error_is(err, "busy");
+    if (err->code == EKEYREJECTED)
+        web_answer_problem(request, MHD_HTTP_UNAUTHORIZED, "not-authenticated", "%s", err->message);
+    else
+        web_answer_problem(request,
+                           is_too_fast ? MHD_HTTP_TOO_MANY_REQUESTS : answer_status_of(code), code,
+                           "%s", err->message);
 }

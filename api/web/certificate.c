@@ -1,169 +1,187 @@
-// The certificate that the web server shows. The files are read again when they change, because the
-// cluster renews its certificates, and so do programs such as certbot.
-#include <gnutls/abstract.h>
-#include <gnutls/gnutls.h>
+// TLS handshakes without the key. ferryd supplies the certificate, and signs each handshake
+// (api/front/front_key.c). Everything here runs on libmicrohttpd's thread.
 #include <stdlib.h>
-#include <string.h>
 
 #include "api/web/web_internal.h"
-#include "base/log.h"
+#include "base/clock.h"
 
-enum { CHAIN_MAX = 16 };
+enum { DIGEST_MAX = 64, MESSAGE_HASH = 254, TRANSCRIPT_MAX = 64 * 1024 };
 
 struct web_certificate {
-    // The one before. Handshakes may still use it, so it stays until the end. There are few.
+    // The one before. Handshakes may still use it, so it stays. There are few.
     struct web_certificate *previous;
-    gnutls_pcert_st chain[CHAIN_MAX];
+    uint32_t version;
+    bool is_of_host; // ferryd signs only whole transcripts of TLS 1.3 with its key
+    gnutls_pcert_st chain[FRONT_CHAIN_MAX];
     unsigned count;
-    gnutls_privkey_t key;
 };
 
-static const char *certificate_path_of(const struct web_options *options, int which)
+// Returns the present certificate, or NULL.
+static struct web_certificate *web_certificate_fetch(struct web *web)
 {
-    return which == 0 ? options->certificate : options->key;
-}
-
-static int read_chain(struct web_certificate *certificate, const char *path)
-{
-    gnutls_datum_t pem = {0};
-    certificate->count = CHAIN_MAX;
-    int code = gnutls_load_file(path, &pem);
-    if (code >= 0)
-        code = gnutls_pcert_list_import_x509_raw(certificate->chain, &certificate->count, &pem,
-                                                 GNUTLS_X509_FMT_PEM, 0);
-    if (code < 0)
-        certificate->count = 0;
-    gnutls_free(pem.data);
-    return code;
-}
-
-static int certificate_read_key(struct web_certificate *certificate, const char *path)
-{
-    gnutls_datum_t pem = {0};
-    int code = gnutls_privkey_init(&certificate->key);
-    if (code >= 0)
-        code = gnutls_load_file(path, &pem);
-    if (code >= 0)
-        code = gnutls_privkey_import_x509_raw(certificate->key, &pem, GNUTLS_X509_FMT_PEM, NULL, 0);
-    if (pem.data)
-        explicit_bzero(pem.data, pem.size);
-    gnutls_free(pem.data);
-    return code;
-}
-
-// The files may be replaced one after the other.
-static bool certificate_belong_together(const struct web_certificate *certificate)
-{
-    gnutls_pubkey_t public = NULL;
-    uint8_t ids[2][64];
-    size_t sizes[2] = {sizeof(ids[0]), sizeof(ids[1])};
-    bool good = gnutls_pubkey_init(&public) >= 0 &&
-                gnutls_pubkey_import_privkey(public, certificate->key, 0, 0) >= 0 &&
-                gnutls_pubkey_get_key_id(public, GNUTLS_KEYID_USE_SHA256, ids[0], &sizes[0]) >= 0 &&
-                gnutls_pubkey_get_key_id(certificate->chain[0].pubkey, GNUTLS_KEYID_USE_SHA256,
-                                         ids[1], &sizes[1]) >= 0 &&
-                sizes[0] == sizes[1] && memcmp(ids[0], ids[1], sizes[0]) == 0;
-    if (public)
-        gnutls_pubkey_deinit(public);
-    return good;
-}
-
-void web_certificate_free(struct web_certificate *certificate)
-{
-    while (certificate) {
-        struct web_certificate *previous = certificate->previous;
-        for (unsigned i = 0; i < certificate->count; i++)
-            gnutls_pcert_deinit(&certificate->chain[i]);
-        if (certificate->key)
-            gnutls_privkey_deinit(certificate->key);
-        free(certificate);
-        certificate = previous;
-    }
-}
-
-static int certificate_load(const struct web_options *options, struct web_certificate **out,
-                            struct error *err)
-{
-    int r = gnutls_library_load(err);
-    if (r)
-        return r;
-    struct web_certificate *certificate = calloc(1, sizeof(*certificate));
-    if (!certificate)
-        return error_set(err, ENOMEM, "out of memory");
-    int which = 0, code = read_chain(certificate, certificate_path_of(options, 0));
-    if (code >= 0) {
-        which = 1;
-        code = certificate_read_key(certificate, certificate_path_of(options, 1));
-    }
-    if (code >= 0 && certificate_belong_together(certificate)) {
-        *out = certificate;
-        return 0;
-    }
-    web_certificate_free(certificate);
-    if (code >= 0)
-        return error_set(err, EINVAL, "the key '%s' doesn't belong to the certificate '%s'",
-                         certificate_path_of(options, 1), certificate_path_of(options, 0));
-    return error_set(err, EINVAL, "the web server's %s '%s': %s", which ? "key" : "certificate",
-                     certificate_path_of(options, which), gnutls_strerror(code));
-}
-
-int web_certificate_check(const struct web_options *options, struct error *err)
-{
-    struct web_certificate *certificate = NULL;
-    int r = certificate_load(options, &certificate, err);
-    web_certificate_free(certificate);
-    return r;
-}
-
-static int load_trust(struct web *web, struct error *err)
-{
-    gnutls_datum_t pem = {0};
-    int code = gnutls_load_file(web->options.ca, &pem);
-    if (code < 0)
-        return error_set(err, EINVAL, "the CA's certificate '%s': %s", web->options.ca,
-                         gnutls_strerror(code));
-    web->trust = strndup((const char *)pem.data, pem.size);
-    gnutls_free(pem.data);
-    return web->trust ? 0 : error_set(err, ENOMEM, "out of memory");
-}
-
-int web_certificate_load(struct web *web, struct error *err)
-{
-    struct web_certificate *first = NULL;
-    web->files = (struct file_watch){
-        .paths = {certificate_path_of(&web->options, 0), certificate_path_of(&web->options, 1)}};
-    file_watch_changed(&web->files);
-    int r = certificate_load(&web->options, &first, err);
-    web->certificate = first;
-    if (!r && web->options.ca)
-        r = load_trust(web, err);
-    return r;
-}
-
-void web_certificate_refresh(struct web *web)
-{
-    struct web_certificate *fresh;
-    struct error err = {0};
-    if (!file_watch_changed(&web->files))
-        return;
-    if (certificate_load(&web->options, &fresh, &err)) { // perhaps only one of the files is new yet
-        log_warning("the web server keeps its certificate: %s", err.message);
-        return;
-    }
+    auto_backend_call call = backend_call_begin(FRONT_CERTIFICATE, "", "");
+    if (backend_call_run(&web->backend, &call, NULL))
+        return NULL;
+    const uint32_t version = byte_reader_u32(&call.answer);
+    if (web->certificate && web->certificate->version == version)
+        return web->certificate;
+    struct web_certificate *fresh = calloc(1, sizeof(*fresh));
+    if (!fresh)
+        return NULL;
     fresh->previous = web->certificate;
     web->certificate = fresh;
-    log_info("the web server shows the new certificate in '%s'",
-             certificate_path_of(&web->options, 0));
+    fresh->is_of_host = byte_reader_u8(&call.answer);
+    while (byte_reader_left(&call.answer) && fresh->count < FRONT_CHAIN_MAX) {
+        size_t length = 0;
+        const uint8_t *bytes = byte_reader_blob(&call.answer, SIZE_MAX, &length);
+        const gnutls_datum_t der = {(uint8_t *)(uintptr_t)bytes, (unsigned)length};
+        if (gnutls_pcert_import_x509_raw(&fresh->chain[fresh->count++], &der, GNUTLS_X509_FMT_DER,
+                                         0) < 0)
+            return NULL;
+    }
+    fresh->version = version;
+    return fresh;
+}
+
+// ---- the transcript (RFC 8446, 4.4.1) ----
+
+static void web_transcript_add(struct byte_writer *transcript, unsigned type, const void *body,
+                               unsigned length)
+{
+    const uint32_t head = htonl(type << 24 | length);
+    byte_writer_bytes(transcript, &head, sizeof(head));
+    byte_writer_bytes(transcript, body, length);
+}
+
+// After a HelloRetryRequest, the first ClientHello counts only by its hash.
+static void web_transcript_restart(struct byte_writer *transcript, gnutls_digest_algorithm_t kind)
+{
+    uint8_t digest[DIGEST_MAX] = {0};
+    gnutls_hash_fast(kind, transcript->data, transcript->length, digest);
+    byte_writer_reset(transcript);
+    web_transcript_add(transcript, MESSAGE_HASH, digest, gnutls_hash_get_len(kind));
+}
+
+// GnuTLS shows a key only the hash to sign, so the messages are collected here.
+static int web_transcript_follow(gnutls_session_t session, unsigned type, unsigned when,
+                                 unsigned incoming, const gnutls_datum_t *body)
+{
+    struct web_handshake *handshake = gnutls_session_get_ptr(session);
+    struct byte_writer *transcript = &handshake->transcript;
+    if (handshake->is_signed || type == GNUTLS_HANDSHAKE_CHANGE_CIPHER_SPEC)
+        return 0;
+    if (transcript->length + body->size > TRANSCRIPT_MAX)
+        return GNUTLS_E_HANDSHAKE_TOO_LARGE;
+    if (type == GNUTLS_HANDSHAKE_HELLO_RETRY_REQUEST) {
+        web_transcript_restart(transcript, gnutls_prf_hash_get(session));
+        type = GNUTLS_HANDSHAKE_SERVER_HELLO;
+    }
+    web_transcript_add(transcript, type, body->data, body->size);
+    return transcript->failed ? GNUTLS_E_MEMORY_ERROR : 0;
+}
+
+// ---- the key in ferryd ----
+
+static int web_key_sign(struct web_handshake *handshake, enum front_signed what,
+                        gnutls_sign_algorithm_t algorithm, gnutls_datum_t bytes,
+                        gnutls_datum_t *signature)
+{
+    auto_backend_call call = backend_call_begin(FRONT_SIGN, "", "");
+    if (handshake->certificate->is_of_host) {
+        what = FRONT_SIGNED_TRANSCRIPT;
+        bytes =
+            (gnutls_datum_t){handshake->transcript.data, (unsigned)handshake->transcript.length};
+    }
+    byte_writer_u8(&call.request, (uint8_t)what);
+    byte_writer_u32(&call.request, algorithm);
+    byte_writer_u32(&call.request, gnutls_prf_hash_get(handshake->session));
+    byte_writer_blob(&call.request, bytes.data, bytes.size);
+    byte_writer_free(&handshake->transcript);
+    handshake->is_signed = true;
+    if (backend_call_run(&handshake->web->backend, &call, NULL))
+        return GNUTLS_E_PK_SIGN_FAILED;
+    signature->size = byte_reader_u32(&call.answer);
+    signature->data = gnutls_malloc(signature->size);
+    if (!signature->data)
+        return GNUTLS_E_MEMORY_ERROR;
+    byte_reader_bytes(&call.answer, signature->data, signature->size);
+    return 0;
+}
+
+static int web_key_sign_hash(gnutls_privkey_t key, gnutls_sign_algorithm_t algorithm, void *opaque,
+                             unsigned flags, const gnutls_datum_t *hash, gnutls_datum_t *signature)
+{
+    return web_key_sign(opaque, FRONT_SIGNED_HASH, algorithm, *hash, signature);
+}
+
+// For algorithms that sign the data instead of a hash (Ed25519).
+static int web_key_sign_data(gnutls_privkey_t key, gnutls_sign_algorithm_t algorithm, void *opaque,
+                             unsigned flags, const gnutls_datum_t *data, gnutls_datum_t *signature)
+{
+    return web_key_sign(opaque, FRONT_SIGNED_DATA, algorithm, *data, signature);
+}
+
+static int web_key_describe(gnutls_privkey_t key, unsigned flags, void *opaque)
+{
+    const struct web_handshake *handshake = opaque;
+    unsigned bits = 0;
+    int algorithm = gnutls_pubkey_get_pk_algorithm(handshake->certificate->chain[0].pubkey, &bits);
+    return tls_describe_key(algorithm, bits, flags);
+}
+
+// ---- a connection ----
+
+void web_handshake_begin(struct web_handshake *handshake, struct web *web, gnutls_session_t session)
+{
+    *handshake = (struct web_handshake){.web = web, .session = session};
+    gnutls_session_set_ptr(session, handshake);
+    gnutls_handshake_set_hook_function(session, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE,
+                                       web_transcript_follow);
+}
+
+void web_handshake_free(struct web_handshake *handshake)
+{
+    byte_writer_free(&handshake->transcript);
+    if (handshake->key)
+        gnutls_privkey_deinit(handshake->key);
+}
+
+// Returns 0 or an error code of GnuTLS.
+static int web_handshake_make_key(struct web_handshake *handshake)
+{
+    struct web *web = handshake->web;
+    bool last;
+    handshake->certificate = web_certificate_fetch(web);
+    if (!handshake->certificate)
+        return GNUTLS_E_MEMORY_ERROR;
+    if (handshake->certificate->is_of_host &&
+        gnutls_protocol_get_version(handshake->session) != GNUTLS_TLS1_3) {
+        if (log_limit_allows(&web->old_tls_log, clock_monotonic_ns(), &last))
+            log_warning(
+                "a client was refused, because a certificate of the cluster needs TLS 1.3: enable "
+                "that (nginx: proxy_ssl_protocols TLSv1.3), or give ferryd a --web-certificate%s",
+                LOG_LIMIT_NOTE(last));
+        return GNUTLS_E_UNSUPPORTED_VERSION_PACKET;
+    }
+    int code = gnutls_privkey_init(&handshake->key);
+    return code < 0
+               ? code
+               : gnutls_privkey_import_ext4(handshake->key, handshake, web_key_sign_data,
+                                            web_key_sign_hash, NULL, NULL, web_key_describe, 0);
 }
 
 int web_certificate_choose(gnutls_session_t session, const gnutls_datum_t *names, int name_count,
                            const gnutls_pk_algorithm_t *algorithms, int algorithm_count,
                            gnutls_pcert_st **chain, unsigned *chain_length, gnutls_privkey_t *key)
 {
-    const struct web *web = gnutls_session_get_ptr(session);
-    struct web_certificate *certificate = web->certificate;
-    *chain = certificate->chain;
-    *chain_length = certificate->count;
-    *key = certificate->key;
+    struct web_handshake *handshake = gnutls_session_get_ptr(session);
+    // GnuTLS asks again for each cipher suite that it tries.
+    if (handshake && !handshake->key && !handshake->has_failed)
+        handshake->has_failed = web_handshake_make_key(handshake) < 0;
+    if (!handshake || handshake->has_failed)
+        return -1;
+    *chain = handshake->certificate->chain;
+    *chain_length = handshake->certificate->count;
+    *key = handshake->key;
     return 0;
 }

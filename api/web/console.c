@@ -3,8 +3,8 @@
 //
 // GET /v1/machines/{name}/screen is the same for a VNC server with the machine's screen.
 //
-// Each console has a thread, which transfers bytes between the client's frames (libwslay) and the
-// machine's control socket, wherever the machine is.
+// Each console has a thread, which transfers bytes between the client's frames (libwslay) and a
+// socket that ferryd has connected with the machine.
 #include "api/web/console.h"
 
 #include <errno.h>
@@ -16,19 +16,15 @@
 #include <unistd.h>
 #include <wslay/wslay.h>
 
-#include "api/methods.h"
-#include "api/reach.h"
+#include "api/web/web_internal.h"
 #include "base/background.h"
-#include "base/clock.h"
 
 enum {
-    SCROLLBACK_BYTES = 64 * 1024,
     PIECE_BYTES = 16 * 1024,
     INPUT_BYTES = 64 * 1024, // that the guest hasn't read yet, such as a pasted file
     PING_SECONDS = 20,       // proxies close connections that are silent for longer
     UNREAD_MESSAGES = 16,    // that the client may leave; each of its pings needs an answer
     STACK_BYTES = 256 * 1024,
-    CALL_MS = 15000,
 };
 
 struct console {
@@ -159,6 +155,13 @@ static void wait_for_both(struct console *console)
         console->ended = true;
 }
 
+// ferryd has a descriptor of the same socket, so closing it wouldn't end the connection.
+static void console_disconnect_machine(int fd)
+{
+    shutdown(fd, SHUT_RDWR);
+    close(fd);
+}
+
 static void *console_run(void *opaque)
 {
     struct console *console = opaque;
@@ -173,7 +176,7 @@ static void *console_run(void *opaque)
             break;
     }
     wslay_event_context_free(console->frames);
-    close(console->machine);
+    console_disconnect_machine(console->machine);
     web_stream_close(console->stream);
     free(console);
     return NULL;
@@ -188,40 +191,14 @@ static int console_start_thread(struct console *console, struct error *err)
 // ---- opening ----
 
 // Connects to the machine's console or screen. Returns a socket, or -errno.
-static int console_connect_machine(struct api_call *call, bool is_screen)
+static int console_connect_machine(const struct web_request *request, bool is_screen,
+                                   struct error *err)
 {
-    struct control_client *client = NULL;
-    int r = reach_control(call, &client);
-    if (r)
-        return r;
-    r = control_client_call(client, is_screen ? "screen.connect" : "console.connect",
-                            is_screen ? NULL : json_pack("{s:i}", "scrollback", SCROLLBACK_BYTES),
-                            NULL, 0, CALL_MS, NULL, &call->err);
-    if (r) {
-        control_client_close(client);
-        return r;
-    }
-    int fd = control_client_release(client);
-    // The output begins when the relay gets this byte.
-    if (send(fd, "", 1, MSG_NOSIGNAL) == 1)
-        return fd;
-    error_set_errno(&call->err, errno, "console");
-    close(fd);
-    return -call->err.code;
-}
-
-static int find_console(const struct api_caller *caller, const char *name, bool is_screen,
-                        struct error *err)
-{
-    struct api_call call;
-    json_auto_t *params = json_pack("{s:s}", "name", name);
-    api_call_open(&call, caller->api, CALL_MS * NSEC_PER_MSEC);
-    call.caller = caller;
-    call.params = params;
-    int fd = console_connect_machine(&call, is_screen);
-    *err = call.err;
-    api_call_close(&call);
-    return fd;
+    auto_backend_call call = web_request_call(request, FRONT_CONNECT);
+    byte_writer_u8(&call.request, is_screen);
+    byte_writer_string(&call.request, web_request_part(request));
+    int r = backend_call_run(&request->web->backend, &call, err);
+    return r ? r : call.fd >= 0 ? call.fd : error_set_errno(err, EMFILE, "opening the console");
 }
 
 static int console_begin(struct web_stream *stream, const struct web_request *request,
@@ -233,11 +210,7 @@ static int console_begin(struct web_stream *stream, const struct web_request *re
         .on_frame_recv_start_callback = begin_frame,
         .on_frame_recv_chunk_callback = console_take_input,
     };
-    const struct api_caller *caller = web_stream_caller(stream);
-    if (caller->role < API_OPERATOR)
-        return error_set(err, EPERM, "%s may only read, and a %s is for changes", caller->name,
-                         is_screen ? "screen" : "console");
-    int fd = find_console(caller, web_request_part(request), is_screen, err);
+    int fd = console_connect_machine(request, is_screen, err);
     if (fd < 0)
         return fd;
     struct console *console = calloc(1, sizeof(*console));
@@ -256,7 +229,7 @@ static int console_begin(struct web_stream *stream, const struct web_request *re
     }
     if (r) {
         free(console);
-        close(fd);
+        console_disconnect_machine(fd);
     }
     return r;
 }

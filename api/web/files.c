@@ -1,6 +1,7 @@
 // The files of the web page. Compressed copies, such as page.js.gz, are sent to clients that accept
-// them.
+// them. All are read before the process enters its sandbox, where it can open no file.
 #include <fcntl.h>
+#include <fts.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <string.h>
@@ -8,6 +9,8 @@
 #include <unistd.h>
 
 #include "api/web/web_internal.h"
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/files/regular_file.h"
 
 static const char notice[] =
@@ -16,7 +19,49 @@ static const char notice[] =
     "has it, and <code>make page</code> builds it in a checkout.</p>\n"
     "<p>The API is here: <a href=\"/openapi.json\">/openapi.json</a> describes it.</p>\n</html>\n";
 
-int web_page_open(void)
+enum { FILE_LIMIT = 64 << 20 };
+
+struct web_file {
+    struct web_file *next;
+    char *bytes;
+    size_t length;
+    uint64_t changed_ns;
+    char name[]; // below the page's directory
+};
+
+static void web_page_add(struct web_file **page, const FTSENT *entry, const char *name)
+{
+    const struct timespec *changed = &entry->fts_statp->st_mtim;
+    auto_close int fd = regular_file_open(AT_FDCWD, entry->fts_path);
+    struct web_file *file = fd < 0 ? NULL : malloc(sizeof(*file) + strlen(name) + 1);
+    if (!file || bounded_read(fd, FILE_LIMIT, &file->bytes, &file->length)) {
+        log_warning("the page's file '%s' can't be read", entry->fts_path);
+        free(file);
+        return;
+    }
+    strcpy(file->name, name);
+    file->changed_ns = (uint64_t)changed->tv_sec * 1000000000 + (uint64_t)changed->tv_nsec;
+    file->next = *page;
+    *page = file;
+}
+
+static struct web_file *web_page_read(char *directory)
+{
+    struct web_file *page = NULL;
+    FTS *tree =
+        fts_open((char *[]){directory, NULL}, FTS_PHYSICAL | FTS_COMFOLLOW | FTS_NOCHDIR, NULL);
+    if (!tree)
+        return NULL;
+    for (const FTSENT *entry; (entry = fts_read(tree));) {
+        const char *path = entry->fts_path + strlen(directory);
+        if (entry->fts_info == FTS_F && web_path_is_file(path))
+            web_page_add(&page, entry, path + 1);
+    }
+    fts_close(tree);
+    return page;
+}
+
+struct web_file *web_page_load(void)
 {
     // A program in build/ has the page in build/page, and one in PREFIX/bin in
     // PREFIX/share/ferry/page.
@@ -24,15 +69,15 @@ int web_page_open(void)
     char program[PATH_MAX], there[PATH_MAX + 32];
     ssize_t length = readlink("/proc/self/exe", program, sizeof(program) - 1);
     if (length <= 0)
-        return -1;
+        return NULL;
     program[length] = 0;
     *strrchr(program, '/') = 0;
-    int fd = -1;
-    for (int i = 0; i < 2 && fd < 0; i++) {
+    struct web_file *page = NULL;
+    for (int i = 0; i < 2 && !page; i++) {
         snprintf(there, sizeof(there), "%s/%s", program, places[i]);
-        fd = open(there, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        page = web_page_read(there);
     }
-    return fd;
+    return page;
 }
 
 static const char *type_of(const char *name)
@@ -57,36 +102,25 @@ static const char *type_of(const char *name)
     return "application/octet-stream";
 }
 
-// Opens the compressed copy if the client accepts it, or else the file itself.
-static int files_open_file(const struct web_request *request, const char *name, bool *compressed)
+static const struct web_file *web_page_find(const struct web_file *file, const char *name,
+                                            const char *ending)
 {
-    char other[PATH_MAX];
-    int fd = -1;
-    *compressed = web_accepts_gzip(web_request_header(request, "Accept-Encoding"));
-    snprintf(other, sizeof(other), "%s.gz", name);
-    if (*compressed)
-        fd = regular_file_open(request->web->page, other);
-    if (fd < 0) {
-        *compressed = false;
-        fd = regular_file_open(request->web->page, name);
-    }
-    return fd;
+    const size_t length = strlen(name);
+    while (file &&
+           (strncmp(file->name, name, length) != 0 || strcmp(file->name + length, ending) != 0))
+        file = file->next;
+    return file;
 }
 
-static void send_file(struct web_request *request, const char *name, int fd, bool compressed)
+static void send_file(struct web_request *request, const char *name, const struct web_file *file,
+                      bool compressed)
 {
-    struct stat there = {0};
     char tag[80];
-    fstat(fd, &there);
-    snprintf(tag, sizeof(tag), "\"%" PRIx64 "-%" PRIx64 "%s\"", (uint64_t)there.st_size,
-             (uint64_t)there.st_mtim.tv_sec * 1000000000 + (uint64_t)there.st_mtim.tv_nsec,
+    snprintf(tag, sizeof(tag), "\"%zx-%" PRIx64 "%s\"", file->length, file->changed_ns,
              compressed ? "-gz" : "");
     bool same = web_tag_is_listed(web_request_header(request, "If-None-Match"), tag);
-    struct MHD_Response *response =
-        same ? MHD_create_response_from_buffer(0, NULL, MHD_RESPMEM_PERSISTENT)
-             : MHD_create_response_from_fd64((uint64_t)there.st_size, fd);
-    if (same || !response)
-        close(fd);
+    struct MHD_Response *response = MHD_create_response_from_buffer(
+        same ? 0 : file->length, file->bytes, MHD_RESPMEM_PERSISTENT);
     if (response) {
         MHD_add_response_header(response, "Content-Type", type_of(name));
         MHD_add_response_header(response, "ETag", tag);
@@ -101,18 +135,21 @@ static void send_file(struct web_request *request, const char *name, int fd, boo
 
 void web_answer_file(struct web_request *request)
 {
-    bool root = strcmp(request->path, "/") == 0, compressed;
-    const char *name = root ? "index.html" : request->path + 1;
+    bool root = strcmp(request->path, "/") == 0;
+    const char *name = root ? "index.html" : request->path + (request->path[0] == '/');
     if (strcmp(request->verb, "GET") != 0 && strcmp(request->verb, "HEAD") != 0) {
         web_answer_problem(request, MHD_HTTP_METHOD_NOT_ALLOWED, "invalid-request",
                            "'%s' is only for GET", request->path);
         return;
     }
-    int fd = request->web->page >= 0 && (root || web_path_is_file(request->path))
-                 ? files_open_file(request, name, &compressed)
-                 : -1;
-    if (fd >= 0)
-        send_file(request, name, fd, compressed);
+    const struct web_file *page = request->web->page;
+    const struct web_file *compressed =
+        web_accepts_gzip(web_request_header(request, "Accept-Encoding"))
+            ? web_page_find(page, name, ".gz")
+            : NULL;
+    const struct web_file *file = compressed ? compressed : web_page_find(page, name, "");
+    if (file)
+        send_file(request, name, file, compressed != NULL);
     else if (root)
         web_answer_text(request, MHD_HTTP_OK, "text/html; charset=utf-8", strdup(notice));
     else

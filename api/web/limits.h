@@ -1,6 +1,6 @@
 // Limits for the clients of the web server, by their addresses. Pure: no clock, no threads.
 //
-// A client is a stranger until it has shown a valid certificate or token. Strangers get few
+// A client is a stranger until it has shown a valid token. Strangers get few
 // connections, for a short time, and few attempts. A new one always gets in: if there are too many,
 // the address with the most strangers loses its oldest connection. All addresses in an IPv6 network
 // of 64 bits count as one, because one client can have them all.
@@ -20,7 +20,7 @@ enum {
     LIMITS_ADDRESSES = 4096,    // that are remembered: more than can have connections
     LIMITS_CONNECTS_RATE = 100, // new connections a second from one address
     LIMITS_CONNECTS_BURST = 1500,
-    LIMITS_FAILURES_RATE = 1, // refused certificates, tokens and cookies a second
+    LIMITS_FAILURES_RATE = 1, // refused tokens and cookies a second
     LIMITS_FAILURES_BURST = 20,
 };
 

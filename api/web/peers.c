@@ -117,11 +117,13 @@ static struct web_peer *begin_peer(struct web *web, struct MHD_Connection *conne
 {
     const union MHD_ConnectionInfo *tls =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
-    if (tls)
-        gnutls_session_set_ptr(tls->tls_session, web); // for web_certificate_choose()
     struct web_peer *peer = calloc(1, sizeof(*peer));
+    if (tls)
+        gnutls_session_set_ptr(tls->tls_session, NULL); // fails the handshake without a peer
     if (!peer)
         return NULL;
+    if (tls)
+        web_handshake_begin(&peer->handshake, web, tls->tls_session);
     peer->fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     connection_format_address(
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr,
@@ -155,6 +157,7 @@ void web_peer_notice(void *opaque, struct MHD_Connection *connection, void **con
     discount(web, peer);
     pthread_mutex_unlock(&web->lock);
     web_share_release(web, peer->share);
+    web_handshake_free(&peer->handshake);
     free(peer);
     *context = NULL;
 }

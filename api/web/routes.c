@@ -6,8 +6,10 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "api/metrics/metrics.h"
 #include "api/tokens.h"
 #include "api/web/web_internal.h"
+#include "base/cleanup.h"
 
 #define SESSION_PATH "/v1/session"
 
@@ -15,6 +17,23 @@ bool web_path_is_api(const char *path)
 {
     return strncmp(path, "/v1/", 4) == 0 || strcmp(path, "/metrics") == 0 ||
            strcmp(path, "/openapi.json") == 0;
+}
+
+void web_path_join_name(char *path)
+{
+    static const char machines[] = "/v1/machines/";
+    char allowed[API_ALLOWED_SIZE];
+    const char *part;
+    size_t length = strlen(machines);
+    char *slash = strncmp(path, machines, length) == 0 ? strchr(path + length, '/') : NULL;
+    if (!slash)
+        return;
+    for (const struct web_stream_route *one = web_stream_routes; one->path; one++)
+        if (api_match_path(one->path, path, &part, &length))
+            return;
+    api_find_route("", path, NULL, allowed);
+    if (!*allowed)
+        *slash = WEB_INNER_SLASH;
 }
 
 // An answer to HEAD is one to GET without its body, which libmicrohttpd leaves out.
@@ -57,14 +76,23 @@ static int add_header(const struct web_request *request, struct query *query, co
     return api_add_text(query->method, name, text, query->params, query->err);
 }
 
+// Programs on Windows begin a file with a byte order mark, which parsers may ignore (RFC
+// 8259, 8.1).
+static json_t *routes_parse_body(const struct web_request *request, json_error_t *fault)
+{
+    static const char mark[] = "\xef\xbb\xbf";
+    if (!request->length)
+        return json_object();
+    const size_t skip = strncmp(request->body, mark, strlen(mark)) == 0 ? strlen(mark) : 0;
+    return json_loadb(request->body + skip, request->length - skip, JSON_REJECT_DUPLICATES, fault);
+}
+
 // Parameters are in the body, the path, the query and two headers. Those of the path count most.
 static json_t *take_params(struct web_request *request, const struct api_method_entry *method,
                            json_t *in_path, struct error *err)
 {
     json_error_t fault = {.text = "out of memory"};
-    json_t *params =
-        request->length ? json_loadb(request->body, request->length, JSON_REJECT_DUPLICATES, &fault)
-                        : json_object();
+    json_t *params = routes_parse_body(request, &fault);
     if (!params) {
         error_set(err, EINVAL, "the body isn't JSON: line %d: %s", fault.line, fault.text);
         return NULL;
@@ -82,23 +110,25 @@ static json_t *take_params(struct web_request *request, const struct api_method_
 }
 
 // What identifies this state of a machine. A change can name it in "If-Match".
-static void add_tag(struct web_request *request, const json_t *revision)
+static void add_tag(struct web_request *request, uint64_t revision)
 {
     char tag[40];
-    if (!json_is_integer(revision) || !request->response)
+    if (!revision || !request->response)
         return;
-    snprintf(tag, sizeof(tag), "\"%lld\"", (long long)json_integer_value(revision));
+    snprintf(tag, sizeof(tag), "\"%" PRIu64 "\"", revision);
     MHD_add_response_header(request->response, "ETag", tag);
 }
 
-static void answer_result(struct web_request *request, json_t *result)
+static void answer_result(struct web_request *request, struct backend_call *call)
 {
     char place[RECORD_NAME_SIZE + 20] = "";
-    const char *operation = json_string_value(json_object_get(result, "operation"));
-    json_auto_t *revision = json_incref(json_object_get(result, "revision"));
-    if (operation)
+    char operation[RECORD_NAME_SIZE];
+    byte_reader_string(&call->answer, operation, sizeof(operation));
+    const uint64_t revision = byte_reader_u64(&call->answer);
+    if (*operation)
         snprintf(place, sizeof(place), "/v1/operations/%s", operation);
-    web_answer_json(request, *place ? MHD_HTTP_ACCEPTED : MHD_HTTP_OK, result);
+    web_answer_text(request, *place ? MHD_HTTP_ACCEPTED : MHD_HTTP_OK, "application/json",
+                    backend_call_text(call));
     if (*place && request->response)
         MHD_add_response_header(request->response, "Location", place);
     if (is_reading(request))
@@ -109,13 +139,15 @@ static void run_method(struct web_request *request, const struct api_method_entr
                        json_t *in_path)
 {
     struct error err = {0};
-    json_t *result, *params = take_params(request, method, in_path, &err);
-    int r = err.code ? -err.code : api_run(&request->caller, method->name, params, &result, &err);
-    json_decref(params);
-    if (r)
+    json_auto_t *params = take_params(request, method, in_path, &err);
+    auto_free char *text = err.code ? NULL : json_dumps(params, JSON_COMPACT);
+    auto_backend_call call = web_request_call(request, FRONT_CALL);
+    byte_writer_string(&call.request, method->name);
+    byte_writer_string(&call.request, text ? text : "");
+    if (err.code || backend_call_run(&request->web->backend, &call, &err))
         web_answer_error(request, &err);
     else
-        answer_result(request, result);
+        answer_result(request, &call);
 }
 
 // Names of machines may have a "/".
@@ -140,6 +172,7 @@ static const struct api_method_entry *find_method(struct web_request *request, j
     restore_slashes(in_path);
     if (method)
         return method;
+    web_restore_slashes(request->path);
     if (!*allowed) {
         web_answer_problem(request, MHD_HTTP_NOT_FOUND, "not-found",
                            "there is no '%s': /openapi.json lists everything", request->path);
@@ -228,15 +261,13 @@ static json_t *describe_all(void)
 
 static void answer_metrics(struct web_request *request)
 {
-    struct web *web = request->web;
-    if (request->caller.tenant[0])
-        web_answer_problem(request, MHD_HTTP_FORBIDDEN, "not-allowed",
-                           "the metrics show the whole cluster, and this token is for the tenant "
-                           "'%s'",
-                           request->caller.tenant);
+    struct error err = {0};
+    auto_backend_call call = web_request_call(request, FRONT_METRICS);
+    byte_writer_u64(&call.request, request->begun_ns);
+    if (backend_call_run(&request->web->backend, &call, &err))
+        web_answer_error(request, &err);
     else
-        web_answer_text(request, MHD_HTTP_OK, METRICS_TYPE,
-                        metrics_collect(web->options.metrics, request->begun_ns));
+        web_answer_text(request, MHD_HTTP_OK, METRICS_TYPE, backend_call_text(&call));
 }
 
 static void answer_session(struct web_request *request, const struct api_caller *caller,
@@ -259,7 +290,7 @@ static void routes_log_in(struct web_request *request)
 {
     char cookie[WEB_TOKEN_SIZE + 100];
     struct error err = {0};
-    json_auto_t *body = json_loadb(request->body ? request->body : "", request->length, 0, NULL);
+    json_auto_t *body = routes_parse_body(request, NULL);
     const char *token = json_string_value(json_object_get(body, "token"));
     request->identity = token ? web_identify_token(request, token, &err) : NULL;
     if (!token)
@@ -315,7 +346,7 @@ void web_serve_head(struct web_request *request)
 
 void web_serve(struct web_request *request)
 {
-    if (request->web->options.only_metrics) {
+    if (request->web->only_metrics) {
         answer_metrics(request);
         return;
     }

@@ -1,16 +1,15 @@
 #include "api/web/web.h"
 
-#include <netdb.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "api/web/events.h"
 #include "api/web/web_internal.h"
 #include "base/background.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/net/host_port.h"
 #include "base/share.h"
 #include "store/net/connection.h"
 
@@ -78,7 +77,7 @@ static enum MHD_Result expect_body(struct web_request *request, size_t max)
 // The headers have arrived.
 static enum MHD_Result server_begin(struct web_request *request)
 {
-    if (request->web->options.only_metrics) {
+    if (request->web->only_metrics) {
         bool found = strcmp(request->path, "/metrics") == 0;
         if (found && strcmp(request->verb, "GET") == 0 && !has_body(request))
             return expect_body(request, 0);
@@ -137,6 +136,7 @@ static void *begin_request(void *opaque, const char *url, struct MHD_Connection 
     request->begun_ns = clock_monotonic_ns();
     if (!web_decode_path(url, request->path))
         request->path[0] = 0; // which is nowhere
+    web_path_join_name(request->path);
     pthread_mutex_lock(&web->lock);
     if (peer->share)
         peer->deadline_ns = request->begun_ns + WEB_REQUEST_SECONDS * NSEC_PER_SEC;
@@ -216,196 +216,132 @@ const char *web_request_header(const struct web_request *request, const char *na
     return MHD_lookup_connection_value(request->connection, MHD_HEADER_KIND, name);
 }
 
-// ---- start and stop ----
-
-static int parse_address(const char *text, struct sockaddr_storage *place, struct error *err)
+struct backend_call web_request_call(const struct web_request *request,
+                                     enum front_request_kind kind)
 {
-    struct host_port parsed;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found;
-    if (!host_port_parse(text, &parsed))
-        return error_set(err, EINVAL, "'%s': not an address of the form ADDRESS:PORT", text);
-    int code = getaddrinfo(parsed.host, parsed.port, &hints, &found);
-    if (code)
-        return error_set(err, EINVAL, "'%s': %s", text, gai_strerror(code));
-    memcpy(place, found->ai_addr, found->ai_addrlen);
-    freeaddrinfo(found);
-    return 0;
+    return backend_call_begin(kind, request->identity ? request->identity->token : "",
+                              request->peer->origin);
 }
 
-static void log_message(void *opaque, const char *format, va_list arguments)
-{
-    char text[300];
-    vsnprintf(text, sizeof(text), format, arguments);
-    text[strcspn(text, "\r\n")] = 0;
-    log_debug("web server: %s", text);
-}
+// ---- the process ----
 
-// The rest of the descriptors is for the store, the machines and the leases.
+// The rest of the descriptors is for consoles, and for connections that are being closed.
 static unsigned connection_limit(const struct web *web)
 {
     struct rlimit limit;
-    unsigned most = web->options.only_metrics ? WEB_METRICS_CONNECTIONS : LIMITS_CONNECTIONS;
+    unsigned most = web->only_metrics ? WEB_METRICS_CONNECTIONS : LIMITS_CONNECTIONS;
     return getrlimit(RLIMIT_NOFILE, &limit) == 0 && limit.rlim_cur / 2 < most
                ? (unsigned)limit.rlim_cur / 2
                : most;
 }
 
 // Proxies of present distributions ask with TLS 1.2, such as Debian 12's nginx. Of that, only what
-// is as good as in TLS 1.3.
+// is as good as in TLS 1.3. Finite field groups would make a handshake expensive.
 #define PRIORITIES                                                                                 \
     "SECURE128:-VERS-ALL:+VERS-TLS1.3:+VERS-TLS1.2:-RSA:-DHE-RSA:-AES-256-CBC:-AES-128-CBC:"       \
-    "%PROFILE_MEDIUM"
+    "-GROUP-DH-ALL:%PROFILE_MEDIUM"
 
-struct start {
-    struct web *web;
-    struct sockaddr_storage place;
-    int error;
-};
-
-// Runs on a thread of its own, because libmicrohttpd's thread inherits its priority. Those that
-// keep leases then come first when there is too much to do.
-static void *start_transfers(void *opaque)
+static int server_start_transfers(struct web *web, struct error *err)
 {
-    struct start *start = opaque;
-    struct web *web = start->web;
     unsigned connections = connection_limit(web);
-    limits_init(&web->limits, connections);
-    background_begin();
-    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME | MHD_USE_ERROR_LOG;
-    if (start->place.ss_family == AF_INET6)
-        flags |= MHD_USE_DUAL_STACK;
-    struct MHD_OptionItem tls[] = {
-        {MHD_OPTION_HTTPS_CERT_CALLBACK, 0, web_certificate_choose},
-        {MHD_OPTION_HTTPS_PRIORITIES, 0, PRIORITIES},
-        {web->trust ? MHD_OPTION_HTTPS_MEM_TRUST : MHD_OPTION_END, 0, web->trust},
-        {MHD_OPTION_END, 0, NULL}};
-    if (web->options.only_metrics)
+    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
+    struct MHD_OptionItem tls[] = {{MHD_OPTION_HTTPS_CERT_CALLBACK, 0, web_certificate_choose},
+                                   {MHD_OPTION_HTTPS_PRIORITIES, 0, PRIORITIES},
+                                   {MHD_OPTION_END, 0, NULL}};
+    if (web->only_metrics)
         tls[0].option = MHD_OPTION_END;
     else
         flags |= MHD_USE_TLS;
-    errno = 0;
+    limits_init(&web->limits, connections);
     web->daemon = MHD_start_daemon(
-        flags, 0, web_peer_admit, web, handle, web, MHD_OPTION_EXTERNAL_LOGGER, log_message, NULL,
-        MHD_OPTION_URI_LOG_CALLBACK, begin_request, web, MHD_OPTION_SOCK_ADDR,
-        (struct sockaddr *)&start->place, MHD_OPTION_NOTIFY_CONNECTION, web_peer_notice, web,
-        MHD_OPTION_NOTIFY_COMPLETED, server_completed, web, MHD_OPTION_CONNECTION_MEMORY_LIMIT,
-        (size_t)WEB_HEADER_MAX, MHD_OPTION_CONNECTION_LIMIT, connections,
-        MHD_OPTION_CONNECTION_TIMEOUT, (unsigned)WEB_IDLE_SECONDS, MHD_OPTION_LISTEN_BACKLOG_SIZE,
-        1024u, MHD_OPTION_STRICT_FOR_CLIENT, 1, MHD_OPTION_ARRAY, tls, MHD_OPTION_END);
-    start->error = web->daemon ? 0 : errno ? errno : EIO;
-    return NULL;
+        flags, 0, web_peer_admit, web, handle, web, MHD_OPTION_URI_LOG_CALLBACK, begin_request, web,
+        MHD_OPTION_LISTEN_SOCKET, (MHD_socket)HELPER_FIRST_FD, MHD_OPTION_NOTIFY_CONNECTION,
+        web_peer_notice, web, MHD_OPTION_NOTIFY_COMPLETED, server_completed, web,
+        MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)WEB_CONNECTION_MEMORY,
+        MHD_OPTION_CONNECTION_LIMIT, connections, MHD_OPTION_CONNECTION_TIMEOUT,
+        (unsigned)WEB_IDLE_SECONDS, MHD_OPTION_STRICT_FOR_CLIENT, 1, MHD_OPTION_ARRAY, tls,
+        MHD_OPTION_END);
+    return web->daemon ? 0 : error_set(err, EIO, "libmicrohttpd doesn't start");
 }
 
-static int start_daemon(struct web *web, struct error *err)
+static int server_start(struct web *web, struct error *err)
 {
-    struct start start = {.web = web};
-    pthread_t thread;
-    int r = parse_address(web->options.address, &start.place, err);
-    if (r)
-        return r;
-    r = pthread_create(&thread, NULL, start_transfers, &start);
-    if (r)
-        return error_set_errno(err, r, "starting the web server");
-    pthread_join(thread, NULL);
-    if (start.error)
-        return error_set_errno(err, start.error, "the web server can't listen at '%s'",
-                               web->options.address);
-    return 0;
-}
-
-int web_check(const struct web_options *options, struct error *err)
-{
-    struct sockaddr_storage place;
-    int r = parse_address(options->address, &place, err);
-    if (!r && !options->certificate != !options->key)
-        r = error_set(err, EINVAL, "--web-certificate and --web-key belong together");
-    return !r && options->certificate ? web_certificate_check(options, err) : r;
-}
-
-static void end_locks(struct web *web)
-{
-    pthread_mutex_destroy(&web->lock);
-    pthread_mutex_destroy(&web->access_lock);
-    pthread_mutex_destroy(&web->queue_lock);
-    pthread_cond_destroy(&web->queue_changed);
-}
-
-static struct web *server_create(const struct web_options *options, uv_loop_t *loop)
-{
-    struct web *web = calloc(1, sizeof(*web));
-    if (!web)
-        return NULL;
-    web->options = *options;
-    web->page = -1;
-    web->sockets_stop = eventfd(0, EFD_CLOEXEC);
     pthread_mutex_init(&web->lock, NULL);
     pthread_mutex_init(&web->access_lock, NULL);
     pthread_mutex_init(&web->queue_lock, NULL);
     pthread_cond_init(&web->queue_changed, NULL);
-    LIST_INIT(&web->peers);
-    LIST_INIT(&web->identities);
-    LIST_INIT(&web->shares);
     TAILQ_INIT(&web->queue);
-    if (web->sockets_stop < 0 || loop_call_create(&web->calls, loop)) {
-        end_locks(web);
-        free(web);
-        return NULL;
-    }
-    return web;
-}
-
-int web_start(struct web **out, const struct web_options *options, uv_loop_t *loop,
-              struct error *err)
-{
-    struct web *web = server_create(options, loop);
-    if (!web)
-        return error_set(err, ENOMEM, "out of memory");
-    bool all = !options->only_metrics;
-    if (all)
-        web->page = web_page_open();
-    int r = sleeper_open(&web->guard_sleeper, err);
-    if (!r && all)
-        r = web_certificate_load(web, err);
+    web->sockets_stop = eventfd(0, EFD_CLOEXEC);
+    if (web->sockets_stop < 0)
+        return error_set_errno(err, errno, "starting the web server");
+    int r = backend_open(&web->backend, HELPER_SOCKET, web_channel_count(web->only_metrics), err);
     if (!r)
-        r = start_daemon(web, err);
+        r = sleeper_open(&web->guard_sleeper, err);
     if (!r)
         r = web_workers_start(web, err);
-    if (r) {
-        web_stop(web);
-        web_free(web);
-        return r;
-    }
-    log_info("the web server listens at %s://%s%s", all ? "https" : "http", options->address,
-             !all            ? "/metrics"
-             : web->page < 0 ? ", without the page, which isn't installed"
-                             : "");
-    *out = web;
-    return 0;
+    background_begin(); // for the threads that start from here on
+    if (!r && !web->only_metrics)
+        r = events_start(&web->events, &web->backend, err);
+    return r ? r : server_start_transfers(web, err);
 }
 
-void web_stop(struct web *web)
+// Answers the requests that have begun, and ends all connections.
+static void server_stop(struct web *web)
 {
-    if (!web)
-        return;
+    events_stop(web->events);
     web_workers_stop(web);
     web_streams_cut(web);
     web_sockets_stop(web);
-    if (web->daemon)
-        MHD_stop_daemon(web->daemon);
+    MHD_stop_daemon(web->daemon);
     web_unread_discard(web, true);
 }
 
-void web_free(struct web *web)
+struct server_arguments {
+    bool only_metrics;
+    struct web *web; // server_prepare() makes it, and it stays until the process ends
+};
+
+static int server_prepare(void *opaque, struct error *err)
 {
+    struct server_arguments *arguments = opaque;
+    struct web *web = arguments->web = calloc(1, sizeof(*web));
     if (!web)
-        return;
-    loop_call_close(web->calls);
-    sleeper_close(&web->guard_sleeper);
-    web_identities_forget(web, true);
-    web_certificate_free(web->certificate);
-    free(web->trust);
-    if (web->page >= 0)
-        close(web->page);
-    end_locks(web);
-    free(web);
+        return error_set(err, ENOMEM, "out of memory");
+    log_open(HELPER_SOCKET, LOG_LEVEL_WARNING);
+    web->only_metrics = arguments->only_metrics;
+    web->page = web->only_metrics ? NULL : web_page_load();
+    int r = gnutls_library_load(err);
+    log_open(HELPER_SOCKET, LOG_LEVEL_ERROR); // `ferry doctor` says what this host's sandboxes lack
+    return r ? r : helper_enter_sandbox(NULL, err);
+}
+
+static int server_run(void *opaque, struct error *err)
+{
+    struct web *web = ((struct server_arguments *)opaque)->web;
+    log_open(HELPER_SOCKET, LOG_LEVEL_INFO);
+    if (!web->page && !web->only_metrics)
+        log_info("the page isn't installed, so there is only the API");
+    int r = server_start(web, err);
+    if (r)
+        return r;
+    while (TEMP_FAILURE_RETRY(read(HELPER_SOCKET, &(char){0}, 1)) > 0)
+        events_notify(web->events);
+    server_stop(web);
+    return 0;
+}
+
+HELPER_KIND(server_kind, .name = "ferry-front", .prepare = server_prepare, .run = server_run);
+
+int web_process_start(int listener, bool only_metrics, struct helper_child *child,
+                      struct error *err)
+{
+    struct server_arguments arguments;
+    memset(&arguments, 0, sizeof(arguments)); // the padding must not carry bytes of ferryd's stack
+    arguments.only_metrics = only_metrics;
+    const struct helper_request request = {.kind = &server_kind,
+                                           .arguments = &arguments,
+                                           .size = sizeof(arguments),
+                                           .fds = {listener},
+                                           .fd_count = 1};
+    return helper_child_start(&request, child, err);
 }

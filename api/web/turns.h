@@ -11,7 +11,7 @@ enum { TURNS = 12, TURNS_SLOW = TURNS / 2 };
 
 // A request that runs or wants to.
 struct turn {
-    const char *caller; // who sent it: a tenant, or a token or certificate of the whole cluster
+    const char *caller; // who sent it: a tenant, or a token of the whole cluster
     bool slow;
 };
 

@@ -1,41 +1,27 @@
 // The web server: the cluster's API over HTTPS, and the files of the web page.
 // docs/reference/cluster-api.md has the rules for clients.
 //
+// This folder's code runs in the front process, which has no rights, files or keys. It passes each
+// request to ferryd (api/front/), which trusts none of the checks here: they only share the server
+// among its clients, and give early answers. docs/internals/front.md has the design.
+//
 // Threads: one thread of libmicrohttpd transfers all data, so that thousands of clients can stay
-// connected. Everyone can keep it busy, so it has a lower priority than the threads that keep
-// leases. A few workers authenticate requests and run the methods, which may wait for the store. A
-// guard enforces the limits of time. None of this runs in ferryd's main loop.
+// connected. A few workers wait for ferryd's answers. A guard enforces the limits of time. Everyone
+// can keep the first thread busy, so it has a lower priority than ferryd.
 #pragma once
 
-#include <uv.h>
+#include "api/web/protocol.h"
+#include "base/sandbox/helper_process.h"
 
-#include "api/metrics/metrics.h"
-#include "base/error.h"
-#include "base/tls/tls.h"
+// Starts the front process with a listening socket, which stays the caller's. With `only_metrics`
+// it serves only GET /metrics, over plain HTTP and to everyone. Returns as helper_child_start().
+//
+// The caller sends web_channel_count() channels to child->socket, and then a byte whenever there
+// are new events. The process sends the lines of its log there, and stops at the end of its input.
+int web_process_start(int listener, bool only_metrics, struct helper_child *child,
+                      struct error *err);
 
-struct web;
-
-struct web_options {
-    const char *address; // HOST:PORT
-    // Serves only GET /metrics, over plain HTTP and to everyone. Of the other options, this uses
-    // `address` and `metrics`.
-    bool only_metrics;
-    const char *certificate, *key; // PEM files, which are read again when they change
-    const char *ca; // signs the certificates of clients; NULL: clients can only use tokens
-    struct api *api;
-    struct metrics *metrics;
-    // Returns why a certificate isn't valid any more, or NULL if it is. Called in the loop.
-    const char *(*fault)(void *context, const struct tls_subject *subject);
-    void *context;
-};
-
-// Checks what needs no cluster: the address, and the files if they are given.
-int web_check(const struct web_options *options, struct error *err);
-// Starts the server. The strings of `options` must outlive it. Call it on the loop's thread.
-int web_start(struct web **web, const struct web_options *options, uv_loop_t *loop,
-              struct error *err);
-// Ends all connections and threads, which takes a moment. The loop must run meanwhile, so another
-// thread has to call this. NULL is allowed.
-void web_stop(struct web *web);
-// Frees the stopped server on the loop's thread. NULL is allowed.
-void web_free(struct web *web);
+static inline unsigned web_channel_count(bool only_metrics)
+{
+    return only_metrics ? 1 : FRONT_CHANNELS;
+}

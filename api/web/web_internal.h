@@ -13,14 +13,14 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "api/web/backend.h"
 #include "api/web/limits.h"
 #include "api/web/parse.h"
 #include "api/web/turns.h"
 #include "api/web/web.h"
 #include "api/web/web_stream.h"
-#include "base/files/file_watch.h"
 #include "base/ids.h"
-#include "base/loop_call.h"
+#include "base/log.h"
 #include "base/sleeper.h"
 
 // Holds the token of a page's user. Browsers accept this prefix only with HTTPS and for one host.
@@ -28,13 +28,14 @@
 
 enum {
     WEB_WORKERS = TURNS,
-    WEB_QUEUE_EACH_MAX = 64,        // requests of one caller that wait for a worker
-    WEB_HEADER_MAX = 16 * 1024,     // bytes of a request's line and headers
+    WEB_QUEUE_EACH_MAX = 64,    // requests of one caller that wait for a worker
+    WEB_HEADER_MAX = 16 * 1024, // bytes of a request's line and headers
+    // libmicrohttpd reads into half of this memory, and copies the cookies to the other half.
+    WEB_CONNECTION_MEMORY = 2 * WEB_HEADER_MAX + 8192,
     WEB_BODY_MAX = 1024 * 1024,     // as on the Unix socket
     WEB_STRANGERS_BODY_MAX = 4096,  // of requests that need no access
     WEB_BUFFERS_MAX = 128 << 20,    // bodies, answers and queues of streams together
     WEB_STREAM_QUEUE_MAX = 1 << 20, // for one client that reads slowly
-    WEB_SOCKETS_MAX = 256,          // WebSockets; each caller has its part
     WEB_TENANT_SOCKETS_MAX = 16,    // WebSockets of one tenant; each needs a process
     WEB_IDLE_SECONDS = 60,          // without a byte in either direction
     WEB_STRANGERS_SECONDS = 30,     // for all that a client does before it has authenticated itself
@@ -43,7 +44,7 @@ enum {
     WEB_METRICS_CONNECTIONS = 512,  // if there is nothing else; an eighth is for strangers
 };
 
-// What one caller uses of the server: a tenant, or a token or certificate of the whole cluster.
+// What one caller uses of the server: a tenant, or a token of the whole cluster.
 struct web_share {
     LIST_ENTRY(web_share) link;
     unsigned users;         // guarded by access_lock
@@ -52,17 +53,26 @@ struct web_share {
     char name[TLS_NAME_SIZE + 16];
 };
 
-// Who sends requests, by one certificate or token. Connections and requests share it.
+// Who sends requests, by one token. Connections and requests share it.
 struct web_identity {
     LIST_ENTRY(web_identity) link;
     unsigned users;               // guarded by access_lock, as are the next two
     bool listed;                  // it was valid when it was last checked
     uint64_t checked_ns;          // when that was
-    char key[TLS_NAME_SIZE + 16]; // identifies the certificate or token: its kind and its digest
-    char token[WEB_TOKEN_SIZE];   // "": a certificate
-    struct tls_subject subject;   // of the certificate
-    struct api_caller caller;     // without its origin
+    char key[TLS_NAME_SIZE + 16]; // the token's digest
+    char token[WEB_TOKEN_SIZE];
+    struct api_caller caller; // without its origin
     struct web_share *share;
+};
+
+// The TLS handshake of one connection.
+struct web_handshake {
+    struct web *web;
+    gnutls_session_t session;
+    struct web_certificate *certificate;
+    gnutls_privkey_t key;          // stands for the key in ferryd
+    struct byte_writer transcript; // the messages so far, until they are signed
+    bool is_signed, has_failed;
 };
 
 // One connection of a client.
@@ -74,10 +84,7 @@ struct web_peer {
     struct web_share *share; // of the last request's caller. NULL: none has authenticated itself
     bool ended;              // to make place for others
     bool answered_early;     // before the request's body had arrived
-    // What the client has shown in the handshake. A worker reads it for the first request.
-    enum { WEB_UNREAD, WEB_NO_CERTIFICATE, WEB_CERTIFICATE, WEB_WRONG_CERTIFICATE } certificate;
-    struct tls_subject subject;
-    char fault[TLS_FAILURE_SIZE];  // why the certificate is wrong
+    struct web_handshake handshake;
     uint64_t deadline_ns;          // the guard disconnects the client then; 0: never
     struct web_identity *identity; // of the open stream
     struct web_stream *stream;     // that is open, or NULL
@@ -122,17 +129,15 @@ struct web_unread {
     uint64_t deadline_ns;
 };
 
-struct web_certificate;
-
 struct web {
-    struct web_options options;
-    struct loop_call *calls;
+    bool only_metrics;
+    struct backend backend;
+    struct events *events;
     struct MHD_Daemon *daemon;
-    char *trust;                                   // the CA's certificate
-    _Atomic(struct web_certificate *) certificate; // the guard replaces it
-    struct file_watch files;                       // of the certificate
-    int page;                                      // directory, or -1
-    atomic_bool stopping;                          // written with queue_lock
+    struct web_certificate *certificate; // for libmicrohttpd's thread, as is the next member
+    struct log_limit old_tls_log;
+    struct web_file *page; // NULL: it isn't installed
+    atomic_bool stopping;  // written with queue_lock
     atomic_size_t buffered;
 
     pthread_mutex_t lock;
@@ -164,6 +169,10 @@ struct web {
 // isn't possible. `share` is NULL for clients without access, which get little.
 bool web_reserve(struct web *web, struct web_share *share, size_t bytes);
 void web_release(struct web *web, struct web_share *share, size_t bytes);
+
+// Begins a request to ferryd in the name of this request's client.
+struct backend_call web_request_call(const struct web_request *request,
+                                     enum front_request_kind kind);
 
 // ---- peers.c ----
 
@@ -205,8 +214,8 @@ struct web_identity *web_identify_token(struct web_request *request, const char 
                                         struct error *err);
 // Answers a request that isn't authenticated.
 void web_refuse(struct web_request *request, const struct error *err);
-// Whether a page of another origin may have caused the request. Browsers send certificates and
-// cookies with such requests, too.
+// Whether a page of another origin may have caused the request. Browsers send cookies
+// with such requests, too.
 bool web_is_from_elsewhere(const struct web_request *request);
 
 // ---- answer.c ----
@@ -224,8 +233,8 @@ void web_answer(struct web_request *request, unsigned status, struct MHD_Respons
 
 // ---- files.c ----
 
-// Opens the directory with the files of the page. Returns -1 if there is none.
-int web_page_open(void);
+// Reads the files of the page, which stay until the process ends. Returns NULL if there are none.
+struct web_file *web_page_load(void);
 // Answers with a file of the page.
 void web_answer_file(struct web_request *request);
 
@@ -233,6 +242,9 @@ void web_answer_file(struct web_request *request);
 
 // Whether the path belongs to the API. All others name files of the page.
 bool web_path_is_api(const char *path);
+// Turns /v1/machines/acme/web into the path of the machine acme/web, unless it is another route.
+// Some proxies decode the "%2F" in such a name.
+void web_path_join_name(char *path);
 // Whether a client may send the request without access: only to log in.
 bool web_is_login(const struct web_request *request);
 // Authenticates a request whose body is still to come, on a worker. Answers it if the client may
@@ -243,11 +255,10 @@ void web_serve(struct web_request *request);
 
 // ---- certificate.c ----
 
-int web_certificate_check(const struct web_options *options, struct error *err);
-int web_certificate_load(struct web *web, struct error *err);
-void web_certificate_free(struct web_certificate *certificate);
-// Reads the files again if they have changed.
-void web_certificate_refresh(struct web *web);
+// `handshake` must stay until the connection ends. A zeroed one may be freed, too.
+void web_handshake_begin(struct web_handshake *handshake, struct web *web,
+                         gnutls_session_t session);
+void web_handshake_free(struct web_handshake *handshake);
 // The callback for MHD_OPTION_HTTPS_CERT_CALLBACK.
 int web_certificate_choose(gnutls_session_t session, const gnutls_datum_t *names, int name_count,
                            const gnutls_pk_algorithm_t *algorithms, int algorithm_count,

@@ -33,11 +33,6 @@ struct web_stream {
 
 // ---- for the routes ----
 
-const struct api_caller *web_stream_caller(const struct web_stream *stream)
-{
-    return &stream->caller;
-}
-
 void web_stream_use(struct web_stream *stream)
 {
     atomic_fetch_add(&stream->users, 1);
@@ -309,7 +304,7 @@ static bool has_too_many_sockets(const struct web_request *request)
     }
     pthread_mutex_unlock(&web->lock);
     return (request->caller.tenant[0] && own >= WEB_TENANT_SOCKETS_MAX) ||
-           !share_allows(WEB_SOCKETS_MAX, all, own, 1);
+           !share_allows(FRONT_SOCKETS_MAX, all, own, 1);
 }
 
 void web_stream_open(struct web_request *request, const struct web_stream_route *route)

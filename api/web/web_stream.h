@@ -6,7 +6,7 @@
 //   {.path = "/v1/machines/{name}/console", ..., .open = console_open, .is_socket = true}
 //
 // The server authenticates the client, and checks which page opens a WebSocket. Then a worker calls
-// open(), which may wait for the store. It refuses the request with an error, or returns 0 and owns
+// open(), which may wait for ferryd. It refuses the request with an error, or returns 0 and owns
 // the stream from then on, until it calls web_stream_close().
 //
 // Server-sent events: any thread calls web_stream_write(), which never waits. The server queues the
@@ -51,8 +51,6 @@ const char *web_request_header(const struct web_request *request, const char *na
 
 // ---- the stream ----
 
-// What the client may do. Valid until web_stream_close().
-const struct api_caller *web_stream_caller(const struct web_stream *stream);
 // Queues bytes for the client. Returns 0, or -EPIPE if the client is disconnected.
 int web_stream_write(struct web_stream *stream, const void *bytes, size_t length);
 // Returns how many bytes the client hasn't read yet, or -EPIPE if it is disconnected. A route that

@@ -1,4 +1,4 @@
-// The threads of the web server: workers, which may wait for the store, and the guard.
+// The threads of the web server: workers, which wait for ferryd, and the guard.
 #include <errno.h>
 #include <poll.h>
 #include <stdlib.h>
@@ -9,8 +9,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 
-// How often the guard checks: while there are connections, and otherwise.
-enum { GUARD_MS = 500, GUARD_IDLE_MS = 10000 };
+enum { GUARD_MS = 500 }; // how often the guard checks while there are connections
 
 // ---- workers ----
 
@@ -199,13 +198,12 @@ static void *keep_guard(void *opaque)
             web_identity_release(web, watched[i].identity);
         }
         web_unread_discard(web, false);
-        web_identities_forget(web, false);
-        web_certificate_refresh(web);
         pthread_mutex_lock(&web->lock);
         bool idle = LIST_EMPTY(&web->peers) && !web->unread_count;
         pthread_mutex_unlock(&web->lock);
+        web_identities_forget(web, idle);
         sleeper_sleep(&web->guard_sleeper,
-                      clock_boottime_ns() + (idle ? GUARD_IDLE_MS : GUARD_MS) * NSEC_PER_MSEC);
+                      idle ? UINT64_MAX : clock_boottime_ns() + GUARD_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }
@@ -214,7 +212,7 @@ static void *keep_guard(void *opaque)
 
 int web_workers_start(struct web *web, struct error *err)
 {
-    const unsigned count = web->options.only_metrics ? 1 : WEB_WORKERS;
+    const unsigned count = web->only_metrics ? 1 : WEB_WORKERS;
     int r = pthread_create(&web->guard, NULL, keep_guard, web);
     web->guarded = r == 0;
     while (r == 0 && web->worker_count < count) {

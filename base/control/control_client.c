@@ -306,7 +306,7 @@ static int control_client_send_request(struct control_client *client, const char
 }
 
 // Errors keep the code as a constant, because they outlive the client.
-static const char *find_code(const char *code)
+const char *control_client_find_code(const char *code)
 {
     static const char *const codes[] = {
         "wrong-state", "not-found", "not-allowed", "not-supported",  "in-use",
@@ -327,7 +327,8 @@ static int control_client_take_answer(json_t *message, json_t **result, struct e
         const char *text = json_string_value(json_object_get(error, "message"));
         r = error_set(err, EREMOTEIO, "%s", text ? text : "the machine refused");
         if (err)
-            err->answer = find_code(json_string_value(json_object_get(error, "code")));
+            err->answer =
+                control_client_find_code(json_string_value(json_object_get(error, "code")));
     } else if (result) {
         *result = json_incref(json_object_get(message, "result"));
     }

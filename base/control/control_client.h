@@ -50,3 +50,7 @@ int control_client_read(struct control_client *client, void *bytes, size_t lengt
 int control_client_release(struct control_client *client);
 // The server's process ID, or 0 if the server is on another host.
 pid_t control_client_peer_pid(const struct control_client *client);
+
+// Returns the constant for the code of an error in an answer, or "failed" for unknown ones and
+// NULL.
+const char *control_client_find_code(const char *code);

@@ -43,6 +43,7 @@
     X(gnutls_record_send)                                                                          \
     X(gnutls_session_get_verify_cert_status)                                                       \
     X(gnutls_session_set_verify_cert)                                                              \
+    X(gnutls_server_name_set)                                                                      \
     X(gnutls_strerror)                                                                             \
     X(gnutls_certificate_get_peers)                                                                \
     X(gnutls_credentials_get)                                                                      \
@@ -168,6 +169,7 @@ int gnutls_library_load(struct error *err);
 #define gnutls_record_send                    gnutls_library.gnutls_record_send
 #define gnutls_session_get_verify_cert_status gnutls_library.gnutls_session_get_verify_cert_status
 #define gnutls_session_set_verify_cert        gnutls_library.gnutls_session_set_verify_cert
+#define gnutls_server_name_set                gnutls_library.gnutls_server_name_set
 #define gnutls_strerror                       gnutls_library.gnutls_strerror
 #define gnutls_certificate_get_peers          gnutls_library.gnutls_certificate_get_peers
 #define gnutls_credentials_get                gnutls_library.gnutls_credentials_get

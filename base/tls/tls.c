@@ -119,18 +119,22 @@ static int sign_data_there(gnutls_privkey_t key, gnutls_sign_algorithm_t algorit
     return tls_signer_sign(c->signer, false, algorithm, data, signature);
 }
 
+int tls_describe_key(int algorithm, unsigned bits, unsigned flags)
+{
+    if (flags & GNUTLS_PRIVKEY_INFO_PK_ALGO)
+        return algorithm;
+    if (flags & GNUTLS_PRIVKEY_INFO_PK_ALGO_BITS)
+        return (int)bits;
+    if (flags & GNUTLS_PRIVKEY_INFO_HAVE_SIGN_ALGO)
+        return gnutls_sign_supports_pk_algorithm(GNUTLS_FLAGS_TO_SIGN_ALGO(flags),
+                                                 (gnutls_pk_algorithm_t)algorithm) != 0;
+    return flags & GNUTLS_PRIVKEY_INFO_SIGN_ALGO ? 0 : -1;
+}
+
 static int describe_key(gnutls_privkey_t key, unsigned flags, void *opaque)
 {
     const struct tls_credentials *c = opaque;
-    (void)key;
-    if (flags & GNUTLS_PRIVKEY_INFO_PK_ALGO)
-        return c->key_algorithm;
-    if (flags & GNUTLS_PRIVKEY_INFO_PK_ALGO_BITS)
-        return (int)c->key_bits;
-    if (flags & GNUTLS_PRIVKEY_INFO_HAVE_SIGN_ALGO)
-        return gnutls_sign_supports_pk_algorithm(GNUTLS_FLAGS_TO_SIGN_ALGO(flags),
-                                                 (gnutls_pk_algorithm_t)c->key_algorithm) != 0;
-    return flags & GNUTLS_PRIVKEY_INFO_SIGN_ALGO ? 0 : -1;
+    return tls_describe_key(c->key_algorithm, c->key_bits, flags);
 }
 
 static int use_signer(struct tls_credentials *c, const struct tls_source *certificate,
@@ -316,7 +320,9 @@ int tls_session_open(gnutls_session_t *session, const struct tls_credentials *c,
         return -ENOMEM;
     }
     if (gnutls_priority_set(*session, c->priority) < 0 ||
-        gnutls_credentials_set(*session, GNUTLS_CRD_CERTIFICATE, c->certificates) < 0) {
+        gnutls_credentials_set(*session, GNUTLS_CRD_CERTIFICATE, c->certificates) < 0 ||
+        (!server && gnutls_server_name_set(*session, GNUTLS_NAME_DNS, TLS_OWN_CLIENT,
+                                           strlen(TLS_OWN_CLIENT)) < 0)) {
         gnutls_deinit(*session);
         *session = NULL;
         return -EINVAL;
@@ -466,18 +472,6 @@ void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAIL
                  gnutls_alert_get_name(gnutls_alert_get(session)));
     else
         snprintf(text, TLS_FAILURE_SIZE, "%s", gnutls_strerror(code));
-}
-
-bool tls_session_verify_client(gnutls_session_t session, char fault[TLS_FAILURE_SIZE])
-{
-    char times[TLS_FAILURE_SIZE];
-    unsigned status = 0;
-    int code = gnutls_certificate_verify_peers(session, of_client, 1, &status);
-    if (code >= 0 && !status)
-        return true;
-    snprintf(fault, TLS_FAILURE_SIZE, "%s",
-             code < 0 ? gnutls_strerror(code) : certificate_fault(session, status, times));
-    return false;
 }
 
 int tls_handshake_continue(gnutls_session_t session, int *code)

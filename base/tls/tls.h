@@ -46,6 +46,8 @@ void tls_credentials_end_signing_soon(struct tls_credentials *credentials, unsig
 int tls_credentials_sign(const struct tls_credentials *credentials, bool is_hash,
                          gnutls_sign_algorithm_t algorithm, const gnutls_datum_t *data,
                          gnutls_datum_t *signature);
+// Answers GnuTLS's question `flags` (gnutls_privkey_info_func) about a key in another process.
+int tls_describe_key(int algorithm, unsigned bits, unsigned flags);
 // Describes why a handshake or a record failed. `code` is an error code of GnuTLS.
 enum { TLS_FAILURE_SIZE = 224 };
 void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAILURE_SIZE]);
@@ -56,6 +58,10 @@ int tls_ca_fingerprint(struct tls_source ca, uint8_t fingerprint[TLS_FINGERPRINT
                        struct error *err);
 // Frees the credentials. All of their sessions must be closed. NULL is allowed.
 void tls_credentials_free(struct tls_credentials *credentials);
+
+// Each client's session sends this as the server's name (SNI). ferryd signs no handshake with this
+// name for its web server, which therefore can't pose as the host (docs/internals/front.md).
+#define TLS_OWN_CLIENT "cluster.ferry.invalid"
 
 // Creates a session that is ready for a transport and a handshake. The caller ends it with
 // gnutls_deinit(). `flags` are GnuTLS's, in addition to server or client. The handshake fails if
@@ -76,10 +82,6 @@ int tls_handshake_continue(gnutls_session_t session, int *code);
 
 // For a server's session: also accepts certificates that are for clients only.
 void tls_session_admit_clients(gnutls_session_t session);
-
-// For a server whose handshakes accept any certificate: checks that of the client afterwards.
-// Returns false and the reason if it isn't valid.
-bool tls_session_verify_client(gnutls_session_t session, char fault[TLS_FAILURE_SIZE]);
 
 enum { TLS_NAME_SIZE = 65 };
 // What a certificate says about its owner.

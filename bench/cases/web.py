@@ -22,7 +22,7 @@ class Host:
     """One host that is a cluster."""
 
     def __init__(self):
-        self.folder, self.process = None, None
+        self.folder, self.process, self.token = None, None, None
 
     def begin(self):
         if self.process:
@@ -35,9 +35,10 @@ class Host:
         end = time.monotonic() + 60
         while self.ferry("cluster", "init").returncode and time.monotonic() < end:
             time.sleep(0.1)
-        made = self.ferry("cluster", "client-certificate", "bench", "--out", f"{self.folder}/client")
+        made = self.ferry("cluster", "token", "create", "--role", "operator")
         if made.returncode:
             raise RuntimeError(made.stderr.strip())
+        self.token = made.stdout.strip()
         for number in range(MACHINES):
             self.ferry("vm", "create", f"m{number}", "--kernel", "/nowhere", "--stopped")
 
@@ -75,13 +76,13 @@ class Local:
 class Https:
     def __init__(self, host):
         context = ssl.create_default_context(cafile=f"{host.folder}/data/tls/ca.pem")
-        context.load_cert_chain(f"{host.folder}/client/cert.pem", f"{host.folder}/client/key.pem")
+        self.token = host.token
         plain = socket.create_connection(("127.0.0.1", WEB))
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.stream = context.wrap_socket(plain, server_hostname="h1")
 
     def ask(self, _method, path):
-        self.stream.sendall(f"GET {path} HTTP/1.1\r\nHost: h1\r\n\r\n".encode())
+        self.stream.sendall(f"GET {path} HTTP/1.1\r\nHost: h1\r\nAuthorization: Bearer {self.token}\r\n\r\n".encode())
         answer = b""
         while b"\r\n\r\n" not in answer:
             answer += self.stream.recv(1 << 20)

@@ -9,6 +9,8 @@ facts 2 --listen-web 10.77.0.2:8443
 require "two hosts form a cluster" hosts_start 2 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
+web_client alice operator
+web_client bob viewer
 far() { # CLIENT COMMAND...
     client=$1
     shift
@@ -55,5 +57,6 @@ check "for the next start" test "$(on 1 api vm.show name=web --format json | jq 
 for method in screenshot type screen.connect; do
     check "the audit has vm.$method" await audited "client 'alice'" vm.$method
 done
+check "also for the web server" audited "token 'alice'" vm.screen.connect
 check "but not the text" test "$(on 1 cluster audit --format json | grep -c secret)" = 0
 finish

@@ -48,7 +48,7 @@ check "a migration is counted where it was decided" shows 'ferry_migrations_tota
 
 check "another path is 404" test "$(get 1 other -o /dev/null -w '%{http_code}')" = 404
 check "another method is 405" test "$(get 1 metrics -o /dev/null -w '%{http_code}' -X POST)" = 405
-head -c 20000 /dev/zero | tr '\0' a >"$work/long"
+head -c 50000 /dev/zero | tr '\0' a >"$work/long"
 check "a request without an end is refused" sh -c "! ip netns exec '$net-hub' curl -sSf --max-time 20 \
     -H @'$work/long' -H \"X: \$(cat '$work/long')\" http://10.77.0.1:9100/metrics 2>/dev/null"
 # Those who say nothing take the places there are, until their time is up.

@@ -27,17 +27,18 @@ own_certificate() { # NAME
 own_certificate web.example
 check "two hosts form a cluster" hosts_start 2 1
 
-on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
-on 1 cluster client-certificate viewer --read-only --out "$work/viewer" >/dev/null
 on 1 cluster client-certificate operator --out "$work/operator" >/dev/null
+web_client alice operator
+web_client viewer viewer
+web_client operator operator
 
 server=https://h1:8443
-# Sends a request to the server. CLIENT is a directory with a certificate, or "none".
+# Sends a request to the server. CLIENT is a directory with a token, or "none".
 request() { # CLIENT PATH [OPTION...]
     client=$work/$1
     path=$2
     shift 2
-    [ -d "$client" ] && set -- --cert "$client/cert.pem" --key "$client/key.pem" "$@"
+    [ -d "$client" ] && set -- -H "Authorization: Bearer $(cat "$client/token")" "$@"
     hub curl -sS --max-time 60 --cacert "$work/data1/tls/ca.pem" --resolve h1:8443:10.77.0.1 --path-as-is \
         "$@" "$server$path"
 }
@@ -60,27 +61,21 @@ field() { # NAME: of the last answer's body
 
 # ---- who gets in ----
 
-check "without a certificate there is no access" answers 401 none /v1/cluster
-check "which the answer explains" test "$(field detail)" = "this needs a token (Authorization: Bearer TOKEN) \
-or a client's certificate of this cluster"
-check "as RFC 9457 wants" test "$(header content-type) $(field status)" = "application/problem+json 401"
+check "without a token there is no access" answers 401 none /v1/cluster
+check "which the answer explains" grep -q "this needs a token" "$work/body"
+check "as RFC 9457 wants" test "$(header content-type) $(field status) $(field title)" = "application/problem+json 401 Unauthorized"
 check "a wrong token is refused" answers 401 none /v1/cluster -H "Authorization: Bearer abc"
-check "a certificate of the cluster gives access" answers 200 alice /v1/hosts
+check "an operator has access" answers 200 alice /v1/hosts
 check "to all hosts" test "$(field 'hosts | length')" = 2
-check "a read-only one as well" answers 200 viewer /v1/cluster
+check "a viewer as well" answers 200 viewer /v1/cluster
 check "but not to changes" answers 403 viewer /v1/hosts/h2/drain -X POST
-mkdir "$work/stranger"
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=alice \
-    -keyout "$work/stranger/key.pem" -out "$work/stranger/cert.pem" 2>/dev/null
-check "a certificate of another CA gives none" answers 401 stranger /v1/cluster
-check "and learns why" test "$(field detail)" = \
-    "the certificate of 'alice' isn't accepted: another CA has signed it than this side trusts"
+check "a certificate gives none" answers 401 none /v1/cluster --cert "$work/operator/cert.pem" --key "$work/operator/key.pem"
 check "the metrics are there" answers 200 alice /metrics
 check "for those with access" answers 401 none /metrics
-check "a page of another server can't use the browser's certificate" \
-    answers 403 alice /v1/hosts/h2/drain -X POST -H "Origin: https://evil.example"
+check "a page of another server can't use the browser's cookie" \
+    answers 403 none /v1/hosts/h2/drain -X POST -b "__Host-ferry=$(cat "$work/alice/token")" -H "Origin: https://evil.example"
 check "whatever it says" \
-    answers 403 alice /v1/hosts/h2/drain -X POST -H "Origin: https://h1:8443" -H "Sec-Fetch-Site: same-site"
+    answers 403 none /v1/hosts/h2/drain -X POST -b "__Host-ferry=$(cat "$work/alice/token")" -H "Origin: https://h1:8443" -H "Sec-Fetch-Site: same-site"
 
 # Host 2 refers to the leader, which speaks TLS.
 check "the local store says which options are missing" refuses "the member speaks TLS: give --tls-cert" \
@@ -101,7 +96,7 @@ tag=$(header etag)
 check "it changes if it is as the client saw it" \
     answers 200 alice /v1/machines/web -X PATCH -H "If-Match: $tag" -d '{"next": {"cpus": 2}}'
 check "and else not" answers 412 alice /v1/machines/web -X PATCH -H "If-Match: $tag" -d '{"next": {"cpus": 3}}'
-check "which the log tells" grep -q "client 'alice' at 10.77.0.254:.*vm.set web" "$work/log1"
+check "which the log tells" grep -q "token 'alice' at 10.77.0.254:.*vm.set web" "$work/log1"
 check "a machine that isn't there is 404" answers 404 alice /v1/machines/other
 check "with the words of the command line" grep -q "there is no machine 'other'" "$work/body"
 check "a path that isn't there, too" answers 404 alice /v1/nothing
@@ -130,6 +125,9 @@ check "as its owner" test "$(field role)" = operator
 guest_token=$(on 1 cluster token create --role operator --tenant acme --name otto)
 check "a machine is created for a tenant" answers 202 alice /v1/machines -d "${machine%\}}, \"tenant\": \"acme\"}"
 check "it is there by its whole name" answers 200 alice /v1/machines/acme%2Fweb
+check "also if a proxy has decoded the slash" answers 200 alice /v1/machines/acme/web/explain
+check "cookies of other programs may fill the headers" answers 200 alice /v1/hosts -H "Cookie: a=$(printf %08000d 0); b=$(printf %08000d 0)"
+check "a body may begin with a byte order mark" answers 200 none /v1/session -d "$(printf '\357\273\277'){\"token\": \"$token\"}"
 check "and for its tenant" answers 200 none /v1/machines/web -H "Authorization: Bearer $guest_token"
 check "which doesn't see others'" test "$(field tenant)" = acme
 check "it doesn't see the cluster's metrics" answers 403 none /metrics -H "Authorization: Bearer $guest_token"
@@ -172,7 +170,7 @@ done
 # ---- requests that no client would send ----
 
 hostile() { # [CLIENT]
-    set -- ${1:+"$work/$1/cert.pem" "$work/$1/key.pem"}
+    set -- ${1:+"$(cat "$work/$1/token")"}
     hub "$root/tests/cluster/web_requests.py" 10.77.0.1:8443 "$work/data1/tls/ca.pem" "$@"
 }
 check "wrong requests do no harm" hostile
@@ -190,10 +188,25 @@ own_certificate new.example
 check "a new one is taken over" await shown new.example
 cp "$work/own.key" "$work/good.key"
 openssl genpkey -algorithm ed25519 -out "$work/own.key" 2>/dev/null
-check "a wrong key is reported" await grep -q "the key '$work/own.key' doesn't belong to the certificate" "$work/log2"
-check "and the good one stays" shown new.example
-on 1 cluster client-revoke alice >/dev/null
-check "a certificate that was taken back gives no access" await answers 401 alice /v1/cluster
+check "with a wrong key, the good one stays" shown new.example
+check "and that is reported" await grep -q "the key '$work/own.key' doesn't belong to the certificate" "$work/log2"
+shakes_hands() { # HOST OPTION...
+    address=10.77.0.$1:8443
+    shift
+    hub openssl s_client -connect "$address" "$@" </dev/null >/dev/null 2>&1
+}
+for kind in rsa:2048 ed25519; do
+    openssl req -x509 -newkey $kind -nodes -days 2 -subj "/CN=$kind" -keyout "$work/own.key" -out "$work/own.pem" 2>/dev/null
+    check "a key can be $kind" shown $kind
+    check "also with TLS 1.2" shakes_hands 2 -tls1_2
+done
+openssl req -x509 -key "$work/data2/tls/host.key" -days 2 -subj /CN=copy -out "$work/own.pem"
+cp "$work/data2/tls/host.key" "$work/own.key"
+check "a copy of the host's key works" shown copy
+shakes_hands 2 -tls1_2
+check "but only with TLS 1.3, as the log says" await grep -q "needs TLS 1.3" "$work/log2"
+check "the host's key signs with either hash" shakes_hands 1 -ciphersuites TLS_AES_128_GCM_SHA256
+check "and after a HelloRetryRequest" shakes_hands 1 -groups ffdhe2048:X25519
 
 # ---- slow and many clients ----
 
@@ -227,7 +240,7 @@ from_host_2() {
         https://h1:8443/ >/dev/null
 }
 check "many clients without access keep no others out" from_host_2
-check "nor do they cost much memory" memory_is_below "$(ferryd_pid 1)" 200
+check "nor do they cost much memory" memory_is_below "$(front_pid 1)" 200
 crowd_end
 
 # ---- what one party can't use up ----

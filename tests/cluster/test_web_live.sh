@@ -11,7 +11,9 @@ check "two hosts form a cluster" hosts_start 2 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 for name in bob carol; do
     on 1 cluster client-certificate "$name" --out "$work/$name" --read-only >/dev/null
+    web_client "$name" viewer
 done
+web_client alice operator
 followers=
 stop_followers() {
     for one in $followers; do
@@ -24,7 +26,7 @@ web() { # HOST PATH [CURL-ARGUMENT...]
     one=$1 path=$2
     shift 2
     hub curl --silent --show-error --no-buffer --resolve "h$one:8443:10.77.0.$one" --cacert "$work/alice/ca.pem" \
-        --cert "$work/${client:-alice}/cert.pem" --key "$work/${client:-alice}/key.pem" "https://h$one:8443$path" "$@"
+        --header "Authorization: Bearer $(cat "$work/${client:-alice}/token")" "https://h$one:8443$path" "$@"
 }
 follow() { # FILE HOST PATH [CURL-ARGUMENT...]: prints events to a file until the test ends
     file=$1
@@ -160,6 +162,15 @@ check "but one of this server can" console 1 talk "input ready" --origin https:/
 client=bob
 check "nor can a client that may only read" not_opened 403
 client=alice
+in_audit() { # WHO RESULT
+    on 1 cluster audit --format json | jq -e --arg who "$1" --arg result "$2" \
+        'any(.method == "vm.console.connect" and .target == "talk" and .who == $who and .result == $result)' >/dev/null
+}
+check "the audit has who opened a console" in_audit "token 'alice'" "done"
+check "and who tried to" in_audit "token 'bob'" refused
+echo "{\"machine\": \"$(machine_field talk uuid)\", \"what\": \"console\"}" |
+    hub tests/cluster/tls_lines.py "$(member_address 1)" ferry-stream/1 "$work/alice" --lines 1 >/dev/null
+check "also with a certificate" in_audit "client 'alice'" "done"
 relays_of() { # MACHINE
     pgrep -P "$(ferryd_pid 1)" -f "__stream control $(machine_field "$1" uuid)" >/dev/null
 }

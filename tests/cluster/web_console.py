@@ -23,8 +23,6 @@ class Connection:
     def __init__(self, options):
         context = ssl.create_default_context(cafile=f"{options.client}/ca.pem")
         context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
-        if not options.token:
-            context.load_cert_chain(f"{options.client}/cert.pem", f"{options.client}/key.pem")
         host, port = options.address.rsplit(":", 1)
         plain = socket.create_connection((host, int(port)), timeout=60)
         self.tls = context.wrap_socket(plain, server_hostname=options.name)
@@ -51,6 +49,9 @@ class Connection:
         ]
         if options.token:
             lines.append(f"Authorization: Bearer {options.token}")
+        else:  # as a browser does
+            with open(f"{options.client}/token") as file:
+                lines.append(f"Cookie: __Host-ferry={file.read().strip()}")
         if options.origin:
             lines.append(f"Origin: {options.origin}")
         self.tls.sendall(("\r\n".join(lines) + "\r\n\r\n").encode())

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Requests to a web server that no client would send: web_requests.py ADDRESS:PORT CA [CERTIFICATE KEY] [--seed N]
+"""Requests to a web server that no client would send: web_requests.py ADDRESS:PORT CA [TOKEN] [--seed N]
 
 Each is a right request with a few changes: parts are left out, repeated, swapped or replaced. Fails if the server
 doesn't answer a right one afterwards."""
@@ -54,17 +54,17 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("address")
     parser.add_argument("ca")
-    parser.add_argument("client", nargs="*")
+    parser.add_argument("token", nargs="?")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--count", type=int, default=300)
     args = parser.parse_args()
     chance = random.Random(args.seed)
     context = ssl.create_default_context(cafile=args.ca)
-    if args.client:
-        context.load_cert_chain(*args.client)
     for _ in range(args.count):
         # Some make the server wait for more. The client doesn't.
         requests = b"".join(change(chance.choice(RIGHT), chance) for _ in range(chance.randint(1, 3)))
+        if args.token:
+            requests = requests.replace(b"Host: h1", b"Host: h1\r\nAuthorization: Bearer " + args.token.encode())
         try:
             send(context, args.address, requests, 0.05)
         except OSError:

@@ -274,3 +274,14 @@ check_traces_after_failure() {
     passing || [ ! -e "$1" ] || check_traces | sed 's/^/# /'
 }
 at_exit check_traces_after_failure
+
+# Makes the directory $work/NAME with what a client of the web server needs: ca.pem and token.
+web_client() { # NAME ROLE
+    mkdir -p "$work/$1" && cp "$work/data1/tls/ca.pem" "$work/$1" &&
+        on 1 cluster token create --name "$1" --role "$2" >"$work/$1/token"
+}
+
+# The process of a host's web server.
+front_pid() { # HOST
+    pgrep -P "$(ferryd_pid "$1")" -x ferry-front
+}

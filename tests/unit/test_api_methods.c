@@ -213,6 +213,8 @@ START_TEST(test_methods_for_tenants)
         "vm.reset",
         "vm.balloon",
         "vm.type",
+        "vm.console.connect",
+        "vm.screen.connect",
         "cluster.audit",
     };
     for (const struct api_method_entry *method = api_methods; method->name; method++) {

@@ -33,6 +33,7 @@ KINDS = {
     "ferry-connect": Kind(),
     "ferry-digest": Kind(files=("/base", " (deleted)")),
     "ferry-download": Kind(files=("/source",), variables=("http_proxy",), own_user=True),
+    "ferry-front": Kind(2, own_user=True),
     "ferry-key": Kind(files=(".pem", ".key")),
     "ferry-lease": Kind(2, capable=True),
     "ferry-nbd": Kind(capable=True),

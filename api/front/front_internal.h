@@ -1,0 +1,74 @@
+// What the files of this folder share. No thread holds two of their locks.
+#pragma once
+
+#include "api/events/event_feed.h"
+#include "api/front/front.h"
+#include "api/tokens.h"
+#include "api/web/parse.h"
+#include "api/web/protocol.h"
+#include "base/files/file_watch.h"
+#include "base/token_bucket.h"
+
+// A console or screen that the front process has received.
+struct front_socket {
+    int fd; // the same socket, by which ferryd can end it
+    char token[TOKEN_SIZE];
+};
+
+struct front {
+    struct front_options options;
+    struct sleeping_thread supervisor;
+    int listener; // until a process has it, and then -1
+    struct event_feed feed;
+    atomic_bool has_events;        // that the process doesn't know of yet
+    struct token_bucket log_lines; // for the supervisor only
+
+    pthread_mutex_t key_lock; // guards the next three
+    struct front_key *key;
+    uint32_t key_version; // grows with each new certificate
+    struct file_watch key_files;
+
+    pthread_mutex_t lock;   // guards the rest
+    pthread_cond_t changed; // a channel has ended, or the event log has grown
+    bool is_started;        // the supervisor can be woken
+    unsigned channel_count, socket_count;
+    struct front_socket sockets[FRONT_SOCKETS_MAX]; // only the supervisor removes one
+};
+
+// One request of the front process.
+struct front_request {
+    struct front *front;
+    char token[WEB_TOKEN_SIZE];
+    struct api_caller caller; // the token's owner
+    struct byte_reader fields;
+    struct byte_writer answer;
+    int fd; // is sent with the answer, and then closed; or -1
+    struct error err;
+};
+
+// Reads the request's remaining fields, and adds those of the answer. Returns 0, or -errno with a
+// message in request->err.
+typedef int front_handler(struct front_request *request);
+
+// ---- front_requests.c ----
+
+// Answers requests until the channel is closed, or breaks the protocol.
+void front_serve_channel(struct front *front, int channel);
+// Fails unless the fields that were read are exactly those that the request has.
+int front_request_check_fields(struct front_request *request);
+// Ends the consoles and screens that are closed, or whose token isn't valid any more; or all.
+// Returns whether some are left.
+bool front_sockets_check(struct front *front, bool ends_all);
+
+// ---- front_events.c ----
+
+int front_events_start(struct front *front, struct error *err);
+front_handler front_events_begin, front_events_read;
+
+// ---- front_key.c ----
+
+// Reads the certificate and its key. Returns 0, or -errno with a message.
+int front_key_load(const struct front_options *options, struct front_key **key, struct error *err);
+// NULL is allowed.
+void front_key_free(struct front_key *key);
+front_handler front_key_show, front_key_sign;

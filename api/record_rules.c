@@ -1,0 +1,209 @@
+#include "api/record_rules.h"
+
+#include <assert.h>
+#include <string.h>
+
+#include "api/methods.h"
+#include "vmm/config/machine_config.h"
+
+static bool record_rules_same_text(const char *a, const char *b)
+{
+    return a == b || (a && b && strcmp(a, b) == 0);
+}
+
+static bool record_rules_same_member(const json_t *a, const json_t *b, const char *key)
+{
+    const json_t *one = json_object_get(a, key), *other = json_object_get(b, key);
+    return one == other || json_equal(one, other);
+}
+
+static size_t record_rules_length(const char *text)
+{
+    return text ? strlen(text) : 0;
+}
+
+// The description of the next start.
+static const char *record_rules_next(const struct machine_record *machine)
+{
+    return machine->next ? machine->next : machine->description;
+}
+
+// ---- what a tenant may choose ----
+
+static int record_rules_check_member(struct api_call *call, const char *key)
+{
+    static const char *const allowed[] = {
+        "cpus",    "memory",         "cpu",       "firmware",        "boot",     "oem_strings",
+        "balloon", "virtio_console", "on_reboot", "on_triple_fault", "on_panic", "guest_agent",
+        "rng",     "screen"};
+    for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
+        if (strcmp(key, allowed[i]) == 0)
+            return 0;
+    return error_set(
+        &call->err, EPERM,
+        "a tenant can't choose \"%.60s\", which concerns the hosts: ask an operator of the cluster",
+        key);
+}
+
+// A network of the machine's own, without ports on the host.
+static bool record_rules_are_plain_nets(const json_t *nets)
+{
+    const json_t *net;
+    size_t i;
+    json_array_foreach (nets, i, net) {
+        const char *kind = json_string_value(json_object_get(net, "kind"));
+        if (json_object_size(net) != 1 || !kind ||
+            (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
+            return false;
+    }
+    return json_is_array(nets);
+}
+
+int record_rules_check_request(struct api_call *call, const json_t *members)
+{
+    const char *key;
+    json_t *value;
+    if (!call->caller->tenant[0])
+        return 0;
+    json_object_foreach ((json_t *)(uintptr_t)members, key, value) {
+        const bool is_plain = strcmp(key, "nets") == 0 && record_rules_are_plain_nets(value);
+        if (!is_plain && record_rules_check_member(call, key))
+            return -call->err.code;
+    }
+    return 0;
+}
+
+// Reads the members as a host will. `is_whole`: they must describe a machine that can start.
+static int record_rules_parse(const json_t *members, bool is_whole, struct error *err)
+{
+    struct machine_config config;
+    json_auto_t *copy = json_copy((json_t *)(uintptr_t)members);
+    if (!copy || machine_config_init(&config))
+        return error_set(err, ENOMEM, "out of memory");
+    json_object_del(copy, "image"); // only the hosts know it
+    int r = machine_config_from_json(&config, copy, err);
+    snprintf(config.name, sizeof(config.name), "machine"); // a description has none
+    if (!r && is_whole)
+        r = machine_config_check(&config, err);
+    machine_config_free(&config);
+    if (r)
+        err->answer = "invalid-params";
+    return r;
+}
+
+// Each member that is added, changed or removed must be one for tenants. That excludes the network
+// cards, because an operator may have limited or removed them.
+static int record_rules_check_difference(struct api_call *call, const json_t *before,
+                                         const json_t *after)
+{
+    json_auto_t *both = json_copy((json_t *)(uintptr_t)before), *changed = json_object();
+    const char *key;
+    json_t *value;
+    if (!changed || json_object_update(both, (json_t *)(uintptr_t)after))
+        return error_set(&call->err, ENOMEM, "out of memory");
+    json_object_foreach (both, key, value) {
+        if (record_rules_same_member(before, after, key))
+            continue;
+        if (record_rules_check_member(call, key))
+            return -call->err.code;
+        if (json_object_get(after, key))
+            json_object_set(changed, key, value);
+    }
+    // What an operator has left incomplete isn't the tenant's fault.
+    const bool was_whole = record_rules_parse(before, true, &(struct error){0}) == 0;
+    return record_rules_parse(was_whole ? after : changed, was_whole, &call->err);
+}
+
+static int record_rules_check_growth(struct api_call *call, const char *before, const char *after)
+{
+    const size_t length = record_rules_length(after);
+    if (!call->caller->tenant[0] || length <= TENANT_TEXT_LIMIT ||
+        length <= record_rules_length(before))
+        return 0;
+    return error_refuse(&call->err, "too-large", EFBIG,
+                        "the description of a tenant's machine has at most %d KiB",
+                        TENANT_TEXT_LIMIT >> 10);
+}
+
+// ---- one record ----
+
+// `before_text` is NULL for a new machine. ferryd has described that of a tenant itself.
+static int record_rules_check_description(struct api_call *call, const char *before_text,
+                                          const char *after_text)
+{
+    if (record_rules_same_text(before_text, after_text))
+        return 0;
+    json_auto_t *before = json_loads(before_text ? before_text : "{}", 0, NULL);
+    json_auto_t *after = json_loads(after_text ? after_text : "{}", 0, NULL);
+    if (!before || !after)
+        return error_set(&call->err, EINVAL, "the machine's description can't be read");
+    int r = record_rules_check_growth(call, before_text, after_text);
+    if (!r && call->caller->tenant[0] && before_text)
+        r = record_rules_check_difference(call, before, after);
+    if (!r && !record_rules_same_member(before, after, "image"))
+        r = api_image_check_version(call, json_object_get(after, "image"));
+    return r;
+}
+
+static int record_rules_check_texts(struct api_call *call, const struct machine_entry *entry,
+                                    const struct machine_record *after)
+{
+    const struct machine_record *before = &entry->machine;
+    int r = api_check_texts(call, after);
+    if (!r)
+        r = record_rules_check_growth(call, before->placement, after->placement);
+    if (!r)
+        r = record_rules_check_description(call, record_rules_next(before),
+                                           record_rules_next(after));
+    // On no host, the next description becomes the present one.
+    if (!r && (entry->owner.stage != OWNER_NONE || after->next))
+        r = record_rules_check_description(call, before->description, after->description);
+    return r;
+}
+
+static int record_rules_check_machine(struct api_call *call, const struct change_put *put,
+                                      struct change *change)
+{
+    static const struct machine_entry none;
+    const struct machine_entry *found = record_view_machine(&call->view, put->key.name);
+    const struct machine_entry *entry = found ? found : &none;
+    const struct machine_record *before = &entry->machine, *after = &put->value.machine;
+    if (!api_sees(call, after->tenant) ||
+        (before->mod && strcmp(before->tenant, after->tenant) != 0))
+        return error_set(&call->err, EPERM, "a machine stays with its tenant");
+    // A machine that breaks a newer rule can still be stopped and migrated.
+    const bool is_edited = !record_rules_same_text(before->description, after->description) ||
+                           !record_rules_same_text(before->next, after->next) ||
+                           !record_rules_same_text(before->placement, after->placement);
+    const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
+    int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
+    if (r || !after->tenant[0] || (!is_edited && !starts))
+        return r;
+    // The quota counts the tenant's other machines, which these two don't read.
+    assert(call->read != api_read_machine && call->read != api_read_machine_and_hosts);
+    return api_reserve(call, put->key.name, after, change);
+}
+
+// ---- a change ----
+
+int record_rules_check(struct api_call *call, struct change *change)
+{
+    int r = 0;
+    for (unsigned i = 0; !r && i < change->put_count; i++)
+        if (change->puts[i].key.kind == RECORD_MACHINE && !change->puts[i].remove)
+            r = record_rules_check_machine(call, &change->puts[i], change);
+    return r;
+}
+
+uint64_t record_rules_size(const struct change *change)
+{
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < change->put_count; i++) {
+        const struct machine_record *machine = &change->puts[i].value.machine;
+        if (change->puts[i].key.kind == RECORD_MACHINE && !change->puts[i].remove)
+            bytes += record_rules_length(machine->description) +
+                     record_rules_length(machine->next) + record_rules_length(machine->placement) +
+                     record_rules_length(machine->origins);
+    }
+    return bytes;
+}
