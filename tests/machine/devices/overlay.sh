@@ -20,7 +20,7 @@ check "really" [ "$(size base.img)" = 4194304 ]
 cp -p base.img copy.img
 
 check "a disk begins as its base" guest "blk mode=check seed=7 size=2M" disk.img,base=base.img,size=8M
-if [ "$(blocks disk.img)" -gt 0 ]; then
+if [ "$(blocks disk.img)" -gt 1024 ]; then # an overlay has only its header
     skip_all "overlays" "the file system has reflinks"
 fi
 check "the guest writes to it" guest "blk mode=write seed=8 size=1M" disk.img,base=base.img
