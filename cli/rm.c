@@ -12,6 +12,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshots.h"
 
 struct rm_options {
     struct vm_options vm;
@@ -146,6 +147,11 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
         runtime_dir_is_alive(dir, name) == 1
             ? error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name)
             : rm_confirm(opaque, name, err);
+    // The user's files stay, so an interrupted restore must not leave them half done.
+    struct error why = {0};
+    if (!r && snapshot_restore_recover(SNAPSHOTS_OF(common->runtime_dir, name), &why) != 0)
+        fprintf(stderr, "ferry: rm: warning: a restore of '%s' stays incomplete: %s\n", name,
+                why.message);
     if (!r)
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (r == 0 && common->format == OUTPUT_JSON)

@@ -145,14 +145,15 @@ static int incoming_disks_judge(const struct inventory *inventory,
     // The source may still be using a shared file.
     if (old->state == DISK_STATE_SHARED || (old->read_only && !old->made_by_ferry))
         return INCOMING_NEW;
+    const enum disk_relation relation = disk_identity_compare(&old->identity, &disk->identity);
     // Nobody depends on the path of ferry's own file, so a copy in doubt simply stays.
     if (old->state == DISK_STATE_UNKNOWN && old->made_by_ferry &&
-        disk_identity_compare(&old->identity, &disk->identity) == DISK_OLDER)
+        (relation == DISK_OLDER || relation == DISK_SAME))
         return INCOMING_NEW;
-    const struct disk_facts facts = {
-        .state = old->state,
-        .is_requested = old->is_outdated && old->state == DISK_STATE_OLD,
-        .relation = disk_identity_compare(&old->identity, &disk->identity)};
+    const struct disk_facts facts = {.state = old->state,
+                                     .is_requested =
+                                         old->is_outdated && old->state == DISK_STATE_OLD,
+                                     .relation = relation};
     const char *refusal = old->is_missing ? NULL : disk_rules_refuse_replacement(&facts);
     if (refusal)
         return error_set(err, EEXIST,

@@ -142,7 +142,7 @@ static bool arrival_can_reuse(const struct inventory_disk *copy, const struct di
 {
     return copy && copy->read_only && !copy->made_by_ferry && !copy->base && disk->read_only &&
            !disk->base && offered->mark && copy->stamp.size / 512 == offered->size / 512 &&
-           disk_stamp_compare(&copy->stamp, copy->path) != DISK_WRITTEN;
+           disk_stamp_compare(&copy->stamp, copy->path) == DISK_UNCHANGED;
 }
 
 // Gives the new disk a base of this host, or none. A map has to lie beside the image, so a symbolic

@@ -24,6 +24,7 @@
 #include "vmm/disks/disk_epoch.h"
 
 #define RESTORING "restoring"
+#define STAGING   RESTORING ".partial"
 #define NEW       ".restored"
 
 // Returns the disk of a description that has this image or map, or NULL.
@@ -250,12 +251,34 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
     return r ? error_set_errno(err, -r, "removing '%s'", marker) : 0;
 }
 
+// Deletes the copies of a restore that has ended before its commit. The caller has locked the
+// snapshots, so no restore is under way.
+static void restore_clear_staging(const struct snapshot_home *home)
+{
+    char path[PATH_MAX];
+    struct error ignored = {0};
+    if (home->config || snapshots_path(home, RESTORING, path, NULL) != 0 ||
+        access(path, F_OK) == 0 || errno != ENOENT ||
+        snapshots_path(home, STAGING, path, NULL) != 0)
+        return;
+    json_auto_t *record = snapshots_read_record(home, path, &ignored);
+    remove_copies(home, record);
+    path_remove(path);
+}
+
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err)
 {
-    char marker[PATH_MAX];
+    char path[PATH_MAX];
     if (home->config)
         return snapshot_restore_finish(home, err);
-    if (snapshots_path(home, RESTORING, marker, NULL) != 0 || access(marker, F_OK) != 0)
+    if (snapshots_path(home, STAGING, path, NULL) != 0)
+        return 0;
+    const int snapshots = access(path, F_OK) == 0 ? snapshots_lock(home, NULL) : -1;
+    if (snapshots >= 0)
+        restore_clear_staging(home);
+    snapshot_tree_unlock(snapshots);
+    *strrchr(path, '.') = 0; // the marker
+    if (access(path, F_OK) != 0)
         return 0;
     auto_close int record = saved_migration_open(home->runtime_dir, home->machine, false, err);
     return record < 0 ? record : snapshot_restore_finish(home, err);
@@ -291,6 +314,22 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
     return r || !source->has_memory ? r : snapshot_source_check_state(source, err);
 }
 
+static int restore_write_record(const struct snapshot_restore *restore, const char *name,
+                                struct error *err)
+{
+    char directory[PATH_MAX];
+    int r = snapshots_path(&restore->home, NULL, directory, err);
+    if (r)
+        return r;
+    auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    if (dir < 0)
+        return error_set_errno(err, -dir, "'%s'", directory);
+    snapshots_note_root(&restore->home, restore->record);
+    auto_free char *text = json_dumps(restore->record, JSON_INDENT(2));
+    r = text ? replace_file(dir, name, text, 0600) : -ENOMEM;
+    return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine) : 0;
+}
+
 // Adds the file `path` to the marker, and names the copy that will replace it. A symbolic link
 // stays, and its target is replaced.
 static int restore_add_file(struct snapshot_restore *restore, const char *path, char copy[PATH_MAX],
@@ -315,7 +354,7 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
     if (home->config)
         snapshot_remove_copies_of(path);
     disk_files_delete_staged(copy); // of a restore that was killed
-    return 0;
+    return home->config ? 0 : restore_write_record(restore, STAGING, err);
 }
 
 static int restore_copy_access(const char *path, const char *copy, struct error *err)
@@ -460,6 +499,7 @@ int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapsh
     int r = snapshot_restore_recover(home, err);
     if (r)
         return r;
+    restore_clear_staging(home);
     auto_source struct snapshot_source source;
     r = snapshot_source_open(&source, home, name, err);
     if (!r)
@@ -490,22 +530,12 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
     return 0;
 }
 
+// Once the marker is written, the restore will be completed.
 static int restore_apply(struct snapshot_restore *restore, struct error *err)
 {
-    char directory[PATH_MAX];
-    int r = snapshots_path(&restore->home, NULL, directory, err);
-    if (r)
-        return r;
-    auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
-    if (dir < 0)
-        return error_set_errno(err, -dir, "'%s'", directory);
-    snapshots_note_root(&restore->home, restore->record);
-    // From here on, the restore will be completed.
-    auto_free char *text = json_dumps(restore->record, JSON_INDENT(2));
-    r = text ? replace_file(dir, RESTORING, text, 0600) : -ENOMEM;
+    int r = restore_write_record(restore, RESTORING, err);
     restore->is_committed = r == 0;
-    return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine)
-             : snapshot_restore_finish(&restore->home, err);
+    return r ? r : snapshot_restore_finish(&restore->home, err);
 }
 
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
@@ -639,6 +669,8 @@ void snapshot_restore_end(struct snapshot_restore *restore)
 {
     if (!restore->is_committed)
         remove_copies(&restore->home, restore->record);
+    if (restore->snapshots >= 0)
+        restore_clear_staging(&restore->home);
     restore_release_claims(restore);
     json_decref(restore->record);
     json_decref(restore->before);

@@ -12,6 +12,7 @@
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
 //   DIR/NAME/snapshots/.transfer                which ones have migrated (transfer_internal.h)
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
+//   DIR/NAME/restoring.partial                  files that a restore has begun to copy
 //
 // DIR/NAME is the machine's data directory (saved_machine.h). The machine's disks never depend on a
 // snapshot (docs/internals/disks.md).
@@ -139,7 +140,7 @@ void snapshot_remove_copies_of(const char *path);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 // The same for a caller that doesn't hold the machine's record, and hasn't read its description
-// yet.
+// yet. This also deletes the copies of a restore that was interrupted before its commit.
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
 // Snapshots of ferry 0.2 know their disks only by path. This gives a UUID to those disks that the
 // machine no longer has. Call it before a disk is added, which may have the same path. Returns 0 or

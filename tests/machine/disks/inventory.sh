@@ -187,6 +187,31 @@ says "the first one can't be restored" 1 "*is an old copy*'twin'*" at a ferry re
 ends b twin
 at a ferry rm twin 2>/dev/null
 
+# ---- a restore that is killed ----
+dies_at() { ! FERRY_FAILURE_POINT=$1:kill PATH=$DEFECTS:$PATH at a ferry restore killed early --yes --disks-only; }
+has_copy() { ls "$work"/killed.img.restored*; }
+new killed
+at a ferry snapshot killed early >/dev/null
+write "$work/killed.img" "after the snapshot"
+require "a restore dies with its copy" eval 'dies_at restore-copied && has_copy'
+at a ferry start killed >/dev/null
+check "which the next start deletes" not has_copy
+require "a restore dies after its commit" eval 'dies_at restore-committed && has_copy'
+at a ferry rm killed 2>/dev/null
+check "the machine's removal completes it" not grep -q "after the snapshot" "$work/killed.img"
+
+# ---- read-only files in doubt don't block a return ----
+random "$work/doubt.iso"
+new doubt --disk "$work/doubt.iso,ro"
+reuse() { take a && send b doubt --disks auto && await is_at b doubt ended; }
+hide_iso() { iso=$(field b doubt/disk1 path) && cp -p "$iso" "$work/hidden" && mv "$work/hidden" "$iso"; }
+require "a machine comes back to its read-only file" eval 'move a doubt && hide_iso && reuse'
+require "and migrates to a host whose copy was touched" move a doubt
+touch -r "$work/doubt.iso" "$work/time" && write "$work/doubt.iso" edited && touch -r "$work/time" "$work/doubt.iso"
+require "it comes back after a hidden change to the file" eval 'hide_iso && reuse'
+check "with the contents that the guest knows" cmp "$iso" "$(field a doubt/disk1 path)"
+ends a doubt
+
 # ---- other files of the user ----
 echo mine | tee "$work/fresh.img.new" "$work/fresh.img.map" >"$a/back/disk.bak"
 says "a new disk doesn't replace a file with the name of its map" 1 "*move*fresh.img.map*" \
