@@ -324,7 +324,8 @@ class SnapshotOperations(MachineOperations):
     def restore_without_a_file(self, dice):
         machine, name, _ = self.pick_snapshot(dice)
         needed = {disk.path if read_only else disk.base for disk, read_only in machine.disks.values()} - {None}
-        path = dice.pick(os.path.relpath(path, machine.host.home) for path in needed)
+        # A reflink copy doesn't need its base, which may be gone.
+        path = dice.pick(os.path.relpath(path, machine.host.home) for path in needed if machine.host.outside(path).exists())
         self.note(machine.host, f"hide {path} during the next command")
         path = machine.host.outside(machine.host.home / path)
         hidden = path.rename(f"{path}.hidden")
