@@ -155,6 +155,9 @@ static int incoming_disks_judge(const struct inventory *inventory,
                                          old->is_outdated && old->state == DISK_STATE_OLD,
                                      .relation = relation};
     const char *refusal = old->is_missing ? NULL : disk_rules_refuse_replacement(&facts);
+    // A read-only disk has no writes of the guest between which the user would have to choose.
+    if (refusal && old->made_by_ferry && old->read_only && disk->read_only)
+        return INCOMING_NEW;
     if (refusal)
         return error_set(err, EEXIST,
                          "disk%u can't replace '%s' on the target: %s. Move that file away, or "

@@ -15,9 +15,9 @@
 #include "host/images/store_internal.h"
 #include "vmm/boot/boot_disk.h"
 
-static int sync_directory(int dir, const char *path)
+int image_store_sync(const struct image_store *store, const char *path)
 {
-    auto_close int fd = openat(dir, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_close int fd = openat(store->fd, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     return fd < 0 || fsync(fd) != 0 ? -errno : 0;
 }
 
@@ -130,7 +130,7 @@ int image_store_add(const struct image_store *store, struct image_work *work,
         return lock;
     r = store_add_place(store, work, record->image.digest);
     if (!r)
-        r = sync_directory(store->fd, "images");
+        r = image_store_sync(store, "images");
     if (r)
         error_set_errno(err, -r, "storing the image in '%s'", store->path);
     else

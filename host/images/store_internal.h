@@ -17,6 +17,8 @@ int image_store_lock(const struct image_store *store, struct error *err);
 // Leaves out names that begin with a dot. Returns the result of visit(), or -errno.
 int image_store_each(int dir, const char *path, int (*visit)(const char *entry, void *opaque),
                      void *opaque);
+// Makes the entries of a directory of the store durable. Returns 0 or -errno.
+int image_store_sync(const struct image_store *store, const char *path);
 
 // ---- names ----
 

@@ -126,7 +126,7 @@ int image_store_set_name(const struct image_store *store, const char *name, cons
     if (symlinkat(target, store->fd, "names/.new") != 0 ||
         renameat(store->fd, "names/.new", store->fd, path) != 0)
         return -errno;
-    return 0;
+    return image_store_sync(store, "names");
 }
 
 // ---- the names of an image ----

@@ -26,10 +26,8 @@ static int remove_image(const struct image_store *store, struct image *image, st
     int r = image_remove_tree(store->fd, to); // what an interrupted removal left
     if (!r && renameat(store->fd, from, store->fd, to) != 0)
         r = -errno;
-    auto_close int images =
-        r ? -1 : openat(store->fd, "images", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (!r && (images < 0 || fsync(images) != 0))
-        r = -errno;
+    if (!r)
+        r = image_store_sync(store, "images");
     if (!r)
         r = image_remove_tree(store->fd, to);
     image_release(image);

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure
-# test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 1000 --runs 100 --file-system ext4
+# test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[resize]: soak kvm namespaces -- --file-system ext4 --replay run:8305811,resize:16584494,reboot:1649101
-# test[xfs]: soak kvm namespaces cpu limit=3600 -- --seed 2000 --runs 100 --file-system xfs
+# test[xfs]: soak kvm namespaces cpu limit=3600 -- --seed 8000 --runs 100 --file-system xfs
 """The model of disks: every command that touches a disk, in random order, on hosts without a cluster. The rules:
 
 - Each disk and each snapshot has the model's contents, until the user deletes it.
