@@ -24,7 +24,9 @@ check "it boots" await shows a linux '^alive'
 passing || { console a linux | sed 's/^/# /' && finish; }
 check "it has fast string operations, AES and protections" has_flags a linux erms rep_good aes smep pcid
 check "it has no feature whose state isn't saved" not shows a linux ' (user_shstk|ibt|vmx|mpx|arch_perfmon)\b'
-check "its kernel complains of nothing" not shows a linux 'fast string|WARNING: |unchecked MSR'
+# Bochs' Skylake has no IBRS, so Linux warns of RETBleed there, with any hypervisor.
+complaints() { console a linux | grep -E 'fast string|WARNING: |unchecked MSR' | grep -v 'RETBleed: WARNING'; }
+check "its kernel complains of nothing" not complaints
 for feature in 'PV spinlocks enabled' 'pv remote TLB flush' 'PV IPIs' 'PV sched yield'; do
     [ $cpus = 1 ] || check "it reports: $feature" shows a linux "$feature"
 done
