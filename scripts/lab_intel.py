@@ -136,6 +136,13 @@ info: action=ignore
 """)
 
 
+def cpu_seconds(process):
+    """The limit of a boot counts these, so that a busy computer only makes the lab slower."""
+    with open(f"/proc/{process.pid}/stat") as file:
+        user, system = file.read().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
 def follow(bochs, work, options, boot_limit):
     """Passes the command's output on, and returns its status."""
     started, console = time.monotonic(), ""
@@ -152,7 +159,7 @@ def follow(bochs, work, options, boot_limit):
                 return int(status.group(1))
             if options.timeout and elapsed > options.timeout:
                 raise TimeoutError(f"stopped after {options.timeout} s (--timeout)")
-            if ended or "end Kernel panic" in console or (elapsed > boot_limit and "lab: ready" not in console):
+            if ended or "end Kernel panic" in console or ("lab: ready" not in console and cpu_seconds(bochs) > boot_limit):
                 tail = console.splitlines()[-60:] + (work / "messages").read_text(errors="replace").splitlines()[-6:]
                 raise ChildProcessError("\nlab: lab1 console: ".join(["lab1 died; the last of its console:", *tail]))
 
